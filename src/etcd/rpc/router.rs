@@ -39,14 +39,11 @@ macro_rules! services {
         pub(in crate::etcd) const SERVICES: &[&str] = &[$($name),*];
 
         /// Returns none if no service has that name.
-        fn call<B>(
+        fn call(
             services: Arc<Services>,
             service: &str,
-            request: Request<B>,
-        ) -> Option<tonic::codegen::BoxFuture<Response<tonic::body::Body>, Infallible>>
-        where
-            B: HttpBody<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
-        {
+            request: Request<Body>,
+        ) -> Option<tonic::codegen::BoxFuture<Response<tonic::body::Body>, Infallible>> {
             let most = services.front.config.message_limit();
             Some(match service {
                 $($name => $server::from_arc(services)
@@ -86,10 +83,15 @@ impl Rpc {
         GrpcRouter { rpc: self, rest, via: None }
     }
 
-    async fn answer<B>(self, request: Request<B>) -> Response<Body>
-    where
-        B: HttpBody<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
-    {
+    /// Neither generic nor async, so that the code of all methods is compiled once, and here.
+    fn start(
+        &self,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+        self.clone().answer(request).map(Ok).boxed()
+    }
+
+    async fn answer(self, request: Request<Body>) -> Response<Body> {
         let uri = request.uri().clone();
         let Some((service, method)) = service_and_method(&uri) else {
             let path = uri.path();
@@ -186,7 +188,7 @@ where
             request.extensions_mut().insert(via.clone());
         }
         if is_rpc(request.version(), request.headers()) {
-            Either::Left(self.rpc.clone().answer(request).map(Ok).boxed())
+            Either::Left(self.rpc.start(request.map(Body::new)))
         } else {
             Either::Right(self.rest.call(request))
         }
