@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustls::{ClientConfig, InvalidMessage};
@@ -88,19 +88,19 @@ pub(super) async fn while_driven<T>(
 /// TLS for connections to apps: verified with the system's authorities, or without verification.
 #[derive(Clone)]
 pub(super) struct Tls {
-    verifying: Arc<ClientConfig>,
+    /// Made when a check first needs it: most agents never have to read the system's authorities.
+    verifying: Arc<OnceLock<Result<ClientConfig, rustls::Error>>>,
     unverified: Arc<ClientConfig>,
 }
 
 impl Tls {
     pub(super) fn new() -> Result<Tls, rustls::Error> {
-        let config = |trust| client_tls(trust).map(Arc::new);
-        Ok(Tls { verifying: config(Trust::System)?, unverified: config(Trust::Anything)? })
+        Ok(Tls { verifying: Arc::default(), unverified: Arc::new(client_tls(Trust::Anything)?) })
     }
 
     /// Returns TLS that verifies with the authorities in a PEM text instead.
     pub(super) fn with_authorities(authorities: &str) -> Result<Tls, rustls::Error> {
-        let verifying = Arc::new(client_tls(Trust::Only(authorities))?);
+        let verifying = Arc::new(OnceLock::from(Ok(client_tls(Trust::Only(authorities))?)));
         Ok(Tls { verifying, ..Tls::new()? })
     }
 
@@ -124,8 +124,12 @@ impl Tls {
         target: &TlsTarget,
         protocols: &[&[u8]],
     ) -> Result<TlsStream<TcpStream>, String> {
-        let config = if target.skip_verify { &self.unverified } else { &self.verifying };
-        let mut config = (**config).clone();
+        let mut config = if target.skip_verify {
+            (*self.unverified).clone()
+        } else {
+            let verifying = self.verifying.get_or_init(|| client_tls(Trust::System));
+            verifying.clone().map_err(|error| error.to_string())?
+        };
         config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
