@@ -1,7 +1,10 @@
 //! The `remora` binary: everything is in the library, so that tests and tools can reach it.
 
+use mimalloc::MiMalloc;
+use remora::lifecycle::WipingAllocator;
+
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: WipingAllocator<MiMalloc> = WipingAllocator(MiMalloc);
 
 fn main() -> std::process::ExitCode {
     remora::cli::main()

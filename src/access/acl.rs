@@ -12,6 +12,7 @@ use super::auth_methods::{AuthMethodChange, AuthMethods};
 use super::effective_rules::EffectiveRules;
 use super::policy;
 use super::rule::{Level, Resource, Rules};
+use super::table_diff::changes;
 
 /// The policy that permits everything.
 pub const MANAGEMENT: AclId = AclId(1);
@@ -229,6 +230,17 @@ impl Acl {
         first.chain(policies).chain(roles).chain(tokens).chain(auth_methods)
     }
 
+    /// Returns the changes that turn an older version of the tables into this one.
+    pub fn changes_since<'a>(&'a self, old: &'a Acl) -> impl Iterator<Item = AclChange> {
+        let switch = (self.switch != old.switch).then_some(AclChange::Switch(self.switch));
+        switch
+            .into_iter()
+            .chain(changes(&old.policies, &self.policies, AclChange::Policy))
+            .chain(changes(&old.roles, &self.roles, AclChange::Role))
+            .chain(changes(&old.tokens, &self.tokens, AclChange::Token))
+            .chain(self.auth_methods.changes_since(&old.auth_methods).map(AclChange::AuthMethod))
+    }
+
     /// Applies a change. Nothing else modifies the tables.
     pub fn apply_change(&mut self, change: &AclChange) {
         match change {
@@ -261,7 +273,10 @@ impl Acl {
             }
         };
         if let Some(old) = old {
-            self.digests.remove(&old.digest);
+            // Among the changes of several entries, the next token with this secret may come first.
+            if self.digests.get(&old.digest) == Some(&id) {
+                self.digests.remove(&old.digest);
+            }
             old.ends.map(|ends| self.ends.remove(&(ends, id)));
         }
         if let Some(token) = token {
@@ -292,12 +307,13 @@ impl Acl {
     /// Returns whether these policies grant read access to every key of the range. Where no rule
     /// matches they grant nothing, whatever the default policy.
     pub fn policies_read(&self, policies: &[AclId], range: &KeyRange) -> bool {
-        let links = Links { policies: policies.to_vec(), ..Links::default() };
-        let mut rules = Vec::new();
-        self.gather(&links, &mut rules);
-        let (default_allow, users_enabled, holder) = (false, false, None);
-        EffectiveRules { rules, default_allow, users_enabled, holder }
-            .allows_range(range, Level::Read)
+        self.rules_of(policies).allows_range(range, Level::Read)
+    }
+
+    /// Returns the rules of these policies alone.
+    pub(super) fn rules_of(&self, policies: &[AclId]) -> EffectiveRules {
+        let rules = policies.iter().filter_map(|id| self.rules.get(id)).cloned().collect();
+        EffectiveRules { rules, default_allow: false, users_enabled: false, holder: None }
     }
 
     fn gather(&self, links: &Links, rules: &mut Vec<Arc<Rules>>) {

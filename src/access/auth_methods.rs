@@ -14,6 +14,7 @@ use super::acl_commands::{
     AclDecision, AclError as E, AclRow, AclTokenPut, Kind, When, check_count, check_length,
     check_name, delete_tokens, single_change,
 };
+use super::table_diff::changes;
 
 /// An auth method. Its type is always `jwt`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +137,16 @@ impl AuthMethods {
     /// Returns the auth method whose login made the token; none: no login made it.
     pub fn of_token(&self, accessor: AclId) -> Option<&Arc<str>> {
         self.tokens.get(&accessor)
+    }
+
+    pub(super) fn changes_since<'a>(
+        &'a self,
+        old: &'a AuthMethods,
+    ) -> impl Iterator<Item = AuthMethodChange> {
+        let token = |id, method: Option<Arc<str>>| Some(AuthMethodChange::Token(id, method?));
+        changes(&old.methods, &self.methods, AuthMethodChange::Method)
+            .chain(changes(&old.rules, &self.rules, AuthMethodChange::Rule))
+            .chain(changes(&old.tokens, &self.tokens, token).flatten())
     }
 
     pub(super) fn changes(&self) -> impl Iterator<Item = AuthMethodChange> {

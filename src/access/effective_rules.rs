@@ -8,7 +8,7 @@ use super::route_permission::Area;
 use super::rule::{Level, Resource, Rules, closer};
 
 /// The rules of a caller, and the default where none of them matches.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EffectiveRules {
     pub(super) rules: Vec<Arc<Rules>>,
     /// Whether access without a matching rule is allowed.
@@ -22,11 +22,16 @@ pub struct EffectiveRules {
 
 impl EffectiveRules {
     pub fn allows(&self, resource: Resource, name: &[u8], level: Level) -> bool {
-        let found = self.rules.iter().map(|rules| rules.find(resource, name));
-        match found.reduce(closer).flatten() {
-            Some((_, known)) => known != Level::Deny && known >= level,
+        match self.level(resource, name) {
+            Some(known) => known != Level::Deny && known >= level,
             None => self.allows_unnamed(resource, level),
         }
+    }
+
+    /// Returns the level of the most specific rule that matches the name.
+    pub(super) fn level(&self, resource: Resource, name: &[u8]) -> Option<Level> {
+        let found = self.rules.iter().map(|rules| rules.find(resource, name));
+        found.reduce(closer).flatten().map(|(_, level)| level)
     }
 
     /// Returns the default for a name without a matching rule. ACLs are never allowed by default: a

@@ -8,6 +8,7 @@ mod acl;
 mod acl_commands;
 mod auth_methods;
 mod authorizer;
+mod catalog_rights;
 mod effective_rules;
 mod etcd_permissions;
 pub mod hcl;
@@ -15,6 +16,7 @@ mod policy;
 mod range_coverage;
 mod route_permission;
 mod rule;
+pub(crate) mod table_diff;
 #[cfg(test)]
 mod tests;
 mod user_commands;
@@ -34,6 +36,7 @@ pub use auth_methods::{
     BindingRule, BindingRulePut,
 };
 pub use authorizer::{Authorizer, Caller, Denied, MissingPermission, RequiredPermission, Scope};
+pub use catalog_rights::CatalogRights;
 pub use etcd_permissions::{Call, CallPermission};
 pub use policy::{RulesError, misspelt};
 pub use route_permission::{Area, NameSource, RoutePermission};

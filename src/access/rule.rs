@@ -177,6 +177,17 @@ impl Rules {
         Some((Fit::Prefix(len), level))
     }
 
+    /// Returns whether a rule denies some name of the resource.
+    pub(super) fn denies_any(&self, resource: Resource) -> bool {
+        let Some(named) = self.0.get(&resource) else { return false };
+        named.exact.values().chain(named.prefix.values()).any(|level| *level == Level::Deny)
+    }
+
+    /// Returns whether every name of the resource has a rule.
+    pub(super) fn matches_every(&self, resource: Resource) -> bool {
+        self.0.get(&resource).is_some_and(|named| named.prefix.contains_key(&[][..]))
+    }
+
     /// Returns the keys at which the applicable rule can change, in no order. All keys between two
     /// neighbours of them are treated like the lower one.
     pub fn key_edges(&self) -> impl Iterator<Item = Vec<u8>> + '_ {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::KeyRange;
 
 use super::range_coverage;
+use super::table_diff::changes;
 
 /// The user, and the role, that may do everything.
 pub const ROOT: &str = "root";
@@ -133,6 +134,16 @@ impl UserTable {
         };
         let switch = UserChange::Switch(self.switch);
         [switch].into_iter().chain(self.users().map(user)).chain(self.roles().map(role))
+    }
+
+    /// Returns the changes that turn an older version of the table into this one.
+    pub fn changes_since<'a>(&'a self, old: &'a UserTable) -> impl Iterator<Item = UserChange> {
+        let switch = (self.switch != old.switch).then_some(UserChange::Switch(self.switch));
+        switch.into_iter().chain(changes(&old.users, &self.users, UserChange::User)).chain(changes(
+            &old.roles,
+            &self.roles,
+            UserChange::Role,
+        ))
     }
 
     /// Applies a change. Nothing else modifies the table.

@@ -27,7 +27,7 @@ pub(super) struct Page<'a> {
     #[serde(flatten)]
     cluster: Cluster,
     #[serde(flatten)]
-    held_keys: HeldKeys,
+    held: Held,
     #[serde(rename = "gates")]
     readiness_gates: BTreeMap<&'static str, bool>,
     /// None if the caller may not read this agent. The same holds for `status_board`.
@@ -86,9 +86,11 @@ struct Cluster {
 }
 
 #[derive(Serialize)]
-struct HeldKeys {
+struct Held {
     /// False on an edge whose join token names policies.
     holds_all_keys: bool,
+    /// False if these policies do not allow every service and node.
+    holds_whole_catalog: bool,
     /// The names of these policies. One that was deleted has none, and allows nothing.
     key_policies: Vec<String>,
 }
@@ -146,7 +148,7 @@ pub(super) async fn write_page<T>(
     write(&Page {
         agent: agent(parts, &cluster_status),
         cluster: cluster(&state, &cluster_status),
-        held_keys: held_keys(&state, cluster_status.id),
+        held: held(&state, cluster_status.id),
         readiness_gates: Gate::ALL
             .iter()
             .map(|g| (g.name(), parts.context.readiness_gates.is_open(*g)))
@@ -202,10 +204,14 @@ fn cluster(state: &state::State, cluster_status: &ClusterStatus) -> Cluster {
     }
 }
 
-fn held_keys(state: &state::State, id: NodeId) -> HeldKeys {
+fn held(state: &state::State, id: NodeId) -> Held {
     let policies = state.policies_of(id).into_iter().flat_map(|policies| policies.iter());
     let names = policies.filter_map(|id| state.acl().policy(*id)).map(|row| row.name.to_string());
-    HeldKeys { holds_all_keys: state.holds_all_keys(), key_policies: names.collect() }
+    Held {
+        holds_all_keys: state.holds_all_keys(),
+        holds_whole_catalog: state.holds_catalog(),
+        key_policies: names.collect(),
+    }
 }
 
 fn describe<'a>(

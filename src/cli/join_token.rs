@@ -26,8 +26,8 @@ pub(super) struct Args {
     /// How many agents can join with it [default: 1 for servers, any number for others]
     #[arg(long, value_name = "N", conflicts_with = "offline")]
     uses: Option<u64>,
-    /// ACL policy of the edges or relays that join with it: they hold only keys that their policies
-    /// let them read. Repeat it for more policies
+    /// ACL policy of the edges or relays that join with it: they hold only the keys and services
+    /// that their policies let them read. Repeat it for more policies
     #[arg(long = "policy", value_name = "NAME", conflicts_with = "offline")]
     policies: Vec<String>,
     /// Create the first tokens before there is a cluster: one for servers and one for edges, with

@@ -305,7 +305,7 @@ impl Edge {
         let (nonce, mut repeats) = (nonce_hash(admission.nonce), Repeats::default());
         loop {
             let state = self.replica.snapshot();
-            let own = state.member(self.id()).or_else(|| state.lost_member(self.id()));
+            let own = state.agent(self.id());
             let mine = own.is_some_and(|own| own.nonce == nonce);
             if let Some(contact) = contact(&state, self.id(), &admission).filter(|_| mine) {
                 match retry::propose_and_see(self, &self.replica, &contact).await {
@@ -316,6 +316,8 @@ impl Edge {
             }
             let unknown = state.is_bootstrapped() && !mine;
             let Some(addr) = self.join_address(&state).filter(|_| unknown) else {
+                // The wait may be long, and must not keep old keys in memory.
+                drop(state);
                 let pause = sleep(Duration::from_secs(1));
                 tokio::select! {
                     () = watch.changed() => {}
@@ -393,6 +395,18 @@ impl LeaderClient for Edge {
     async fn confirm(&self, heartbeats: Vec<Heartbeat>) -> Result<ReadIndex, ReadIndexUnavailable> {
         let urgency = Urgency::of(&heartbeats);
         self.confirm_with(heartbeats, urgency).await
+    }
+
+    async fn catch_up(&self, replica: &Replica, index: u64) {
+        let ask = async {
+            self.call_upstream(&PeerRequest::AdvanceView(index), CONFIRM).await;
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            () = replica.wait_for(index) => {}
+            () = ask, if replica.snapshot().view().is_some() => {}
+        }
     }
 
     fn leader_changed(&self) -> impl Future<Output = ()> + Send + use<> {

@@ -259,6 +259,17 @@ impl Cluster {
         self.replica.watch(topics)
     }
 
+    /// Returns a future that ends once this agent's policies have other rules than now.
+    pub fn rights_changed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (replica, mut watch) = (self.replica.clone(), self.watch([Topic::Acl]));
+        let before = replica.snapshot().view().cloned();
+        async move {
+            while replica.snapshot().view() == before.as_ref() {
+                watch.changed().await;
+            }
+        }
+    }
+
     /// Returns when this agent's certificate expires, or `None` if it has none yet.
     pub fn certificate_ends(&self) -> Option<SystemTime> {
         self.agent_credentials.as_ref()?.ends()

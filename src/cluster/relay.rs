@@ -78,6 +78,8 @@ impl Relay {
             | PeerRequest::ReadIndex { reach: Forwarding::Leader, .. }
             | PeerRequest::ReportChecksum(_)
             | PeerRequest::Admin(_) => PeerResponse::NotLeader,
+            // The authorizer answers it, which knows the caller.
+            PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::CheckReachable(_)
             | PeerRequest::Join(_)
             | PeerRequest::Renew { .. }

@@ -269,7 +269,9 @@ impl Server {
                 PeerResponse::Replicated(propagation::is_sent_everywhere(self, index).await)
             }
             // `PeerService` and `RequestAuthorizer` answer these requests.
-            PeerRequest::ListUnreachable | PeerRequest::FollowKeys { .. } => PeerResponse::NotYet,
+            PeerRequest::ListUnreachable
+            | PeerRequest::FollowKeys { .. }
+            | PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::Join(_) | PeerRequest::Renew { .. } => PeerResponse::Denied(
                 "join and renewal requests belong on the join channel".to_owned(),
             ),

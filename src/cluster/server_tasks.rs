@@ -274,7 +274,7 @@ async fn announce(server: &Server, own: &Admission, join: &[String]) {
 /// Returns the command that corrects or restores a member's row. Returns `None` if the row is
 /// correct or the member is unknown.
 pub(super) fn contact(state: &State, id: NodeId, own: &Admission) -> Option<Command> {
-    let row = state.member(id).or_else(|| state.lost_member(id))?;
+    let row = state.agent(id)?;
     let right = state.lost_member(id).is_none()
         && row.peer_addr == own.peer_addr
         && row.client_urls == own.client_urls

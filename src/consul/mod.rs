@@ -152,6 +152,12 @@ fn front(config: Config, handles: Handles) -> Arc<ConsulContext> {
     let Handles { cluster, registration, requests, metrics, logs, agent_control, context } =
         handles;
     let cache = ResponseCache::new(cluster.clone(), &metrics);
+    context.tasks.spawn("response cache", {
+        let (cache, stop) = (cache.clone(), context.shutdown.clone());
+        async move {
+            stop.or(cache.follow_rights()).await;
+        }
+    });
     let help = "Open streams of /v1/watch";
     let streams = metrics.register("consul_streams", help, Gauge::default());
     let user_events = Arc::new(UserEvents::default());

@@ -30,7 +30,7 @@ pub enum Found {
     Empty,
     /// NXDOMAIN.
     Absent,
-    /// The caller may not know whether the name exists: REFUSED.
+    /// The caller or this agent may not know whether the name exists: REFUSED.
     Closed,
 }
 
@@ -73,7 +73,7 @@ impl<'a> Lookup<'a> {
 
     fn found(&self, target: &NameTarget, qtype: u16) -> Found {
         match target {
-            target if self.is_closed(target, qtype) => Found::Closed,
+            target if self.is_closed(target, qtype) || !self.is_held(target) => Found::Closed,
             NameTarget::Apex => self.apex(qtype),
             NameTarget::NameServer => self.name_server(qtype),
             NameTarget::Service { name, tag, srv_only } => {
@@ -106,6 +106,20 @@ impl<'a> Lookup<'a> {
             NameTarget::Addr(_) | NameTarget::Above | NameTarget::Unknown => true,
         };
         !self.visibility.is_open() && !open()
+    }
+
+    /// Returns whether this agent's policies let it hold what the name is about.
+    fn is_held(&self, target: &NameTarget) -> bool {
+        match target {
+            _ if self.state.holds_catalog() => true,
+            NameTarget::Service { name, .. } => self.state.holds_service(name),
+            NameTarget::Node(name) => self.state.holds_node(name),
+            NameTarget::Query(name) => {
+                let query = self.state.find_query(name);
+                query.is_none_or(|query| self.state.holds_service(&query.def.target.service))
+            }
+            _ => true,
+        }
     }
 
     /// Keeps the instances that the caller may read.

@@ -356,6 +356,9 @@ impl ActiveQuery<'_> {
         if names.is_empty() && zone.recursion && self.query.head.recursion_desired {
             return self.foreign(out);
         }
+        if names.is_empty() && matches!(reverse, Reverse::Address(_)) && !state.holds_catalog() {
+            return self.refuse(out, Rcode::Refused, false);
+        }
         let apex = Owner { at: 0, name: queried.domain.name.as_bytes() };
         let soa = (&zone.soa, state.index() as u32);
         let mut message = self.message(out);

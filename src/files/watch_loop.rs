@@ -139,6 +139,8 @@ impl Runner {
                     continue;
                 }
             }
+            // The wait may be long, and must not keep old keys in memory.
+            drop(state);
             let retry = match report.result {
                 RunResult::Failed(_) => Some(Instant::now() + backoff.next_delay()),
                 // The operator may remove the old file at any time.

@@ -52,8 +52,8 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         // Other requests are about the agent that answers them.
-        if !routes::is_about_keys(request.uri()) {
-            let why = "an agent passes on only requests about keys";
+        if routes::Subject::of(request.uri()).is_none() {
+            let why = "an agent passes on only requests about keys, sessions and the catalog";
             let mut refused = Response::new(Body::from(why));
             *refused.status_mut() = StatusCode::FORBIDDEN;
             return std::future::ready(Ok(refused)).boxed();

@@ -1,4 +1,4 @@
-//! Passes requests about keys on to a server, if the policies of this agent restrict its keys.
+//! Passes requests on to a server if this agent has policies, and does not hold what they read.
 //!
 //! The server answers as it answers its own clients, with the rights of the token in the request.
 //! Its own permissions and those of the edge add nothing.
@@ -29,6 +29,7 @@ use crate::model::limits;
 use crate::net::http::{AuditEntry, BodyError, collect};
 
 use error::Protocol;
+use routes::Subject;
 use tunnel::Tunnel;
 
 pub use edge_requests::serve_edges;
@@ -79,11 +80,13 @@ impl Forwarder {
     async fn forward(
         &self,
         mut request: Request<Body>,
-        protocol: Protocol,
+        subject: Subject,
     ) -> Result<Response<Body>, Request<Body>> {
+        let protocol = Protocol::of(&request);
         self.audit(&request).await;
-        // What this agent holds is enough for a client that accepts old data.
-        let answers_alone = protocol == Protocol::Consul && accepts_stale(&request);
+        // The keys that this agent holds are enough for a client that accepts old data.
+        let answers_alone =
+            subject == Subject::Keys && protocol == Protocol::Consul && accepts_stale(&request);
         let patience = if answers_alone { Duration::ZERO } else { limits::LEADER_TIMEOUT };
         if routes::is_range(request.uri()) && self.tunnel.sender(Duration::ZERO).await.is_err() {
             request = match self.look_into(request).await {
@@ -144,6 +147,8 @@ impl Forwarder {
     fn adapt(&self, request: &mut Request<Body>, protocol: Protocol) {
         let uri = request.uri().clone();
         let mut parts = uri.clone().into_parts();
+        let near = routes::near_node(&uri, self.cluster.name().as_str());
+        parts.path_and_query = near.or(parts.path_and_query);
         parts.scheme = Some(Scheme::HTTP);
         parts.authority.get_or_insert(Authority::from_static("localhost"));
         // A path makes it valid with both other parts.
@@ -208,19 +213,19 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        if !self.forwarder.cluster.forwards_keys() || !routes::is_about_keys(request.uri()) {
+        let cluster = &self.forwarder.cluster;
+        let Some(subject) = cluster.may_forward().then(|| Subject::of(request.uri())).flatten()
+        else {
             return Either::Right(self.router.call(request));
-        }
+        };
         let ForwardingRouter { forwarder, mut router } = self.clone();
         let request = request.map(Body::new);
         let answer = async move {
             // Before its first state, the agent does not know whether it has policies.
-            let is_synced = forwarder.cluster.synced().await.is_ok();
-            if !is_synced || !forwarder.cluster.forwards_keys() {
+            if !forwarder.cluster.synced().await.is_ok_and(|state| !subject.is_held(&state)) {
                 return router.call(request).await;
             }
-            let protocol = Protocol::of(&request);
-            match forwarder.forward(request, protocol).await {
+            match forwarder.forward(request, subject).await {
                 Ok(response) => Ok(response),
                 Err(request) => router.call(request).await,
             }

@@ -1,10 +1,12 @@
-//! Which requests are about keys. Pure.
+//! Which requests an agent with policies passes on to a server. Pure.
 
 use std::sync::Arc;
 
+use http::uri::PathAndQuery;
 use http::{HeaderMap, Uri};
 
 use crate::net::http::{token, url};
+use crate::state::State;
 
 /// Consul's path of a key. What follows it is taken as it is.
 const KV: &str = "/v1/kv/";
@@ -29,25 +31,90 @@ const PATHS: [&str; 16] = [
 ];
 /// The paths that read a range of keys with etcd's API.
 const RANGES: [&str; 3] = ["/etcdserverpb.KV/Range", "/v3/kv/range", "/v3beta/kv/range"];
-/// An event stream is about keys if it names some.
+/// An event stream is about the keys and services that it names.
 const STREAM: &str = "/v1/watch";
+const SESSION_READS: [&str; 3] = ["/v1/session/info/", "/v1/session/list", "/v1/session/node/"];
+/// The paths that the name of a service follows.
+const OF_SERVICE: [&str; 3] = ["/v1/health/service/", "/v1/health/checks/", "/v1/catalog/service/"];
+/// The paths whose answers may depend on any service, node or member.
+const OF_CATALOG: [&str; 8] = [
+    "/v1/catalog/services",
+    "/v1/catalog/node",
+    "/v1/catalog/register",
+    "/v1/health/node/",
+    "/v1/health/state/",
+    "/v1/agent/members",
+    "/v1/agent/force-leave/",
+    "/v1/operator/usage",
+];
 
-/// Returns whether the answer to a request depends on keys, and which API it belongs to.
-pub fn is_about_keys(uri: &Uri) -> bool {
-    let raw = uri.path();
-    if raw.starts_with(KV) {
-        return true;
+/// What the answer to a request depends on, of the things that not every agent holds.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Subject {
+    Keys,
+    Sessions,
+    Catalog,
+    Services(Vec<String>),
+    /// The service of the prepared query with this name or id.
+    Query(String),
+}
+
+impl Subject {
+    /// Returns the subject of a request, or `None` if every agent answers it itself.
+    pub fn of(uri: &Uri) -> Option<Subject> {
+        if uri.path().starts_with(KV) {
+            return Some(Subject::Keys);
+        }
+        let path = clean_path(uri)?;
+        let is_among = |paths: &[&str]| paths.iter().any(|known| path.starts_with(known));
+        if let Some(name) = OF_SERVICE.iter().find_map(|known| path.strip_prefix(known)) {
+            return Some(Subject::Services(vec![name.to_owned()]));
+        }
+        Some(match () {
+            () if path == STREAM => Subject::of_stream(uri),
+            () if path.starts_with(KV) || is_among(&PATHS) => Subject::Keys,
+            () if is_among(&SESSION_READS) => Subject::Sessions,
+            () if is_among(&OF_CATALOG) => Subject::Catalog,
+            () => Subject::Query(path.strip_prefix("/v1/query/")?.strip_suffix("/execute")?.into()),
+        })
     }
-    let Some(path) = clean_path(uri) else { return false };
-    if path == STREAM {
-        let parameters = uri.query().unwrap_or_default().split('&');
-        return parameters.into_iter().any(|parameter| {
-            let name = parameter.split('=').next().unwrap_or_default();
-            let name = url::decode(name, true).unwrap_or_default();
-            matches!(&*name, b"key" | b"prefix")
-        });
+
+    fn of_stream(uri: &Uri) -> Subject {
+        let mut services = Vec::new();
+        for parameter in uri.query().unwrap_or_default().split('&') {
+            let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+            let [name, value] = [name, value].map(|it| url::decode(it, true).unwrap_or_default());
+            match &*name {
+                b"key" | b"prefix" => return Subject::Keys,
+                b"service" => services.push(String::from_utf8_lossy(&value).into_owned()),
+                _ => {}
+            }
+        }
+        Subject::Services(services)
     }
-    path.starts_with(KV) || PATHS.iter().any(|known| path.starts_with(known))
+
+    /// Returns whether an agent with this state can answer as a server would.
+    pub fn is_held(&self, state: &State) -> bool {
+        match self {
+            Subject::Keys | Subject::Sessions => state.view().is_none(),
+            Subject::Catalog => state.holds_catalog(),
+            Subject::Services(names) => names.iter().all(|name| state.holds_service(name)),
+            Subject::Query(name) => state
+                .find_query(name)
+                .is_none_or(|row| state.holds_service(&row.def.target.service)),
+        }
+    }
+}
+
+/// Returns the target of a request with the name of this agent's node in `near`, if that parameter
+/// means the agent. A server would take it for its own node.
+pub fn near_node(uri: &Uri, node: &str) -> Option<PathAndQuery> {
+    let is_near = |parameter: &str| matches!(parameter, "near=_agent" | "near=_ip");
+    let query = uri.query().filter(|query| query.split('&').any(is_near))?;
+    let near = format!("near={node}");
+    let parameters: Vec<_> =
+        query.split('&').map(|it| if is_near(it) { &near } else { it }).collect();
+    format!("{}?{}", uri.path(), parameters.join("&")).parse().ok()
 }
 
 /// Returns whether a request belongs to Consul's API, and not to etcd's.
@@ -88,8 +155,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_request_about_the_catalog_names_what_it_reads() {
+        let services =
+            |names: &[&str]| Subject::Services(names.iter().map(|&it| it.into()).collect());
+        for (uri, expected) in [
+            ("/v1/health/service/w%65b?passing", Some(services(&["web"]))),
+            ("/v1/watch?service=a&wait=1s&service=b", Some(services(&["a", "b"]))),
+            ("/v1/catalog/services", Some(Subject::Catalog)),
+            ("/v1/catalog/node-services/n1", Some(Subject::Catalog)),
+            ("/v1/session/list", Some(Subject::Sessions)),
+            ("/v1/query/near-db/execute", Some(Subject::Query("near-db".into()))),
+            ("/v1/query/near-db", None),
+            ("/v1/agent/health/service/name/web", None),
+        ] {
+            assert_eq!(Subject::of(&uri.parse().unwrap()), expected, "{uri}");
+        }
+        let near = |uri: &str| near_node(&uri.parse().unwrap(), "e1").map(|it| it.to_string());
+        assert_eq!(near("/a?passing&near=_agent").unwrap(), "/a?passing&near=e1");
+        assert_eq!(near("/a?near=n2"), None);
+    }
+
+    #[test]
     fn what_depends_on_keys_is_told_by_its_path_however_it_is_written() {
-        let about_keys = |uri: &str| is_about_keys(&uri.parse().unwrap());
+        let about_keys = |uri: &str| Subject::of(&uri.parse().unwrap()) == Some(Subject::Keys);
         for uri in [
             "/v1/kv/a?recurse",
             "/v1/kv/",

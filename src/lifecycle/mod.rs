@@ -1,5 +1,6 @@
 //! Tasks, readiness, status board, shutdown, backoff, child processes.
 
+mod allocator;
 mod backoff;
 mod blocking;
 mod context;
@@ -14,6 +15,7 @@ mod signal;
 mod status_board;
 mod tasks;
 
+pub use allocator::{WipingAllocator, wipe_freed_memory};
 pub use backoff::Backoff;
 pub use blocking::{Worker, run_blocking, thread};
 pub use context::TaskContext;

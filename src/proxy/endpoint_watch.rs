@@ -13,6 +13,7 @@ use crate::replica::{Topic, Watch};
 use crate::state::{InstanceKey, State};
 
 use super::config;
+use super::failure::Failure;
 use super::starter::Starter;
 use super::upstream::{Instances, Upstream};
 
@@ -88,7 +89,7 @@ impl EndpointWatch {
         {
             self.upstream.replace(&instances, |gone| is_failing(&state, gone));
             if !self.replaced.has_begun() {
-                report(&self.upstream, instances.endpoints.len(), &self.context.status_board);
+                report(&self.upstream, &instances, &self.context.status_board);
             }
             self.last = Some(instances);
         }
@@ -120,7 +121,8 @@ pub(super) fn seen(
     if !synced {
         return None;
     }
-    let mut instances = Instances::default();
+    let is_denied = !state.holds_service(&upstream.service);
+    let mut instances = Instances { is_denied, ..Instances::default() };
     for view in state.instances(&upstream.service) {
         if upstream.tag.as_ref().is_some_and(|tag| !view.instance.def.has_tag(tag)) {
             continue;
@@ -163,10 +165,14 @@ pub(super) fn subject(label: &str) -> String {
     format!("proxy/{label}")
 }
 
-fn report(upstream: &Upstream, count: usize, status_board: &StatusBoard) {
+fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard) {
     let service = &upstream.label;
     let subject = subject(service);
-    if count == 0 {
+    let count = instances.endpoints.len();
+    if instances.is_denied {
+        tracing::error!(%service, "{}", Failure::NotHeld);
+        status_board.set(&subject, Level::Failed, format!("{} {service}", Failure::NotHeld));
+    } else if count == 0 {
         tracing::warn!(%service, "upstream has no healthy instance");
         status_board.set(&subject, Level::Warning, format!("no healthy instance of {service}"));
     } else {

@@ -24,6 +24,8 @@ impl fmt::Display for Attempt {
 pub(super) enum Failure {
     /// The agent has never received the state, so it does not know the service's instances.
     NotSynced,
+    /// The service is outside the view of this agent, which has policies.
+    NotHeld,
     /// All instances are critical, or there are none.
     NoInstance,
     /// All instances handle as many requests as they may.
@@ -53,7 +55,7 @@ pub(super) enum Failure {
 impl Failure {
     pub(super) fn status(&self) -> StatusCode {
         match self {
-            Failure::NotSynced | Failure::NoInstance | Failure::Busy => {
+            Failure::NotSynced | Failure::NotHeld | Failure::NoInstance | Failure::Busy => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
             Failure::UnknownService(_) => StatusCode::NOT_FOUND,
@@ -70,7 +72,9 @@ impl Failure {
     /// Returns the type of the error in `Proxy-Status` (RFC 9209, section 2.3).
     fn kind(&self) -> Option<&'static str> {
         Some(match self {
-            Failure::NotSynced | Failure::NoInstance => "destination_unavailable",
+            Failure::NotSynced | Failure::NotHeld | Failure::NoInstance => {
+                "destination_unavailable"
+            }
             Failure::Busy => "connection_limit_reached",
             Failure::UnknownService(_) => "destination_not_found",
             Failure::Unreachable(_) => "connection_refused",
@@ -123,6 +127,9 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::NotSynced => f.write_str("this agent has not synced with the cluster yet"),
+            Failure::NotHeld => f.write_str(
+                "the policies of this agent's join token do not let it read the service",
+            ),
             Failure::NoInstance => f.write_str("no healthy instance"),
             Failure::Busy => f.write_str("all instances handle as many requests as they may"),
             Failure::UnknownService(host) => write!(

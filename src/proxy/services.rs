@@ -60,6 +60,9 @@ impl ServiceUpstreams {
             return Err(Failure::NotSynced);
         }
         let state = self.starter.cluster.snapshot();
+        if !state.holds_service(&name.service) {
+            return Err(Failure::NotHeld);
+        }
         let has_tag = |tag: &String| {
             state.instances(&name.service).any(|view| view.instance.def.has_tag(tag))
         };

@@ -39,10 +39,18 @@ pub(super) struct Upstream {
     pub slowest: SlowestResponse,
     /// None until the agent has received the state.
     set: ArcSwapOption<LocalitySet<Choice>>,
-    /// The set has had an instance.
-    settled: AtomicBool,
+    flags: SetFlags,
     pending: Pending,
     epoch: Instant,
+}
+
+/// What an empty set means.
+#[derive(Default)]
+struct SetFlags {
+    /// The set has had an instance.
+    settled: AtomicBool,
+    /// This agent may not read the service.
+    denied: AtomicBool,
 }
 
 /// The requests that wait until an instance handles fewer.
@@ -79,6 +87,8 @@ pub(super) struct Instances {
     pub endpoints: Vec<(Distance, Endpoint)>,
     /// The number of instances at each distance, the unhealthy ones too.
     pub registered: [usize; 3],
+    /// There are none because this agent may not read the service.
+    pub is_denied: bool,
 }
 
 /// What a request says about its instance.
@@ -123,7 +133,7 @@ impl Upstream {
             retry_budget: RetryBudget::default(),
             slowest: SlowestResponse::default(),
             set: ArcSwapOption::empty(),
-            settled: AtomicBool::new(false),
+            flags: SetFlags::default(),
             pending: Pending::default(),
             epoch: Instant::now(),
         }
@@ -138,7 +148,7 @@ impl Upstream {
     /// client that comes while the agent starts then gets a response instead of an error.
     pub(super) async fn settled(&self) {
         let begun = Instant::now();
-        while !self.settled.load(Ordering::Relaxed)
+        while !self.flags.settled.load(Ordering::Relaxed)
             && (self.set.load().is_none() || self.epoch.elapsed() < SETTLING)
             && begun.elapsed() < self.config.timeouts.connect
         {
@@ -210,7 +220,8 @@ impl Upstream {
         let set = self.set.load();
         let Some(set) = set.as_ref() else { return Some(Err(Failure::NotSynced)) };
         if set.is_empty() && tried.is_empty() {
-            return Some(Err(Failure::NoInstance));
+            let is_denied = self.flags.denied.load(Ordering::Relaxed);
+            return Some(Err(if is_denied { Failure::NotHeld } else { Failure::NoInstance }));
         }
         let (now, most) = (self.now(), self.config.instance_requests);
         let is_fresh =
@@ -291,7 +302,8 @@ impl Upstream {
         let (policy, registered) = (self.config.balance, instances.registered);
         let set = LocalitySet::new(policy, choices.collect(), registered, rand::random());
         self.meter.endpoints.set(i64::try_from(set.len()).unwrap_or(i64::MAX));
-        self.settled.fetch_or(!set.is_empty(), Ordering::Relaxed);
+        self.flags.settled.fetch_or(!set.is_empty(), Ordering::Relaxed);
+        self.flags.denied.store(instances.is_denied, Ordering::Relaxed);
         self.set.store(Some(Arc::new(set)));
     }
 

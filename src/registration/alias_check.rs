@@ -19,13 +19,19 @@ pub(super) fn look(def: &CheckDef, own: &Folded, state: &State) -> (Health, Stri
         return (def.initial, String::new());
     };
     let named = named.as_deref().unwrap_or_default();
+    if let Err(why) = state.require_node(node.as_str()) {
+        return (Health::Critical, why.to_string());
+    }
     if state.node(node.as_str()).is_none() {
         return (Health::Critical, format!("Node {named} could not be found"));
     }
     if let Some(id) = service
         && state.instance(&node, id).is_none()
     {
-        let output = format!("Service {id} could not be found on node {named}");
+        let mut output = format!("Service {id} could not be found on node {named}");
+        if node != *own && !state.holds_catalog() {
+            output.push_str(" among the services that this agent's policies let it read");
+        }
         return (Health::Critical, output);
     }
     let of_service = service.as_ref().map_or(&[][..], |id| state.checks_of(&node, id));

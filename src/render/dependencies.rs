@@ -45,7 +45,7 @@ pub(super) struct Seen {
 pub(super) enum ReadRejected {
     /// The template reads more than `limits::TEMPLATE_READS` different things.
     TooMany,
-    /// This agent does not hold the keys.
+    /// This agent does not hold the keys, the service or the node.
     NotHeld(NotHeld),
 }
 
@@ -86,7 +86,9 @@ impl Session {
         let held = match &read {
             Dependency::Key(key) => self.holds(key, KeyRange::one),
             Dependency::Prefix(prefix) => self.holds(prefix, |prefix| KeyRange::prefix(&prefix)),
-            _ => Ok(()),
+            Dependency::Service(name) => self.state.require_service(name.as_str()),
+            // Lists have what the policies allow, as Consul's have what a token allows.
+            Dependency::Services | Dependency::Nodes => Ok(()),
         };
         let mut seen = self.seen();
         if seen.reads.len() >= limits::TEMPLATE_READS && !seen.reads.contains(&read) {
@@ -102,6 +104,12 @@ impl Session {
             Ok(()) | Err(NotHeld::Pending(_)) => Ok(()),
             Err(why) => Err(ReadRejected::NotHeld(why)),
         }
+    }
+
+    /// Records the read of one node.
+    pub(super) fn read_node(&self, name: &str) -> Result<(), ReadRejected> {
+        self.read(Dependency::Nodes)?;
+        self.state.require_node(name).map_err(ReadRejected::NotHeld)
     }
 
     fn holds(&self, name: &str, range: impl Fn(Bytes) -> KeyRange) -> Result<(), NotHeld> {

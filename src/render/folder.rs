@@ -62,7 +62,9 @@ impl Folder {
 impl Object for Folder {
     fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
         match self.0.get(name.as_str()?)? {
-            Entry::Key(row) => std::str::from_utf8(&row.value).ok().map(Value::from),
+            Entry::Key(row) => {
+                std::str::from_utf8(&row.value).ok().map(super::functions::key_value)
+            }
             Entry::Folder(below) => Some(Value::from_dyn_object(below.clone())),
         }
     }

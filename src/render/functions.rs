@@ -100,9 +100,9 @@ fn nodes(session: &Session, engine: &Engine) -> Result<Value, Error> {
 
 /// Returns a node by its name, or the agent's own one.
 fn node(session: &Session, name: Option<&str>) -> Result<Value, Error> {
-    session.read(Dependency::Nodes).map_err(fail)?;
     let own = session.environment.get(OWN_NODE).map(String::as_str);
     let name = name.or(own).unwrap_or_default();
+    session.read_node(name).map_err(fail)?;
     match session.state.node(name) {
         Some(row) => Ok(Value::from_object(Node(row.clone()))),
         None => Err(fail(format!("there is no node {name:?}"))),
@@ -144,7 +144,7 @@ impl HealthFilter {
 fn key(session: &Session, path: &str) -> Result<Value, Error> {
     session.read(Dependency::Key(path.to_owned())).map_err(fail)?;
     match session.state.key(path.as_bytes()) {
-        Some(row) => text(path, row).map(Value::from),
+        Some(row) => text(path, row).map(key_value),
         None => {
             session.miss(path);
             Ok(Value::from(""))
@@ -155,9 +155,14 @@ fn key(session: &Session, path: &str) -> Result<Value, Error> {
 fn key_or(session: &Session, path: &str, default: Value) -> Result<Value, Error> {
     session.read(Dependency::Key(path.to_owned())).map_err(fail)?;
     match session.state.key(path.as_bytes()) {
-        Some(row) => text(path, row).map(Value::from),
+        Some(row) => text(path, row).map(key_value),
         None => Ok(default),
     }
+}
+
+/// Converts the value of a key. The engine would keep a short one on the stack, which is not wiped.
+pub(super) fn key_value(text: &str) -> Value {
+    Value::from(Arc::<str>::from(text))
 }
 
 fn key_exists(session: &Session, path: &str) -> Result<bool, Error> {

@@ -147,7 +147,7 @@ impl Object for Pair {
             (_, Some("path")) => &self.path,
             _ => return None,
         };
-        std::str::from_utf8(bytes).ok().map(Value::from)
+        std::str::from_utf8(bytes).ok().map(super::functions::key_value)
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {

@@ -1,6 +1,5 @@
 //! A bounded ring of recent changes, and how far each receiver has been sent them.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -9,44 +8,29 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::model::{Applied, limits};
-use crate::state::{Changes, SnapshotScope};
+use crate::state::Changes;
 
 /// Changes of one log entry, encoded at most once for all receivers.
 #[derive(Debug)]
 pub struct Published {
     pub changes: Changes,
     encoded: OnceLock<Bytes>,
-    /// The same without keys, for edges with policies.
-    encoded_catalog: OnceLock<Bytes>,
 }
 
 impl Published {
     pub(super) fn new(changes: Changes) -> Published {
-        Published { changes, encoded: OnceLock::new(), encoded_catalog: OnceLock::new() }
+        Published { changes, encoded: OnceLock::new() }
     }
 
     /// Wraps changes that were received, with the encoding in which they are forwarded.
     pub(super) fn received(changes: Changes, encoded: Bytes) -> Published {
-        let (encoded, encoded_catalog) = (OnceLock::from(encoded), OnceLock::new());
-        Published { changes, encoded, encoded_catalog }
+        Published { changes, encoded: OnceLock::from(encoded) }
     }
 
     /// Returns the changes as they are sent to edges and relays (postcard), without what never
     /// leaves servers.
     pub fn encoded(&self) -> &Bytes {
         self.encoded.get_or_init(|| encode(&self.changes.shared()))
-    }
-
-    /// Returns the changes as they are sent to an agent that replicates this part of the state.
-    pub fn encoded_for(&self, part: SnapshotScope) -> &Bytes {
-        if part != SnapshotScope::Catalog {
-            return self.encoded();
-        }
-        self.encoded_catalog.get_or_init(|| match self.changes.catalog() {
-            // Nothing was left out, so the bytes are the same.
-            Cow::Borrowed(_) => self.encoded().clone(),
-            Cow::Owned(changes) => encode(&changes),
-        })
     }
 
     /// Returns roughly the bytes that this keeps in memory: the rows, and once more their encoding.

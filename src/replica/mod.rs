@@ -8,6 +8,7 @@ mod backlog;
 mod feed;
 mod interval_tree;
 mod subscriptions;
+mod view_subscriptions;
 
 #[cfg(test)]
 mod tests;
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::model::{Applied, KeyRange};
-use crate::state::{Changes, HeldKeys, Outcome, Proposal, SnapshotScope, State};
+use crate::state::{Changes, HeldKeys, Outcome, Proposal, SnapshotScope, State, ViewChanges};
 
 use subscriptions::Subscriptions;
 
@@ -29,6 +30,7 @@ pub use crate::state::Topic;
 pub use backlog::Backlog;
 pub use feed::{Feed, Fetch, Published, SentPosition};
 pub use subscriptions::Watch;
+pub use view_subscriptions::{ViewSubscriptions, ViewUpdate, ViewWatch};
 
 /// The readers' side. Cheap to clone, and never blocks the writer.
 #[derive(Clone)]
@@ -50,8 +52,7 @@ struct Shared {
     feed: Feed,
     checkpoint: watch::Sender<Option<Arc<State>>>,
     agreed: watch::Sender<Option<Checksum>>,
-    /// The same for agents whose state has no keys.
-    agreed_catalog: watch::Sender<Option<Checksum>>,
+    views: ViewSubscriptions,
 }
 
 /// The writer's side; there is exactly one.
@@ -75,7 +76,7 @@ pub fn new(part: SnapshotScope) -> (Writer, Replica) {
         feed: Feed::default(),
         checkpoint: watch::Sender::new(None),
         agreed: watch::Sender::new(None),
-        agreed_catalog: watch::Sender::new(None),
+        views: ViewSubscriptions::default(),
     });
     let (pending, touched) = (Vec::new(), BTreeSet::new());
     let writer = Writer { state, shared: shared.clone(), pending, touched, keeps_tail: true };
@@ -121,22 +122,19 @@ impl Replica {
         taken
     }
 
-    /// Publishes a checksum on which the servers have agreed. Edges and relays that replicate this
-    /// part of the state must get the same one.
-    pub fn agree(&self, part: SnapshotScope, checksum: Checksum) {
-        self.agreed_on(part).send_replace(Some(checksum));
+    /// Publishes a checksum on which the servers have agreed.
+    pub fn agree(&self, checksum: Checksum) {
+        self.shared.agreed.send_replace(Some(checksum));
     }
 
     /// Returns a channel that changes when the servers have agreed on a checksum.
-    pub fn agreed(&self, part: SnapshotScope) -> watch::Receiver<Option<Checksum>> {
-        self.agreed_on(part).subscribe()
+    pub fn agreed(&self) -> watch::Receiver<Option<Checksum>> {
+        self.shared.agreed.subscribe()
     }
 
-    fn agreed_on(&self, part: SnapshotScope) -> &watch::Sender<Option<Checksum>> {
-        match part {
-            SnapshotScope::Catalog => &self.shared.agreed_catalog,
-            SnapshotScope::Shared | SnapshotScope::Server => &self.shared.agreed,
-        }
+    /// Returns the subscriptions to views, for replication to agents with policies.
+    pub fn views(&self) -> &ViewSubscriptions {
+        &self.shared.views
     }
 
     /// Returns the ranges of keys that something on this agent is subscribed to.
@@ -198,20 +196,31 @@ impl Writer {
 
     fn apply_published(&mut self, entry: Published) {
         self.touched.extend(self.state.apply_changes(&entry.changes));
-        // Without a receiver the checkpoint would only keep a whole state in memory.
-        if entry.changes.is_checkpoint() && self.shared.checkpoint.receiver_count() > 0 {
-            self.shared.checkpoint.send_replace(Some(Arc::new(self.state.clone())));
+        if entry.changes.is_checkpoint() {
+            self.checkpoint();
         }
         self.pending.push(Arc::new(entry));
+    }
+
+    /// Has the checksum of the current state computed.
+    pub fn checkpoint(&self) {
+        // Without a receiver the checkpoint would only keep a whole state in memory.
+        if self.shared.checkpoint.receiver_count() > 0 {
+            self.shared.checkpoint.send_replace(Some(Arc::new(self.state.clone())));
+        }
+    }
+
+    /// Applies the changes of this agent's view, and shows them to readers.
+    pub fn apply_view_changes(&mut self, changes: ViewChanges) {
+        self.touched.extend(self.state.apply_view_changes(changes));
+        self.show(&[]);
     }
 
     /// Replaces the keys that this edge holds, if its policies restrict them, and shows them to
     /// readers. The log position stays the same.
     pub fn hold_keys(&mut self, held: &HeldKeys) {
         self.touched.extend(self.state.hold_keys(held));
-        let now = self.state.revision();
-        self.shared.root.store(Arc::new(self.state.clone()));
-        self.shared.topics.wake(std::mem::take(&mut self.touched), now, now);
+        self.show(&[]);
     }
 
     /// Stops keeping recent changes. For a replica from which no agent replicates.
@@ -225,17 +234,22 @@ impl Writer {
             return;
         }
         let pending = std::mem::take(&mut self.pending);
-        let before = self.shared.root.load_full();
-        let lineage = before.identity().lineage;
+        let lineage = self.shared.root.load().identity().lineage;
         if lineage != self.state.identity().lineage && lineage != 0 {
             // The state was restored: receivers need a snapshot, and all subscribers read again.
             return self.install(self.state.clone());
         }
-        let before = before.revision();
-        self.shared.root.store(Arc::new(self.state.clone()));
+        self.show(&pending);
+    }
+
+    /// Shows readers the state, and wakes the subscribers. `entries` have led to it.
+    fn show(&mut self, entries: &[Arc<Published>]) {
+        let state = Arc::new(self.state.clone());
+        let before = self.shared.root.swap(state.clone()).revision();
         if self.keeps_tail {
-            self.shared.feed.push(&pending);
+            self.shared.feed.push(entries);
         }
+        self.shared.views.advance(&state);
         self.shared.applied.send_replace(self.state.applied());
         let touched = std::mem::take(&mut self.touched);
         self.shared.topics.wake(touched, before, self.state.revision());
@@ -247,7 +261,9 @@ impl Writer {
         self.pending.clear();
         self.touched.clear();
         self.state = state;
-        let before = self.shared.root.swap(Arc::new(self.state.clone())).revision();
+        let state = Arc::new(self.state.clone());
+        let before = self.shared.root.swap(state.clone()).revision();
+        self.shared.views.replace(&state);
         self.shared.feed.reset(self.state.applied());
         self.shared.applied.send_replace(self.state.applied());
         self.shared.topics.wake_all(before, self.state.revision());

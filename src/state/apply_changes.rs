@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use imbl::OrdMap;
-
 use crate::access::{EncryptedSecret, PasswordHash};
-use crate::model::{AclId, LeaseId, Member, NodeId, Revision, TokenId};
+use crate::model::{AclId, LeaseId, Revision, TokenId};
 
 use super::State;
 use super::change::{Change, Changes};
@@ -16,14 +14,9 @@ use super::mvcc::history_query::HistoryEvent;
 use super::mvcc::quota_usage;
 use super::mvcc::recent_revisions::RecentRevisions;
 use super::rows::{Key, KeyRow, TokenRow, Tombstone};
+use super::snapshot::head::Head;
 use super::topic::{Topic, Touch};
-
-fn put_member(table: &mut OrdMap<NodeId, Arc<Member>>, id: NodeId, member: Option<&Member>) {
-    match member {
-        Some(member) => table.insert(id, Arc::new(member.clone())),
-        None => table.remove(&id),
-    };
-}
+use super::view::ViewChanges;
 
 impl State {
     /// Applies the changes of one log entry and returns the topics that they touched. Servers and
@@ -56,6 +49,21 @@ impl State {
         touch.topics
     }
 
+    /// Applies the changes of this agent's view, and returns the topics that they touched.
+    pub fn apply_view_changes(&mut self, changes: ViewChanges) -> BTreeSet<Topic> {
+        let ViewChanges { head, rows, service_indexes, node_indexes } = changes;
+        let Head { applied, stamp, index, revision, .. } = head;
+        let topics = self.apply_changes(&Changes { applied, stamp, index, revision, rows });
+        head.apply_to(self);
+        for (name, indexes) in service_indexes {
+            self.catalog.load_service_indexes(&name, indexes);
+        }
+        for (name, indexes) in node_indexes {
+            self.catalog.load_node_indexes(&name, indexes);
+        }
+        topics
+    }
+
     /// Returns the key events of the changes, with the previous rows. With a history the previous
     /// rows are omitted, because the history looks them up itself.
     fn history_events(&self, changes: &Changes) -> Vec<HistoryEvent> {
@@ -76,14 +84,7 @@ impl State {
                 self.identity = identity.clone();
                 touch.topics.insert(Topic::Members);
             }
-            Change::Member(id, member) => {
-                put_member(&mut self.members, *id, member.as_ref());
-                touch.topics.insert(Topic::Members);
-            }
-            Change::Lost(id, member) => {
-                put_member(&mut self.lost, *id, member.as_ref());
-                touch.topics.insert(Topic::Members);
-            }
+            Change::Member(..) | Change::Lost(..) => self.apply_member(change, touch),
             Change::Key(key, row) => {
                 self.apply_key(key, row.as_ref());
                 touch.topics.insert(Topic::Key(key.clone()));
@@ -138,6 +139,25 @@ impl State {
         }
     }
 
+    /// Stores or removes a member or a lost member. An agent is both while it changes between them.
+    fn apply_member(&mut self, change: &Change, touch: &mut Touch) {
+        let (table, id, member) = match change {
+            Change::Member(id, member) => (&mut self.members, *id, member),
+            Change::Lost(id, member) => (&mut self.lost, *id, member),
+            _ => return,
+        };
+        let old = match member {
+            Some(member) => table.insert(id, Arc::new(member.clone())),
+            None => table.remove(&id),
+        };
+        if let Some(old) = old {
+            self.agent_names.remove(&(old.name.folded(), id));
+        }
+        let rows = self.members.get(&id).into_iter().chain(self.lost.get(&id));
+        self.agent_names.extend(rows.map(|row| (row.name.folded(), id)));
+        touch.topics.insert(Topic::Members);
+    }
+
     /// Stores or removes a join token. Edges store none, even if they receive one.
     fn apply_token(&mut self, id: TokenId, row: Option<&TokenRow>) {
         match row.filter(|_| self.history.is_some()) {
@@ -154,7 +174,7 @@ impl State {
                     Some(policies) => self.member_policies.insert(*id, policies.clone()),
                     None => self.member_policies.remove(id),
                 };
-                touch.topics.insert(Topic::Members);
+                touch.topics.extend([Topic::Members, Topic::Policies(*id)]);
             }
             Change::TokenPolicies(id, Some(policies)) if self.history.is_some() => {
                 self.token_policies.insert(*id, policies.clone());

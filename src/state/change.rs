@@ -77,7 +77,7 @@ pub enum Change {
     Secret(AclId, Option<EncryptedSecret>),
     /// A former member that may rejoin with its certificate, or `None` if it no longer may.
     Lost(NodeId, Option<Member>),
-    /// The policies that say which keys an edge may hold; `None` if it may hold all. Sent from
+    /// The policies that say what an edge may hold; `None` if it may hold all. Sent from
     /// feature level 3 on.
     MemberPolicies(NodeId, Option<Arc<[AclId]>>),
     /// The policies that a join token gives to the edges that join with it. Servers only; not
@@ -103,24 +103,10 @@ impl Changes {
                     | Change::TokenPolicies(..)
             )
         };
-        self.without(is_secret)
-    }
-
-    /// Returns the changes that are replicated to edges with policies: those of `shared`, without
-    /// the ones that name a key.
-    pub fn catalog(&self) -> Cow<'_, Changes> {
-        let names_key = |change: &Change| matches!(change, Change::Key(..) | Change::LockDelay(..));
-        match self.shared() {
-            Cow::Borrowed(shared) => shared.without(names_key),
-            Cow::Owned(shared) => Cow::Owned(shared.without(names_key).into_owned()),
-        }
-    }
-
-    fn without(&self, excluded: impl Fn(&Change) -> bool) -> Cow<'_, Changes> {
-        if !self.rows.iter().any(&excluded) {
+        if !self.rows.iter().any(is_secret) {
             return Cow::Borrowed(self);
         }
-        let rows = self.rows.iter().filter(|row| !excluded(row)).cloned().collect();
+        let rows = self.rows.iter().filter(|row| !is_secret(row)).cloned().collect();
         Cow::Owned(Changes { rows, ..*self })
     }
 

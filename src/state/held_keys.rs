@@ -13,7 +13,6 @@ use crate::model::{AclId, KeyRange, NodeId, Revision, TokenId, limits};
 use super::State;
 use super::mvcc::quota_usage;
 use super::rows::{Key, KeyRow};
-use super::snapshot::format::SnapshotScope;
 
 /// The ranges that an edge has asked for, each with the servers' decision.
 pub(super) type Grants = BTreeMap<KeyRange, KeyGrant>;
@@ -28,7 +27,7 @@ pub enum KeyGrant {
     TooLarge,
 }
 
-/// Why an agent cannot tell which keys a range has.
+/// Why an agent cannot tell which keys a range has, or whether a service or a node exists.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotHeld {
     #[error("{0} has not arrived from the servers yet")]
@@ -63,6 +62,12 @@ impl HeldKeys {
         self.grants.is_empty()
     }
 
+    /// Returns whether a range that was held before is not held any more.
+    pub fn lacks_range_of(&self, before: &HeldKeys) -> bool {
+        let mut held = before.grants.iter().filter(|(_, grant)| **grant == KeyGrant::Held);
+        held.any(|(range, grant)| self.grants.get(range) != Some(grant))
+    }
+
     /// Returns a checksum, by which a server finds out whether an edge has these keys.
     pub fn checksum(&self) -> u32 {
         match postcard::to_stdvec(&(&self.grants, &self.rows)) {
@@ -73,29 +78,9 @@ impl HeldKeys {
 }
 
 impl State {
-    /// Returns the part of the state that an agent may replicate. Fails closed: an agent that is
-    /// not known gets no keys.
-    pub fn scope_of(&self, id: NodeId) -> SnapshotScope {
-        let is_known = self.members.contains_key(&id) || self.lost.contains_key(&id);
-        match self.member_policies.contains_key(&id) {
-            false if is_known => SnapshotScope::Shared,
-            _ => SnapshotScope::Catalog,
-        }
-    }
-
-    /// Returns the part of the state that this agent replicates.
-    pub fn scope(&self) -> SnapshotScope {
-        if self.holds_all_keys() { SnapshotScope::Shared } else { SnapshotScope::Catalog }
-    }
-
-    /// Returns the policies that restrict the keys of an edge, if it has any.
+    /// Returns the policies that restrict what an edge holds, if it has any.
     pub fn policies_of(&self, id: NodeId) -> Option<&Arc<[AclId]>> {
         self.member_policies.get(&id)
-    }
-
-    /// Returns true if the keys of any edge are restricted.
-    pub fn restricts_edges(&self) -> bool {
-        !self.member_policies.is_empty()
     }
 
     /// Returns the policies of a join token, if it has any and this is a server's state.

@@ -23,6 +23,7 @@ mod snapshot;
 mod topic;
 mod txn_consul;
 mod txn_etcd;
+mod view;
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +34,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::access::{Acl, EncryptedSecret, PasswordHash, UserTable};
 use crate::model::{
-    AclId, Applied, ClusterTime, Index, LeaseId, Member, NodeId, Revision, TokenId,
+    AclId, Applied, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId,
 };
 
 use catalog::Catalog;
@@ -77,6 +78,7 @@ pub use txn_consul::{
     CheckPut, ConsulTxnOp, ConsulTxnResult, KeyOp, KeyPut, OpError, OpFailure, RowOp, Shown,
 };
 pub use txn_etcd::{Compare, Relation, Target, Txn, TxnAnswer, TxnDone, TxnOp};
+pub use view::{StateDiff, View, ViewChanges};
 
 /// The highest feature level that this build supports. All servers must evaluate a command alike,
 /// so a change to the decisions of `State::apply` takes effect only from a new level on.
@@ -95,6 +97,8 @@ pub struct State {
     members: OrdMap<NodeId, Arc<Member>>,
     /// Edges and relays that were removed from the members because they failed. They may rejoin.
     lost: OrdMap<NodeId, Arc<Member>>,
+    /// Derived: the names of the members and of the lost ones.
+    agent_names: OrdSet<(Folded, NodeId)>,
     keys: OrdMap<Key, Arc<KeyRow>>,
     tombstones: OrdMap<Key, Tombstone>,
     leases: OrdMap<LeaseId, LeaseRow>,
@@ -108,9 +112,11 @@ pub struct State {
     keys_size: u64,
     accounts: UserTable,
     acl: Acl,
-    /// The policies that say which keys an edge may hold. An edge without any may hold all.
+    /// The policies that say what an edge may hold. An edge without any may hold all.
     member_policies: OrdMap<NodeId, Arc<[AclId]>>,
-    /// On an edge with policies: the ranges that it has asked for.
+    /// On an edge with policies: the part of the state that it replicates.
+    view: Option<Arc<View>>,
+    /// On an edge with policies: the ranges of keys that it has asked for.
     held: Option<HeldRanges>,
     /// Derived: the keys attached to each lease.
     lease_keys: OrdMap<LeaseId, OrdSet<Key>>,
@@ -152,6 +158,7 @@ impl State {
             identity: Identity::default(),
             members: OrdMap::new(),
             lost: OrdMap::new(),
+            agent_names: OrdSet::new(),
             keys: OrdMap::new(),
             tombstones: OrdMap::new(),
             leases: OrdMap::new(),
@@ -165,12 +172,13 @@ impl State {
             accounts: UserTable::default(),
             acl: Acl::default(),
             member_policies: OrdMap::new(),
+            view: None,
             held: None,
             lease_keys: OrdMap::new(),
             deletions: OrdSet::new(),
             history: match part {
                 SnapshotScope::Server => Some(History::default()),
-                SnapshotScope::Shared | SnapshotScope::Catalog => None,
+                SnapshotScope::Shared => None,
             },
             recent: RecentRevisions::default(),
             recent_changes: RecentChanges::default(),
@@ -224,7 +232,7 @@ impl State {
 
     /// Returns the member with this name, ignoring case.
     pub fn member_named(&self, name: &str) -> Option<&Arc<Member>> {
-        self.members.values().find(|m| m.name.as_str().eq_ignore_ascii_case(name))
+        self.ids_named(&Folded::new(name)).find_map(|id| self.member(id))
     }
 
     /// Returns a former member that was removed because it failed, and that may rejoin. Its URLs
@@ -235,7 +243,21 @@ impl State {
 
     /// Returns a former member by its name, which no current member has.
     pub fn lost_member_named(&self, name: &str) -> Option<&Arc<Member>> {
-        self.lost.values().find(|m| m.name.as_str().eq_ignore_ascii_case(name))
+        self.ids_named(&Folded::new(name)).find_map(|id| self.lost_member(id))
+    }
+
+    /// Returns a member, or a former one that may rejoin.
+    pub fn agent(&self, id: NodeId) -> Option<&Arc<Member>> {
+        self.member(id).or_else(|| self.lost_member(id))
+    }
+
+    fn agent_named(&self, name: &Folded) -> Option<&Arc<Member>> {
+        self.ids_named(name).find_map(|id| self.agent(id))
+    }
+
+    fn ids_named(&self, name: &Folded) -> impl Iterator<Item = NodeId> {
+        let from_name = self.agent_names.range((name.clone(), NodeId(0))..);
+        from_name.take_while(move |(known, _)| known == name).map(|(_, id)| *id)
     }
 
     /// Returns the lease, if it was granted and hasn't ended.
@@ -293,10 +315,12 @@ impl State {
         self.passwords.get(user)
     }
 
-    /// Flips a bit, as a memory error would. Tests of the comparison of checksums need it.
+    /// Flips a bit of a key or a node, as a memory error would. For tests of the checksums.
     pub fn corrupt(&mut self, key: &[u8]) {
         if let Some(row) = self.keys.get_mut(key) {
             Arc::make_mut(row).flags ^= 1;
+        } else if let Some(node) = self.catalog.nodes.get_mut(&*String::from_utf8_lossy(key)) {
+            Arc::make_mut(&mut node.row).create ^= 1;
         }
     }
 

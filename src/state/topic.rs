@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::model::{Folded, Index};
+use crate::model::{Folded, Index, NodeId};
 
 use super::mvcc::range::KeyRange;
 
@@ -47,6 +47,8 @@ pub enum Topic {
     Presences,
     /// The members of the cluster and its settings.
     Members,
+    /// Which policies a member has.
+    Policies(NodeId),
     /// The granted leases, without the keys attached to them.
     Leases,
     /// The sessions. Its index is `State::sessions_index`.

@@ -72,6 +72,22 @@ impl Restricted {
     fn manager(&self) -> Client {
         self.server.client().with_token(&self.manager)
     }
+
+    /// Replaces the rules of the edge's policy.
+    fn set_rules(&self, rules: &str) {
+        let id = self.manager().get("/v1/acl/policy/name/web").unwrap().json()["ID"].clone();
+        let path = format!("/v1/acl/policy/{}", id.as_str().unwrap());
+        let policy = json!({ "Name": "web", "Rules": rules }).to_string();
+        assert_eq!(self.manager().put(&path, policy).unwrap().status, 200);
+    }
+
+    /// Registers an instance with a tag, on the node `host-SERVICE`.
+    fn register(&self, service: &str, tag: &str) {
+        let node = format!("host-{service}");
+        let service = json!({ "Service": service, "Port": 1, "Tags": [tag] });
+        let entry = json!({ "Node": node, "Address": "127.0.0.9", "Service": service }).to_string();
+        assert_eq!(self.manager().put("/v1/catalog/register", entry).unwrap().status, 200);
+    }
 }
 
 /// Returns whether the memory of a process contains a text.
@@ -95,6 +111,13 @@ fn memory_has(agent: &Agent, text: &str) -> bool {
         let address = |text| u64::from_str_radix(text, 16).unwrap();
         (address(from)..address(to)).step_by(PIECE).any(&mut has)
     })
+}
+
+fn wait_until_wiped(agent: &Agent, text: &str) {
+    eventually("the text has left the memory", SOON, || match memory_has(agent, text) {
+        true => Err(text.to_owned()),
+        false => Ok(()),
+    });
 }
 
 #[test]
@@ -259,13 +282,8 @@ fn a_template_gets_the_keys_that_it_reads_and_keeps_its_file_when_they_are_withd
     }
     server.resume();
     // The policy allows something else from now on.
-    let id = manager.get("/v1/acl/policy/name/web").unwrap().json()["ID"].clone();
-    let id = id.as_str().unwrap();
-    let policy = json!({ "Name": "web", "Rules": r#"key "other" { policy = "read" }"# });
-    assert_eq!(
-        manager.put(&format!("/v1/acl/policy/{id}"), policy.to_string()).unwrap().status,
-        200
-    );
+    assert!(memory_has(edge, "red-77aa"));
+    agents.set_rules(r#"key "other" { policy = "read" }"#);
     eventually("both templates say why", SOON, || match board() {
         board if board.matches(denied).count() == 2 => Ok(()),
         board => Err(board),
@@ -273,4 +291,91 @@ fn a_template_gets_the_keys_that_it_reads_and_keeps_its_file_when_they_are_withd
     assert_eq!(text("own"), "color red-77aa", "the file stays");
     let keys = edge.client().get("/status").unwrap().json()["keys"].clone();
     assert_eq!(keys, json!(0), "nothing is held any more");
+    wait_until_wiped(edge, "red-77aa");
+    wait_until_wiped(edge, "blue-5e1f");
+}
+
+#[test]
+fn an_edge_holds_the_services_of_its_policies_and_a_server_answers_for_the_others() {
+    let agents = Restricted::start();
+    let (there, edge) = (agents.manager(), &agents.edge);
+    let here = there.at(&edge.spec.place.http());
+    agents.set_rules(r#"service "api" { policy = "read" }"#);
+    agents.register("api", "shown-41d0");
+    agents.register("billing", "hidden-93fe");
+    let first = here.get("/v1/health/service/api").unwrap();
+    assert!(memory_has(edge, "shown-41d0"));
+    assert!(!memory_has(edge, "hidden-93fe") && !memory_has(edge, "host-billing"));
+    assert_eq!(here.get("/status").unwrap().json()["holds_whole_catalog"], false);
+
+    // The edge has the instances on its own node, but these are not the whole service.
+    let own = here.put("/v1/agent/service/register", r#"{"Name": "billing", "Port": 2}"#);
+    assert_eq!(own.unwrap().status, 200);
+    assert_eq!(here.get("/v1/agent/services").unwrap().json()["billing"]["Port"], 2);
+    assert_eq!(there.put("/v1/session/create", "{}").unwrap().status, 200);
+    for path in [
+        "/v1/health/service/api",
+        "/v1/catalog/service/api",
+        "/v1/health/service/billing",
+        "/v1/health/service/none",
+        "/v1/catalog/services",
+        "/v1/catalog/nodes",
+        "/v1/catalog/node/host-billing",
+        "/v1/health/state/any",
+        "/v1/session/list",
+    ] {
+        let [here, there] = [&here, &there].map(|client| client.get(path).unwrap());
+        assert_eq!((here.status, here.text()), (200, there.text()), "{path}");
+        assert_eq!(here.header("x-consul-index"), there.header("x-consul-index"), "{path}");
+    }
+    let as_app = edge.client().with_token(&agents.app).get("/v1/health/service/billing");
+    assert_eq!(as_app.unwrap().json(), json!([]), "the caller's token decides");
+
+    agents.server.pause();
+    assert_eq!(here.get("/v1/health/service/api?stale").unwrap().text(), first.text());
+    agents.server.resume();
+    agents.set_rules("");
+    wait_until_wiped(edge, "shown-41d0");
+    wait_until_wiped(edge, "hidden-93fe");
+}
+
+#[test]
+fn dns_upstreams_and_templates_do_not_take_a_denied_service_for_a_missing_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("out");
+    let agents = Restricted::launch(|spec| {
+        let (ip, file) = (spec.place.0, file.display());
+        let yaml = format!(
+            "upstreams: [{{ service: api, listen: '{ip}:9001', protocol: http }}]\n\
+             templates: [{{ contents: '{{{{ service(\"api\") | length }}}}', destination: {file} }}]"
+        );
+        if spec.server { spec } else { spec.with(&yaml) }
+    });
+    let ip = agents.edge.spec.place.0;
+    let here = agents.manager().at(&agents.edge.spec.place.http());
+    let shows = |expected: &str, text: &dyn Fn() -> Result<String, String>| {
+        eventually(expected, SOON, || {
+            text().and_then(|text| match text.contains(expected) {
+                true => Ok(()),
+                false => Err(text),
+            })
+        });
+    };
+    let dig = |name: &str| run("dig", &[&format!("@{ip}"), "-p", "8600", name]);
+    agents.register("api", "v1");
+    agents.set_rules(r#"service_prefix "a" { policy = "read" }"#);
+    agents.edge.wait_ready();
+    let token = json!({ "Token": agents.manager }).to_string();
+    assert_eq!(here.put("/v1/agent/token/dns", token).unwrap().status, 200);
+    shows("127.0.0.9", &|| dig("api.service.remora"));
+    shows("NXDOMAIN", &|| dig("absent.service.remora"));
+
+    agents.set_rules("");
+    for name in ["api.service.remora", "host-api.node.remora", "-x127.0.0.9"] {
+        shows("REFUSED", &|| dig(name));
+    }
+    let denied = "do not let it read the service";
+    shows(denied, &|| Ok(here.at(&format!("{ip}:9001")).get("/")?.text()));
+    shows(&format!(r#"{denied} \"api\""#), &|| Ok(here.get("/status")?.text()));
+    assert_eq!(fs::read_to_string(&file).unwrap(), "1", "the file stays");
 }

@@ -74,6 +74,7 @@ impl HealthChanges {
                 let at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
                 self.record(&before, &state, &at.into());
                 before = state.catalog_only();
+                drop(state);
                 sleep(PACE).await;
             }
         }

@@ -64,9 +64,10 @@ pub(super) async fn wait(
     }
     let missing = match (core.readiness_gates.shut().first(), waiting) {
         (Some(gate), _) => format!("the agent is not {}{}", gate.name(), reason(core, *gate)),
-        (None, Some(Need::Service(service))) => {
-            format!("service {service} has no healthy instance")
-        }
+        (None, Some(Need::Service(service))) => match cluster.snapshot().require_service(service) {
+            Ok(()) => format!("service {service} has no healthy instance"),
+            Err(why) => why.to_string(),
+        },
         (None, Some(Need::Address(address))) => format!("{address} accepts no connection"),
         (None, None) => "the agent was not ready".to_owned(),
     };

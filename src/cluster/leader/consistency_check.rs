@@ -101,18 +101,14 @@ pub async fn run(
     while checkpoints.changed().await.is_ok() {
         let Some(state) = server.replica.take_checkpoint() else { continue };
         let at = state.applied();
-        let summed = run_blocking(move || (sum(&state), sum_of_catalog(&state))).await;
-        let Ok((sum, catalog)) = summed else { continue };
+        let Ok(sum) = run_blocking(move || sum(&state)).await else { continue };
         let verdict =
             compare_with_leader(server, ChecksumReport { id: server.id(), at, sum }).await;
         tracing::debug!(at = at.index, ?verdict, "compared the servers' checksums");
         let differ = matches!(verdict, ChecksumVerdict::Odd(_) | ChecksumVerdict::Split);
         replicas_differ.set(i64::from(differ));
         if verdict.is_for(server.id()) {
-            server.replica.agree(SnapshotScope::Shared, Checksum { at, sum: sum.shared });
-            if let Some(sum) = catalog {
-                server.replica.agree(SnapshotScope::Catalog, Checksum { at, sum });
-            }
+            server.replica.agree(Checksum { at, sum: sum.shared });
         }
         match verdict {
             ChecksumVerdict::Odd(ids) if ids.contains(&server.id()) => {
@@ -157,12 +153,6 @@ fn sum(state: &Arc<State>) -> StateChecksum {
         shared: state.checksum(SnapshotScope::Shared),
         server: state.checksum(SnapshotScope::Server),
     }
-}
-
-/// Returns the checksum for edges whose policies restrict their keys, if there are any. It is right
-/// if the checksum of the whole state is.
-fn sum_of_catalog(state: &State) -> Option<u32> {
-    state.restricts_edges().then(|| state.checksum(SnapshotScope::Catalog))
 }
 
 fn list(ids: &[NodeId]) -> String {

@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::model::{Applied, limits};
+use crate::lifecycle::wipe_freed_memory;
+use crate::model::{Applied, NodeId, limits};
 use crate::replica::{Replica, Writer};
-use crate::state::{Change, Changes, CommandRejected, Decoder, HeldKeys, SnapshotScope, State};
+use crate::state::{
+    Change, Changes, CommandRejected, Decoder, HeldKeys, SnapshotScope, State, ViewChanges,
+};
 
 use super::checksum::ChecksumComparison;
 use super::messages::{BadFrame, ReplicationFrame, ReplicationRequest, UpstreamStatus};
@@ -25,6 +28,9 @@ pub(super) enum StreamError {
     /// This agent's checksum differs from that of the servers.
     #[error("this agent's state differs from that of the servers")]
     Differs,
+    /// The new view was applied. The buffers of the connection still have rows of the old one.
+    #[error("this agent's rights have changed: it drops what it may no longer read")]
+    RightsChanged,
     /// The snapshot or the change was not applied.
     #[error("{}", CommandRejected::Outdated { spoken: *spoken, current: *current })]
     Outdated { spoken: u32, current: u32 },
@@ -32,8 +38,8 @@ pub(super) enum StreamError {
 
 pub(super) struct StreamApplier {
     writer: Writer,
-    /// A partly received snapshot, and the number of missing bytes.
-    arriving: Option<(Decoder, u64)>,
+    /// A partly received snapshot, the number of missing bytes, and whose view it is.
+    arriving: Option<(Decoder, u64, Option<NodeId>)>,
     /// The last stream did not fit this agent's state: the next one must begin with a snapshot.
     anew: bool,
     /// Whether this agent forwards the changes to others.
@@ -84,7 +90,8 @@ impl StreamApplier {
         let state = self.writer.state();
         let identity = state.identity();
         let (cluster, lineage) = (identity.cluster, identity.lineage);
-        let (applied, anew, relay) = (state.applied(), self.anew, self.relay);
+        let anew = self.anew || state.view().is_some();
+        let (applied, relay) = (state.applied(), self.relay);
         ReplicationRequest { cluster, lineage, applied, anew, relay }
     }
 
@@ -112,19 +119,16 @@ impl StreamApplier {
             ReplicationFrame::Declined(why) => return Err(StreamError::Declined(why)),
             ReplicationFrame::Agreed(checksum) => {
                 self.comparison.hear(checksum);
+                if self.writer.state().view().is_some() {
+                    self.writer.checkpoint();
+                }
                 // For the agents that replicate from this one.
-                self.writer.replica().agree(self.writer.state().scope(), checksum);
-            }
-            ReplicationFrame::AgreedCatalog(checksum) => {
-                self.writer.replica().agree(SnapshotScope::Catalog, checksum);
+                self.writer.replica().agree(checksum);
             }
             ReplicationFrame::Behind(applied) => return Err(StreamError::Behind(applied.index)),
-            ReplicationFrame::Snapshot(length) => {
-                self.expect_snapshot(SnapshotScope::Shared, length)?;
-            }
-            ReplicationFrame::Catalog(length) => {
-                self.expect_snapshot(SnapshotScope::Catalog, length)?;
-            }
+            ReplicationFrame::Snapshot(length) => self.expect_snapshot(length, None)?,
+            ReplicationFrame::View(length, agent) => self.expect_snapshot(length, Some(agent))?,
+            ReplicationFrame::ViewChanges(changes) => self.take_view_changes(*changes)?,
             ReplicationFrame::Chunk(chunk) => self.take_chunk(&chunk)?,
             ReplicationFrame::Changes(all) => {
                 for encoded in all {
@@ -136,16 +140,16 @@ impl StreamApplier {
         Ok(None)
     }
 
-    fn expect_snapshot(&mut self, part: SnapshotScope, length: u64) -> Result<(), StreamError> {
+    fn expect_snapshot(&mut self, length: u64, view: Option<NodeId>) -> Result<(), StreamError> {
         if length > limits::SNAPSHOT as u64 {
             return Err(BadFrame("a snapshot that is too large").into());
         }
-        self.arriving = Some((Decoder::new(part), length));
+        self.arriving = Some((Decoder::new(SnapshotScope::Shared), length, view));
         Ok(())
     }
 
     fn take_chunk(&mut self, chunk: &[u8]) -> Result<(), StreamError> {
-        let Some((mut decoder, missing)) = self.arriving.take() else {
+        let Some((mut decoder, missing, view)) = self.arriving.take() else {
             return Err(BadFrame("a chunk of no snapshot").into());
         };
         let Some(missing) = missing.checked_sub(chunk.len() as u64) else {
@@ -153,15 +157,20 @@ impl StreamApplier {
         };
         decoder.push(chunk)?;
         if missing > 0 {
-            self.arriving = Some((decoder, missing));
+            self.arriving = Some((decoder, missing, view));
             return Ok(());
         }
         let state = decoder.finish()?;
-        self.install(state)
+        let Some(agent) = view else { return self.install(state) };
+        let state = state.into_view(agent).ok_or(BadFrame("a view without policies"))?;
+        wipe_freed_memory();
+        let has_changed = self.state().is_bootstrapped() && self.state().view() != state.view();
+        self.install(state)?;
+        if has_changed { Err(StreamError::RightsChanged) } else { Ok(()) }
     }
 
     /// Replaces the state with a snapshot. Within one lineage the state never goes back.
-    fn install(&mut self, state: State) -> Result<(), StreamError> {
+    fn install(&mut self, mut state: State) -> Result<(), StreamError> {
         self.speaks(state.identity().level)?;
         let (old, new) = (self.writer.state(), &state);
         let same = (old.identity().cluster, old.identity().lineage)
@@ -170,12 +179,21 @@ impl StreamApplier {
             return Err(StreamError::Behind(new.applied().index));
         }
         let held = self.writer.state().held_keys().filter(|_| same && !state.holds_all_keys());
-        self.writer.install(state);
         if let Some(held) = held {
-            self.writer.hold_keys(&held);
+            state.hold_keys(&held);
         }
+        self.writer.install(state);
         self.comparison.begin();
         self.anew = false;
+        Ok(())
+    }
+
+    fn take_view_changes(&mut self, changes: ViewChanges) -> Result<(), StreamError> {
+        if self.state().view().is_none() || changes.applied() < self.state().applied() {
+            return Err(BadFrame("changes of a view that this agent does not have").into());
+        }
+        self.speaks(changes.level())?;
+        self.writer.apply_view_changes(changes);
         Ok(())
     }
 

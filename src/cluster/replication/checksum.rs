@@ -4,6 +4,7 @@ use tokio::sync::watch;
 
 use crate::lifecycle::run_blocking;
 use crate::replica::{Checksum, Replica};
+use crate::state::SnapshotScope;
 use crate::telemetry::Counter;
 
 /// The checksums of this agent and of the servers, which arrive in any order.
@@ -61,7 +62,7 @@ pub(super) async fn sum_up(replica: Replica, own: watch::Sender<Option<Checksum>
     while checkpoints.changed().await.is_ok() {
         let Some(state) = replica.take_checkpoint() else { continue };
         let at = state.applied();
-        if let Ok(sum) = run_blocking(move || state.checksum(state.scope())).await {
+        if let Ok(sum) = run_blocking(move || state.checksum(SnapshotScope::Shared)).await {
             own.send_replace(Some(Checksum { at, sum }));
         }
     }

@@ -42,12 +42,13 @@ pub async fn changed_keys(
     timeout(BEHIND, replica.wait_for(seen)).await.map_err(behind)?;
     // Subscribe before anything is read, so that no change is missed.
     let ranges = asked.iter().cloned().map(Topic::Range);
-    let mut watch = replica.watch(ranges.chain([Topic::Acl, Topic::Members]));
+    let mut watch = replica.watch(ranges.chain([Topic::Acl, Topic::Policies(edge)]));
     let deadline = Instant::now() + WAIT;
     loop {
         let is_over = Instant::now() >= deadline;
         let state = replica.snapshot();
         let (index, keys) = (state.applied().index, state.readable_keys(edge, asked));
+        drop(state);
         if keys.checksum() != held {
             return Ok((index, FollowedKeys::Changed(keys)));
         }
@@ -71,9 +72,10 @@ impl KeyFollower {
         let mut members = self.replica.watch([Topic::Members]);
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         let mut seen = 0;
+        let own_pool = || self.edge.pool.with_network(self.edge.pool.network().clone());
+        let mut pool = own_pool();
         loop {
-            let state = self.replica.snapshot();
-            let Some(mut held) = state.held_keys() else {
+            let Some(mut held) = self.replica.snapshot().held_keys() else {
                 // A new state wakes all subscribers.
                 members.changed().await;
                 continue;
@@ -87,10 +89,10 @@ impl KeyFollower {
                 }
                 continue;
             }
-            seen = state.applied().index.max(seen);
+            seen = self.replica.snapshot().applied().index.max(seen);
             let request = PeerRequest::FollowKeys { asked, held: held.checksum(), seen };
             let answer = tokio::select! {
-                answer = self.edge.ask_server(&request, ANSWER) => answer,
+                answer = self.edge.ask_server_on(&pool, &request, ANSWER) => answer,
                 _ = subscriptions.changed() => continue,
             };
             let Some(PeerResponse::Keys(index, keys)) = answer else {
@@ -99,7 +101,13 @@ impl KeyFollower {
             };
             seen = index;
             let keys = match keys {
-                FollowedKeys::Changed(keys) => keys,
+                FollowedKeys::Changed(keys) => {
+                    if keys.lacks_range_of(&held) {
+                        // The buffers of the connection still have the keys that came over it.
+                        pool = own_pool();
+                    }
+                    keys
+                }
                 FollowedKeys::Unchanged(revision) => {
                     held.revision = revision;
                     held

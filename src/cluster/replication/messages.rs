@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Applied, NodeId};
 use crate::replica::Checksum;
-use crate::state::SnapshotScope;
+use crate::state::ViewChanges;
 
 /// Position of the receiver. `cluster` is 0 if the receiver has no state yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,31 +18,20 @@ pub struct ReplicationRequest {
     pub cluster: u128,
     pub lineage: u64,
     pub applied: Applied,
-    /// The last stream did not fit the receiver's state. It needs a snapshot that is not older than
-    /// `applied`.
+    /// The receiver has only a view, or the last stream did not fit its state. It needs a snapshot
+    /// that is not older than `applied`.
     pub anew: bool,
     /// The receiver is a relay.
     pub relay: bool,
 }
 
-/// Follows a request if the receiver's state has no keys but those that it may hold. Earlier
-/// releases neither send nor read it.
-pub(super) const HOLDS_CATALOG: &[u8] = &[1];
-
 impl ReplicationRequest {
-    pub fn encode(&self, part: SnapshotScope) -> Bytes {
-        let mut request = plain(self);
-        if part == SnapshotScope::Catalog {
-            request.extend_from_slice(HOLDS_CATALOG);
-        }
-        request.into()
+    pub fn encode(&self) -> Bytes {
+        plain(self).into()
     }
 
-    /// Returns the request, and the part of the state that the receiver has.
-    pub fn decode(bytes: &[u8]) -> Option<(ReplicationRequest, SnapshotScope)> {
-        let (request, rest) = postcard::take_from_bytes(bytes).ok()?;
-        let has_catalog = rest == HOLDS_CATALOG;
-        Some((request, if has_catalog { SnapshotScope::Catalog } else { SnapshotScope::Shared }))
+    pub fn decode(bytes: &[u8]) -> Option<ReplicationRequest> {
+        read(bytes).ok()
     }
 }
 
@@ -65,8 +54,8 @@ pub struct UpstreamStatus {
 pub(super) enum ReplicationFrame {
     /// Start of a snapshot of this many bytes, which follows in chunks.
     Snapshot(u64),
-    /// The same without keys, for an edge whose policies restrict them.
-    Catalog(u64),
+    /// The same for the view of this agent, which has policies. Sent again when its rights change.
+    View(u64, NodeId),
     Chunk(Bytes),
     /// Encoded changes, oldest first.
     Changes(Vec<Bytes>),
@@ -75,11 +64,10 @@ pub(super) enum ReplicationFrame {
     Behind(Applied),
     /// The upstream accepts no receiver now, for this reason.
     Declined(String),
-    /// Checksum of the shared state after a checkpoint, on which the servers agree.
+    /// Checksum of the shared state after a checkpoint, on which the servers agree. For an agent
+    /// with policies: that of its view, as it was last sent.
     Agreed(Checksum),
-    /// The same without keys, for a relay that has all keys and serves edges whose policies
-    /// restrict them.
-    AgreedCatalog(Checksum),
+    ViewChanges(Box<ViewChanges>),
 }
 
 /// Bytes of a snapshot in one frame.
@@ -92,8 +80,8 @@ const HEARTBEAT: u8 = 4;
 const BEHIND: u8 = 5;
 const DECLINED: u8 = 6;
 const AGREED: u8 = 7;
-const CATALOG: u8 = 8;
-const AGREED_CATALOG: u8 = 9;
+const VIEW: u8 = 10;
+const VIEW_CHANGES: u8 = 11;
 
 /// Returns the header of a frame with the changes of a single entry. It is separate so that all
 /// receivers can be sent the same bytes.
@@ -116,9 +104,9 @@ impl ReplicationFrame {
                 out.put_u8(SNAPSHOT);
                 out.put_u64_le(*length);
             }
-            ReplicationFrame::Catalog(length) => {
-                out.put_u8(CATALOG);
-                out.put_u64_le(*length);
+            ReplicationFrame::View(length, agent) => {
+                out.put_u8(VIEW);
+                out.put_slice(&plain(&(length, agent)));
             }
             ReplicationFrame::Chunk(bytes) => {
                 out.put_u8(CHUNK_OF);
@@ -147,9 +135,9 @@ impl ReplicationFrame {
                 out.put_u8(AGREED);
                 out.put_slice(&plain(checksum));
             }
-            ReplicationFrame::AgreedCatalog(checksum) => {
-                out.put_u8(AGREED_CATALOG);
-                out.put_slice(&plain(checksum));
+            ReplicationFrame::ViewChanges(changes) => {
+                out.put_u8(VIEW_CHANGES);
+                out.put_slice(&plain(changes));
             }
         }
         out.freeze()
@@ -158,13 +146,11 @@ impl ReplicationFrame {
     pub fn decode(mut bytes: Bytes) -> Result<ReplicationFrame, BadFrame> {
         let tag = bytes.try_get_u8().map_err(|_| BadFrame("an empty frame"))?;
         match tag {
-            SNAPSHOT | CATALOG => {
+            SNAPSHOT => {
                 let length = bytes.try_get_u64_le().map_err(|_| BadFrame("no length"))?;
-                Ok(match tag {
-                    CATALOG => ReplicationFrame::Catalog(length),
-                    _ => ReplicationFrame::Snapshot(length),
-                })
+                Ok(ReplicationFrame::Snapshot(length))
             }
+            VIEW => read(&bytes).map(|(length, agent)| ReplicationFrame::View(length, agent)),
             CHUNK_OF => Ok(ReplicationFrame::Chunk(bytes)),
             CHANGES => {
                 let mut all = Vec::new();
@@ -184,7 +170,7 @@ impl ReplicationFrame {
                 Ok(ReplicationFrame::Declined(String::from_utf8_lossy(&bytes).into_owned()))
             }
             AGREED => read(&bytes).map(ReplicationFrame::Agreed),
-            AGREED_CATALOG => read(&bytes).map(ReplicationFrame::AgreedCatalog),
+            VIEW_CHANGES => read(&bytes).map(ReplicationFrame::ViewChanges),
             _ => Err(BadFrame("a frame of an unknown kind")),
         }
     }

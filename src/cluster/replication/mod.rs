@@ -2,6 +2,7 @@
 
 mod apply_stream;
 mod checksum;
+mod downstream;
 mod followed_keys;
 mod local_node;
 mod messages;
@@ -11,9 +12,11 @@ mod snapshot_cache;
 #[cfg(test)]
 mod tests;
 mod upstream_selection;
+mod view_sender;
 
+pub(super) use downstream::{UpstreamState, replication_service};
 pub(super) use followed_keys::changed_keys;
 pub(super) use local_node::LocalNode;
 pub(super) use messages::UpstreamStatus;
 pub(super) use receiver::{ReplicationReceiver, Upstream};
-pub(super) use sender::{UpstreamState, replication_service};
+pub(super) use view_sender::advance_view;

@@ -186,8 +186,7 @@ impl ReplicationReceiver {
         let leader = self.upstream.borrow().as_ref().and_then(|upstream| upstream.status.leader);
         let feeds = |member: &Member| match member.role {
             Role::Server => true,
-            // A relay with policies has no keys for others.
-            Role::Relay => !state.holds_all_keys() || state.policies_of(member.id).is_none(),
+            Role::Relay => state.can_serve(state.view_of(member.id).as_ref(), me),
             Role::Edge => false,
         };
         let member_candidates = state.members().filter(|m| feeds(m) && m.id != me);
@@ -220,7 +219,7 @@ impl ReplicationReceiver {
     ) -> String {
         self.applier.begin();
         self.begun_at = None;
-        let request = self.applier.position().encode(self.applier.state().scope());
+        let request = self.applier.position().encode();
         let mut stream = match self.pool.open_stream(addr, RpcChannel::Replication, request).await {
             Ok(stream) => stream,
             Err(error) => return format!("cannot replicate from the agent at {addr}: {error}"),
@@ -266,8 +265,13 @@ impl ReplicationReceiver {
             self.applier.corrupt(key);
         }
         let taken = self.applier.take(frame).map_err(|unfit| {
-            if let StreamError::Outdated { current, .. } = unfit {
-                self.me.set_cluster_level(current);
+            match unfit {
+                StreamError::Outdated { current, .. } => self.me.set_cluster_level(current),
+                StreamError::RightsChanged => {
+                    tracing::info!("{unfit}");
+                    self.leaving = true;
+                }
+                _ => {}
             }
             unfit.to_string()
         })?;

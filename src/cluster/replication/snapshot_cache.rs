@@ -23,17 +23,13 @@ pub(super) struct SharedSnapshot {
     pub backlog: Backlog,
 }
 
-/// The last snapshot of one part of the state, for as long as a stream holds it.
+/// The last snapshot, for as long as a stream holds it.
+#[derive(Default)]
 pub(super) struct SnapshotCache {
-    part: SnapshotScope,
     last: Mutex<Weak<SharedSnapshot>>,
 }
 
 impl SnapshotCache {
-    pub fn new(part: SnapshotScope) -> SnapshotCache {
-        SnapshotCache { part, last: Mutex::default() }
-    }
-
     /// Returns a snapshot that is not older than `least`, and whose later changes are available.
     /// Concurrent callers wait for one encoding and share it.
     pub async fn take(&self, replica: &Replica, least: Applied) -> io::Result<Arc<SharedSnapshot>> {
@@ -44,8 +40,7 @@ impl SnapshotCache {
         let state = replica.snapshot();
         let mut backlog = Backlog::after(state.applied());
         let size = usize::try_from(state.live_size()).unwrap_or(usize::MAX);
-        let part = self.part;
-        let encoding = run_blocking(move || SharedSnapshot::of(&state, part));
+        let encoding = run_blocking(move || SharedSnapshot::of(&state));
         let snapshot = backlog.gather_during(replica.feed(), size, encoding).await?;
         let snapshot = Arc::new(SharedSnapshot { backlog, ..snapshot });
         *last = Arc::downgrade(&snapshot);
@@ -59,25 +54,31 @@ fn fits(known: &SharedSnapshot, replica: &Replica, least: Applied) -> bool {
         && known.backlog.reaches(replica.feed())
 }
 
-impl SharedSnapshot {
-    fn of(state: &State, part: SnapshotScope) -> SharedSnapshot {
-        // The first frame has the total length, which is known only at the end.
-        let (mut frames, mut chunk, mut length) = (vec![Bytes::new()], BytesMut::new(), 0);
-        let Ok(()) = state.encode_to(part, |piece| {
-            length += piece.len() as u64;
-            if !chunk.is_empty() && chunk.len() + piece.len() > CHUNK {
-                frames.push(ReplicationFrame::Chunk(chunk.split().freeze()).encode());
-            }
-            chunk.extend_from_slice(piece);
-            Ok::<(), Infallible>(())
-        });
-        frames.push(ReplicationFrame::Chunk(chunk.freeze()).encode());
-        if let Some(first) = frames.first_mut() {
-            *first = match part {
-                SnapshotScope::Catalog => ReplicationFrame::Catalog(length).encode(),
-                _ => ReplicationFrame::Snapshot(length).encode(),
-            };
+/// Returns the frames of a snapshot of the shared state, or of a view.
+pub(super) fn snapshot_frames(state: &State) -> Vec<Bytes> {
+    // The first frame has the total length, which is known only at the end.
+    let (mut frames, mut chunk, mut length) = (vec![Bytes::new()], BytesMut::new(), 0);
+    let Ok(()) = state.encode_to(SnapshotScope::Shared, |piece| {
+        length += piece.len() as u64;
+        if !chunk.is_empty() && chunk.len() + piece.len() > CHUNK {
+            frames.push(ReplicationFrame::Chunk(chunk.split().freeze()).encode());
         }
+        chunk.extend_from_slice(piece);
+        Ok::<(), Infallible>(())
+    });
+    frames.push(ReplicationFrame::Chunk(chunk.freeze()).encode());
+    if let Some(first) = frames.first_mut() {
+        *first = match state.view() {
+            Some(view) => ReplicationFrame::View(length, view.agent).encode(),
+            None => ReplicationFrame::Snapshot(length).encode(),
+        };
+    }
+    frames
+}
+
+impl SharedSnapshot {
+    fn of(state: &State) -> SharedSnapshot {
+        let frames = snapshot_frames(state);
         let (applied, lineage) = (state.applied(), state.identity().lineage);
         SharedSnapshot { applied, lineage, frames, backlog: Backlog::after(applied) }
     }
@@ -108,7 +109,7 @@ mod tests {
     async fn those_who_come_together_share_one_snapshot() {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let replica: Replica = cluster.replica.clone();
-        let snapshots = SnapshotCache::new(SnapshotScope::Shared);
+        let snapshots = SnapshotCache::default();
         put(&cluster, "a").await;
         let none = Applied::default();
         let all = join_all((0..50).map(|_| snapshots.take(&replica, none))).await;

@@ -11,9 +11,9 @@ use crate::net::Connection;
 use crate::net::rpc::{BareService, RpcChannel};
 
 impl Cluster {
-    /// Returns whether requests about keys have to go to a server: this agent has policies that
-    /// restrict its keys, or does not know yet whether it has.
-    pub fn forwards_keys(&self) -> bool {
+    /// Returns whether some requests may have to go to a server: this agent has policies, or does
+    /// not know yet whether it has.
+    pub fn may_forward(&self) -> bool {
         match self.backend_slot.backend() {
             Some(Backend::Edge(edge)) => edge.has_policies(),
             _ => false,
@@ -31,10 +31,13 @@ impl Cluster {
         };
         let (addr, connection) = edge.open_bare(RpcChannel::Client, within).await?;
         let (stream, revoked) = connection.split();
+        let rights_changed = self.rights_changed();
         let is_left = async move {
             tokio::select! {
                 _ = revoked => {}
                 () = edge.server_left(addr) => {}
+                // The buffers of the connection may have what this agent may no longer read.
+                () = rights_changed => {}
             }
         };
         Ok((stream, is_left.boxed()))

@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(5);
 pub async fn is_sent(replica: &Replica, index: u64) -> bool {
     let sent = async {
         replica.wait_for(index).await;
-        while !replica.feed().is_sent(index) {
+        while !(replica.feed().is_sent(index) && replica.views().is_sent(index)) {
             sleep(LOOK).await;
         }
     };

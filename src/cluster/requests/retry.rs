@@ -40,6 +40,11 @@ pub trait LeaderClient {
     /// Resolves once the leader is reached in another way than at the time of the call. Never
     /// resolves if that cannot happen any more.
     fn leader_changed(&self) -> impl Future<Output = ()> + Send + use<Self>;
+
+    /// Returns once this agent has applied the log up to `index`.
+    fn catch_up(&self, replica: &Replica, index: u64) -> impl Future<Output = ()> + Send {
+        replica.wait_for(index)
+    }
 }
 
 pub fn pauses() -> Backoff {
@@ -87,7 +92,7 @@ pub async fn propose_and_see(
 ) -> Result<(Outcome, Revision), ProposeError> {
     let (effect, index) = propose(client, command).await?;
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
-    match timeout_at(deadline, replica.wait_for(index)).await {
+    match timeout_at(deadline, client.catch_up(replica, index)).await {
         Ok(()) => {
             let revision = effect.revision().unwrap_or_else(|| replica.snapshot().revision());
             Ok((effect.outcome, revision))
@@ -112,7 +117,7 @@ pub async fn read_until(
     let read = async {
         // Each attempt needs a new read index: an older one proves nothing.
         let confirmed = confirmed(client, &[], deadline).await?;
-        replica.wait_for(confirmed.index).await;
+        client.catch_up(replica, confirmed.index).await;
         Ok(replica.snapshot())
     };
     timeout_at(deadline, read).await.unwrap_or(Err(ReadError::NoLeader))

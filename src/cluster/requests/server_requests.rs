@@ -14,7 +14,7 @@ use crate::cluster::replication::Upstream;
 use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
 use crate::lifecycle::Backoff;
 use crate::model::Role;
-use crate::net::rpc::{BareConnection, RpcChannel};
+use crate::net::rpc::{BareConnection, ConnectionPool, RpcChannel};
 
 /// How often an agent checks that the server in use is up to date.
 const LOOK: Duration = Duration::from_secs(2);
@@ -60,9 +60,19 @@ impl Edge {
         request: &PeerRequest,
         within: Duration,
     ) -> Option<PeerResponse> {
+        self.ask_server_on(&self.pool, request, within).await
+    }
+
+    /// Like `ask_server`, on a connection of another pool.
+    pub async fn ask_server_on(
+        &self,
+        pool: &ConnectionPool,
+        request: &PeerRequest,
+        within: Duration,
+    ) -> Option<PeerResponse> {
         let mut upstream = self.upstream.clone();
         let addr = self.server_addr()?;
-        let answer = self.pool.call(addr, RpcChannel::Control, messages::encode(request), within);
+        let answer = pool.call(addr, RpcChannel::Control, messages::encode(request), within);
         let is_other = |now: &Option<Upstream>| self.server_behind(now.as_ref()) != Some(addr);
         let answer = tokio::select! {
             answer = answer => answer,

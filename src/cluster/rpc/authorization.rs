@@ -3,7 +3,7 @@
 use crate::access::Caller;
 use crate::model::{Folded, NodeId, Role, Source};
 use crate::net::rpc::{NotHandled, Peer, RpcChannel};
-use crate::state::{CatalogOp, Command, ConsulTxnOp, NodeDef, RowOp, SnapshotScope, State};
+use crate::state::{CatalogOp, Command, ConsulTxnOp, NodeDef, RowOp, State};
 
 use super::messages::{self, Forwarding, Heartbeat, PeerRequest, RequestKind};
 
@@ -94,7 +94,7 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
             RpcChannel::Control,
             RequestKind::Admin | RequestKind::CheckReachable | RequestKind::ReportChecksum,
         ) => caller == PeerKind::Server,
-        (RpcChannel::Control, RequestKind::FollowKeys) => {
+        (RpcChannel::Control, RequestKind::FollowKeys | RequestKind::AdvanceView) => {
             matches!(caller, PeerKind::Edge | PeerKind::Relay)
         }
         // Includes past revisions: edges and relays replicate every key anyway. `may_report`
@@ -129,6 +129,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::ListUnreachable => "a list of unreachable members",
         RequestKind::WaitReplicated => "a wait for replication",
         RequestKind::FollowKeys => "a request for keys",
+        RequestKind::AdvanceView => "a request for the position of a view",
         RequestKind::ResolveToken
         | RequestKind::Login
         | RequestKind::ReadTokenSecret
@@ -305,7 +306,7 @@ pub fn may_report(
         {
             "a client may not register an agent's checks, or change which agent owns a node"
         }
-        PeerRequest::ReadHistory { .. } if state.scope_of(peer.id) == SnapshotScope::Catalog => {
+        PeerRequest::ReadHistory { .. } if !state.may_hold_all(peer.id) => {
             "an agent with policies may not read past revisions by itself"
         }
         PeerRequest::Propose { command, .. } if contact(command).is_some_and(is_server) => {

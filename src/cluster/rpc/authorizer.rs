@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, ready};
 
 use crate::cluster::membership::credentials::AgentCredentials;
 use crate::cluster::membership::join_server::JoinServer;
-use crate::cluster::replication::changed_keys;
+use crate::cluster::replication::{advance_view, changed_keys};
 use crate::model::{KeyRange, NodeId, Role};
 use crate::net::rpc::{NotHandled, PeerCaller, RpcChannel};
 use crate::replica::Replica;
@@ -86,6 +86,11 @@ impl RequestAuthorizer {
             }
             PeerRequest::FollowKeys { asked, held, seen } => {
                 self.follow_keys(caller, asked, (held, seen))
+            }
+            PeerRequest::AdvanceView(index) => {
+                let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
+                let sent = advance_view(self.replica.clone(), edge, index);
+                sent.map(|sent| Ok(messages::encode(&PeerResponse::Replicated(sent)))).boxed()
             }
             ask => self.peer_service.answer(ask),
         }

@@ -87,6 +87,9 @@ pub enum PeerRequest {
         /// Log index that the response must include.
         seen: u64,
     },
+    /// Has the upstream of an edge with policies send its log position, once that has reached this
+    /// index. Entries outside the edge's view are otherwise reported with the next heartbeat.
+    AdvanceView(u64),
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -109,6 +112,7 @@ pub enum RequestKind {
     JwtLogin,
     WaitReplicated,
     FollowKeys,
+    AdvanceView,
 }
 
 /// A secret, which debug output redacts.

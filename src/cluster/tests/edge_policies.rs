@@ -9,11 +9,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::world::{Agent, SOON, World, until};
 use crate::access::{AclCommand, DefaultPolicy, PolicyPut};
 use crate::cluster::replication::changed_keys;
-use crate::cluster::{Backend, Config, ConfiguredRole};
+use crate::cluster::{Backend, Config, ConfiguredRole, Consistency};
 use crate::identity::JoinToken;
-use crate::model::{AclId, KeyRange, Role};
-use crate::replica::Topic;
-use crate::state::{Command, HistoryQuery, NotHeld, Outcome, TokenDef, TokenPut};
+use crate::model::{AclId, Folded, KeyRange, Role, ServiceDef, Source};
+use crate::replica::{Topic, ViewUpdate};
+use crate::state::{
+    CatalogOp, Command, HistoryQuery, NodeDef, NotHeld, Outcome, TokenDef, TokenPut,
+};
 
 const POLICY: AclId = AclId(9);
 
@@ -253,6 +255,118 @@ async fn an_edge_without_policies_is_told_to_leave_a_relay_with_policies() {
     relay.synced().await;
     until("it is told why", || edge.status_board().contains("a relay with policies")).await;
     assert!(edge.has("other"), "it keeps what it has");
+    for agent in [edge, relay, server] {
+        agent.stop().await;
+    }
+}
+
+/// Registers an instance on a node that has the name of its service.
+async fn register(server: &Agent, service: &str, id: &str) {
+    let node = NodeDef {
+        name: service.into(),
+        agent: None,
+        uuid: String::new(),
+        address: "127.0.0.9".into(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
+        presence_ttl: SOON,
+    };
+    let def = ServiceDef::new(id, service);
+    let put = CatalogOp::PutInstance { node: Folded::new(service), def, source: Source::Catalog };
+    let command = Command::Catalog(vec![CatalogOp::PutNode(node), put]);
+    assert_eq!(server.cluster.propose(command).await, Ok(Outcome::Done));
+}
+
+/// Starts a server with the services `web` and `db`, then a relay and an edge that may read `web`.
+async fn chain_with_services(world: &World) -> [Agent; 3] {
+    let server = Agent::start(server(world)).await;
+    set_rules(&server, r#"service "web" { policy = "read" }"#).await;
+    register(&server, "web", "first").await;
+    register(&server, "db", "first").await;
+    let config = edge_with(&server, &[POLICY], world.relay("r1", &[server.addr()])).await;
+    let relay = Agent::start(config).await;
+    relay.synced().await;
+    let config = edge_with(&server, &[POLICY], world.edge("e1", &[relay.addr()])).await;
+    let edge = Agent::start(config).await;
+    edge.synced().await;
+    [edge, relay, server]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relay_and_edge_hold_the_services_that_their_policies_allow_now() {
+    let world = World::new();
+    let [edge, relay, server] = chain_with_services(&world).await;
+    let has_only = |service: &str| {
+        [&edge, &relay].iter().all(|agent| {
+            let state = agent.cluster.snapshot();
+            state.has_service(service) && state.nodes().all(|(name, _)| name.as_str() == service)
+        })
+    };
+    assert!(has_only("web"));
+    register(&server, "web", "second").await;
+    register(&server, "db", "second").await;
+    let read = edge.cluster.read(Consistency::Linearizable).await.unwrap();
+    assert_eq!(
+        (read.instances("web").count(), read.index()),
+        (2, server.cluster.snapshot().index())
+    );
+    assert!(server.cluster.reached_all().await);
+
+    set_rules(&server, r#"service "db" { policy = "read" }"#).await;
+    until("the views follow the policy", || has_only("db")).await;
+    register(&server, "db", "third").await;
+    until("a change arrives", || edge.cluster.snapshot().instances("db").count() == 3).await;
+    for agent in [edge, relay, server] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_outside_a_view_do_not_wake_its_stream_unless_the_edge_waits_for_them() {
+    let world = World::new();
+    let [edge, relay, server] = chain_with_services(&world).await;
+    let views = relay.cluster.replica.views();
+    let (watch, _) = views.watch(edge.cluster.cluster_status().id).unwrap();
+    let index = || server.cluster.snapshot().applied().index;
+    server.put("key", "1").await;
+    register(&server, "db", "second").await;
+    let other = Agent::start(world.edge("e2", &[server.addr()])).await;
+    other.synced().await;
+    relay.cluster.replica.wait_for(index()).await;
+    assert!(watch.woken().now_or_never().is_none());
+    assert!(views.is_sent(index()));
+
+    // A heartbeat may bring the position before the edge has asked for it.
+    let asks = async {
+        while watch.woken().now_or_never().is_none() {
+            server.cluster.propose(Command::Checkpoint).await.unwrap();
+            edge.cluster.read(Consistency::Linearizable).await.unwrap();
+        }
+    };
+    tokio::time::timeout(SOON, asks).await.unwrap();
+    assert!(matches!(watch.take().0, ViewUpdate::Unchanged));
+
+    register(&server, "web", "second").await;
+    relay.cluster.replica.wait_for(index()).await;
+    assert!(matches!(watch.take().0, ViewUpdate::ChangedSince(_)));
+    assert!(!views.is_sent(index()));
+    for agent in [other, edge, relay, server] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_view_is_found_by_its_checksum_and_fetched_again() {
+    let world = World::new();
+    let [edge, relay, server] = chain_with_services(&world).await;
+    let Some(Backend::Edge(backend)) = edge.cluster.backend_slot.backend() else { panic!() };
+    let is_equal = || edge.cluster.snapshot().node("web") == server.cluster.snapshot().node("web");
+    backend.corrupt(b"web");
+    until("it is damaged", || !is_equal()).await;
+    server.cluster.propose(Command::Checkpoint).await.unwrap();
+    until("it is repaired", is_equal).await;
+    let differed = [&edge, &relay].map(|agent| agent.metric("cluster_edge_differed_total"));
+    assert_eq!(differed, [1, 0]);
     for agent in [edge, relay, server] {
         agent.stop().await;
     }

@@ -181,7 +181,9 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
     }
     let state = call.front.cluster.snapshot();
     let unknown = || done(Err(RegistrationError::UnknownService(id.to_string())));
-    match only(state.nodes().filter(|(node, _)| state.instance(node, &id).is_some())) {
+    let with_id = state.nodes().filter(|(node, _)| state.instance(node, &id).is_some());
+    // With a part of the catalog, this agent cannot tell whether it is the only one.
+    match only(with_id).filter(|_| state.holds_catalog()) {
         None => unknown(),
         Some((node, _)) => {
             let (node, id) = (node.clone(), Arc::from(&*id));

@@ -124,6 +124,18 @@ impl ResponseCache {
         })
     }
 
+    /// Drops all responses whenever this agent's rights change. Never returns.
+    pub async fn follow_rights(self) {
+        loop {
+            let changed = self.0.cluster.rights_changed();
+            for shard in &self.0.shards {
+                let freed = shard.lock().unwrap_or_else(PoisonError::into_inner).evict(0, None);
+                self.0.bytes.dec_by(signed(freed));
+            }
+            changed.await;
+        }
+    }
+
     fn keep(&self, entry: &CacheEntry, evaluated: &Arc<Evaluated>) {
         let mut shard = self.shard(entry.key());
         let Some(stored) = shard.entries.get_mut(entry.key()) else { return };
@@ -134,7 +146,7 @@ impl ResponseCache {
         let (was, is) = (stored.size, entry.size());
         stored.size = is;
         shard.bytes = shard.bytes + is - was;
-        let freed = shard.evict(entry.key());
+        let freed = shard.evict(SHARD_CAPACITY, Some(entry.key()));
         self.0.bytes.inc_by(signed(is) - signed(was) - signed(freed));
     }
 
@@ -150,16 +162,16 @@ impl ResponseCache {
 impl Shard {
     /// Evicts the responses that were not used lately, except the newest. Returns the number of
     /// bytes freed.
-    fn evict(&mut self, newest: &Arc<CacheKey>) -> usize {
+    fn evict(&mut self, capacity: usize, newest: Option<&Arc<CacheKey>>) -> usize {
         let before = self.bytes;
         // Two passes: the first one clears the `used` flag of each entry.
         for _ in 0..2 * self.eviction_queue.len() {
-            if self.bytes <= SHARD_CAPACITY {
+            if self.bytes <= capacity {
                 break;
             }
             let Some(key) = self.eviction_queue.pop_front() else { break };
             let Some(stored) = self.entries.get_mut(&key) else { continue };
-            if key == *newest || stored.entry.was_used() {
+            if Some(&key) == newest || stored.entry.was_used() {
                 self.eviction_queue.push_back(key);
                 continue;
             }

@@ -44,6 +44,10 @@ impl CacheableQuery for OfService {
         QueryIndex { index: state.service_health_index(name), found: state.has_service(name) }
     }
 
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+        Ok(acl_filter.state.require_service(&self.wanted.name)?)
+    }
+
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
         let datacenter = &*self.wanted.datacenter;
         let mut instances: Vec<_> = self.wanted.chosen(acl_filter).collect();
@@ -129,6 +133,10 @@ impl CacheableQuery for OfInstances {
         [state.service_checks_index(name), state.service_catalog_index(name)]
     }
 
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+        Ok(acl_filter.state.require_service(&self.wanted.name)?)
+    }
+
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
         let mut rows: Vec<CheckJson<'_>> = Vec::new();
         for instance in self.wanted.chosen(acl_filter) {
@@ -168,6 +176,10 @@ impl CacheableQuery for OfNode {
         }
     }
 
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+        Ok(acl_filter.state.require_catalog()?)
+    }
+
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
         Ok(self.which.content(acl_filter, acl_filter.state.checks_on_node(&self.node)))
     }
@@ -205,6 +217,10 @@ impl CacheableQuery for InState {
     /// The rows contain the names of nodes.
     fn stamp(&self, state: &State) -> [u64; 2] {
         [state.checks_index(), state.nodes_index()]
+    }
+
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+        Ok(acl_filter.state.require_catalog()?)
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {

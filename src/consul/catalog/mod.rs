@@ -61,6 +61,10 @@ impl CacheableQuery for Nodes {
         QueryIndex { index: state.nodes_index(), found: true }
     }
 
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+        Ok(acl_filter.state.require_catalog()?)
+    }
+
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
         let datacenter = &*self.datacenter;
         let rows = acl_filter.state.nodes().filter(|(name, _)| acl_filter.node(name.as_str()));
@@ -120,6 +124,10 @@ impl CacheableQuery for Services {
         QueryIndex { index, found: true }
     }
 
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+        Ok(acl_filter.state.require_catalog()?)
+    }
+
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
         let datacenter = &*self.datacenter;
         let services: BTreeMap<Arc<str>, Vec<Arc<str>>> = match self.is_unrestricted() {
@@ -176,6 +184,10 @@ impl CacheableQuery for OfService {
     fn mark(&self, state: &State) -> QueryIndex {
         let name = &self.wanted.name;
         QueryIndex { index: state.service_catalog_index(name), found: state.has_service(name) }
+    }
+
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+        Ok(acl_filter.state.require_service(&self.wanted.name)?)
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
@@ -253,6 +265,10 @@ impl CacheableQuery for OfNode {
     /// A change of any node can affect which one an id prefix matches.
     fn stamp(&self, state: &State) -> [u64; 2] {
         [state.node_catalog_index(self.folded.as_str()), state.nodes_index()]
+    }
+
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+        Ok(acl_filter.state.require_catalog()?)
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {

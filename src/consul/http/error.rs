@@ -9,7 +9,7 @@ use crate::access::{AclError, Denied};
 use crate::cluster::{ProposeError, ReadError};
 use crate::net::http::BodyError;
 use crate::registration::RegistrationError;
-use crate::state::CommandRejected;
+use crate::state::{CommandRejected, NotHeld};
 
 use super::response;
 
@@ -89,6 +89,13 @@ pub const NO_LEADER: &str = "No cluster leader";
 /// The error text of an agent that never had a state. It begins with [`NO_LEADER`], because clients
 /// look for that.
 const NOT_SYNCED: &str = "No cluster leader: this agent has not synced with the cluster yet";
+
+/// Ends a query whose rows have left this agent's view. A server answers the client's next one.
+impl From<NotHeld> for Failure {
+    fn from(why: NotHeld) -> Failure {
+        Failure::internal(why.to_string())
+    }
+}
 
 impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Failure {

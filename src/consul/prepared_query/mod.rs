@@ -231,6 +231,7 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
     let caller = own.as_ref().unwrap_or(&call.requester.caller);
     let acl_filter = AclFilter::new(&view.state, caller, &call.hidden)?;
     let target = &row.def.target;
+    view.state.require_service(&target.service)?;
     let mut instances = match meshed {
         true => Vec::new(),
         false => view.state.execute(target),

@@ -223,7 +223,8 @@ async fn changes_between_requests_do_not_favour_the_first_instance() {
     let mut known: BTreeMap<u16, Arc<endpoint::EndpointTarget>> = BTreeMap::new();
     for round in 0..100 {
         let endpoints = vec![endpoint(1, 1 + round), endpoint(2, 1 + round)];
-        upstream.replace(&Instances { endpoints, registered: [2, 0, 0] }, |_| false);
+        upstream
+            .replace(&Instances { endpoints, registered: [2, 0, 0], is_denied: false }, |_| false);
         let picked = upstream.pick(&[], Preference::default()).await.ok().flatten();
         let target = picked.unwrap().target.clone();
         // The load and the idle connections of an instance are kept.

@@ -115,12 +115,13 @@ impl State {
     /// Returns a state with this catalog and nothing else. Unlike a snapshot, it keeps no values of
     /// keys in memory that are overwritten later.
     pub fn catalog_only(&self) -> State {
-        State { index: self.index, catalog: self.catalog.clone(), ..State::default() }
+        let (catalog, view) = (self.catalog.clone(), self.view.clone());
+        State { index: self.index, catalog, view, ..State::default() }
     }
 
     /// Returns the folded names of all services, in order.
     pub fn service_names(&self) -> impl Iterator<Item = &Folded> {
-        self.catalog.services.keys()
+        self.catalog.services.keys().filter(|name| self.holds_service(name.as_str()))
     }
 
     /// Returns true if the service has any instance.
@@ -131,7 +132,8 @@ impl State {
     /// Returns the name of every service as stored, with the sorted tags of all its instances.
     pub fn services(&self) -> Vec<(Arc<str>, Vec<Arc<str>>)> {
         let mut services = Vec::new();
-        for (folded, entry) in &self.catalog.services {
+        let all = self.catalog.services.iter();
+        for (folded, entry) in all.filter(|(name, _)| self.holds_service(name.as_str())) {
             let rows = entry.instances.iter().filter_map(|key| self.catalog.instances.get(key));
             let mut name = None;
             let mut tags: Vec<Arc<str>> = Vec::new();
@@ -163,12 +165,7 @@ impl State {
 
     /// Returns the node's instances, ordered by id.
     pub fn instances_on_node(&self, node: &Folded) -> impl Iterator<Item = &Arc<InstanceRow>> {
-        let node = node.clone();
-        self.catalog
-            .instances
-            .range(InstanceKey::new(&node, "")..)
-            .take_while(move |(key, _)| key.node == node)
-            .map(|(_, entry)| &entry.row)
+        self.catalog.instance_rows_on(node).map(|(_, row)| row)
     }
 
     /// Returns all checks on the node, its own and its instances', ordered by id.
@@ -230,17 +227,20 @@ impl State {
     /// which any service last lost its last instance, so that changes to other services don't wake
     /// its waiters.
     pub fn service_catalog_index(&self, service: &str) -> Index {
-        self.service_entry(service).map_or(self.absent_service_index(), |e| e.catalog_index)
+        self.service_entry(service)
+            .map_or_else(|| self.absent_service_index(service), |e| e.catalog_index)
     }
 
     /// Returns the index of `health/service/:name`.
     pub fn service_health_index(&self, service: &str) -> Index {
-        self.service_entry(service).map_or(self.absent_service_index(), |e| e.health_index)
+        self.service_entry(service)
+            .map_or_else(|| self.absent_service_index(service), |e| e.health_index)
     }
 
     /// Returns the index of `health/checks/:service`.
     pub fn service_checks_index(&self, service: &str) -> Index {
-        self.service_entry(service).map_or(self.absent_service_index(), |e| e.checks_index)
+        self.service_entry(service)
+            .map_or_else(|| self.absent_service_index(service), |e| e.checks_index)
     }
 
     /// Returns the services whose `service_health_index` has advanced since `since`, possibly with
@@ -253,8 +253,9 @@ impl State {
         self.catalog.nodes.get(&*fold(node))
     }
 
+    /// Outside its view, an agent has only its own instances. They must not pass for the service.
     fn service_entry(&self, service: &str) -> Option<&ServiceEntry> {
-        self.catalog.services.get(&*fold(service))
+        self.catalog.services.get(&*fold(service)).filter(|_| self.holds_service(service))
     }
 
     fn absent_node_index(&self) -> Index {
@@ -264,8 +265,10 @@ impl State {
         }
     }
 
-    fn absent_service_index(&self) -> Index {
+    fn absent_service_index(&self, service: &str) -> Index {
         match self.catalog.indexes {
+            // Whoever waits for a service that has left the view must learn of that.
+            _ if !self.holds_service(service) => self.index,
             indexes if indexes.lost_service > 0 => indexes.lost_service,
             indexes => indexes.services,
         }

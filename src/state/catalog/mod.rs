@@ -36,7 +36,7 @@ pub(super) struct Catalog {
     pub(super) indexes: TableIndexes,
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(super) struct NodeEntry {
     pub(super) row: Arc<NodeRow>,
     /// Derived: the checks of the node itself.
@@ -47,7 +47,7 @@ pub(super) struct NodeEntry {
     pub(super) index: Index,
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(super) struct InstanceEntry {
     pub(super) row: Arc<InstanceRow>,
     /// Derived: the checks of the instance itself.
@@ -283,11 +283,19 @@ impl Catalog {
     }
 
     pub(super) fn instances_on(&self, node: &Folded) -> Vec<InstanceKey> {
+        self.instance_rows_on(node).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Returns the instances on a node, ordered by id.
+    pub(super) fn instance_rows_on(
+        &self,
+        node: &Folded,
+    ) -> impl Iterator<Item = (&InstanceKey, &Arc<InstanceRow>)> {
+        let node = node.clone();
         self.instances
-            .range(InstanceKey::new(node, "")..)
-            .take_while(|(key, _)| key.node == *node)
-            .map(|(key, _)| key.clone())
-            .collect()
+            .range(InstanceKey::new(&node, "")..)
+            .take_while(move |(key, _)| key.node == node)
+            .map(|(key, entry)| (key, &entry.row))
     }
 
     pub(super) fn checks_on(&self, node: &Folded) -> Vec<CheckKey> {
@@ -307,6 +315,13 @@ impl Catalog {
 impl NodeEntry {
     pub(super) fn indexes(&self) -> [Index; 2] {
         [self.catalog_index, self.index]
+    }
+}
+
+/// Compares two versions of a service. Its instances do not change unless an index advances.
+impl PartialEq for ServiceEntry {
+    fn eq(&self, other: &ServiceEntry) -> bool {
+        self.indexes() == other.indexes()
     }
 }
 

@@ -171,7 +171,7 @@ pub(super) fn update(
     level: u32,
 ) -> Result<Outcome, CommandRejected> {
     let state = change_set.state();
-    let Some(known) = state.member(id).or_else(|| state.lost_member(id)).cloned() else {
+    let Some(known) = state.agent(id).cloned() else {
         return Err(CommandRejected::NoMember(id));
     };
     check_feature_level(change_set, level)?;

@@ -27,9 +27,6 @@ const END: u8 = 255;
 pub enum SnapshotScope {
     /// The part that all agents have: keys, catalog, leases, members.
     Shared,
-    /// The shared part without its keys: what an edge with policies gets. The keys that it may hold
-    /// are sent to it apart.
-    Catalog,
     /// The shared part, and what only servers have: the history, the join tokens and other secrets.
     Server,
 }

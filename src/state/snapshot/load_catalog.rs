@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::model::Folded;
+use crate::model::{Folded, Index};
 use crate::state::catalog::{Catalog, InstanceEntry, NodeEntry};
 use crate::state::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 
@@ -102,6 +102,18 @@ impl Catalog {
             Arc::make_mut(checks).push(row.clone());
         }
         self.checks.insert(key, row);
+    }
+
+    pub fn load_node_indexes(&mut self, name: &Folded, indexes: [Index; 2]) {
+        if let Some(entry) = self.nodes.get_mut(name) {
+            [entry.catalog_index, entry.index] = indexes;
+        }
+    }
+
+    pub fn load_service_indexes(&mut self, name: &Folded, indexes: [Index; 3]) {
+        if let Some(entry) = self.services.get_mut(name) {
+            [entry.catalog_index, entry.health_index, entry.checks_index] = indexes;
+        }
     }
 }
 

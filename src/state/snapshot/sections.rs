@@ -6,26 +6,23 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{Acl, AclChange, EncryptedSecret, PasswordHash, UserChange, UserTable};
-use crate::model::{
-    AclId, Applied, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId,
-};
+use crate::model::{AclId, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId};
 use crate::state::State;
 use crate::state::alarms::{Alarm, RaisedBy};
 use crate::state::autopilot::AutopilotRow;
-use crate::state::catalog::TableIndexes;
 use crate::state::catalog::user_events::EventDef;
-use crate::state::held_keys::HeldRanges;
 use crate::state::mvcc::history::{History, KeyEvent};
 use crate::state::mvcc::quota_usage;
 use crate::state::mvcc::recent_revisions::RecentRevisions;
 use crate::state::prepared_query::QueryRow;
 use crate::state::rows::{
-    CheckKey, CheckRow, Identity, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay,
-    NodeRow, SessionRow, TokenRow, Tombstone,
+    CheckKey, CheckRow, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay, NodeRow,
+    SessionRow, TokenRow, Tombstone,
 };
 use crate::state::topic::Touch;
 
 use super::format::{SectionWriter, SnapshotError, SnapshotScope};
+use super::head::Head;
 use super::load_catalog::StringInterner;
 use super::restore_staging::{Piece, Staging};
 
@@ -70,17 +67,6 @@ const SECRETS: u8 = 134;
 /// Absent if no join token has policies.
 const TOKEN_POLICIES: u8 = 135;
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Head {
-    applied: Applied,
-    stamp: ClusterTime,
-    index: Index,
-    revision: Revision,
-    floor: Revision,
-    identity: Identity,
-    table_indexes: [Index; 7],
-}
-
 /// A version of a key in the history. A row that is still current is stored in the shared part
 /// only.
 #[derive(Serialize, Deserialize)]
@@ -96,10 +82,11 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
     part: SnapshotScope,
     out: &mut SectionWriter<S>,
 ) -> Result<(), E> {
-    out.row(HEAD, &head(state))?;
+    out.row(HEAD, &Head::of(state))?;
     state.members.iter().try_for_each(|row| out.row(MEMBERS, &row))?;
     state.lost.iter().try_for_each(|row| out.row(LOST_MEMBERS, &row))?;
-    if part != SnapshotScope::Catalog {
+    // The keys of an agent with policies are not part of its view.
+    if state.holds_all_keys() {
         state.keys.iter().try_for_each(|row| out.row(KEYS, &row))?;
         state.tombstones.iter().try_for_each(|row| out.row(TOMBSTONES, &row))?;
     }
@@ -109,15 +96,15 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
     let mut instances = catalog.instances.iter();
     instances.try_for_each(|(key, instance)| out.row(INSTANCES, &(key, &instance.row)))?;
     catalog.checks.iter().try_for_each(|row| out.row(CHECKS, &row))?;
-    let mut nodes = catalog.nodes.iter();
+    // A view has the servers' indexes only of what it has completely.
+    let mut nodes = catalog.nodes.iter().filter(|_| state.holds_catalog());
     nodes.try_for_each(|(name, node)| out.row(NODE_INDEXES, &(name, node.indexes())))?;
-    let mut services = catalog.services.iter();
+    let mut services =
+        catalog.services.iter().filter(|(name, _)| state.holds_service(name.as_str()));
     services.try_for_each(|(name, entry)| out.row(SERVICE_INDEXES, &(name, entry.indexes())))?;
     state.alarms.iter().try_for_each(|row| out.row(ALARMS, &row))?;
     state.sessions.rows.values().try_for_each(|row| out.row(SESSIONS, row))?;
-    if part != SnapshotScope::Catalog {
-        state.sessions.delays.iter().try_for_each(|row| out.row(LOCK_DELAYS, &row))?;
-    }
+    state.sessions.delays.iter().try_for_each(|row| out.row(LOCK_DELAYS, &row))?;
     write_accounts(&state.accounts, out)?;
     state.queries.rows.values().try_for_each(|row| out.row(QUERIES, row))?;
     state.events.iter().try_for_each(|row| out.row(EVENTS, &row))?;
@@ -156,20 +143,6 @@ fn write_acl<E, S: FnMut(&[u8]) -> Result<(), E>>(
         return Ok(());
     }
     acl.rows().try_for_each(|row| out.row(ACL, &row))
-}
-
-fn head(state: &State) -> Head {
-    let TableIndexes { nodes, services, checks, lost_node, lost_service } = state.catalog.indexes;
-    let (sessions, queries) = (state.sessions.index, state.queries.index);
-    Head {
-        applied: state.applied,
-        stamp: state.stamp,
-        index: state.index,
-        revision: state.revision,
-        floor: state.floor,
-        identity: state.identity.clone(),
-        table_indexes: [nodes, services, checks, lost_node, lost_service, sessions, queries],
-    }
 }
 
 fn write_history<E, S: FnMut(&[u8]) -> Result<(), E>>(
@@ -228,9 +201,11 @@ impl Tables {
         match kind {
             HEAD => each(rows, |head: Head| self.head = Some(head)),
             MEMBERS => each(rows, |(id, row): (NodeId, Arc<Member>)| {
+                state.agent_names.insert((row.name.folded(), id));
                 state.members.insert(id, row);
             }),
             LOST_MEMBERS => each(rows, |(id, row): (NodeId, Arc<Member>)| {
+                state.agent_names.insert((row.name.folded(), id));
                 state.lost.insert(id, row);
             }),
             KEYS => each(rows, |(key, row): (Key, Arc<KeyRow>)| {
@@ -255,14 +230,10 @@ impl Tables {
                 state.catalog.load_check(key, row, &mut self.strings);
             }),
             NODE_INDEXES => each(rows, |(name, indexes): (Folded, [Index; 2])| {
-                if let Some(entry) = state.catalog.nodes.get_mut(&name) {
-                    [entry.catalog_index, entry.index] = indexes;
-                }
+                state.catalog.load_node_indexes(&name, indexes);
             }),
             SERVICE_INDEXES => each(rows, |(name, indexes): (Folded, [Index; 3])| {
-                if let Some(entry) = state.catalog.services.get_mut(&name) {
-                    [entry.catalog_index, entry.health_index, entry.checks_index] = indexes;
-                }
+                state.catalog.load_service_indexes(&name, indexes);
             }),
             ALARMS => each(rows, |(alarm, by): (Alarm, RaisedBy)| {
                 state.alarms.insert(alarm, by);
@@ -360,18 +331,7 @@ impl Tables {
 
     pub fn finish(self, part: SnapshotScope) -> Result<State, SnapshotError> {
         let Tables { mut state, head, mut history, past, .. } = self;
-        let head = head.ok_or(SnapshotError::Missing("shared"))?;
-        state.applied = head.applied;
-        state.stamp = head.stamp;
-        state.index = head.index;
-        state.revision = head.revision;
-        state.floor = head.floor;
-        state.identity = head.identity;
-        let [nodes, services, checks, lost_node, lost_service, sessions, queries] =
-            head.table_indexes;
-        state.sessions.index = sessions;
-        state.queries.index = queries;
-        state.catalog.indexes = TableIndexes { nodes, services, checks, lost_node, lost_service };
+        head.ok_or(SnapshotError::Missing("shared"))?.apply_to(&mut state);
         if let (Some(history), Some((revision, at, events))) = (&mut history, past) {
             history.push(revision, at, events);
         }
@@ -380,7 +340,6 @@ impl Tables {
             return Err(SnapshotError::Missing("server"));
         }
         state.recent = RecentRevisions::after(state.revision);
-        state.held = (part == SnapshotScope::Catalog).then(HeldRanges::default);
         Ok(state)
     }
 }

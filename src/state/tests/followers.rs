@@ -13,7 +13,7 @@ use super::{TestStore, put};
 
 /// Returns the rows, indexes and derived tables of a state as text, by running the queries that use
 /// the derived tables.
-fn picture(state: &State) -> String {
+pub fn picture(state: &State) -> String {
     let mut lines = vec![format!("{:?}", state.services())];
     for service in SERVICES {
         lines.extend(state.instances(service).map(|view| format!("{view:?}")));

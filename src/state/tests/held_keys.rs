@@ -7,20 +7,15 @@ use bytes::Bytes;
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::*;
 
-use crate::access::{AclChange, AclPolicy};
-use crate::model::{AclId, Applied, KeyRange, NodeId};
+use crate::model::{AclId, KeyRange, NodeId, Role};
 use crate::state::change::Change;
 use crate::state::rows::KeyRow;
 use crate::state::{HeldKeys, NotHeld, SnapshotScope, State};
 
+use super::views::{self, agent, apply, first_state};
+
 const EDGE: NodeId = NodeId(7);
 const POLICY: AclId = AclId(9);
-
-fn apply(state: &mut State, rows: Vec<Change>) {
-    let at = Applied { term: 1, index: state.applied().index + 1 };
-    let (index, revision) = (state.index() + 1, state.revision() + 1);
-    state.apply_changes(&crate::state::Changes { index, revision, rows, ..state.blank(at) });
-}
 
 fn row(value: &str) -> Arc<KeyRow> {
     let value = Bytes::copy_from_slice(value.as_bytes());
@@ -34,16 +29,7 @@ fn policy(rules: &[(bool, String, bool)]) -> Change {
             (if *prefix { "key_prefix" } else { "key" }, if *reads { "read" } else { "deny" });
         format!("{kind} \"{name}\" {{ policy = \"{level}\" }}\n")
     };
-    let policy = AclPolicy {
-        id: POLICY,
-        name: "web".into(),
-        description: String::new(),
-        text: rules.iter().map(rule).collect::<String>().into(),
-        datacenters: Vec::new(),
-        create: 1,
-        modified: 1,
-    };
-    Change::Acl(AclChange::Policy(POLICY, Some(Arc::new(policy))))
+    views::policy(POLICY, &rules.iter().map(rule).collect::<String>())
 }
 
 /// Returns whether the rules let a key be read: an exact rule first, then the longest prefix.
@@ -82,14 +68,12 @@ proptest! {
         let mut changes: Vec<Change> =
             keys.iter().map(|key| Change::Key(key.clone().into(), Some(row(key)))).collect();
         changes.push(policy(&rules));
-        changes.push(Change::MemberPolicies(EDGE, Some([POLICY].into())));
+        changes.extend(agent(EDGE, "e1", Role::Edge, &[POLICY]));
         apply(&mut server, changes);
-        prop_assert_eq!(server.scope_of(EDGE), SnapshotScope::Catalog);
+        prop_assert!(!server.may_hold_all(EDGE));
 
-        let bytes = server.encode(SnapshotScope::Catalog);
-        let mut edge = State::decode(&bytes, SnapshotScope::Catalog).unwrap();
+        let mut edge = first_state(&server, EDGE);
         prop_assert_eq!(edge.key_count(), 0);
-        prop_assert_eq!(edge.checksum(edge.scope()), server.checksum(SnapshotScope::Catalog));
         let ranges: BTreeSet<KeyRange> = asked.iter().map(range_of).collect();
         edge.hold_keys(&server.readable_keys(EDGE, &ranges));
 

@@ -46,6 +46,7 @@ fn index_of(state: &State, topic: &Topic) -> u64 {
         Topic::Presences
         | Topic::Members
         | Topic::Leases
+        | Topic::Policies(_)
         | Topic::Acl
         | Topic::Events
         | Topic::All
@@ -116,6 +117,7 @@ fn answer(state: &State, topic: &Topic) -> Option<String> {
         Topic::Presences
         | Topic::Members
         | Topic::Leases
+        | Topic::Policies(_)
         | Topic::Acl
         | Topic::Events
         | Topic::All

@@ -22,6 +22,7 @@ mod snapshots;
 mod table;
 mod tokens;
 mod txn;
+mod views;
 
 use std::sync::Arc;
 

@@ -146,9 +146,9 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let text = joined(a, "");
     let query = Query::parse(m, &text)?;
     let session = m.session;
-    session.read(Dependency::Nodes)?;
     let own = session.environment.get(OWN_NODE).map_or("", String::as_str);
     let name = if query.name.is_empty() { own } else { query.name };
+    session.read_node(name)?;
     let kind = Type::Pointer("dependency.CatalogNode");
     let fields: &[&str] = &["Node", "Services"];
     let Some(row) = session.state.node(name) else {
@@ -159,6 +159,7 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     // Each service that runs there is read, so that its changes render the template again.
     session.read(Dependency::Services)?;
     let mut instances: Vec<_> = session.state.instances_on_node(&folded).cloned().collect();
+    instances.retain(|row| session.state.holds_service(&row.def.name));
     instances.sort_by(|a, b| (&a.def.name, &a.def.id).cmp(&(&b.def.name, &b.def.id)));
     let mut services = Vec::with_capacity(instances.len());
     for instance in instances {

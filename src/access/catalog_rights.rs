@@ -1,0 +1,73 @@
+//! Which services and nodes the policies of a join token let an agent hold.
+
+use std::sync::Arc;
+
+use crate::model::{AclId, Role};
+
+use super::acl::Acl;
+use super::effective_rules::EffectiveRules;
+use super::rule::{Level, Resource, Rules};
+
+/// The rights of an edge or a relay to the catalog. Where no rule of its policies matches, it has
+/// those of a client without a token: it could ask a server for that much anyway.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CatalogRights {
+    /// A name is allowed if one of these sets of rules allows it. An edge has a single set.
+    alternatives: Vec<EffectiveRules>,
+    anonymous: EffectiveRules,
+    is_unlimited: bool,
+}
+
+impl Acl {
+    /// Returns the rights of an agent with these policies. Those of a relay include the rights of
+    /// every edge that has some of the policies, so one policy does not deny what another allows.
+    pub fn catalog_rights(&self, policies: &[AclId], role: Role) -> CatalogRights {
+        let alternatives = match role {
+            Role::Relay => {
+                policies.chunks(1).chain([&[][..]]).map(|one| self.rules_of(one)).collect()
+            }
+            Role::Edge | Role::Server => vec![self.rules_of(policies)],
+        };
+        let anonymous = match self.enabled() {
+            true => self.effective_rules(None, false),
+            false => EffectiveRules { default_allow: true, ..self.rules_of(&[]) },
+        };
+        let allows_all = |resource| {
+            let otherwise = allows_every(&anonymous.rules, resource, anonymous.default_allow);
+            alternatives.iter().any(|set| allows_every(&set.rules, resource, otherwise))
+        };
+        let is_unlimited = allows_all(Resource::Service) && allows_all(Resource::Node);
+        CatalogRights { alternatives, anonymous, is_unlimited }
+    }
+}
+
+/// Returns whether the rules allow every name. `otherwise` applies to names without a rule.
+fn allows_every(rules: &[Arc<Rules>], resource: Resource, otherwise: bool) -> bool {
+    !rules.iter().any(|rules| rules.denies_any(resource))
+        && (otherwise || rules.iter().any(|rules| rules.matches_every(resource)))
+}
+
+impl CatalogRights {
+    /// Returns whether every service and every node is allowed.
+    pub fn is_unlimited(&self) -> bool {
+        self.is_unlimited
+    }
+
+    /// Returns whether the service is allowed, and with it the nodes of its instances.
+    pub fn service(&self, name: &str) -> bool {
+        self.allows(Resource::Service, name.as_bytes())
+    }
+
+    /// Returns whether the node is allowed, whatever runs on it.
+    pub fn node(&self, name: &str) -> bool {
+        self.allows(Resource::Node, name.as_bytes())
+    }
+
+    fn allows(&self, resource: Resource, name: &[u8]) -> bool {
+        let allows = |set: &EffectiveRules| match set.level(resource, name) {
+            Some(level) => level != Level::Deny,
+            None => self.anonymous.allows(resource, name, Level::Read),
+        };
+        self.is_unlimited || self.alternatives.iter().any(allows)
+    }
+}

@@ -1,0 +1,25 @@
+//! The difference between two versions of a table.
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+
+/// Returns the keys whose rows differ, each with its new row or `None` if it was deleted. Skips the
+/// parts that both versions share, so the time does not depend on the size of the table.
+pub fn changed<'a, K: Ord, V: PartialEq>(
+    old: &'a OrdMap<K, V>,
+    new: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = (&'a K, Option<&'a V>)> {
+    old.diff(new).map(|item| match item {
+        DiffItem::Add(key, row) | DiffItem::Update { new: (key, row), .. } => (key, Some(row)),
+        DiffItem::Remove(key, _) => (key, None),
+    })
+}
+
+/// Returns the changes that turn one version into the other. `change` puts or deletes a row.
+pub fn changes<'a, K: Ord + Clone, V: PartialEq + Clone, C>(
+    old: &'a OrdMap<K, V>,
+    new: &'a OrdMap<K, V>,
+    change: fn(K, Option<V>) -> C,
+) -> impl Iterator<Item = C> {
+    changed(old, new).map(move |(key, row)| change(key.clone(), row.cloned()))
+}

@@ -1,0 +1,176 @@
+//! Accepts replication streams, decides what each receiver gets, and sends heartbeats.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+
+use crate::model::{Applied, NodeId};
+use crate::net::rpc::{PeerCaller, StreamSender, Streamer};
+use crate::replica::Replica;
+use crate::telemetry::Gauge;
+
+use super::messages::{ReplicationFrame, ReplicationRequest, UpstreamStatus};
+use super::sender::ReplicationSender;
+use super::snapshot_cache::SnapshotCache;
+use super::upstream_selection::too_deep;
+use super::view_sender::{ViewSender, ViewTurns};
+
+/// Interval of heartbeats, far below the receiver's timeout.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a receiver waits for this agent to learn of its admission. Then it asks another one.
+const ADMISSION: Duration = Duration::from_secs(2);
+
+/// Current status of this agent, for those that replicate from it.
+pub struct UpstreamState {
+    pub status: UpstreamStatus,
+    /// Whether this agent accepts new receivers. A relay without an upstream does not.
+    pub open: bool,
+}
+
+/// What all replication streams of an agent share.
+pub(super) struct Source {
+    pub replica: Replica,
+    pub snapshots: SnapshotCache,
+    pub view_turns: ViewTurns,
+    followers: Gauge,
+    upstream_state: Box<dyn Fn() -> Option<UpstreamState> + Send + Sync>,
+}
+
+/// Returns the service that replicates from `replica`. `upstream_state` returns the current status
+/// of this agent, or `None` if it has not joined a cluster.
+pub fn replication_service(
+    replica: Replica,
+    followers: Gauge,
+    upstream_state: impl Fn() -> Option<UpstreamState> + Send + Sync + 'static,
+) -> Streamer {
+    let (snapshots, view_turns) = Default::default();
+    let upstream_state = Box::new(upstream_state);
+    let source = Arc::new(Source { replica, snapshots, view_turns, followers, upstream_state });
+    Arc::new(move |caller: PeerCaller, ask: Bytes, stream: StreamSender| {
+        let source = source.clone();
+        async move {
+            let Some(request) = ReplicationRequest::decode(&ask) else { return };
+            let receiver = caller.peer.map(|peer| peer.id);
+            if let Err(error) = Downstream::new(&source, stream).serve(receiver, request).await {
+                tracing::debug!(%error, "replication client disconnected");
+            }
+        }
+        .boxed()
+    })
+}
+
+/// The stream to one receiver, which counts as a follower until this is dropped.
+pub(super) struct Downstream<'a> {
+    pub source: &'a Source,
+    pub stream: StreamSender,
+    pub heartbeat_timer: Interval,
+}
+
+impl Drop for Downstream<'_> {
+    fn drop(&mut self) {
+        self.source.followers.dec();
+    }
+}
+
+impl<'a> Downstream<'a> {
+    fn new(source: &'a Source, stream: StreamSender) -> Downstream<'a> {
+        source.followers.inc();
+        let mut heartbeat_timer = interval(HEARTBEAT_INTERVAL);
+        heartbeat_timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        Downstream { source, stream, heartbeat_timer }
+    }
+
+    /// Sends what the receiver may hold. `receiver` is `None` in a cluster without certificates.
+    async fn serve(
+        mut self,
+        receiver: Option<NodeId>,
+        request: ReplicationRequest,
+    ) -> io::Result<()> {
+        if let Some(why) = self.rejection(&request) {
+            return self.send(ReplicationFrame::Declined(why)).await;
+        }
+        self.send_heartbeat().await?;
+        let replica = &self.source.replica;
+        let admitted = timeout(ADMISSION, admission_of(replica, receiver));
+        let is_admitted = self.wait_for(admitted).await?.is_ok();
+        let state = replica.snapshot();
+        if !state.is_bootstrapped() {
+            return Ok(());
+        }
+        let (cluster, lineage) = (state.identity().cluster, state.identity().lineage);
+        let is_known = (request.cluster, request.lineage) == (cluster, lineage);
+        let applied = if is_known { request.applied } else { Applied::default() };
+        if !is_admitted || applied > state.applied() {
+            return self.send(ReplicationFrame::Behind(state.applied())).await;
+        }
+        if receiver.is_some_and(|receiver| !state.can_serve(state.view(), receiver)) {
+            let why = "it is a relay with policies, and these do not include all of this agent's";
+            return self.send(ReplicationFrame::Declined(why.to_owned())).await;
+        }
+        let with_view = receiver.filter(|receiver| !state.may_hold_all(*receiver));
+        // The stream lasts long, and must not keep this state in memory.
+        drop(state);
+        match with_view {
+            Some(receiver) => ViewSender::new(self, receiver).run().await,
+            None => {
+                ReplicationSender::new(self, receiver, lineage).run(applied, request.anew).await
+            }
+        }
+    }
+
+    /// Returns why this agent rejects the receiver now, or `None` if it accepts it.
+    fn rejection(&self, request: &ReplicationRequest) -> Option<String> {
+        match (self.source.upstream_state)() {
+            None => Some("this agent has not joined a cluster".to_owned()),
+            Some(UpstreamState { open: false, .. }) => {
+                Some("this relay has lost its own upstream".to_owned())
+            }
+            Some(UpstreamState { status, .. }) => too_deep(request.relay, &status.path),
+        }
+    }
+
+    pub async fn send(&mut self, frame: ReplicationFrame) -> io::Result<()> {
+        self.stream.push(frame.encode()).await
+    }
+
+    pub fn heartbeat(&self) -> io::Result<ReplicationFrame> {
+        let upstream_state = (self.source.upstream_state)().ok_or(io::ErrorKind::NotConnected)?;
+        Ok(ReplicationFrame::Heartbeat(upstream_state.status))
+    }
+
+    pub async fn send_heartbeat(&mut self) -> io::Result<()> {
+        self.send(self.heartbeat()?).await
+    }
+
+    /// Waits for work that may take longer than the receiver's timeout, and sends heartbeats.
+    pub async fn wait_for<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut work => return Ok(done),
+                _ = self.heartbeat_timer.tick() => self.send_heartbeat().await?,
+            }
+        }
+    }
+}
+
+/// Returns once this agent has the entry that has admitted the receiver, and so its policies.
+async fn admission_of(replica: &Replica, receiver: Option<NodeId>) {
+    let mut applied = replica.applied();
+    let is_admitted = |receiver: NodeId| {
+        let state = replica.snapshot();
+        !state.is_bootstrapped() || receiver.0 < state.identity().next_node
+    };
+    while !receiver.is_none_or(is_admitted) && applied.changed().await.is_ok() {}
+}
+
+/// Returns the error that ends a stream. The receiver connects again, and gets what it may hold.
+pub(super) fn policies_changed() -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, "the policies of an agent have changed")
+}

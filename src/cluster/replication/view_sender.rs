@@ -1,0 +1,154 @@
+//! Replicates a view to an agent with policies: a snapshot, then the rows of it that change.
+//!
+//! The sender sleeps through entries outside the view. The receiver learns their position with the
+//! next heartbeat, or at once if it asks.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Mutex, MutexGuard, Semaphore};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::lifecycle::run_blocking;
+use crate::model::{Applied, NodeId, limits};
+use crate::replica::{Checksum, Replica, ViewUpdate, ViewWatch};
+use crate::state::{SnapshotScope, State, StateDiff, View, ViewChanges};
+
+use super::downstream::{Downstream, Source, policies_changed};
+use super::messages::ReplicationFrame;
+use super::snapshot_cache::snapshot_frames;
+
+/// Snapshots of views that an agent encodes at the same time.
+const ENCODINGS: usize = 2;
+/// The pause after a checksum, as a multiple of its time: they take a twentieth of a core at most.
+const CHECKSUM_PAUSE: u32 = 19;
+/// Changes of more bytes are sent as a snapshot, which is split into frames.
+const LARGEST_CHANGES: usize = limits::PEER_FRAME / 2;
+/// How long this agent may take to reach a position that a receiver asks for.
+const CATCH_UP: Duration = Duration::from_secs(1);
+
+/// Bounds the work for whole views, which many receivers need at the same moment.
+pub(super) struct ViewTurns {
+    encodings: Semaphore,
+    /// When the next checksum may be computed.
+    next_checksum: Mutex<Instant>,
+}
+
+impl Default for ViewTurns {
+    fn default() -> ViewTurns {
+        ViewTurns { encodings: Semaphore::new(ENCODINGS), next_checksum: Instant::now().into() }
+    }
+}
+
+/// Has an edge's stream report a position of at least `index`. Returns false if this agent is
+/// behind.
+pub async fn advance_view(replica: Replica, edge: NodeId, index: u64) -> bool {
+    let is_reached = timeout(CATCH_UP, replica.wait_for(index)).await.is_ok();
+    replica.views().wake(edge);
+    is_reached
+}
+
+/// The sending side of the stream to one agent with policies.
+pub(super) struct ViewSender<'a> {
+    downstream: Downstream<'a>,
+    receiver: NodeId,
+    /// The position that the receiver was last sent.
+    position: Applied,
+}
+
+impl<'a> ViewSender<'a> {
+    pub fn new(downstream: Downstream<'a>, receiver: NodeId) -> ViewSender<'a> {
+        ViewSender { downstream, receiver, position: Applied::default() }
+    }
+
+    pub async fn run(mut self) -> io::Result<()> {
+        loop {
+            let watch = self.send_snapshot().await?;
+            self.send_changes(&watch).await?;
+        }
+    }
+
+    /// Sends the whole view, and returns the subscription to its later changes.
+    async fn send_snapshot(&mut self) -> io::Result<ViewWatch> {
+        let Source { replica, view_turns, .. } = self.downstream.source;
+        let turn = self.downstream.wait_for(view_turns.encodings.acquire()).await?;
+        let watched = replica.views().watch(self.receiver);
+        let watched = watched.filter(|(_, state)| state.can_serve(state.view(), self.receiver));
+        let (watch, state) = watched.ok_or_else(policies_changed)?;
+        self.position = state.applied();
+        let view = watch.view.clone();
+        let encoding = run_blocking(move || snapshot_frames(&view.select(&state)));
+        let frames = self.downstream.wait_for(encoding).await??;
+        drop(turn);
+        self.downstream.stream.push_all(frames).await?;
+        self.downstream.send_heartbeat().await?;
+        Ok(watch)
+    }
+
+    /// Sends changes, heartbeats and checksums. Returns once the receiver needs a snapshot.
+    async fn send_changes(&mut self, watch: &ViewWatch) -> io::Result<()> {
+        let mut next_turn = pin!(checksum_turn(self.downstream.source));
+        loop {
+            let (mut heartbeat, mut turn) = (None, None);
+            tokio::select! {
+                () = watch.woken() => {}
+                _ = self.downstream.heartbeat_timer.tick() => {
+                    heartbeat = Some(self.downstream.heartbeat()?.encode());
+                }
+                own = &mut next_turn => turn = Some(own),
+            }
+            let (update, state) = watch.take();
+            let Some(mut frames) = self.frames_of(&watch.view, update, &state) else {
+                return Ok(());
+            };
+            frames.extend(heartbeat);
+            self.downstream.stream.push_all(frames).await?;
+            self.position = state.applied();
+            watch.mark_sent();
+            if let Some(turn) = turn {
+                self.send_checksum(watch.view.clone(), state, turn).await?;
+                next_turn.set(checksum_turn(self.downstream.source));
+            }
+        }
+    }
+
+    /// Returns the frames that bring the receiver to this state, or `None` if it needs a snapshot.
+    fn frames_of(&self, view: &View, update: ViewUpdate, state: &State) -> Option<Vec<Bytes>> {
+        let changes = match update {
+            ViewUpdate::Unchanged if self.position == state.applied() => return Some(Vec::new()),
+            ViewUpdate::Unchanged => ViewChanges::position(state),
+            ViewUpdate::ChangedSince(old) if state.view_of(view.agent).as_ref() == Some(view) => {
+                view.changes(StateDiff::between(&old, state))
+            }
+            ViewUpdate::ChangedSince(_) | ViewUpdate::Replaced => return None,
+        };
+        let frame = ReplicationFrame::ViewChanges(Box::new(changes)).encode();
+        (frame.len() <= LARGEST_CHANGES).then(|| vec![frame])
+    }
+
+    async fn send_checksum(
+        &mut self,
+        view: View,
+        state: Arc<State>,
+        mut next_checksum: MutexGuard<'_, Instant>,
+    ) -> io::Result<()> {
+        let (at, begun) = (state.applied(), Instant::now());
+        let summing = run_blocking(move || view.select(&state).checksum(SnapshotScope::Shared));
+        let sum = self.downstream.wait_for(summing).await??;
+        *next_checksum = Instant::now() + begun.elapsed() * CHECKSUM_PAUSE;
+        drop(next_checksum);
+        self.downstream.send(ReplicationFrame::Agreed(Checksum { at, sum })).await
+    }
+}
+
+/// Waits until this agent's own state has been compared again, and then for a stream's turn.
+async fn checksum_turn(source: &Source) -> MutexGuard<'_, Instant> {
+    // The channel lives as long as the replica.
+    let _ = source.replica.agreed().changed().await;
+    let turn = source.view_turns.next_checksum.lock().await;
+    sleep_until(*turn).await;
+    turn
+}

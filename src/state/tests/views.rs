@@ -1,0 +1,203 @@
+//! Views under random commands: exact, complete for what they allow, and the same through a relay.
+
+use std::sync::Arc;
+
+use proptest::collection::{btree_map, vec};
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use crate::access::{AclChange, AclCommand, AclPolicy, DefaultPolicy};
+use crate::model::{AclId, Applied, ClusterTime, Folded, Member, NodeId, NodeName, Role};
+use crate::state::{Change, Changes, Command, SnapshotScope, State, StateDiff, ViewChanges};
+
+use super::TestStore;
+use super::commands::{NODES, SERVICES, catalog_op, command};
+use super::followers::picture;
+
+const EDGE: NodeId = NodeId(70);
+const RELAY: NodeId = NodeId(71);
+const POLICIES: [AclId; 2] = [AclId(8), AclId(9)];
+
+pub fn apply(state: &mut State, rows: Vec<Change>) {
+    let at = Applied { term: 1, index: state.applied().index + 1 };
+    let (index, revision) = (state.index() + 1, state.revision() + 1);
+    state.apply_changes(&Changes { index, revision, rows, ..state.blank(at) });
+}
+
+pub fn policy(id: AclId, rules: &str) -> Change {
+    let policy = AclPolicy {
+        id,
+        name: format!("p{}", id.0).into(),
+        description: String::new(),
+        text: rules.into(),
+        datacenters: Vec::new(),
+        create: 1,
+        modified: 1,
+    };
+    Change::Acl(AclChange::Policy(id, Some(Arc::new(policy))))
+}
+
+/// Returns the rows of an agent with policies.
+pub fn agent(id: NodeId, name: &str, role: Role, policies: &[AclId]) -> [Change; 2] {
+    let member = Member {
+        id,
+        name: NodeName::new(name).unwrap(),
+        role,
+        peer_addr: ([127, 0, 0, 1], 0).into(),
+        client_urls: Vec::new(),
+        nonce: id.0.into(),
+        version: "1".to_owned(),
+        level: 3,
+    };
+    [Change::Member(id, Some(member)), Change::MemberPolicies(id, Some(policies.into()))]
+}
+
+/// Returns the state of an agent that has received the snapshot of its view.
+pub fn first_state(upstream: &State, id: NodeId) -> State {
+    let bytes = upstream.view_of(id).unwrap().select(upstream).encode(SnapshotScope::Shared);
+    State::decode(&bytes, SnapshotScope::Shared).unwrap().into_view(id).unwrap()
+}
+
+/// Sends an agent what its upstream would: rows only if the difference concerns it.
+fn follow(agent: &mut State, old: &State, new: &State) {
+    let (view, diff) = (agent.view().unwrap(), StateDiff::between(old, new));
+    let is_woken = view.role == Role::Relay
+        || diff.concerns_all()
+        || !diff.is_empty() && diff.concerns(&view.rights)
+        || diff.agents().any(|id| id == view.agent);
+    let changes = if is_woken { view.changes(diff) } else { ViewChanges::position(new) };
+    let bytes = postcard::to_stdvec(&changes).unwrap();
+    agent.apply_view_changes(postcard::from_bytes(&bytes).unwrap());
+}
+
+/// Returns a cluster with an edge that has the first policy, and a relay that has both.
+fn cluster(default: DefaultPolicy, edge: &str, rules: [&str; 2]) -> TestStore {
+    let mut store = TestStore::founded();
+    store.apply(ClusterTime(0), Command::Acl(AclCommand::Enable { default, created: 0 }));
+    let mut rows = vec![policy(POLICIES[0], rules[0]), policy(POLICIES[1], rules[1])];
+    rows.extend(agent(EDGE, edge, Role::Edge, &POLICIES[..1]));
+    rows.extend(agent(RELAY, "relay", Role::Relay, &POLICIES));
+    apply(&mut store.state, rows);
+    store
+}
+
+fn rule(subject: &str, level: &str) -> String {
+    let (kind, name) = subject.split_once(':').unwrap();
+    format!("{kind} \"{name}\" {{ policy = \"{level}\" }}\n")
+}
+
+fn rules() -> impl Strategy<Value = String> {
+    let subjects = ["service:web", "service:db", "service_prefix:", "node:a.ext", "node_prefix:"];
+    btree_map(select(subjects.to_vec()), select(vec!["read", "write", "deny"]), 0..4)
+        .prop_map(|rules| rules.into_iter().map(|(subject, level)| rule(subject, level)).collect())
+}
+
+/// Generates commands in batches, each of which an upstream sends as one change.
+fn batches() -> impl Strategy<Value = Vec<Vec<(ClusterTime, Command)>>> {
+    let of_catalog = catalog_op().prop_map(|op| (ClusterTime(0), Command::Catalog(vec![op])));
+    vec(vec(prop_oneof![1 => command(), 3 => of_catalog], 1..6), 1..40)
+}
+
+/// Checks that an edge has no row beyond its rights, and answers as the server does within them.
+fn assert_exact(edge: &State, server: &State, own: &Folded) {
+    let rights = &edge.view().unwrap().rights;
+    let answer = |state: &State, name| {
+        let indexes = [
+            State::service_health_index,
+            State::service_catalog_index,
+            State::service_checks_index,
+        ];
+        let instances: Vec<_> = state.instances(name).collect();
+        format!("{instances:?} {:?}", indexes.map(|index| index(state, name)))
+    };
+    for name in SERVICES {
+        match rights.service(name) {
+            true => assert_eq!(answer(edge, name), answer(server, name)),
+            false => assert!(edge.require_service(name).is_err() && !edge.has_service(name)),
+        }
+    }
+    assert!(edge.instances_on_node(own).eq(server.instances_on_node(own)));
+    assert!(edge.checks_on_node(own).eq(server.checks_on_node(own)));
+    assert!(edge.sessions().eq(server.sessions_on(own)));
+    assert_eq!((edge.key_count(), edge.leases().count()), (0, 0));
+    for node in NODES.map(Folded::new).iter().filter(|node| *node != own) {
+        let name = node.as_str();
+        let allowed = server.instances_on_node(node).filter(|row| rights.service(&row.def.name));
+        let allowed: Vec<_> = allowed.collect();
+        assert_eq!(edge.instances_on_node(node).collect::<Vec<_>>(), allowed);
+        let mut subjects = edge.checks_on_node(node).filter_map(|row| row.def.service_id.as_ref());
+        assert!(subjects.all(|id| edge.instance(node, id).is_some()));
+        let is_upstream = server.agent_named(node).is_some_and(|agent| agent.role != Role::Edge);
+        let is_held = rights.node(name) || is_upstream || !allowed.is_empty();
+        assert_eq!(edge.holds_node(name), is_held);
+        assert_eq!(edge.node(name), server.node(name).filter(|_| is_held));
+        assert!(!edge.holds_catalog() || edge.node_index(name) == server.node_index(name));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+    #[test]
+    fn changes_lead_to_the_view_of_the_new_state(
+        default in select(vec![DefaultPolicy::Deny, DefaultPolicy::Deny, DefaultPolicy::Allow]),
+        name in select(vec!["N2", "edge"]),
+        rules in [rules(), rules()],
+        batches in batches(),
+    ) {
+        let mut store = cluster(default, name, [&rules[0], &rules[1]]);
+        let mut edge = first_state(&store.state, EDGE);
+        let mut relay = first_state(&store.state, RELAY);
+        let mut behind_relay = first_state(&relay, EDGE);
+        for batch in batches {
+            let (old, old_relay) = (store.state.clone(), relay.clone());
+            for (stamp, command) in batch {
+                store.apply(stamp, command);
+            }
+            let new = &store.state;
+            if new.agent(EDGE).is_none() {
+                // Another agent has taken its name.
+                break;
+            }
+            follow(&mut edge, &old, new);
+            follow(&mut relay, &old, new);
+            follow(&mut behind_relay, &old_relay, &relay);
+            for (state, upstream) in [(&edge, new), (&relay, new), (&behind_relay, &relay)] {
+                let expected = state.view().unwrap().select(upstream);
+                prop_assert_eq!(picture(state), picture(&expected));
+                let scope = SnapshotScope::Shared;
+                prop_assert_eq!(state.checksum(scope), expected.checksum(scope));
+            }
+            assert_exact(&edge, new, &Folded::new(name));
+            assert_exact(&behind_relay, new, &Folded::new(name));
+        }
+    }
+}
+
+#[test]
+fn where_no_rule_matches_an_edge_holds_what_needs_no_token() {
+    let (web, nothing) = (rule("service:Web", "read"), rule("service_prefix:", "deny"));
+    let all = rule("service_prefix:", "read") + &rule("node_prefix:", "read");
+    for (default, rules, expected) in [
+        (DefaultPolicy::Deny, String::new(), [false, false, false]),
+        (DefaultPolicy::Deny, web.clone(), [true, false, false]),
+        (DefaultPolicy::Deny, all.clone(), [true, true, true]),
+        (DefaultPolicy::Deny, all + &rule("service:db", "deny"), [true, false, false]),
+        (DefaultPolicy::Allow, web.clone(), [true, true, true]),
+        (DefaultPolicy::Allow, web + &nothing, [true, false, false]),
+    ] {
+        let edge = first_state(&cluster(default, "edge", [&rules, ""]).state, EDGE);
+        let held = [edge.holds_service("web"), edge.holds_service("db"), edge.holds_catalog()];
+        assert_eq!(held, expected, "{default:?} {rules}");
+    }
+}
+
+#[test]
+fn a_relay_serves_the_edges_whose_policies_it_has() {
+    let mut state = cluster(DefaultPolicy::Deny, "edge", ["", ""]).state;
+    let other = NodeId(72);
+    apply(&mut state, agent(other, "other", Role::Edge, &[POLICIES[0], AclId(10)]).to_vec());
+    let relay = state.view_of(RELAY);
+    let served = [EDGE, other, NodeId(1)].map(|id| state.can_serve(relay.as_ref(), id));
+    assert_eq!(served, [true, false, false]);
+    assert!(first_state(&state, EDGE).member(other).is_none());
+}

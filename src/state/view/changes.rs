@@ -1,0 +1,136 @@
+//! The changes that bring a view from one state to a later one, over any number of log entries.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Applied, Folded, Index, NodeId, SessionId};
+use crate::state::State;
+use crate::state::change::Change;
+use crate::state::rows::CheckKey;
+use crate::state::snapshot::head::Head;
+
+use super::diff::{NodeDiff, StateDiff};
+use super::{NodePart, View};
+
+/// What an upstream sends to an agent with policies. Without rows, only the log position advances.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ViewChanges {
+    pub(in crate::state) head: Head,
+    pub(in crate::state) rows: Vec<Change>,
+    /// The agent does not see each entry, so it cannot derive the indexes that the servers have.
+    pub(in crate::state) service_indexes: Vec<(Folded, [Index; 3])>,
+    /// Only for a view of the whole catalog: they advance with every instance on the node.
+    pub(in crate::state) node_indexes: Vec<(Folded, [Index; 2])>,
+}
+
+impl ViewChanges {
+    /// Returns the changes for a view in which no row has changed up to this state.
+    pub fn position(state: &State) -> ViewChanges {
+        let (rows, service_indexes, node_indexes) = Default::default();
+        ViewChanges { head: Head::of(state), rows, service_indexes, node_indexes }
+    }
+
+    /// Returns the log position after the changes.
+    pub fn applied(&self) -> Applied {
+        self.head.applied
+    }
+
+    /// Returns the feature level after the changes.
+    pub fn level(&self) -> u32 {
+        self.head.identity.level
+    }
+}
+
+/// Returns the new row, or its absence, if it is not the old one.
+fn differing<T: PartialEq + Clone>([old, new]: [Option<&T>; 2]) -> Option<Option<T>> {
+    (old != new).then(|| new.cloned())
+}
+
+impl View {
+    /// Returns the changes of this view. It must be the agent's view in both states.
+    pub fn changes(&self, diff: StateDiff<'_>) -> ViewChanges {
+        let StateDiff { old, new, common, members, nodes, services } = diff;
+        let mut changes = ViewChanges { rows: common, ..ViewChanges::position(new) };
+        for id in members {
+            self.diff_member(old, new, id, &mut changes.rows);
+        }
+        let mut sessions = BTreeSet::new();
+        for (name, mut node) in nodes {
+            let sides = [old, new].map(|state| (state, self.part_of(state, &name)));
+            add_dependent_rows(sides, &name, &mut node);
+            self.diff_node(sides, &name, &node, &mut changes.rows);
+            sessions.append(&mut node.sessions);
+            if let Some(entry) = new.catalog.nodes.get(&name).filter(|_| self.rights.is_unlimited())
+            {
+                changes.node_indexes.push((name, entry.indexes()));
+            }
+        }
+        changes.rows.extend(sessions.into_iter().filter_map(|id| self.diff_session(old, new, id)));
+        for name in services.into_iter().filter(|name| self.rights.service(name.as_str())) {
+            let entry = new.catalog.services.get(name);
+            changes.service_indexes.extend(entry.map(|entry| (name.clone(), entry.indexes())));
+        }
+        changes
+    }
+
+    pub(super) fn diff_member(&self, old: &State, new: &State, id: NodeId, rows: &mut Vec<Change>) {
+        let is_held = |state: &&State| state.agent(id).is_some_and(|agent| self.has_member(agent));
+        let sides = [old, new].map(|state| Some(state).filter(is_held));
+        let member = differing(sides.map(|state| state?.member(id).map(|row| &**row)));
+        let lost = differing(sides.map(|state| state?.lost_member(id).map(|row| &**row)));
+        let policies = differing(sides.map(|state| state?.policies_of(id)));
+        rows.extend(member.map(|row| Change::Member(id, row)));
+        rows.extend(lost.map(|row| Change::Lost(id, row)));
+        rows.extend(policies.map(|row| Change::MemberPolicies(id, row)));
+    }
+
+    /// Adds the changes on a node: the node before its instances, and these before their checks.
+    fn diff_node(
+        &self,
+        sides: [(&State, NodePart); 2],
+        name: &Folded,
+        node: &NodeDiff,
+        rows: &mut Vec<Change>,
+    ) {
+        let own = sides.map(|(state, part)| {
+            state.node_named(name).filter(|_| part > NodePart::Nothing).map(|(_, row)| row)
+        });
+        rows.extend(differing(own).map(|row| Change::Node(name.clone(), row)));
+        for key in &node.instances {
+            let instance = sides.map(|(state, part)| {
+                state.instance(name, &key.id).filter(|row| self.has_instance(part, row))
+            });
+            rows.extend(differing(instance).map(|row| Change::Instance(key.clone(), row)));
+        }
+        for key in &node.checks {
+            let check = sides.map(|(state, part)| {
+                state.catalog.checks.get(key).filter(|row| self.has_check(state, part, row))
+            });
+            rows.extend(differing(check).map(|row| Change::Check(key.clone(), row)));
+        }
+    }
+
+    fn diff_session(&self, old: &State, new: &State, id: SessionId) -> Option<Change> {
+        let session = [old, new].map(|state| {
+            let is_own = |node| self.part_of(state, &Folded::new(node)) == NodePart::Own;
+            state.session(id).filter(|row| is_own(&row.def.node))
+        });
+        differing(session).map(|row| Change::Session(id, row))
+    }
+}
+
+/// Adds the rows that may enter or leave a view without a change of their own: those of a node, and
+/// the checks of an instance.
+fn add_dependent_rows(sides: [(&State, NodePart); 2], name: &Folded, node: &mut NodeDiff) {
+    let [(_, was), (_, is)] = sides;
+    for (state, _) in sides {
+        if was != is {
+            node.instances.extend(state.catalog.instances_on(name));
+            node.checks.extend(state.catalog.checks_on(name));
+            node.sessions.extend(state.sessions_on(name).map(|row| row.def.id));
+        }
+        let checks = node.instances.iter().flat_map(|key| state.checks_of(name, &key.id));
+        node.checks.extend(checks.map(|row| CheckKey::new(name, &row.def.id)));
+    }
+}

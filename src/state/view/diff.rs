@@ -1,0 +1,113 @@
+//! Which rows differ between two states, and which views that concerns.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::access::CatalogRights;
+use crate::access::table_diff::{changed, changes};
+use crate::model::{Folded, NodeId, Role, SessionId};
+use crate::state::State;
+use crate::state::change::Change;
+use crate::state::rows::{CheckKey, Identity, InstanceKey};
+
+/// The differences between two states of one lineage, as far as views can have them.
+pub struct StateDiff<'a> {
+    pub(super) old: &'a State,
+    pub(super) new: &'a State,
+    /// The changes of the tables that every view has.
+    pub(super) common: Vec<Change>,
+    pub(super) members: BTreeSet<NodeId>,
+    pub(super) nodes: BTreeMap<Folded, NodeDiff>,
+    /// The services whose indexes have advanced.
+    pub(super) services: Vec<&'a Folded>,
+}
+
+/// What differs on one node.
+#[derive(Default, Clone)]
+pub(super) struct NodeDiff {
+    /// Its row, one of its own checks, or its agent.
+    itself: bool,
+    pub instances: BTreeSet<InstanceKey>,
+    pub checks: BTreeSet<CheckKey>,
+    pub sessions: BTreeSet<SessionId>,
+}
+
+impl<'a> StateDiff<'a> {
+    /// Compares two states. The time depends on the changes between them, not on their size.
+    pub fn between(old: &'a State, new: &'a State) -> StateDiff<'a> {
+        let rows = changed(&old.members, &new.members).chain(changed(&old.lost, &new.lost));
+        let mut members: BTreeSet<NodeId> = rows.map(|(id, _)| *id).collect();
+        members.extend(changed(&old.member_policies, &new.member_policies).map(|(id, _)| *id));
+
+        let mut nodes: BTreeMap<Folded, NodeDiff> = BTreeMap::new();
+        for agent in members.iter().flat_map(|id| [old.agent(*id), new.agent(*id)]).flatten() {
+            nodes.entry(agent.name.folded()).or_default().itself = true;
+        }
+        let (was, is) = (&old.catalog, &new.catalog);
+        for (name, entry) in changed(&was.nodes, &is.nodes) {
+            let [before, now] =
+                [was.nodes.get(name), entry].map(|node| node.map(|node| (&node.row, &node.checks)));
+            nodes.entry(name.clone()).or_default().itself |= before != now;
+        }
+        for (key, _) in changed(&was.instances, &is.instances) {
+            nodes.entry(key.node.clone()).or_default().instances.insert(key.clone());
+        }
+        for (key, _) in changed(&was.checks, &is.checks) {
+            nodes.entry(key.node.clone()).or_default().checks.insert(key.clone());
+        }
+        for (id, row) in changed(&old.sessions.rows, &new.sessions.rows) {
+            for row in old.session(*id).into_iter().chain(row) {
+                nodes.entry(Folded::new(&row.def.node)).or_default().sessions.insert(*id);
+            }
+        }
+        let services = changed(&was.services, &is.services).map(|(name, _)| name).collect();
+        StateDiff { old, new, common: common_changes(old, new), members, nodes, services }
+    }
+
+    /// Returns whether no view has a row that differs, as after changes of keys and leases.
+    pub fn is_empty(&self) -> bool {
+        self.common.is_empty() && self.nodes.is_empty() && self.services.is_empty()
+    }
+
+    /// Returns whether every view has a row that differs. Only then rights may have changed.
+    pub fn concerns_all(&self) -> bool {
+        let is_upstream = |name| {
+            let mut agents = [self.old, self.new].into_iter().filter_map(|it| it.agent_named(name));
+            agents.any(|agent| agent.role != Role::Edge)
+        };
+        !self.common.is_empty() || self.changed_nodes().any(is_upstream)
+    }
+
+    /// Returns whether these rights allow a row that differs.
+    pub fn concerns(&self, rights: &CatalogRights) -> bool {
+        self.services.iter().any(|name| rights.service(name.as_str()))
+            || self.changed_nodes().any(|name| rights.node(name.as_str()))
+            || rights.is_unlimited() && !self.old.catalog.nodes.ptr_eq(&self.new.catalog.nodes)
+    }
+
+    /// Returns the agents whose own rows differ, whatever their rights are.
+    pub fn agents(&self) -> impl Iterator<Item = NodeId> {
+        let of_nodes = self.nodes.keys().filter_map(|name| self.new.agent_named(name));
+        of_nodes.map(|agent| agent.id).chain(self.members.iter().copied())
+    }
+
+    fn changed_nodes(&self) -> impl Iterator<Item = &Folded> {
+        self.nodes.iter().filter(|(_, node)| node.itself).map(|(name, _)| name)
+    }
+}
+
+fn common_changes(old: &State, new: &State) -> Vec<Change> {
+    let mut rows = Vec::new();
+    // The counter advances whenever an agent joins, which most agents do not care about.
+    if new.identity != (Identity { next_node: new.identity.next_node, ..old.identity.clone() }) {
+        rows.push(Change::Identity(new.identity.clone()));
+    }
+    if new.autopilot != old.autopilot {
+        rows.push(Change::Autopilot(new.autopilot.clone()));
+    }
+    rows.extend(new.acl.changes_since(&old.acl).map(Change::Acl));
+    rows.extend(new.accounts.changes_since(&old.accounts).map(Change::Account));
+    rows.extend(changes(&old.alarms, &new.alarms, Change::Alarm));
+    rows.extend(changes(&old.queries.rows, &new.queries.rows, Change::Query));
+    rows.extend(changes(&old.events, &new.events, Change::Event));
+    rows
+}

@@ -1,0 +1,228 @@
+//! The part of the state that an edge or a relay with policies replicates: its view.
+//!
+//! A view has the services that the agent's rights allow, each with all its instances, their nodes
+//! and checks. It has everything on the agent's own node, the servers and relays, and the tables by
+//! which the agent authorizes its clients. It has no keys (see `held_keys`) and no leases.
+
+mod changes;
+mod diff;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::access::CatalogRights;
+use crate::model::{AclId, Folded, Member, NodeId, Role};
+
+use super::State;
+use super::catalog::Catalog;
+use super::held_keys::{HeldRanges, NotHeld};
+use super::rows::{CheckRow, InstanceRow};
+use super::snapshot::head::Head;
+use super::snapshot::load_catalog::StringInterner;
+use super::topic::Touch;
+
+pub use changes::ViewChanges;
+pub use diff::StateDiff;
+
+/// Decides which rows an agent with policies holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct View {
+    pub agent: NodeId,
+    pub role: Role,
+    pub policies: Arc<[AclId]>,
+    pub rights: CatalogRights,
+}
+
+/// How much of a node a view has. Each includes the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum NodePart {
+    Nothing,
+    /// The node with its checks, and the instances of the allowed services with theirs.
+    Allowed,
+    /// All instances and checks.
+    Catalog,
+    /// The sessions, too. The node is the agent's own, or that of an agent which it can serve.
+    Own,
+}
+
+impl View {
+    /// Returns whether this view includes that of an agent with these policies.
+    fn includes(&self, policies: &[AclId]) -> bool {
+        let has_them = || policies.iter().all(|policy| self.policies.contains(policy));
+        self.role == Role::Relay && (self.rights.is_unlimited() || has_them())
+    }
+
+    /// Relays have all members, because they check the certificate of whoever connects.
+    fn has_member(&self, member: &Member) -> bool {
+        self.role == Role::Relay
+            || member.role != Role::Edge
+            || member.id == self.agent
+            || self.rights.node(member.name.as_str())
+    }
+
+    fn part_of(&self, state: &State, node: &Folded) -> NodePart {
+        let agent = state.agent_named(node);
+        let is_served = |id| state.policies_of(id).is_some_and(|policies| self.includes(policies));
+        if agent.is_some_and(|agent| agent.id == self.agent || is_served(agent.id)) {
+            return NodePart::Own;
+        }
+        if self.rights.is_unlimited() {
+            return NodePart::Catalog;
+        }
+        let is_allowed = agent.is_some_and(|agent| agent.role != Role::Edge)
+            || self.rights.node(node.as_str())
+            || state.instances_on_node(node).any(|row| self.rights.service(&row.def.name));
+        if is_allowed { NodePart::Allowed } else { NodePart::Nothing }
+    }
+
+    fn has_instance(&self, part: NodePart, row: &InstanceRow) -> bool {
+        part >= NodePart::Catalog || self.rights.service(&row.def.name)
+    }
+
+    fn has_check(&self, state: &State, part: NodePart, row: &CheckRow) -> bool {
+        match (part, &row.def.service_id) {
+            (NodePart::Nothing, _) => false,
+            (NodePart::Allowed, Some(id)) => {
+                state.instance(&row.node, id).is_some_and(|row| self.has_instance(part, row))
+            }
+            _ => true,
+        }
+    }
+
+    /// Returns the state that the agent holds once it has caught up with `state`, without keys.
+    pub fn select(&self, state: &State) -> State {
+        let mut selected = State {
+            alarms: state.alarms.clone(),
+            queries: state.queries.clone(),
+            events: state.events.clone(),
+            autopilot: state.autopilot.clone(),
+            accounts: state.accounts.clone(),
+            acl: state.acl.clone(),
+            view: Some(Arc::new(self.clone())),
+            ..State::default()
+        };
+        let (empty, mut rows, mut agents) = (State::default(), Vec::new(), BTreeSet::new());
+        let members = state.members.values().chain(state.lost.values());
+        for member in members.filter(|member| self.has_member(member)) {
+            self.diff_member(&empty, state, member.id, &mut rows);
+            agents.insert(member.name.folded());
+        }
+        let mut touch = Touch::default();
+        rows.iter().for_each(|row| selected.apply_row(row, &mut touch));
+        for node in agents.iter().filter(|node| self.part_of(state, node) == NodePart::Own) {
+            for row in state.sessions_on(node) {
+                selected.sessions.apply_session(row.def.id, Some(row), &mut touch);
+            }
+        }
+        selected.catalog = self.select_catalog(state, &agents);
+        Head::of(state).apply_to(&mut selected);
+        selected
+    }
+
+    /// Looks only at the nodes that can be in the view: those of `agents`, the allowed ones, and
+    /// those of the allowed services.
+    fn select_catalog(&self, state: &State, agents: &BTreeSet<Folded>) -> Catalog {
+        let all = &state.catalog;
+        if self.rights.is_unlimited() {
+            return all.clone();
+        }
+        let services = all.services.iter().filter(|(name, _)| self.rights.service(name.as_str()));
+        let services: Vec<_> = services.collect();
+        let mut nodes: BTreeSet<&Folded> = agents.iter().collect();
+        nodes.extend(all.nodes.keys().filter(|name| self.rights.node(name.as_str())));
+        nodes.extend(services.iter().flat_map(|(_, entry)| &entry.instances).map(|key| &key.node));
+
+        let (mut catalog, mut strings) = (Catalog::default(), StringInterner::default());
+        for name in nodes {
+            let part = self.part_of(state, name);
+            if let Some(node) = all.nodes.get(name).filter(|_| part > NodePart::Nothing) {
+                catalog.load_node(name.clone(), node.row.clone());
+            }
+            for (key, row) in all.instance_rows_on(name) {
+                if self.has_instance(part, row) {
+                    catalog.load_instance(key.clone(), row.clone(), &mut strings);
+                }
+            }
+            for (key, row) in all.check_rows_on(name) {
+                if self.has_check(state, part, row) {
+                    catalog.load_check(key.clone(), row.clone(), &mut strings);
+                }
+            }
+        }
+        for (name, entry) in services {
+            catalog.load_service_indexes(name, entry.indexes());
+        }
+        catalog
+    }
+}
+
+impl State {
+    /// Returns the view of an agent, if it is known and has policies.
+    pub fn view_of(&self, agent: NodeId) -> Option<View> {
+        let (role, policies) = (self.agent(agent)?.role, self.policies_of(agent)?.clone());
+        Some(View { agent, role, rights: self.acl.catalog_rights(&policies, role), policies })
+    }
+
+    /// Returns this agent's own view, if it has policies.
+    pub fn view(&self) -> Option<&View> {
+        self.view.as_deref()
+    }
+
+    /// Marks a state that was read from the snapshot of an agent's view. Returns `None` if the
+    /// snapshot has no policies of that agent.
+    pub fn into_view(mut self, agent: NodeId) -> Option<State> {
+        self.view = Some(Arc::new(self.view_of(agent)?));
+        self.held = Some(HeldRanges::default());
+        if !self.holds_catalog() {
+            // The snapshot has no indexes of nodes. Caches must take each node for changed.
+            for name in self.catalog.nodes.clone().keys() {
+                self.catalog.load_node_indexes(name, [self.index; 2]);
+            }
+        }
+        Some(self)
+    }
+
+    /// Returns whether an agent may hold the whole shared state. One that is not known may not.
+    pub fn may_hold_all(&self, agent: NodeId) -> bool {
+        self.agent(agent).is_some() && self.policies_of(agent).is_none()
+    }
+
+    /// Returns whether an upstream with this view, or without any, has all that an agent may hold.
+    pub fn can_serve(&self, upstream: Option<&View>, agent: NodeId) -> bool {
+        let policies = self.policies_of(agent);
+        upstream.is_none_or(|view| policies.is_some_and(|policies| view.includes(policies)))
+    }
+
+    /// Returns whether this agent holds all services, nodes and members.
+    pub fn holds_catalog(&self) -> bool {
+        self.view().is_none_or(|view| view.rights.is_unlimited())
+    }
+
+    /// Returns whether this agent holds all instances that the service has, if it has any.
+    pub fn holds_service(&self, name: &str) -> bool {
+        self.view().is_none_or(|view| view.rights.service(name))
+    }
+
+    /// Returns whether this agent can tell if the node exists.
+    pub fn holds_node(&self, name: &str) -> bool {
+        self.view().is_none_or(|view| view.part_of(self, &Folded::new(name)) > NodePart::Nothing)
+    }
+
+    /// Like `holds_catalog`, with an error for users.
+    pub fn require_catalog(&self) -> Result<(), NotHeld> {
+        let denied = || NotHeld::Denied("every service and node".to_owned());
+        self.holds_catalog().then_some(()).ok_or_else(denied)
+    }
+
+    /// Like `holds_service`, with an error for users.
+    pub fn require_service(&self, name: &str) -> Result<(), NotHeld> {
+        let denied = || NotHeld::Denied(format!("the service {name:?}"));
+        self.holds_service(name).then_some(()).ok_or_else(denied)
+    }
+
+    /// Like `holds_node`, with an error for users.
+    pub fn require_node(&self, name: &str) -> Result<(), NotHeld> {
+        let denied = || NotHeld::Denied(format!("the node {name:?}"));
+        self.holds_node(name).then_some(()).ok_or_else(denied)
+    }
+}
