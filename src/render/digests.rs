@@ -1,6 +1,6 @@
 //! Digests of texts, in hexadecimal digits, for templates of every language.
 
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use md5::{Digest as _, Md5};
 use sha1::Sha1;
 use sha2::{Sha256, Sha512};
