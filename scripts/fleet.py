@@ -38,17 +38,26 @@ def binary():
     return program
 
 
+def bench(name):
+    """The command that runs benches/NAME.rs: the program in the variable NAME, else a build of it."""
+    if program := os.environ.get(name.upper()):
+        return [os.path.abspath(program)]
+    build = ["cargo", "bench", "--locked", "--quiet", "--no-run", "--message-format", "json", "--bench", name]
+    lines = subprocess.run(build, cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout.splitlines()
+    return [built["executable"] for built in map(json.loads, lines) if built.get("target", {}).get("kind") == ["bench"]]
+
+
 def peers():
     """Where etcd and Consul are."""
     subprocess.run([f"{ROOT}/scripts/peers", f"{ROOT}/target/peers"], check=True)
     return f"{ROOT}/target/peers"
 
 
-def ask(ip, method, path, body=None, port=8500, timeout=5):
+def ask(ip, method, path, body=None, port=8500, timeout=5, token=None):
     """One request on a connection of its own: status and body."""
     connection = http.client.HTTPConnection(ip, port, timeout=timeout)
     try:
-        connection.request(method, path, body)
+        connection.request(method, path, body, {"X-Consul-Token": token} if token else {})
         response = connection.getresponse()
         return response.status, response.read()
     finally:

@@ -1,0 +1,151 @@
+//! Benchmark of many edges with policies. They run in this process, behind relays that replicate
+//! from servers in other processes. Edges reach the relays through memory, with TLS as always.
+//!
+//! `scripts/bench-views` starts the servers, runs this and changes a service:
+//! `cargo bench --bench edges -- JOIN EDGES SERVICE`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use remora::cluster::{self, Cluster, Config, ConfiguredRole, Environment};
+use remora::identity::JoinToken;
+use remora::lifecycle::{Gate, TaskContext};
+use remora::model::{Folded, NodeName};
+use remora::net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
+use remora::registration::{self, Registration};
+use remora::replica::Topic;
+use remora::telemetry::Metrics;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const EDGES_PER_RELAY: usize = 1000;
+/// Number of edges that join at the same time.
+const JOINS: usize = 32;
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Connects to listeners of this process through memory, and to all others over TCP.
+struct MemoryNetwork {
+    tcp: Arc<dyn PeerNetwork>,
+    listeners: Mutex<BTreeMap<SocketAddr, mpsc::Sender<Connection>>>,
+}
+
+struct MemoryListener(SocketAddr, mpsc::Receiver<Connection>);
+
+impl PeerNetwork for MemoryNetwork {
+    fn listen(&self, _: &str, addr: SocketAddr) -> Result<Box<dyn PeerListener>, BindError> {
+        let (queue, accepted) = mpsc::channel(JOINS);
+        self.listeners.lock().unwrap_or_else(PoisonError::into_inner).insert(addr, queue);
+        Ok(Box::new(MemoryListener(addr, accepted)))
+    }
+
+    fn connect(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Connection>> {
+        let listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(queue) = listeners.get(&addr).cloned() else { return self.tcp.connect(addr) };
+        let (ours, theirs) = tokio::io::duplex(64 << 10);
+        let connect = async move {
+            queue.send(Box::new(theirs)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            Ok(Box::new(ours) as Connection)
+        };
+        connect.boxed()
+    }
+
+    fn resolve(&self, name: &str) -> BoxFuture<'static, Result<Vec<SocketAddr>, ResolveError>> {
+        self.tcp.resolve(name)
+    }
+}
+
+impl PeerListener for MemoryListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Connection, SocketAddr)>> {
+        async { Ok((self.1.recv().await.ok_or(io::ErrorKind::NotConnected)?, self.0)) }.boxed()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.0)
+    }
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    // Cargo adds flags of its own.
+    let arguments: Vec<String> = std::env::args().skip(1).filter(|a| !a.starts_with('-')).collect();
+    let [join, edges, service] = arguments.as_slice() else {
+        println!("usage: edges JOIN EDGES SERVICE (scripts/bench-views does it)");
+        return Ok(());
+    };
+    let edges: usize = edges.parse()?;
+    let token = std::env::var("REMORA_JOIN_TOKEN").context("REMORA_JOIN_TOKEN is not set")?;
+    let tcp = Environment::default().network;
+    let mut base = Config::new(NodeName::new("agent")?, None);
+    base.token = Some(JoinToken::parse(token.trim())?);
+    base.environment.network = Arc::new(MemoryNetwork { tcp, listeners: Mutex::default() });
+
+    let mut relays = Vec::new();
+    for number in 0..edges.div_ceil(EDGES_PER_RELAY) {
+        let bind = SocketAddr::from((Ipv4Addr::new(127, 86, 200, u8::try_from(number)?), 8300));
+        let config = Config { role: ConfiguredRole::Relay, bind, advertise: bind, ..base.clone() };
+        relays.push((bind, start(format!("relay-{number}"), join.clone(), config).await?));
+    }
+    let starts = stream::iter(0..edges).map(|number| {
+        let relay = relays[number % relays.len()].0.to_string();
+        start(
+            format!("edge-{number}"),
+            relay,
+            Config { role: ConfiguredRole::Edge, ..base.clone() },
+        )
+    });
+    let edges: Vec<_> = starts.buffer_unordered(JOINS).try_collect().await?;
+    report_changes(&edges, service).await
+}
+
+/// Starts an agent, which registers its node and sends heartbeats.
+async fn start(
+    name: String,
+    join: String,
+    config: Config,
+) -> anyhow::Result<(Cluster, Registration)> {
+    let (node, context, metrics) =
+        (NodeName::new(&name)?, TaskContext::default(), Metrics::default());
+    let config = Config { name: node.clone(), join: vec![join], ..config };
+    let cluster = cluster::start(config, context.clone(), &metrics).await?;
+    let config = registration::Config {
+        node,
+        node_id: None,
+        address: Ipv4Addr::LOCALHOST.to_string(),
+        meta: BTreeMap::new(),
+        presence_ttl: Duration::from_secs(5),
+        services: Vec::new(),
+        peer_port: 8300,
+        exec_checks: false,
+        data_dir: None,
+    };
+    let registration = registration::start(config, cluster.clone(), context.clone(), &metrics)?;
+    let registered = timeout(PATIENCE, context.readiness_gates.wait(Gate::Registered)).await;
+    ensure!(registered.is_ok(), "{name} has not registered: {:?}", context.status_board.entries());
+    Ok((cluster, registration))
+}
+
+/// Prints a line now, and one whenever all edges have a change of the service.
+async fn report_changes(edges: &[(Cluster, Registration)], service: &str) -> anyhow::Result<()> {
+    let index = |edge: &Cluster| edge.snapshot().service_health_index(service);
+    let topic = Topic::Service(Folded::new(service));
+    let mut watches: Vec<_> =
+        edges.iter().map(|(edge, _)| (edge, edge.watch([topic.clone()]), index(edge))).collect();
+    loop {
+        println!("current");
+        for (edge, watch, seen) in &mut watches {
+            while index(edge) == *seen {
+                timeout(PATIENCE, watch.changed()).await.context("no change has arrived")?;
+            }
+            *seen = index(edge);
+        }
+    }
+}
