@@ -16,7 +16,7 @@ use super::idle_timeout::{IdleTimeout, Timer};
 use super::observation::{Observation, Verdict};
 use super::response_timeout::ResponseTimeout;
 use super::retry::{Broken, Retries, Stage};
-use super::socket::{NoHead, Socket, fill, read_head};
+use super::socket::{NoHead, Socket, consume, fill, read_head};
 use super::stream::{ReadHalf, WriteHalf};
 use super::upstream::Upstream;
 
@@ -185,7 +185,7 @@ async fn send(
         if to.send(input.get(..used).unwrap_or_default()).await.is_err() {
             return pending().await;
         }
-        input.advance(used);
+        consume(input, used);
     }
     progress.is_sent.store(true, Ordering::Relaxed);
     match fill(from, input).await {
@@ -290,7 +290,7 @@ impl Answer<'_> {
                 return false;
             }
             self.activity.touch();
-            self.input.advance(used);
+            consume(self.input, used);
             out.clear();
             if response.body.is_complete() {
                 return true;

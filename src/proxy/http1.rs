@@ -1,15 +1,10 @@
 //! Serves one client connection of an HTTP upstream.
 
-use std::future::poll_fn;
 use std::io;
-use std::mem::MaybeUninit;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use tokio::io::{AsyncRead as _, ReadBuf};
 
 use crate::balance::Policy;
 
@@ -25,14 +20,11 @@ use super::http2;
 use super::idle_timeout::{IdleTimeout, Timer};
 use super::listener::Listener;
 use super::retry::{Repeatable, Retries, Stage};
-use super::socket::{NoHead, Socket, read_head};
+use super::socket::{NoHead, Socket, fill, read_head};
 use super::stream::Stream;
 use super::tcp;
 use super::traced;
 use super::upstream::{Picked, Preference, Upstream};
-
-/// The bytes of a request that are read first. Most requests have fewer.
-const FIRST_PIECE: usize = 4096;
 
 /// How long a client that has just been answered may send another request once the listener
 /// closes. Its response says that the connection ends. If the connection ended at once, a request
@@ -58,7 +50,8 @@ enum Next {
 }
 
 /// Serves one client until it disconnects, is idle for too long, or the listener closes. Each
-/// request uses the current upstream of the listener.
+/// request uses the current upstream of the listener. All that an idle connection does not need is
+/// boxed, so that its task is small.
 pub(super) async fn serve(listener: &Listener, stream: Stream, addr: ClientAddr) {
     let (activity, timer) = (IdleTimeout::new(), Timer::new());
     let mut client = Client { socket: Socket::new(stream), addr, activity, timer };
@@ -70,14 +63,14 @@ pub(super) async fn serve(listener: &Listener, stream: Stream, addr: ClientAddr)
             return;
         }
         if client.socket.input.starts_with(http2::PREFACE_BEGIN) {
-            return http2::serve(listener, client.socket, addr).await;
+            return Box::pin(http2::serve(listener, client.socket, addr)).await;
         }
         most = current.config.timeouts.keep_alive;
-        match client.serve(listener, &current).await {
+        match Box::pin(client.serve(listener, &current)).await {
             Next::Request => {}
-            Next::End => return client.socket.close(most).await,
+            Next::End => return Box::pin(client.socket.close(most)).await,
             Next::Tunnel(upstream, instance, picked) => {
-                return tunnel(&upstream, &picked.target, client.socket, instance).await;
+                return Box::pin(tunnel(&upstream, &picked.target, client.socket, instance)).await;
             }
             Next::Gone => return,
         }
@@ -111,26 +104,25 @@ impl Client {
         *input = BytesMut::new();
         let begins = async {
             loop {
-                let count = poll_fn(|cx| read_first(stream, cx, input)).await?;
+                let count = fill(stream, input).await?;
                 // HTTP/2 begins with PRI, which can be told from POST and PUT then.
                 if count == 0 || !b"PR".starts_with(input) {
                     return io::Result::Ok(count);
                 }
             }
         };
-        let mut begins = pin!(begins);
-        let mut is_closing = listener.closing.has_begun();
-        loop {
-            let most = if is_closing { most.min(LAST_REQUEST) } else { most };
-            tokio::select! {
-                biased;
-                read = &mut begins => {
-                    activity.touch();
-                    return matches!(read, Ok(1..));
-                }
-                () = timer.past(|| activity.touched() + most) => return false,
-                () = listener.closing.begun(), if !is_closing => is_closing = true,
+        let ends = async {
+            // A busy client never gets past this, so it does not have to watch the listener.
+            timer.past(|| activity.touched() + most.min(LAST_REQUEST)).await;
+            listener.closing.or(timer.past(|| activity.touched() + most)).await;
+        };
+        tokio::select! {
+            biased;
+            read = begins => {
+                activity.touch();
+                matches!(read, Ok(1..))
             }
+            () = ends => false,
         }
     }
 
@@ -139,7 +131,7 @@ impl Client {
         let upstream = if current.config.is_for_every_service() {
             match self.destination(listener, current).await {
                 Ok(Some((upstream, false))) => upstream,
-                Ok(Some((upstream, true))) => return self.open_tunnel(upstream).await,
+                Ok(Some((upstream, true))) => return Box::pin(self.open_tunnel(upstream)).await,
                 Ok(None) => return Next::Gone,
                 Err(failure) => return self.refuse(current, &failure, None).await,
             }
@@ -326,20 +318,6 @@ impl Client {
     }
 }
 
-/// Reads the first bytes of a request. They are on the stack until they have arrived, so a
-/// connection that waits has no buffer.
-fn read_first(
-    stream: &mut Stream,
-    cx: &mut Context<'_>,
-    input: &mut BytesMut,
-) -> Poll<io::Result<usize>> {
-    let mut room = [MaybeUninit::uninit(); FIRST_PIECE];
-    let mut piece = ReadBuf::uninit(&mut room);
-    ready!(Pin::new(stream).poll_read(cx, &mut piece))?;
-    input.extend_from_slice(piece.filled());
-    Poll::Ready(Ok(piece.filled().len()))
-}
-
 /// Returns a connection to an instance, and whether it has been used before. Takes an idle one,
 /// unless `fresh`.
 async fn connection(
@@ -351,7 +329,7 @@ async fn connection(
         if !fresh && let Some(stream) = picked.target.pool.take() {
             return Ok((stream, true, picked));
         }
-        if let Some(stream) = attempts.connect(&picked, Alpn::Http1).await {
+        if let Some(stream) = Box::pin(attempts.connect(&picked, Alpn::Http1)).await {
             return Ok((stream, false, picked));
         }
     }

@@ -108,9 +108,11 @@ impl Listener {
         }
         let open = upstream.meter.open();
         let listener = self.clone();
+        // Large futures are boxed: the task would otherwise keep their size while it is idle.
         clients.spawn(async move {
             let most = upstream.config.timeouts.head;
-            let prepared = timeout(most, client.prepare(upstream.config.accept_proxy)).await;
+            let prepared =
+                Box::pin(timeout(most, client.prepare(upstream.config.accept_proxy))).await;
             let (stream, addr) = match prepared {
                 Ok(Ok(prepared)) => prepared,
                 Ok(Err(error)) => {
@@ -121,7 +123,9 @@ impl Listener {
                 Err(_) => return,
             };
             match upstream.config.protocol {
-                Protocol::Tcp | Protocol::Udp => tcp::serve(&upstream, stream, &addr).await,
+                Protocol::Tcp | Protocol::Udp => {
+                    Box::pin(tcp::serve(&upstream, stream, &addr)).await
+                }
                 Protocol::Http => {
                     drop(upstream);
                     http1::serve(&listener, stream, addr).await;

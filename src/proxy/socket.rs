@@ -1,10 +1,14 @@
 //! A buffered socket of an HTTP/1 connection.
 
+use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 use tokio::time::timeout;
 
 use crate::model::limits;
@@ -14,6 +18,8 @@ use super::stream::Stream;
 
 /// The size of a read, in bytes.
 const PIECE: usize = 16 * 1024;
+/// The same while a large body streams through, which saves most of its system calls.
+const LARGE_PIECE: usize = 128 * 1024;
 
 pub(super) struct Socket {
     pub stream: Stream,
@@ -65,10 +71,26 @@ pub(super) async fn fill<R: AsyncRead + Unpin>(
     from: &mut R,
     input: &mut BytesMut,
 ) -> io::Result<usize> {
-    if input.capacity() - input.len() < PIECE / 2 {
-        input.reserve(PIECE);
+    if input.capacity() - input.len() >= PIECE {
+        return from.read_buf(input).await;
     }
-    from.read_buf(input).await
+    // The bytes arrive on the stack, so a connection that waits needs no buffer for them.
+    poll_fn(|cx| {
+        let mut room = [MaybeUninit::uninit(); PIECE];
+        let mut piece = ReadBuf::uninit(&mut room);
+        ready!(Pin::new(&mut *from).poll_read(cx, &mut piece))?;
+        input.extend_from_slice(piece.filled());
+        Poll::Ready(Ok(piece.filled().len()))
+    })
+    .await
+}
+
+/// Removes a piece of a body that was passed on. After a large one, makes room for a larger one.
+pub(super) fn consume(input: &mut BytesMut, used: usize) {
+    input.advance(used);
+    if used >= PIECE {
+        input.reserve(LARGE_PIECE);
+    }
 }
 
 /// Reads until `parse` finds the head of a message, and removes the head from the input.

@@ -25,26 +25,31 @@ pub(super) enum Field {
 
 /// Identifies a field by its name. The length rules out nearly all names, so few are compared.
 pub(super) fn field(name: &str) -> Field {
-    let known: &[(&str, Field)] = match name.len() {
-        2 => &[("te", Field::OneHop)],
-        3 => &[("via", Field::Via)],
-        4 => &[("host", Field::Host)],
-        6 => &[("expect", Field::Expect)],
-        7 => &[("upgrade", Field::Upgrade)],
-        10 => &[("connection", Field::Connection), ("keep-alive", Field::OneHop)],
-        12 => &[("max-forwards", Field::MaxForwards)],
-        14 => &[("content-length", Field::Length)],
-        15 => &[("x-forwarded-for", Field::ForwardedFor)],
-        16 => &[("proxy-connection", Field::OneHop)],
-        17 => {
-            &[("transfer-encoding", Field::Codings), ("x-forwarded-proto", Field::ForwardedProto)]
-        }
-        18 => &[("proxy-authenticate", Field::OneHop)],
-        19 => &[("proxy-authorization", Field::OneHop)],
-        _ => &[],
-    };
-    let found = known.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-    found.map_or(Field::Any, |(_, field)| *field)
+    match name.len() {
+        2 if is(name, b"te") => Field::OneHop,
+        3 if is(name, b"via") => Field::Via,
+        4 if is(name, b"host") => Field::Host,
+        6 if is(name, b"expect") => Field::Expect,
+        7 if is(name, b"upgrade") => Field::Upgrade,
+        10 if is(name, b"connection") => Field::Connection,
+        10 if is(name, b"keep-alive") => Field::OneHop,
+        12 if is(name, b"max-forwards") => Field::MaxForwards,
+        14 if is(name, b"content-length") => Field::Length,
+        15 if is(name, b"x-forwarded-for") => Field::ForwardedFor,
+        16 if is(name, b"proxy-connection") => Field::OneHop,
+        17 if is(name, b"transfer-encoding") => Field::Codings,
+        17 if is(name, b"x-forwarded-proto") => Field::ForwardedProto,
+        18 if is(name, b"proxy-authenticate") => Field::OneHop,
+        19 if is(name, b"proxy-authorization") => Field::OneHop,
+        _ => Field::Any,
+    }
+}
+
+/// Compares without case. With a constant length, the compiler compares all bytes at once.
+fn is<const N: usize>(name: &str, lower_case: &[u8; N]) -> bool {
+    let Ok(mut name) = <[u8; N]>::try_from(name.as_bytes()) else { return false };
+    name.make_ascii_lowercase();
+    name == *lower_case
 }
 
 /// What the header fields say about the connection and the body.
