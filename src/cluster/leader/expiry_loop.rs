@@ -99,19 +99,7 @@ impl LeaderTasks {
 
     fn take(&self, deadlines: &mut TtlTable, heartbeats: &[Heartbeat]) -> Vec<TtlVerdict> {
         let now = self.now();
-        let take = |deadlines: &mut TtlTable| -> Vec<TtlVerdict> {
-            heartbeats.iter().map(|heartbeat| deadlines.answer(*heartbeat, now)).collect()
-        };
-        let verdicts = take(deadlines);
-        let gone = |(heartbeat, verdict): (&Heartbeat, &TtlVerdict)| {
-            matches!((heartbeat, verdict), (Heartbeat::Presence(_), TtlVerdict::Gone))
-        };
-        if !heartbeats.iter().zip(&verdicts).any(gone) {
-            return verdicts;
-        }
-        // The agent may have appeared in the state since the last sync.
-        deadlines.sync(&self.replica.snapshot(), now);
-        take(deadlines)
+        heartbeats.iter().map(|heartbeat| deadlines.answer(*heartbeat, now)).collect()
     }
 
     /// Returns the term in which this server leads and has applied the first entry. Returns None if

@@ -284,7 +284,12 @@ impl TtlTable {
                 let session = state.session(id);
                 (TtlOwner::Session(id), session.and_then(|session| session_entry(state, session)))
             }
-            Heartbeat::Presence(_) => return,
+            Heartbeat::Presence(id) if self.table.contains_key(&TtlOwner::Presence(id)) => return,
+            Heartbeat::Presence(id) => {
+                let Some(agent) = state.living_agent(id) else { return };
+                self.table.remove(&TtlOwner::Grace(id));
+                (TtlOwner::Presence(id), Some(TtlEntry { ttl: agent.ttl, since: 0 }))
+            }
         };
         let Some(entry) = entry else {
             self.table.remove(&subject);

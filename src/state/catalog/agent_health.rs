@@ -1,11 +1,9 @@
 //! Agents, their nodes and heartbeats.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::model::{CheckDef, CheckKind, Folded, Health, Member, NodeId};
 use crate::state::State;
-use crate::state::rows::CheckKey;
 
 /// The id of the check that reflects an agent's heartbeat. Consul's clients know it by this name.
 pub const PRESENCE_CHECK: &str = "serfHealth";
@@ -45,14 +43,19 @@ impl State {
         self.agents_with_a_node().chain(self.edges_without_a_node())
     }
 
+    /// Returns the health of one agent, if it has a node that doesn't count as failed.
+    pub fn living_agent(&self, agent: NodeId) -> Option<AgentHealth<'_>> {
+        let health = self.nodes_of_agent(agent).filter_map(|node| self.health_on(agent, node));
+        health.filter(|health| !health.silent).last()
+    }
+
     fn agents_with_a_node(&self) -> impl Iterator<Item = AgentHealth<'_>> {
-        let check: Arc<str> = PRESENCE_CHECK.into();
-        self.catalog.agents.iter().filter_map(move |(agent, node)| {
-            let ttl = self.catalog.nodes.get(node)?.row.def.presence_ttl;
-            let key = CheckKey { node: node.clone(), id: check.clone() };
-            let silent = self.is_critical(&key);
-            Some(AgentHealth { agent: *agent, node: Some(node), ttl, silent })
-        })
+        self.catalog.agents.iter().filter_map(|(agent, node)| self.health_on(*agent, node))
+    }
+
+    fn health_on<'a>(&self, agent: NodeId, node: &'a Folded) -> Option<AgentHealth<'a>> {
+        let ttl = self.catalog.nodes.get(node)?.row.def.presence_ttl;
+        Some(AgentHealth { agent, node: Some(node), ttl, silent: self.is_silent(node) })
     }
 
     fn edges_without_a_node(&self) -> impl Iterator<Item = AgentHealth<'_>> {
@@ -70,17 +73,13 @@ impl State {
 
     /// Returns true if the node's agent counts as failed.
     pub fn is_silent(&self, node: &Folded) -> bool {
-        self.is_critical(&CheckKey::new(node, PRESENCE_CHECK))
+        self.check(node, PRESENCE_CHECK).is_some_and(|check| check.status == Health::Critical)
     }
 
     /// Returns true if the member's agent has registered its node and doesn't count as failed.
     pub fn is_there(&self, member: &Member) -> bool {
         let check = self.check(&member.name.folded(), PRESENCE_CHECK);
         check.is_some_and(|check| check.status != Health::Critical)
-    }
-
-    fn is_critical(&self, check: &CheckKey) -> bool {
-        self.catalog.checks.get(check).is_some_and(|check| check.status == Health::Critical)
     }
 
     /// Returns the nodes that are registered as this agent's: usually only its own.
