@@ -85,7 +85,7 @@ impl Listeners {
         context: &TaskContext,
     ) {
         let for_edges = Traced::new(tracer.clone(), "https", router.clone());
-        forward::serve_edges(cluster, for_edges, context);
+        forward::serve_edges(cluster, for_edges, self.audit.clone(), context);
         let forwarder = Forwarder::new(cluster, context, etcd::is_serializable);
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));

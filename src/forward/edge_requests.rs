@@ -12,7 +12,7 @@ use tower::Service;
 use crate::access::ANONYMOUS_SECRET;
 use crate::cluster::Cluster;
 use crate::lifecycle::TaskContext;
-use crate::net::http::serve_tunnel;
+use crate::net::http::{AuditLog, serve_tunnel};
 
 use super::{CONSUL_TOKEN, routes};
 
@@ -23,16 +23,20 @@ const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-
 #[derive(Clone)]
 struct EdgeRequests<S>(S);
 
-/// Serves the requests that edges pass on with the router for this agent's own clients.
-pub fn serve_edges<S>(cluster: &Cluster, router: S, context: &TaskContext)
+/// Serves the requests that edges pass on with the router for this agent's own clients. They
+/// are in this audit log, too: an edge that was taken over keeps none.
+pub fn serve_edges<S>(cluster: &Cluster, router: S, audit: Option<AuditLog>, context: &TaskContext)
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
     S: Clone + Send + Sync + 'static,
     S::Future: Send,
 {
     let shutdown = context.shutdown.clone();
-    cluster.serve_edges(Arc::new(move |_, stream| {
-        serve_tunnel(stream, EdgeRequests(router.clone()), shutdown.clone()).boxed()
+    cluster.serve_edges(Arc::new(move |caller, stream| {
+        let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
+        let from = format!("agent {edge} at {}", caller.addr).into();
+        serve_tunnel(stream, from, EdgeRequests(router.clone()), audit.clone(), shutdown.clone())
+            .boxed()
     }));
 }
 

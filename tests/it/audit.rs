@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::edge_policies::Restricted;
 use crate::harness::{Agent, AgentSpec, eventually};
 
 fn lines(log: &Path) -> Vec<Value> {
@@ -64,6 +65,25 @@ fn each_request_has_a_line_and_no_line_a_secret() {
         if log.exists() { Ok(()) } else { Err("only the old one".to_owned()) }
     });
     assert_eq!(last(&log, "/v1/status/leader")["allowed"], true);
+}
+
+#[test]
+fn a_server_logs_the_requests_that_an_edge_passes_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("audit.log");
+    let agents = Restricted::start_with(|mut spec| {
+        if spec.server {
+            spec.http =
+                format!("listen: [\"{}\"], audit_log: {}", spec.place.http(), log.display());
+        }
+        spec
+    });
+    let client = agents.edge.client().with_token(&agents.app);
+    client.post("/v3/kv/range", json!({"key": "YXBwLw=="}).to_string()).unwrap();
+    let line = lines(&log).pop().unwrap();
+    assert_eq!((&line["keys"], &line["allowed"]), (&json!(["app/"]), &json!(false)));
+    assert!(line["from"].as_str().unwrap().starts_with("agent 2 at 127."), "{line}");
+    assert!(line["token"].is_string(), "{line}");
 }
 
 #[test]

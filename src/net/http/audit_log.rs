@@ -71,9 +71,9 @@ impl AuditLog {
         Ok(AuditLog { output, is_failing, lost })
     }
 
-    /// Begins the line of a request.
-    pub(super) fn entry<B>(&self, from: &Arc<str>, request: &Request<B>) -> AuditEntry {
-        AuditEntry(Arc::new(Mutex::new(Line {
+    /// Begins the line of a request, and adds it to its extensions.
+    pub(super) fn entry<B>(&self, from: &Arc<str>, request: &mut Request<B>) -> AuditEntry {
+        let entry = AuditEntry(Arc::new(Mutex::new(Line {
             time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             from: from.clone(),
             user: None,
@@ -83,7 +83,9 @@ impl AuditLog {
             keys: Vec::new(),
             status: 0,
             allowed: true,
-        })))
+        })));
+        request.extensions_mut().insert(entry.clone());
+        entry
     }
 
     /// Writes the line of a request that has been answered.

@@ -173,8 +173,7 @@ async fn handle_connection<S, B>(
             }
             let guarded = |body| GuardedBody { body, _guard: guard };
             let audited = audit.as_ref().map(|(log, client)| {
-                let entry = log.entry(client, &request);
-                request.extensions_mut().insert(entry.clone());
+                let entry = log.entry(client, &mut request);
                 (log.clone(), entry)
             });
             answer(service.clone(), &server, request).map_ok(|answered| {

@@ -2,9 +2,11 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
@@ -16,6 +18,7 @@ use tower::{Service, ServiceExt as _};
 use crate::lifecycle::Shutdown;
 use crate::model::limits;
 use crate::net::Connection;
+use crate::net::http::AuditLog;
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
@@ -62,9 +65,15 @@ where
     }
 }
 
-/// Serves the requests of one tunnel until it ends, or until the agent stops.
-pub async fn serve_tunnel<S, B>(stream: Connection, service: S, shutdown: Shutdown)
-where
+/// Serves the requests of one tunnel until it ends, or until the agent stops. `from` is what the
+/// audit log calls the other end.
+pub async fn serve_tunnel<S, B>(
+    stream: Connection,
+    from: Arc<str>,
+    service: S,
+    audit: Option<AuditLog>,
+    shutdown: Shutdown,
+) where
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
     S: Clone + Send + 'static,
     S::Future: Send,
@@ -77,7 +86,14 @@ where
         .keep_alive_interval(PING)
         .keep_alive_timeout(SILENCE)
         .max_concurrent_streams(limits::HTTP2_STREAMS);
-    let answer = service_fn(move |request| service.clone().oneshot(request));
+    let answer = service_fn(move |mut request| {
+        let line = audit.as_ref().map(|log| (log.clone(), log.entry(&from, &mut request)));
+        service.clone().oneshot(request).inspect_ok(move |response| {
+            if let Some((log, entry)) = line {
+                log.write(&entry, response);
+            }
+        })
+    });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));
     let ended = tokio::select! {
         ended = &mut connection => ended,
