@@ -111,7 +111,7 @@ impl Agent {
             context.clone(),
         );
         let router = consul.merge(etcd);
-        forward::serve_edges(&cluster, router.clone(), &context);
+        forward::serve_edges(&cluster, router.clone(), None, &context);
         let router = Forwarder::new(&cluster, &context, etcd::is_serializable).before(router);
         context.readiness_gates.wait(Gate::Registered).await;
         Agent { router, cluster, _context: context }
