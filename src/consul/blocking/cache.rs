@@ -126,13 +126,14 @@ impl ResponseCache {
 
     /// Drops all responses whenever this agent's rights change. Never returns.
     pub async fn follow_rights(self) {
+        let mut changed = self.0.cluster.rights_changed();
         loop {
-            let changed = self.0.cluster.rights_changed();
+            changed.await;
+            changed = self.0.cluster.rights_changed();
             for shard in &self.0.shards {
                 let freed = shard.lock().unwrap_or_else(PoisonError::into_inner).evict(0, None);
                 self.0.bytes.dec_by(signed(freed));
             }
-            changed.await;
         }
     }
 
