@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::{Agent, AgentSpec, App, Calls, Client, Nginx, eventually, run};
+use crate::harness::{Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, run};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -144,12 +144,10 @@ fn a_lost_cluster_changes_nothing_for_calls() {
 }
 
 /// An etcd server, which speaks gRPC.
-struct Etcd(Child);
-
-impl Etcd {
-    fn start(dir: &std::path::Path, address: &str, peer: &str) -> Etcd {
-        let (client, peer) = (format!("http://{address}"), format!("http://{peer}"));
-        let child = Command::new("etcd")
+fn start_etcd(dir: &std::path::Path, address: &str, peer: &str) -> Process {
+    let (client, peer) = (format!("http://{address}"), format!("http://{peer}"));
+    Process::spawn(
+        Command::new("etcd")
             .arg("--data-dir")
             .arg(dir.join(address))
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
@@ -157,18 +155,8 @@ impl Etcd {
             .args(["--initial-cluster", &format!("default={peer}")])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        Etcd(child)
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+            .stderr(Stdio::null()),
+    )
 }
 
 #[test]
@@ -182,8 +170,7 @@ fn grpc_of_real_clients_and_servers_is_balanced_by_the_call() {
     let dir = tempfile::tempdir_in(Agent::memory()).unwrap();
     // Two etcds that know nothing of each other, so that each call shows who has answered.
     let _servers = [2379, 3379].map(|port| {
-        let server =
-            Etcd::start(dir.path(), &format!("{ip}:{port}"), &format!("{ip}:{}", port + 1));
+        let server = start_etcd(dir.path(), &format!("{ip}:{port}"), &format!("{ip}:{}", port + 1));
         let own = format!("--endpoints=http://{ip}:{port}");
         eventually("etcd serves", SOON, || {
             run("etcdctl", &[&own, "put", "who", &port.to_string()]).map(|_| ())
@@ -198,11 +185,11 @@ fn grpc_of_real_clients_and_servers_is_balanced_by_the_call() {
         (0..4).map(|_| etcdctl(&["get", "who", "--print-value-only"]).unwrap()).collect();
     assert_eq!(seen.len(), 2, "{seen:?}");
     // A stream in both directions: the watch asks, and is answered as long as it likes.
-    let mut watch = Command::new("etcdctl")
-        .args([&*through, "watch", "key", "--", "sh", "-c", "kill $PPID"])
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
+    let mut watch = Process::spawn(
+        Command::new("etcdctl")
+            .args([&*through, "watch", "key", "--", "sh", "-c", "kill $PPID"])
+            .stdout(Stdio::null()),
+    );
     eventually("the watch hears of a change", SOON, || {
         for port in [2379, 3379] {
             run("etcdctl", &[&format!("--endpoints=http://{ip}:{port}"), "put", "key", "x"])?;
@@ -261,7 +248,7 @@ fn clients_of_http2_and_websockets_are_served_by_common_servers() {
     assert!(unknown.header("proxy-status").unwrap().contains("error=destination_not_found"));
 
     let echo = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/clients/websocket.py");
-    let _server = Server::start("python3", &[echo, "server", &ip.to_string(), "8082"]);
+    let _server = start_server("python3", &[echo, "server", &ip.to_string(), "8082"]);
     register(&agent, "chat", "chat", 8082);
     eventually("the websocket client hears its echo", SOON, || {
         run("python3", &[echo, "client", &ip.to_string(), "9002", "chat.service.remora"])
@@ -312,20 +299,9 @@ fn tls_on_both_sides_brings_large_bodies_to_slow_clients() {
     }
 }
 
-/// A server in a language that apps are written in.
-struct Server(Child);
-
-impl Server {
-    fn start(program: &str, args: &[&str]) -> Server {
-        Server(Command::new(program).args(args).stdin(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a server in a language that apps are written in.
+fn start_server(program: &str, args: &[&str]) -> Process {
+    Process::spawn(Command::new(program).args(args).stdin(Stdio::null()))
 }
 
 #[test]
@@ -336,7 +312,7 @@ fn clients_reach_a_node_server_as_if_they_called_it_directly() {
     let agent = Agent::start(spec.with(&yaml));
     let clients = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/clients");
     let (script, host) = (format!("{clients}/server.js"), ip.to_string());
-    let _server = Server::start("node", &[&script, &host, "8080"]);
+    let _server = start_server("node", &[&script, &host, "8080"]);
     let direct = format!("http://{ip}:8080/connection");
     eventually("the server serves", SOON, || run("curl", &["-sS", &direct]));
     register(&agent, "web", "web", 8080);

@@ -1,17 +1,17 @@
 //! `remora run`: a real app beside its agent, from its first file to its exit code.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, App, Calls, Client, Place, eventually, run};
+use crate::harness::{Agent, AgentSpec, App, Calls, Client, Place, Process, eventually, run};
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 const SOON: Duration = Duration::from_secs(20);
 
 /// `remora run` on an edge of a server, with a directory of its own.
 struct Beside {
-    child: Child,
+    child: Process,
     place: Place,
     dir: tempfile::TempDir,
 }
@@ -38,16 +38,16 @@ impl Beside {
             path("token"),
         );
         fs::write(path("remora.yaml"), text).unwrap();
-        let child = Command::new(program[0])
-            .args(&program[1..])
-            .args(["-c", &path("remora.yaml")])
-            .args(arguments)
-            .current_dir(dir.path())
-            .stdin(Stdio::null())
-            .stdout(fs::File::create(path("out")).unwrap())
-            .stderr(fs::File::create(path("log")).unwrap())
-            .spawn()
-            .unwrap();
+        let child = Process::spawn(
+            Command::new(program[0])
+                .args(&program[1..])
+                .args(["-c", &path("remora.yaml")])
+                .args(arguments)
+                .current_dir(dir.path())
+                .stdin(Stdio::null())
+                .stdout(fs::File::create(path("out")).unwrap())
+                .stderr(fs::File::create(path("log")).unwrap()),
+        );
         Beside { child, place, dir }
     }
 
@@ -72,13 +72,6 @@ impl Beside {
             Ok(Some(status)) => Ok(status.code()),
             _ => Err(fs::read_to_string(self.dir.path().join("log")).unwrap()),
         })
-    }
-}
-
-impl Drop for Beside {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

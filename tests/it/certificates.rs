@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, eventually, run};
+use crate::harness::{Agent, AgentSpec, Process, eventually, run};
 
 /// Time for the agent to check the files several times, on a loaded machine.
 const RELOAD: Duration = Duration::from_secs(30);
@@ -86,7 +86,7 @@ fn a_check_without_verification_takes_any_certificate() {
          exec openssl s_server -accept {ip}:8443 -cert c -key k -www -cipher ALL:@SECLEVEL=0",
         dir = dir.path().display()
     );
-    let mut app = std::process::Command::new("sh").args(["-ec", &script]).spawn().unwrap();
+    let _app = Process::spawn(std::process::Command::new("sh").args(["-ec", &script]));
     let check = format!(
         r#"{{"Name":"old","HTTP":"https://{ip}:8443/","TLSSkipVerify":true,"Interval":"1s"}}"#
     );
@@ -98,8 +98,6 @@ fn a_check_without_verification_takes_any_certificate() {
         if check["Status"] == "passing" { Ok(()) } else { Err(check.to_string()) }
     };
     eventually("the check passes", RELOAD, passes);
-    app.kill().unwrap();
-    app.wait().unwrap();
 }
 
 #[test]

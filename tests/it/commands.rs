@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Place, eventually, fails, run, run_ok};
+use crate::harness::{Agent, AgentSpec, Place, Process, eventually, fails, run, run_ok};
 
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
@@ -114,7 +114,7 @@ fn dev_listens_where_it_is_told_to_and_its_tour_says_so() {
     let (http, dns) = (place.http(), format!("{}:8600", place.0));
     let mut dev = Command::new(BIN);
     dev.args(["dev", "--log", "warn", "--http", &http, "--dns", &dns, "--bind", &place.peer()]);
-    let mut dev = dev.stdout(Stdio::piped()).spawn().unwrap();
+    let mut dev = Process::spawn(dev.stdout(Stdio::piped()));
     let lines = BufReader::new(dev.stdout.take().unwrap()).lines().map(Result::unwrap);
     let last = lines.skip_while(|line| !line.starts_with("Try")).nth(5).unwrap();
     assert_eq!(last.trim(), format!("remora status --http-addr {http}"));

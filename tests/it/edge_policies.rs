@@ -2,14 +2,14 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use remora::identity::JoinToken;
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, AgentSpec, Client, eventually, run};
+use crate::harness::{Agent, AgentSpec, Client, Process, eventually, run};
 
 const SOON: Duration = Duration::from_secs(20);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
@@ -181,7 +181,7 @@ fn blocking_queries_and_watches_go_through_the_edge() {
 
 /// A running `etcdctl watch`, with its output in a file.
 struct Etcdctl {
-    child: Child,
+    _child: Process,
     output: tempfile::NamedTempFile,
 }
 
@@ -192,8 +192,8 @@ impl Etcdctl {
         let user = format!("--user=token:{token}");
         let mut command = Command::new("etcdctl");
         command.args([&endpoint, &user, "watch", key]).stdin(Stdio::null());
-        let child = command.stdout(output.reopen().unwrap()).spawn().unwrap();
-        Etcdctl { child, output }
+        let child = Process::spawn(command.stdout(output.reopen().unwrap()));
+        Etcdctl { _child: child, output }
     }
 
     /// Writes the key until the watch reports it.
@@ -212,13 +212,6 @@ impl Etcdctl {
             output if output.contains(text) => Ok(()),
             output => Err(output),
         });
-    }
-}
-
-impl Drop for Etcdctl {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

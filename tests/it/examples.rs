@@ -2,16 +2,16 @@
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Cluster, eventually, run};
+use crate::harness::{Agent, AgentSpec, Cluster, Process, eventually, run};
 
 const SOON: Duration = Duration::from_secs(30);
 
 /// One of the scripts of `examples/coordination`, killed when it is dropped.
 struct Script {
-    child: Child,
+    child: Process,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
@@ -21,21 +21,13 @@ impl Script {
         let mut command = Command::new("python3");
         command.arg("-B").args(args).current_dir(dir).stdout(Stdio::piped());
         command.env("REMORA_HTTP_ADDR", agent.spec.place.http());
-        let mut child = command.spawn().unwrap();
+        let mut child = Process::spawn(&mut command);
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         Script { child, lines }
     }
 
     fn next(&mut self) -> String {
         self.lines.next().unwrap().unwrap()
-    }
-}
-
-impl Drop for Script {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -1,12 +1,12 @@
 //! etcd's own client on real agents: keys over gRPC, on a server and through an edge.
 
 use std::io::{BufRead as _, BufReader, Lines, Read as _};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Deserializer, Value, json};
 
-use crate::harness::{Agent, AgentSpec, eventually, run, run_with};
+use crate::harness::{Agent, AgentSpec, Process, eventually, run, run_with};
 
 fn etcdctl(agent: &Agent, args: &[&str]) -> Result<String, String> {
     let endpoint = format!("--endpoints=http://{}", agent.spec.place.http());
@@ -17,7 +17,7 @@ fn etcdctl(agent: &Agent, args: &[&str]) -> Result<String, String> {
 
 /// A running `etcdctl watch`, which is killed when this is dropped.
 struct Watching {
-    child: Child,
+    child: Process,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
@@ -26,7 +26,7 @@ impl Watching {
         let endpoint = format!("--endpoints=http://{}", agent.spec.place.http());
         let mut command = Command::new("etcdctl");
         command.args([&*endpoint, "watch"]).args(args);
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         Watching { child, lines }
     }
@@ -41,14 +41,6 @@ impl Watching {
         let mut stderr = String::new();
         self.child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
         stderr
-    }
-}
-
-impl Drop for Watching {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -222,15 +214,13 @@ fn curl_watches_line_by_line() {
     let body = r#"{"create_request":{"key":"YQ==","start_revision":"2"}}"#;
     let mut curl = Command::new("curl");
     curl.args(["-sN", "-d", body, &url]).stdout(Stdio::piped());
-    let mut curl = curl.spawn().unwrap();
+    let mut curl = Process::spawn(&mut curl);
     let mut lines = BufReader::new(curl.stdout.take().unwrap()).lines();
     let mut next = || -> Value { serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap() };
     assert_eq!(next()["result"]["created"], true);
     assert_eq!(next()["result"]["events"][0]["kv"]["value"], "MQ==");
     etcdctl(&server, &["del", "a"]).unwrap();
     assert_eq!(next()["result"]["events"][0]["type"], "DELETE");
-    curl.kill().unwrap();
-    curl.wait().unwrap();
 }
 
 #[test]

@@ -3,12 +3,12 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, AgentSpec, eventually, run};
+use crate::harness::{Agent, AgentSpec, Process, eventually, run};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -23,15 +23,15 @@ impl Fixture {
     }
 
     /// Starts `remora VERB... -- sh -c SCRIPT` through an agent, with a lease of 2 s.
-    fn start(&self, agent: &Agent, verb: &[&str], script: &str) -> Child {
+    fn start(&self, agent: &Agent, verb: &[&str], script: &str) -> Process {
         self.start_for("2s", agent, verb, script)
     }
 
-    fn start_for(&self, ttl: &str, agent: &Agent, verb: &[&str], script: &str) -> Child {
+    fn start_for(&self, ttl: &str, agent: &Agent, verb: &[&str], script: &str) -> Process {
         let address = agent.spec.place.http();
         let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
         command.args(verb).args(["--http-addr", &address, "--ttl", ttl, "--", "sh", "-c", script]);
-        command.current_dir(self.dir.path()).stderr(Stdio::piped()).spawn().unwrap()
+        Process::spawn(command.current_dir(self.dir.path()).stderr(Stdio::piped()))
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -58,9 +58,9 @@ fn wait_for_file(file: &Path) {
     eventually("the file is there", SOON, || fs::metadata(file).map_err(|e| e.to_string()));
 }
 
-fn wait_for_output(child: Child) -> (Option<i32>, String) {
-    let output = child.wait_with_output().unwrap();
-    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+fn wait_for_output(mut child: Process) -> (Option<i32>, String) {
+    let stderr = child.stderr.take().map(|stderr| std::io::read_to_string(stderr).unwrap());
+    (child.wait().unwrap().code(), stderr.unwrap_or_default())
 }
 
 #[test]
@@ -260,13 +260,13 @@ fn who_waits_keeps_its_place_while_its_agent_starts_again() {
 }
 
 /// Runs `remora lock job -- sh job.sh` in a pseudo-terminal, which gets the child's standard input.
-fn at_terminal(fixture: &Fixture, script: &str) -> Child {
+fn at_terminal(fixture: &Fixture, script: &str) -> Process {
     fs::write(fixture.file("job.sh"), script).unwrap();
     let (remora, address) = (env!("CARGO_BIN_EXE_remora"), fixture.server.spec.place.http());
     let line = format!("{remora} lock job --http-addr {address} --ttl 2s -- sh job.sh");
     let mut terminal = Command::new("script");
     terminal.args(["-q", "-e", "-c", &line, "/dev/null"]).current_dir(fixture.dir.path());
-    terminal.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap()
+    Process::spawn(terminal.stdin(Stdio::piped()).stdout(Stdio::null()))
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn a_name_that_no_url_can_name_is_refused_at_once() {
     for verb in ["lock", "elect"] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
         command.args([verb, "./backup.sh", "--", "true"]).stderr(Stdio::piped());
-        let (code, why) = wait_for_output(command.spawn().unwrap());
+        let (code, why) = wait_for_output(Process::spawn(&mut command));
         assert_eq!(code, Some(2), "{why}");
         assert!(why.contains("\"./backup.sh\": a name must not have a part . or .."), "{why}");
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, AgentSpec, eventually, run};
+use crate::harness::{Agent, AgentSpec, Process, eventually, run};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -92,7 +92,7 @@ fn a_watch_tells_what_happens_and_goes_on_after_a_restart() {
     kv_ok(&agent, &["put", "app/a", "one"]);
     let mut command = kv(&agent);
     command.args(["watch", "--prefix", "app/", "--rev", "2"]).stdout(Stdio::piped());
-    let mut watch = command.stderr(Stdio::null()).spawn().unwrap();
+    let mut watch = Process::spawn(command.stderr(Stdio::null()));
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut next = || lines.next().unwrap().unwrap();
     assert_eq!(next(), "PUT app/a 2 one");
@@ -106,8 +106,7 @@ fn a_watch_tells_what_happens_and_goes_on_after_a_restart() {
         if put.status.success() { Ok(()) } else { Err(put.status.to_string()) }
     });
     assert_eq!(next(), "PUT app/b 5 two");
-    watch.kill().unwrap();
-    watch.wait().unwrap();
+    drop(watch);
 
     run(
         "etcdctl",
@@ -135,7 +134,7 @@ fn a_watch_tells_what_a_restored_backup_changes() {
     kv_ok(&agent, &["del", "conf/gone"]);
     let mut command = kv(&agent);
     command.args(["watch", "--prefix", "conf/"]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut watch = command.spawn().unwrap();
+    let mut watch = Process::spawn(&mut command);
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut next = || lines.next().unwrap().unwrap();
     eventually("it watches", SOON, || {
@@ -152,7 +151,7 @@ fn a_watch_tells_what_a_restored_backup_changes() {
     kv_ok(&agent, &["put", "conf/a", "three"]);
     assert_eq!(next(), "PUT conf/a 8 three");
     watch.kill().unwrap();
-    let stderr = String::from_utf8(watch.wait_with_output().unwrap().stderr).unwrap();
+    let stderr = std::io::read_to_string(watch.stderr.take().unwrap()).unwrap();
     assert!(stderr.contains("a backup was restored") && !stderr.contains("lost"), "{stderr}");
 }
 

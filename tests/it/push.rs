@@ -4,14 +4,14 @@ use std::cell::Cell;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::{Agent, AgentSpec, Cluster, eventually, run};
+use crate::harness::{Agent, AgentSpec, Cluster, Process, eventually, run};
 
 /// The time in which a change must arrive.
 const SOON: Duration = Duration::from_secs(15);
@@ -20,7 +20,7 @@ const SERVICE: &str =
 
 /// A stream that curl reads, line by line.
 struct Curl {
-    child: Child,
+    _child: Process,
     lines: Receiver<String>,
 }
 
@@ -36,7 +36,7 @@ impl Curl {
         let url = format!("http://{}/v1/watch?{query}", agent.spec.place.http());
         let mut curl = Command::new("curl");
         curl.args(["-sSN", "--fail", "-H", &format!("Last-Event-ID: {id}"), &url]);
-        let mut child = curl.stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = Process::spawn(curl.stdout(Stdio::piped()));
         let out = BufReader::new(child.stdout.take().unwrap());
         let (sender, lines) = channel();
         thread::spawn(move || {
@@ -44,7 +44,7 @@ impl Curl {
             // Sending fails once the test is over and has dropped the receiver.
             read.all(|line| sender.send(line).is_ok());
         });
-        Curl { child, lines }
+        Curl { _child: child, lines }
     }
 
     /// Returns the next event, or `None` if the stream ends or no event arrives in time.
@@ -89,14 +89,6 @@ impl Curl {
                 return;
             }
         }
-    }
-}
-
-impl Drop for Curl {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

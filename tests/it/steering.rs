@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::fs::OFlags;
 
-use crate::harness::{Agent, AgentSpec, Client, Cluster, eventually};
+use crate::harness::{Agent, AgentSpec, Client, Cluster, Process, eventually};
 
 const SOON: Duration = Duration::from_secs(15);
 
@@ -217,11 +217,9 @@ fn join_says_whether_who_is_there_belongs_to_the_cluster() {
 fn the_log_is_shown_as_it_is_written_as_verbose_as_it_is_wanted() {
     let agent = Agent::start(AgentSpec::server("talks").with_args(&["--log", "warn"]));
     let url = format!("http://{}/v1/agent/monitor?loglevel=info", agent.spec.place.http());
-    let mut watch = Command::new("curl")
-        .args(["-sSN", "--max-time", "20", &url])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut watch = Process::spawn(
+        Command::new("curl").args(["-sSN", "--max-time", "20", &url]).stdout(Stdio::piped()),
+    );
     let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let joining = std::thread::spawn({
         let (client, edges) = (agent.client(), vec![agent.spec.place.peer()]);
@@ -237,7 +235,5 @@ fn the_log_is_shown_as_it_is_written_as_verbose_as_it_is_wanted() {
     let begin = "Z [INFO]  cluster.membership.join_server: agent joined: ";
     assert!(line.contains(begin) && line.contains("name=guest"), "{line}");
     drop(joining.join().unwrap());
-    watch.kill().unwrap();
-    watch.wait().unwrap();
     assert!(!agent.log().contains("was let in"), "its own log is as quiet as before");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{Agent, AgentSpec, eventually, fails, run_ok};
+use crate::harness::{Agent, AgentSpec, Process, eventually, fails, run_ok};
 
 /// Runs a command in a terminal of its own. Once it has printed a text it gets a key. Prints all
 /// that the terminal got, and ends as the command does.
@@ -184,11 +184,11 @@ fn the_log_is_followed_until_nobody_reads_it_and_a_wrong_config_is_refused() {
     let right = fs::read_to_string(&config).unwrap();
     fs::write(&config, "nonsense: 1").unwrap();
     let address = server.spec.place.http();
-    let mut monitor = Command::new(env!("CARGO_BIN_EXE_remora"))
-        .args(["monitor", "--json", "--log-level", "error", "--http-addr", &address])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut monitor = Process::spawn(
+        Command::new(env!("CARGO_BIN_EXE_remora"))
+            .args(["monitor", "--json", "--log-level", "error", "--http-addr", &address])
+            .stdout(Stdio::piped()),
+    );
     let output = monitor.stdout.take().unwrap();
     // Reads one line, and closes the pipe.
     let reader = thread::spawn(|| BufReader::new(output).lines().next().unwrap().unwrap());

@@ -3,10 +3,10 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, eventually, run};
+use crate::harness::{Agent, AgentSpec, Process, eventually, run};
 
 fn readme() -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md")).unwrap()
@@ -20,26 +20,14 @@ fn block<'a>(page: &'a str, language: &str, text: &str) -> &'a str {
     found.next().unwrap_or_else(|| panic!("the README has a block of {language} with {text}"))
 }
 
-/// A process that is killed when this is dropped, so that it doesn't outlive a failed test.
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn the_tour_that_dev_prints_works_when_pasted() {
-    let mut dev = Killed(
+    let mut dev = Process::spawn(
         Command::new(env!("CARGO_BIN_EXE_remora"))
             .args(["dev", "--log", "warn"])
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap(),
+            .stdout(Stdio::piped()),
     );
-    let stdout = BufReader::new(dev.0.stdout.take().unwrap());
+    let stdout = BufReader::new(dev.stdout.take().unwrap());
     let mut lines = stdout.lines().map(Result::unwrap);
     lines.find(|line| line.starts_with("Try")).expect("dev prints what to try");
     let tour: Vec<String> = lines.by_ref().take(5).map(|line| line.trim().to_owned()).collect();
@@ -61,9 +49,9 @@ fn the_tour_that_dev_prints_works_when_pasted() {
     assert_eq!(outputs[3], "blue", "the key is read back: {outputs:?}");
     assert!(outputs[4].contains("leader"), "status says who leads: {outputs:?}");
 
-    run("kill", &[&dev.0.id().to_string()]).unwrap();
+    run("kill", &[&dev.id().to_string()]).unwrap();
     let status = eventually("dev stops", Duration::from_secs(10), || {
-        dev.0.try_wait().unwrap().ok_or_else(|| "it still runs".to_owned())
+        dev.try_wait().unwrap().ok_or_else(|| "it still runs".to_owned())
     });
     assert!(status.success(), "{status}");
 }

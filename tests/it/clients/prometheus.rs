@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Client, Place, eventually};
+use crate::harness::{Agent, AgentSpec, Client, Place, Process, eventually};
 
 /// Both kinds of discovery refresh every second, but the machine may be loaded.
 const SOON: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ fn program() -> PathBuf {
 }
 
 pub(super) struct Prometheus {
-    child: Child,
+    _child: Process,
     place: Place,
 }
 
@@ -36,19 +36,19 @@ impl Prometheus {
         fs::write(&config, config_text).unwrap();
         let log = fs::File::create(agent.path("prometheus.log")).unwrap();
         let script = "mount --bind \"$1\" /etc/resolv.conf && shift && exec \"$@\"";
-        let child = Command::new("unshare")
-            .args(["--mount", "sh", "-c", script, "sh"])
-            .arg(&resolv)
-            .arg(program())
-            .arg(format!("--config.file={}", config.display()))
-            .arg(format!("--storage.tsdb.path={}", agent.path("tsdb").display()))
-            .arg(format!("--web.listen-address={}:9090", place.0))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        Prometheus { child, place }
+        let child = Process::spawn(
+            Command::new("unshare")
+                .args(["--mount", "sh", "-c", script, "sh"])
+                .arg(&resolv)
+                .arg(program())
+                .arg(format!("--config.file={}", config.display()))
+                .arg(format!("--storage.tsdb.path={}", agent.path("tsdb").display()))
+                .arg(format!("--web.listen-address={}:9090", place.0))
+                .stdin(Stdio::null())
+                .stdout(log.try_clone().unwrap())
+                .stderr(log),
+        );
+        Prometheus { _child: child, place }
     }
 
     /// Returns the `data` of a response of its API.
@@ -87,13 +87,6 @@ impl Prometheus {
 fn with_log(agent: &Agent, error: String) -> String {
     let log = fs::read_to_string(agent.path("prometheus.log")).unwrap_or_default();
     format!("{error}\n{log}")
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 fn config_for(agent: &Agent) -> String {

@@ -7,6 +7,7 @@ mod client;
 mod cluster;
 mod load;
 mod place;
+mod process;
 mod shell;
 mod wait;
 
@@ -17,5 +18,6 @@ pub use client::{Answer, Client, dig, dig_tcp, run, run_with};
 pub use cluster::Cluster;
 pub use load::Load;
 pub use place::Place;
+pub use process::Process;
 pub use shell::{fails, run_ok};
 pub use wait::eventually;
