@@ -268,7 +268,9 @@ fn an_instance_continues_the_trace_of_a_balanced_call() {
         let calls = |agent: &Agent, instance: &Recorder, flags| {
             let url = format!("http://{}:9001/reset/a-secret", agent.spec.place.0);
             call(flags, &["-f", version, "-H", "Host: web", "-A", "test", &url]);
-            instance.received().pop().unwrap().head
+            // The instance also gets the preface of HTTP/2, until the agent knows that it has none.
+            let mut heads = instance.received().into_iter().map(|request| request.head);
+            heads.rfind(|head| head.starts_with("GET ")).unwrap()
         };
         let own = |head: &str| {
             let line = head.lines().find(|line| line.starts_with("traceparent: "));

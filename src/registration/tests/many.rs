@@ -1,33 +1,41 @@
 //! Thousands of instances on one agent, and many clients at once.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::model::{CheckKind, Health, limits};
 use crate::registration::RegistrationError;
 
 use super::harness::{Harness, service, ttl};
 
-const MANY: usize = 3000;
+const MANY: usize = 2000;
+/// The first and the last instances, whose costs are compared.
+const SAMPLE: usize = 200;
+
+/// Returns the processor time of this thread, on which the whole agent runs. Other programs on the
+/// machine do not add to it.
+fn processor_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap()
+}
 
 #[tokio::test(start_paused = true)]
 async fn thousands_of_instances_cost_each_as_much_as_one() {
     let harness = Harness::open(vec![]).await;
-    let began = Instant::now();
+    let mut costs = Vec::new();
     for n in 0..MANY {
+        let (before, check) = (processor_time(), format!("service:w{n}"));
         let def = service(&format!("w{n}"));
         harness.registration.register(def, vec![ttl(3600)], false).await.unwrap();
-    }
-    let registered = began.elapsed();
-    for n in 0..MANY {
-        let check = format!("service:w{n}");
         harness.registration.report(&check, Health::Passing, String::new()).await.unwrap();
+        costs.push(processor_time() - before);
     }
     assert_eq!(harness.healthy(), MANY);
-    // If each took time in proportion to their number, this would take minutes.
-    let (all, limit) = (began.elapsed(), Duration::from_secs(30));
-    assert!(all < limit, "registered in {registered:?}, all in {all:?}");
+    let [first, last] =
+        [&costs[..SAMPLE], &costs[MANY - SAMPLE..]].map(|costs| costs.iter().sum::<Duration>());
+    // A cost in proportion to the number of instances would grow up to nineteenfold.
+    assert!(last < first * 5, "the first cost {first:?}, the last {last:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -202,25 +202,28 @@ async fn no_call_is_lost_to_a_peer_that_stops_in_good_order() {
         });
         let server = Server::start("127.0.0.1:0", slow);
         let (pool, addr) = (pool(), server.addr);
+        let (answered, mut answers) = tokio::sync::mpsc::unbounded_channel();
         let callers: Vec<_> = (0..8)
             .map(|_| {
-                let pool = pool.clone();
+                let (pool, answered) = (pool.clone(), answered.clone());
                 tokio::spawn(async move {
-                    let mut answered = 0;
                     loop {
                         match call(&pool, addr, b"x").await {
-                            Ok(_) => answered += 1,
-                            Err(error) => return (answered, error),
+                            Ok(_) => answered.send(()).unwrap(),
+                            Err(error) => return error,
                         }
                     }
                 })
             })
             .collect();
-        tokio::time::sleep(Duration::from_millis(30)).await;
+        drop(answered);
+        for _ in 0..64 {
+            answers.recv().await.expect("calls are answered until the peer stops");
+        }
         server.stop().await;
         for caller in callers {
-            let (answered, error) = caller.await.unwrap();
-            assert!(answered > 0 && matches!(error, CallError::NotSent(_)), "{error}");
+            let error = caller.await.unwrap();
+            assert!(matches!(error, CallError::NotSent(_)), "{error}");
         }
     }
 }
