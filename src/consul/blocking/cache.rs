@@ -131,7 +131,7 @@ impl ResponseCache {
             changed.await;
             changed = self.0.cluster.rights_changed();
             for shard in &self.0.shards {
-                let freed = shard.lock().unwrap_or_else(PoisonError::into_inner).evict(0, None);
+                let freed = shard.lock().unwrap_or_else(PoisonError::into_inner).clear();
                 self.0.bytes.dec_by(signed(freed));
             }
         }
@@ -147,7 +147,7 @@ impl ResponseCache {
         let (was, is) = (stored.size, entry.size());
         stored.size = is;
         shard.bytes = shard.bytes + is - was;
-        let freed = shard.evict(SHARD_CAPACITY, Some(entry.key()));
+        let freed = shard.evict(entry.key());
         self.0.bytes.inc_by(signed(is) - signed(was) - signed(freed));
     }
 
@@ -163,32 +163,46 @@ impl ResponseCache {
 impl Shard {
     /// Evicts the responses that were not used lately, except the newest. Returns the number of
     /// bytes freed.
-    fn evict(&mut self, capacity: usize, newest: Option<&Arc<CacheKey>>) -> usize {
+    fn evict(&mut self, newest: &Arc<CacheKey>) -> usize {
         let before = self.bytes;
         // Two passes: the first one clears the `used` flag of each entry.
         for _ in 0..2 * self.eviction_queue.len() {
-            if self.bytes <= capacity {
+            if self.bytes <= SHARD_CAPACITY {
                 break;
             }
             let Some(key) = self.eviction_queue.pop_front() else { break };
-            let Some(stored) = self.entries.get_mut(&key) else { continue };
-            if Some(&key) == newest || stored.entry.was_used() {
-                self.eviction_queue.push_back(key);
-                continue;
-            }
-            stored.entry.forget();
-            let (was, is) = (stored.size, stored.entry.size());
-            stored.size = is;
-            self.bytes -= was - is;
-            // An entry with waiters stays, so that later callers with the same query share it.
-            if stored.entry.has_waiters() {
+            let was_used = || self.entries.get(&key).is_some_and(|stored| stored.entry.was_used());
+            if key == *newest || was_used() {
                 self.eviction_queue.push_back(key);
             } else {
-                self.entries.remove(&key);
-                self.bytes -= is;
+                self.drop_response(key);
             }
         }
         before - self.bytes
+    }
+
+    /// Drops all responses, also those in use. Returns the number of bytes freed.
+    fn clear(&mut self) -> usize {
+        let before = self.bytes;
+        std::mem::take(&mut self.eviction_queue)
+            .into_iter()
+            .for_each(|key| self.drop_response(key));
+        before - self.bytes
+    }
+
+    /// Drops the response of an entry that was taken from the eviction queue.
+    fn drop_response(&mut self, key: Arc<CacheKey>) {
+        let Some(stored) = self.entries.get_mut(&key) else { return };
+        stored.entry.forget();
+        self.bytes -= stored.size;
+        // An entry with waiters stays, so that later callers with the same query share it.
+        if stored.entry.has_waiters() {
+            stored.size = stored.entry.size();
+            self.bytes += stored.size;
+            self.eviction_queue.push_back(key);
+        } else {
+            self.entries.remove(&key);
+        }
     }
 }
 
