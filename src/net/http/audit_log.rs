@@ -41,7 +41,10 @@ enum Output {
 /// The line of a request under way. It is in the request's extensions, where the APIs add who the
 /// caller is, and what the request's path doesn't tell.
 #[derive(Clone)]
-pub struct AuditEntry(Arc<Mutex<Line>>);
+pub struct AuditEntry {
+    line: Arc<Mutex<Line>>,
+    log: AuditLog,
+}
 
 #[derive(Serialize)]
 struct Line {
@@ -73,7 +76,7 @@ impl AuditLog {
 
     /// Begins the line of a request, and adds it to its extensions.
     pub(super) fn entry<B>(&self, from: &Arc<str>, request: &mut Request<B>) -> AuditEntry {
-        let entry = AuditEntry(Arc::new(Mutex::new(Line {
+        let line = Arc::new(Mutex::new(Line {
             time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             from: from.clone(),
             user: None,
@@ -83,20 +86,14 @@ impl AuditLog {
             keys: Vec::new(),
             status: 0,
             allowed: true,
-        })));
+        }));
+        let entry = AuditEntry { line, log: self.clone() };
         request.extensions_mut().insert(entry.clone());
         entry
     }
 
-    /// Writes the line of a request that has been answered.
-    pub(super) fn write<B>(&self, entry: &AuditEntry, response: &Response<B>) {
-        let mut line = entry.line();
-        line.status = response.status().as_u16();
-        line.allowed &= !is_denial(response.status(), response.headers());
-        let mut text = serde_json::to_vec(&*line).unwrap_or_default();
-        drop(line);
-        text.push(b'\n');
-        let written = self.output.lock().unwrap_or_else(PoisonError::into_inner).write(&text);
+    fn write(&self, text: &[u8]) {
+        let written = self.output.lock().unwrap_or_else(PoisonError::into_inner).write(text);
         // Each outage is logged once, not each line that is lost.
         let was_failing = self.is_failing.swap(written.is_err(), Ordering::Relaxed);
         match written {
@@ -138,7 +135,18 @@ impl Output {
 
 impl AuditEntry {
     fn line(&self) -> MutexGuard<'_, Line> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.line.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes the line, now that the request has been answered.
+    pub(super) fn write<B>(&self, response: &Response<B>) {
+        let mut line = self.line();
+        line.status = response.status().as_u16();
+        line.allowed &= !is_denial(response.status(), response.headers());
+        let mut text = serde_json::to_vec(&*line).unwrap_or_default();
+        drop(line);
+        text.push(b'\n');
+        self.log.write(&text);
     }
 
     pub fn set_user(&self, name: Arc<str>) {

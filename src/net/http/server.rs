@@ -172,13 +172,10 @@ async fn handle_connection<S, B>(
                 request.extensions_mut().insert(name.clone());
             }
             let guarded = |body| GuardedBody { body, _guard: guard };
-            let audited = audit.as_ref().map(|(log, client)| {
-                let entry = log.entry(client, &mut request);
-                (log.clone(), entry)
-            });
+            let entry = audit.as_ref().map(|(log, client)| log.entry(client, &mut request));
             answer(service.clone(), &server, request).map_ok(|answered| {
-                if let Some((log, entry)) = audited {
-                    log.write(&entry, &answered);
+                if let Some(entry) = entry {
+                    entry.write(&answered);
                 }
                 answered.map(guarded)
             })

@@ -87,10 +87,10 @@ pub async fn serve_tunnel<S, B>(
         .keep_alive_timeout(SILENCE)
         .max_concurrent_streams(limits::HTTP2_STREAMS);
     let answer = service_fn(move |mut request| {
-        let line = audit.as_ref().map(|log| (log.clone(), log.entry(&from, &mut request)));
+        let entry = audit.as_ref().map(|log| log.entry(&from, &mut request));
         service.clone().oneshot(request).inspect_ok(move |response| {
-            if let Some((log, entry)) = line {
-                log.write(&entry, response);
+            if let Some(entry) = entry {
+                entry.write(response);
             }
         })
     });
