@@ -1,5 +1,7 @@
 //! Applies the frames of a replication stream, in order. No I/O.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::lifecycle::wipe_freed_memory;
@@ -10,6 +12,7 @@ use crate::state::{
 };
 
 use super::checksum::ChecksumComparison;
+use super::heartbeat_interval;
 use super::messages::{BadFrame, ReplicationFrame, ReplicationRequest, UpstreamStatus};
 
 /// Why a replication stream cannot continue.
@@ -47,6 +50,8 @@ pub(super) struct StreamApplier {
     /// Highest feature level that this agent supports.
     level: u32,
     comparison: ChecksumComparison,
+    /// How long the upstream of this stream may send nothing.
+    silence: Duration,
 }
 
 impl StreamApplier {
@@ -56,7 +61,12 @@ impl StreamApplier {
         level: u32,
         comparison: ChecksumComparison,
     ) -> StreamApplier {
-        StreamApplier { writer, arriving: None, anew: false, relay, level, comparison }
+        let silence = heartbeat_interval::silence(heartbeat_interval::SHORTEST);
+        StreamApplier { writer, arriving: None, anew: false, relay, level, comparison, silence }
+    }
+
+    pub fn silence(&self) -> Duration {
+        self.silence
     }
 
     pub fn replica(&self) -> Replica {
@@ -98,6 +108,7 @@ impl StreamApplier {
     /// Begins a new stream. A partial snapshot of the last one is discarded.
     pub fn begin(&mut self) {
         self.arriving = None;
+        self.silence = heartbeat_interval::silence(heartbeat_interval::SHORTEST);
     }
 
     /// Applies one frame, and returns its status if it is a heartbeat. An error ends the stream.
@@ -116,6 +127,9 @@ impl StreamApplier {
     fn take_frame(&mut self, frame: Bytes) -> Result<Option<UpstreamStatus>, StreamError> {
         match ReplicationFrame::decode(frame)? {
             ReplicationFrame::Heartbeat(status) => return Ok(Some(status)),
+            ReplicationFrame::HeartbeatInterval(interval) => {
+                self.silence = heartbeat_interval::silence(interval);
+            }
             ReplicationFrame::Declined(why) => return Err(StreamError::Declined(why)),
             ReplicationFrame::Agreed(checksum) => {
                 self.comparison.hear(checksum);

@@ -7,21 +7,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
 use crate::model::{Applied, NodeId};
 use crate::net::rpc::{PeerCaller, StreamSender, Streamer};
 use crate::replica::Replica;
 use crate::telemetry::Gauge;
 
+use super::heartbeat_interval;
 use super::messages::{ReplicationFrame, ReplicationRequest, UpstreamStatus};
 use super::sender::ReplicationSender;
 use super::snapshot_cache::SnapshotCache;
 use super::upstream_selection::too_deep;
 use super::view_sender::{ViewSender, ViewTurns};
 
-/// Interval of heartbeats, far below the receiver's timeout.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a receiver waits for this agent to learn of its admission. Then it asks another one.
 const ADMISSION: Duration = Duration::from_secs(2);
 
@@ -80,9 +79,20 @@ impl Drop for Downstream<'_> {
 impl<'a> Downstream<'a> {
     fn new(source: &'a Source, stream: StreamSender) -> Downstream<'a> {
         source.followers.inc();
-        let mut heartbeat_timer = interval(HEARTBEAT_INTERVAL);
-        heartbeat_timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let heartbeat_timer = timer(Instant::now(), heartbeat_interval::SHORTEST);
         Downstream { source, stream, heartbeat_timer }
+    }
+
+    /// Adapts the interval of heartbeats to the number of receivers. Returns the frame that
+    /// announces the interval if it has changed.
+    pub fn adapt_interval(&mut self) -> Option<ReplicationFrame> {
+        let receivers = u32::try_from(self.source.followers.get()).unwrap_or_default();
+        let interval = heartbeat_interval::for_receivers(receivers);
+        if interval == self.heartbeat_timer.period() {
+            return None;
+        }
+        self.heartbeat_timer = timer(Instant::now() + interval, interval);
+        Some(ReplicationFrame::HeartbeatInterval(interval))
     }
 
     /// Sends what the receiver may hold. `receiver` is `None` in a cluster without certificates.
@@ -158,6 +168,12 @@ impl<'a> Downstream<'a> {
             }
         }
     }
+}
+
+fn timer(first: Instant, interval: Duration) -> Interval {
+    let mut timer = interval_at(first, interval);
+    timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    timer
 }
 
 /// Returns once this agent has the entry that has admitted the receiver, and so its policies.

@@ -35,7 +35,7 @@ impl ReplicationRequest {
     }
 }
 
-/// Status of an upstream, sent several times a second. An upstream that is silent counts as failed.
+/// Status of an upstream, sent with each heartbeat. An upstream that is silent counts as failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpstreamStatus {
     pub id: NodeId,
@@ -68,6 +68,8 @@ pub(super) enum ReplicationFrame {
     /// with policies: that of its view, as it was last sent.
     Agreed(Checksum),
     ViewChanges(Box<ViewChanges>),
+    /// The time between heartbeats from now on. Only edges with policies get it.
+    HeartbeatInterval(Duration),
 }
 
 /// Bytes of a snapshot in one frame.
@@ -82,6 +84,7 @@ const DECLINED: u8 = 6;
 const AGREED: u8 = 7;
 const VIEW: u8 = 10;
 const VIEW_CHANGES: u8 = 11;
+const HEARTBEAT_INTERVAL: u8 = 12;
 
 /// Returns the header of a frame with the changes of a single entry. It is separate so that all
 /// receivers can be sent the same bytes.
@@ -139,6 +142,10 @@ impl ReplicationFrame {
                 out.put_u8(VIEW_CHANGES);
                 out.put_slice(&plain(changes));
             }
+            ReplicationFrame::HeartbeatInterval(interval) => {
+                out.put_u8(HEARTBEAT_INTERVAL);
+                out.put_slice(&plain(interval));
+            }
         }
         out.freeze()
     }
@@ -171,6 +178,7 @@ impl ReplicationFrame {
             }
             AGREED => read(&bytes).map(ReplicationFrame::Agreed),
             VIEW_CHANGES => read(&bytes).map(ReplicationFrame::ViewChanges),
+            HEARTBEAT_INTERVAL => read(&bytes).map(ReplicationFrame::HeartbeatInterval),
             _ => Err(BadFrame("a frame of an unknown kind")),
         }
     }

@@ -4,6 +4,7 @@ mod apply_stream;
 mod checksum;
 mod downstream;
 mod followed_keys;
+mod heartbeat_interval;
 mod local_node;
 mod messages;
 mod receiver;

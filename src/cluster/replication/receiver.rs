@@ -23,9 +23,6 @@ use super::local_node::LocalNode;
 use super::messages::UpstreamStatus;
 use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unfit};
 
-/// An upstream that has sent no byte for this long has failed. Heartbeats come five times a second,
-/// or after a longer frame that is being sent.
-const SILENCE: Duration = Duration::from_secs(1);
 /// An upstream that has lost the leader for this long is replaced if there are others.
 const LEADERLESS: Duration = Duration::from_secs(3);
 /// Minimum time between two such replacements.
@@ -243,8 +240,9 @@ impl ReplicationReceiver {
         stream: &mut StreamReceiver,
         keys: &mut mpsc::Receiver<Arrived>,
     ) -> Result<bool, String> {
+        let silence = self.applier.silence();
         let frame = tokio::select! {
-            frame = stream.next_within(SILENCE) => frame,
+            frame = stream.next_within(silence) => frame,
             Some((held, shown)) = keys.recv() => {
                 self.applier.hold_keys(&held);
                 // The sender may have ended.
@@ -256,7 +254,7 @@ impl ReplicationReceiver {
             Ok(Some(frame)) => frame,
             Ok(None) => return Err("it closed the stream".to_owned()),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                return Err(format!("silent for {SILENCE:?}"));
+                return Err(format!("silent for {silence:?}"));
             }
             Err(error) => return Err(error.to_string()),
         };

@@ -164,11 +164,12 @@ fn fitting(tail: &[Arc<Published>]) -> usize {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+    use tokio::io::{DuplexStream, duplex};
 
     use super::*;
     use crate::cluster::Cluster;
     use crate::cluster::replication::messages::ReplicationRequest;
+    use crate::cluster::replication::tests::read_frame;
     use crate::cluster::replication::{UpstreamState, UpstreamStatus, replication_service};
     use crate::model::{NodeName, limits};
     use crate::net::rpc::{PeerCaller, StreamSender};
@@ -183,11 +184,7 @@ mod tests {
     /// Returns the next frame that is not a heartbeat.
     async fn next(stream: &mut DuplexStream) -> ReplicationFrame {
         loop {
-            let length = stream.read_u32_le().await.unwrap() as usize;
-            let mut bytes = vec![0; length];
-            stream.read_exact(&mut bytes).await.unwrap();
-            // Skip the kind and the number of the outer frame.
-            match ReplicationFrame::decode(Bytes::from(bytes).slice(9..)).unwrap() {
+            match ReplicationFrame::decode(read_frame(stream).await).unwrap() {
                 ReplicationFrame::Heartbeat(_) => {}
                 frame => return frame,
             }

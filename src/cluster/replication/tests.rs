@@ -1,19 +1,24 @@
 //! Replication streams: records arrive in any order, twice, or not at all.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+use tokio::time::{Instant, timeout};
 
-use crate::model::{Applied, ClusterTime, NodeId, NodeName, Role};
+use crate::model::{AclId, Applied, ClusterTime, Member, NodeId, NodeName, Role};
+use crate::net::rpc::{Peer, PeerCaller, StreamSender};
 use crate::replica::{self, Checksum, Writer};
 use crate::state::{
     Admission, Change, Changes, Command, Founding, Identity, KvCommand, LEVEL, Outcome, Proposal,
     Settings, SnapshotScope,
 };
-use crate::telemetry::Counter;
+use crate::telemetry::{Counter, Gauge};
 
 use super::apply_stream::{StreamApplier, StreamError};
 use super::checksum::ChecksumComparison;
+use super::downstream::{UpstreamState, replication_service};
 use super::messages::{ReplicationFrame, ReplicationRequest, UpstreamStatus};
 use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unfit};
 
@@ -33,6 +38,7 @@ fn frames_come_out_as_they_went_in_and_garbage_as_an_error() {
         ReplicationFrame::Heartbeat(status),
         ReplicationFrame::Behind(Applied { term: 1, index: 9 }),
         ReplicationFrame::Declined("full".to_owned()),
+        ReplicationFrame::HeartbeatInterval(Duration::from_millis(400)),
         ReplicationFrame::Agreed(Checksum { at: Applied { term: 1, index: 9 }, sum: 7 }),
     ];
     for frame in frames {
@@ -261,4 +267,50 @@ fn nobody_goes_back_but_into_another_lineage() {
         edge.take(frame).unwrap();
     }
     assert!(edge.state().key(b"a").is_none(), "a restore begins anew");
+}
+
+/// Returns the next frame that a sender has written.
+pub(super) async fn read_frame(stream: &mut DuplexStream) -> Bytes {
+    let mut bytes = vec![0; stream.read_u32_le().await.unwrap() as usize];
+    stream.read_exact(&mut bytes).await.unwrap();
+    // Skip the kind and the number of the outer frame.
+    Bytes::from(bytes).slice(9..)
+}
+
+/// Returns the stream to an agent with policies, from an upstream with these receivers.
+fn view_stream(role: Role, receivers: &Gauge) -> (Source, DuplexStream) {
+    let (mut source, id) = (Source::new(9, 1), NodeId(2));
+    let state = source.writer.state().clone();
+    let founder = Member::clone(state.member(NodeId(1)).unwrap());
+    let member = Member { id, role, name: NodeName::new("e1").unwrap(), ..founder };
+    source.changed(Change::Identity(Identity { next_node: 3, ..state.identity().clone() }));
+    source.changed(Change::Member(id, Some(member)));
+    source.changed(Change::MemberPolicies(id, Some([AclId(9)].into())));
+    source.writer.publish();
+    let upstream_state = || Some(UpstreamState { status: UpstreamStatus::default(), open: true });
+    let serve = replication_service(source.writer.replica(), receivers.clone(), upstream_state);
+    let (peer, addr) = (Some(Peer { id, role }), ([127, 0, 0, 1], 1).into());
+    let (request, (stream, theirs)) = (follow(0, 0, Applied::default()).encode(), duplex(1 << 10));
+    let caller = PeerCaller { peer, addr, binding: [0; 32] };
+    tokio::spawn(serve(caller, request, StreamSender::over(Box::new(theirs))));
+    (source, stream)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edge_of_a_busy_upstream_gets_fewer_heartbeats_and_waits_for_them() {
+    for (role, expected) in [(Role::Edge, [200, 1000, 200]), (Role::Relay, [200; 3])] {
+        let (receivers, mut applier) = (Gauge::default(), edge());
+        let (_source, mut stream) = view_stream(role, &receivers);
+        for (count, expected) in [1, 1000, 1].into_iter().zip(expected) {
+            receivers.set(count);
+            let mut heard = Vec::new();
+            while heard.len() < 5 {
+                let frame = read_frame(&mut stream);
+                let frame = timeout(applier.silence(), frame).await.expect("it is in time");
+                heard.extend(applier.take(frame).unwrap().map(|_| Instant::now()));
+            }
+            assert_eq!((heard[4] - heard[3]).as_millis(), expected, "{role:?}, {count}");
+            assert_eq!(applier.silence().as_millis(), expected + 800, "{role:?}, {count}");
+        }
+    }
 }

@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::lifecycle::run_blocking;
-use crate::model::{Applied, NodeId, limits};
+use crate::model::{Applied, NodeId, Role, limits};
 use crate::replica::{Checksum, Replica, ViewUpdate, ViewWatch};
 use crate::state::{SnapshotScope, State, StateDiff, View, ViewChanges};
 
@@ -92,19 +92,23 @@ impl<'a> ViewSender<'a> {
     async fn send_changes(&mut self, watch: &ViewWatch) -> io::Result<()> {
         let mut next_turn = pin!(checksum_turn(self.downstream.source));
         loop {
-            let (mut heartbeat, mut turn) = (None, None);
+            let (mut is_due, mut turn) = (false, None);
             tokio::select! {
                 () = watch.woken() => {}
-                _ = self.downstream.heartbeat_timer.tick() => {
-                    heartbeat = Some(self.downstream.heartbeat()?.encode());
-                }
+                _ = self.downstream.heartbeat_timer.tick() => is_due = true,
                 own = &mut next_turn => turn = Some(own),
             }
+            // Read before the state, so that the receiver has all that the heartbeat reports.
+            let heartbeat = is_due.then(|| self.downstream.heartbeat()).transpose()?;
             let (update, state) = watch.take();
             let Some(mut frames) = self.frames_of(&watch.view, update, &state) else {
                 return Ok(());
             };
-            frames.extend(heartbeat);
+            frames.extend(heartbeat.map(|frame| frame.encode()));
+            // A relay keeps the shortest interval: the edges behind it add their own to its age.
+            if is_due && watch.view.role == Role::Edge {
+                frames.extend(self.downstream.adapt_interval().map(|frame| frame.encode()));
+            }
             self.downstream.stream.push_all(frames).await?;
             self.position = state.applied();
             watch.mark_sent();

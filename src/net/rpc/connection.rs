@@ -155,6 +155,7 @@ async fn write_calls(
     let mut batch = vec![first];
     let mut next = 1;
     let mut last_call = Instant::now();
+    let mut last_sweep = last_call;
     let mut ping = interval(frame::PING);
     loop {
         if !batch.is_empty() {
@@ -170,6 +171,12 @@ async fn write_calls(
             next += 1;
         }
         writer.flush().await?;
+        ping.reset();
+        if last_sweep.elapsed() >= frame::PING {
+            // Calls whose callers gave up need no answer.
+            pending.lock().retain(|_, pending_call| !pending_call.reply.is_closed());
+            last_sweep = Instant::now();
+        }
         tokio::select! {
             biased;
             () = leave.begun() => return Ok(()),
@@ -177,8 +184,6 @@ async fn write_calls(
                 return Ok(());
             },
             _ = ping.tick() => {
-                // Calls whose callers gave up need no answer.
-                pending.lock().retain(|_, pending_call| !pending_call.reply.is_closed());
                 if last_call.elapsed() > UNUSED && pending.lock().is_empty() {
                     return Ok(());
                 }

@@ -28,8 +28,9 @@ const HEAD: usize = 9;
 const HELLO: usize = HEAD + MAGIC.len() + 3;
 /// Frames up to this length are combined into one write.
 const GATHER: usize = 64 * 1024;
-/// Both sides send something at least this often.
-pub(super) const PING: Duration = Duration::from_secs(1);
+/// Each side sends a ping once it has sent nothing for this long. That is longer than the default
+/// interval of an edge's heartbeats, so that an idle edge needs no pings besides.
+pub(super) const PING: Duration = Duration::from_secs(2);
 /// A peer that sends nothing for this long is considered dead.
 pub(super) const SILENCE: Duration = Duration::from_secs(4);
 

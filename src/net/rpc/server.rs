@@ -272,6 +272,7 @@ async fn write_answers(
         }
         writer.flush().await?;
         batch.clear();
+        ping.reset();
     }
 }
 
