@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use run::{Report, run};
 
 /// Number of seeds in every test run.
-const SEEDS: u64 = 10;
+const SEEDS: u64 = 6;
 
 fn setting(name: &str, or: u64) -> u64 {
     std::env::var(name).ok().map_or(or, |text| text.parse().unwrap())

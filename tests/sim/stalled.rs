@@ -20,6 +20,8 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum and maximum time until the followers' disks have no room for more log, while the
 /// followers still answer heartbeats. The exact time depends on the traffic.
 const FILLING: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(18));
+/// Where the search begins, because it has ended there before. Each attempt takes seconds.
+const LIKELY: Duration = Duration::from_millis(7500);
 /// Precision of the search for the right moment.
 const PRECISION: Duration = Duration::from_millis(50);
 /// Timeout of a proposal. The entry is still committed once the disks have room.
@@ -91,14 +93,16 @@ fn scenario(filling: Duration) -> Result<Fate, String> {
 /// Returns the lease whose expiry was proposed then.
 fn find_open_expiry() -> Lease {
     let (mut early, mut late) = FILLING;
+    let mut filling = LIKELY;
     while late - early > PRECISION {
-        let filling = (early + late) / 2;
+        println!("the disks fill for {filling:?}");
         let fate = std::thread::spawn(move || scenario(filling)).join().unwrap().unwrap();
         match fate {
             Fate::Ended => early = filling,
             Fate::KeptAlive => late = filling,
             Fate::Open(lease) => return lease,
         }
+        filling = (early + late) / 2;
     }
     panic!("at {late:?} no end lay in the log")
 }

@@ -11,7 +11,13 @@ use tempfile::TempDir;
 use super::client::Client;
 use super::wait::eventually;
 
-/// `python3 -m http.server` with a file `who` that holds its name.
+/// Runs Python's `http.server` with a longer queue. Its own holds five connections, and on a busy
+/// machine the kernel drops the others.
+const SERVER: &str = "import runpy, socketserver
+socketserver.TCPServer.request_queue_size = 128
+runpy.run_module('http.server', run_name='__main__')";
+
+/// Python's `http.server` with a file `who` that holds its name.
 pub struct App {
     child: Child,
     _dir: TempDir,
@@ -22,7 +28,7 @@ impl App {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("who"), name).unwrap();
         let child = Command::new("python3")
-            .args(["-m", "http.server", &port.to_string(), "--bind", &ip.to_string()])
+            .args(["-c", SERVER, &port.to_string(), "--bind", &ip.to_string()])
             .arg("--directory")
             .arg(dir.path())
             .stdin(Stdio::null())
