@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::access::Visibility;
-use crate::model::{Folded, Role};
+use crate::model::Folded;
 use crate::state::{InstanceRow, InstanceView, NodeRow, State};
 
 use super::cname::{Aliases, Host};
@@ -114,10 +114,7 @@ impl<'a> Lookup<'a> {
             _ if self.state.holds_catalog() => true,
             NameTarget::Service { name, .. } => self.state.holds_service(name),
             NameTarget::Node(name) => self.state.holds_node(name),
-            NameTarget::Query(name) => {
-                let query = self.state.find_query(name);
-                query.is_none_or(|query| self.state.holds_service(&query.def.target.service))
-            }
+            NameTarget::Query(name) => self.state.holds_query(name),
             _ => true,
         }
     }
@@ -173,7 +170,7 @@ impl<'a> Lookup<'a> {
     /// Returns the servers' nodes with their addresses: those of the catalog, else those of the
     /// agents' peer listeners.
     fn servers(&self) -> Vec<(String, IpAddr)> {
-        let servers = self.state.members().filter(|member| member.role == Role::Server);
+        let servers = self.state.servers();
         let open = self.visibility.is_open() || self.visibility.service(SERVERS);
         let servers = servers.filter(|member| open && self.visibility.node(member.name.as_str()));
         let address = |name: &str| self.state.node(name)?.def.address.parse().ok();

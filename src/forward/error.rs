@@ -66,6 +66,11 @@ impl Protocol {
     }
 }
 
+/// Returns Consul's error for an agent that has no state yet.
+pub fn not_synced() -> Response<Body> {
+    text("No cluster leader: this agent has not synced with the cluster yet")
+}
+
 fn text(why: &'static str) -> Response<Body> {
     let mut response = Response::new(Body::from(why));
     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;

@@ -23,7 +23,7 @@ use http_body::{Body as HttpBody, Frame};
 use http_body_util::{BodyStream, StreamBody};
 use tower::{BoxError, Service};
 
-use crate::cluster::{Cluster, Credential, OwnToken};
+use crate::cluster::{Cluster, Credential, OwnToken, ReadError};
 use crate::lifecycle::TaskContext;
 use crate::model::limits;
 use crate::net::http::{AuditEntry, BodyError, collect};
@@ -105,7 +105,7 @@ impl Forwarder {
             let (parts, body) = next.into_parts();
             let uri = parts.uri.clone();
             let mut request = Request::from_parts(parts, body);
-            self.adapt(&mut request, protocol);
+            self.adapt(&mut request, &subject, protocol);
             let error = match sender.send(request).await {
                 Ok(response) => return Ok(received(response, protocol)),
                 Err(error) => error,
@@ -144,10 +144,11 @@ impl Forwarder {
     }
 
     /// Changes a request so that it can be sent on a connection of HTTP/2 to another agent.
-    fn adapt(&self, request: &mut Request<Body>, protocol: Protocol) {
+    fn adapt(&self, request: &mut Request<Body>, subject: &Subject, protocol: Protocol) {
         let uri = request.uri().clone();
         let mut parts = uri.clone().into_parts();
-        let near = routes::near_node(&uri, self.cluster.name().as_str());
+        let (state, node) = (self.cluster.snapshot(), self.cluster.name().as_str());
+        let near = routes::near_node(&uri, &subject.default_near(&state), node);
         parts.path_and_query = near.or(parts.path_and_query);
         parts.scheme = Some(Scheme::HTTP);
         parts.authority.get_or_insert(Authority::from_static("localhost"));
@@ -214,16 +215,21 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let cluster = &self.forwarder.cluster;
-        let Some(subject) = cluster.may_forward().then(|| Subject::of(request.uri())).flatten()
-        else {
+        let subject = cluster.may_forward().then(|| Subject::of(request.uri())).flatten();
+        let Some(subject) = subject.filter(|subject| !subject.is_held(&cluster.snapshot())) else {
             return Either::Right(self.router.call(request));
         };
         let ForwardingRouter { forwarder, mut router } = self.clone();
         let request = request.map(Body::new);
         let answer = async move {
             // Before its first state, the agent does not know whether it has policies.
-            if !forwarder.cluster.synced().await.is_ok_and(|state| !subject.is_held(&state)) {
-                return router.call(request).await;
+            match forwarder.cluster.synced().await {
+                Ok(state) if !subject.is_held(&state) => {}
+                // The router would wait as long again.
+                Err(ReadError::NotSynced) if routes::is_consul(request.uri()) => {
+                    return Ok(error::not_synced());
+                }
+                _ => return router.call(request).await,
             }
             match forwarder.forward(request, subject).await {
                 Ok(response) => Ok(response),

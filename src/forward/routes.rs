@@ -96,25 +96,32 @@ impl Subject {
     /// Returns whether an agent with this state can answer as a server would.
     pub fn is_held(&self, state: &State) -> bool {
         match self {
+            _ if !state.is_bootstrapped() => false,
             Subject::Keys | Subject::Sessions => state.view().is_none(),
             Subject::Catalog => state.holds_catalog(),
             Subject::Services(names) => names.iter().all(|name| state.holds_service(name)),
-            Subject::Query(name) => state
-                .find_query(name)
-                .is_none_or(|row| state.holds_service(&row.def.target.service)),
+            Subject::Query(name) => state.holds_query(name),
         }
+    }
+
+    /// Returns what a request is sorted by unless it says so itself: the `Near` of a query.
+    pub fn default_near(&self, state: &State) -> String {
+        let Subject::Query(name) = self else { return String::new() };
+        state.find_query(name).map(|row| row.def.target.near.to_string()).unwrap_or_default()
     }
 }
 
-/// Returns the target of a request with the name of this agent's node in `near`, if that parameter
-/// means the agent. A server would take it for its own node.
-pub fn near_node(uri: &Uri, node: &str) -> Option<PathAndQuery> {
-    let is_near = |parameter: &str| matches!(parameter, "near=_agent" | "near=_ip");
-    let query = uri.query().filter(|query| query.split('&').any(is_near))?;
+/// Returns the target of a request with the name of this agent's node in `near`, if that parameter,
+/// or else `default`, means the agent. A server would take it for its own node.
+pub fn near_node(uri: &Uri, default: &str, node: &str) -> Option<PathAndQuery> {
+    let parameters = || uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty());
+    let asked = parameters().find_map(|it| it.strip_prefix("near=")).filter(|it| !it.is_empty());
+    if !matches!(asked.unwrap_or(default), "_agent" | "_ip") {
+        return None;
+    }
     let near = format!("near={node}");
-    let parameters: Vec<_> =
-        query.split('&').map(|it| if is_near(it) { &near } else { it }).collect();
-    format!("{}?{}", uri.path(), parameters.join("&")).parse().ok()
+    let others = parameters().filter(|it| !it.starts_with("near="));
+    format!("{}?{}", uri.path(), others.chain([&*near]).collect::<Vec<_>>().join("&")).parse().ok()
 }
 
 /// Returns whether a request belongs to Consul's API, and not to etcd's.
@@ -170,9 +177,20 @@ mod tests {
         ] {
             assert_eq!(Subject::of(&uri.parse().unwrap()), expected, "{uri}");
         }
-        let near = |uri: &str| near_node(&uri.parse().unwrap(), "e1").map(|it| it.to_string());
-        assert_eq!(near("/a?passing&near=_agent").unwrap(), "/a?passing&near=e1");
-        assert_eq!(near("/a?near=n2"), None);
+    }
+
+    #[test]
+    fn near_the_agent_means_the_edge_and_not_the_server() {
+        for (uri, default, expected) in [
+            ("/a?passing&near=_agent", "", Some("/a?passing&near=e1")),
+            ("/a", "_agent", Some("/a?near=e1")),
+            ("/a?near=&limit=1", "_ip", Some("/a?limit=1&near=e1")),
+            ("/a?near=n2", "_agent", None),
+            ("/a", "n2", None),
+        ] {
+            let target = near_node(&uri.parse().unwrap(), default, "e1");
+            assert_eq!(target.as_ref().map(PathAndQuery::as_str), expected, "{uri}");
+        }
     }
 
     #[test]

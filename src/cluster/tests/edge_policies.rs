@@ -55,6 +55,17 @@ fn one(key: &str) -> KeyRange {
     KeyRange::one(Bytes::copy_from_slice(key.as_bytes()))
 }
 
+/// Starts a relay, and an edge behind it. Both have the policy.
+async fn relay_and_edge(world: &World, server: &Agent) -> (Agent, Agent) {
+    let config = edge_with(server, &[POLICY], world.relay("r1", &[server.addr()])).await;
+    let relay = Agent::start(config).await;
+    relay.synced().await;
+    let config = edge_with(server, &[POLICY], world.edge("e1", &[relay.addr()])).await;
+    let edge = Agent::start(config).await;
+    edge.synced().await;
+    (relay, edge)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_follows_the_keys_that_it_reads_for_as_long_as_it_may() {
     let world = World::new();
@@ -144,12 +155,7 @@ async fn a_relay_needs_no_keys_to_serve_edges_that_reach_the_servers_only_throug
     let server = Agent::start(server(&world)).await;
     set_rules(&server, r#"key_prefix "web/" { policy = "read" }"#).await;
     server.put("web/a", "1").await;
-    let config = edge_with(&server, &[POLICY], world.relay("r1", &[server.addr()])).await;
-    let relay = Agent::start(config).await;
-    relay.synced().await;
-    let config = edge_with(&server, &[POLICY], world.edge("e1", &[relay.addr()])).await;
-    let edge = Agent::start(config).await;
-    edge.synced().await;
+    let (relay, edge) = relay_and_edge(&world, &server).await;
     wires.wall("e1", "s1");
     assert_eq!(edge.cluster.cluster_status().upstream, Some(relay.addr()));
 
@@ -283,12 +289,7 @@ async fn chain_with_services(world: &World) -> [Agent; 3] {
     set_rules(&server, r#"service "web" { policy = "read" }"#).await;
     register(&server, "web", "first").await;
     register(&server, "db", "first").await;
-    let config = edge_with(&server, &[POLICY], world.relay("r1", &[server.addr()])).await;
-    let relay = Agent::start(config).await;
-    relay.synced().await;
-    let config = edge_with(&server, &[POLICY], world.edge("e1", &[relay.addr()])).await;
-    let edge = Agent::start(config).await;
-    edge.synced().await;
+    let (relay, edge) = relay_and_edge(world, &server).await;
     [edge, relay, server]
 }
 

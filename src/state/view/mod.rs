@@ -203,6 +203,11 @@ impl State {
         self.view().is_none_or(|view| view.rights.service(name))
     }
 
+    /// Returns whether this agent holds the service of a prepared query, if the query exists.
+    pub fn holds_query(&self, name: &str) -> bool {
+        self.find_query(name).is_none_or(|row| self.holds_service(&row.def.target.service))
+    }
+
     /// Returns whether this agent can tell if the node exists.
     pub fn holds_node(&self, name: &str) -> bool {
         self.view().is_none_or(|view| view.part_of(self, &Folded::new(name)) > NodePart::Nothing)
