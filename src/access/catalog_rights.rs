@@ -63,6 +63,14 @@ impl CatalogRights {
         self.allows(Resource::Node, name.as_bytes())
     }
 
+    /// Returns false if `node` is false for every name, so that no name has to be tried.
+    pub fn may_allow_nodes(&self) -> bool {
+        let mut sets = self.alternatives.iter().chain([&self.anonymous]);
+        let has_rule =
+            |set: &EffectiveRules| set.rules.iter().any(|it| it.matches_any(Resource::Node));
+        self.anonymous.default_allow || sets.any(has_rule)
+    }
+
     fn allows(&self, resource: Resource, name: &[u8]) -> bool {
         let allows = |set: &EffectiveRules| match set.level(resource, name) {
             Some(level) => level != Level::Deny,

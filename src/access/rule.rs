@@ -183,6 +183,11 @@ impl Rules {
         named.exact.values().chain(named.prefix.values()).any(|level| *level == Level::Deny)
     }
 
+    /// Returns whether a rule is about the resource.
+    pub(super) fn matches_any(&self, resource: Resource) -> bool {
+        self.0.contains_key(&resource)
+    }
+
     /// Returns whether every name of the resource has a rule.
     pub(super) fn matches_every(&self, resource: Resource) -> bool {
         self.0.get(&resource).is_some_and(|named| named.prefix.contains_key(&[][..]))

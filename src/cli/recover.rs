@@ -9,7 +9,6 @@ use anyhow::anyhow;
 
 use super::{Failure, Result, output};
 use crate::cluster::ForceRecovery;
-use crate::model::Role;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -55,7 +54,7 @@ fn give_to_owner(dir: &Path) -> io::Result<()> {
 
 fn told(survivor: &ForceRecovery) -> String {
     let state = survivor.state();
-    let servers = state.members().filter(|member| member.role == Role::Server);
+    let servers = state.servers();
     let others: Vec<String> = servers
         .filter(|member| member.id != survivor.id())
         .map(|member| format!("  {} (id {}, {})", member.name, member.id, member.peer_addr))

@@ -62,7 +62,11 @@ impl PeerContacts {
 
     /// Removes the rows of agents that are no longer members.
     pub fn prune(&self, state: &State) {
-        self.lock().retain(|id, _| state.member(*id).is_some());
+        let mut contacts = self.lock();
+        // Each join causes a call, and must not cost a look at every member.
+        if contacts.len() > state.member_count() {
+            contacts.retain(|id, _| state.member(*id).is_some());
+        }
     }
 
     fn of(&self, id: NodeId) -> Option<Contact> {

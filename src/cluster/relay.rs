@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::model::{NodeId, Role, limits};
+use crate::model::{NodeId, limits};
 use crate::net::SourceLimit;
 use crate::replica::Replica;
 
@@ -33,7 +33,7 @@ impl Relay {
         let state = self.replica.snapshot();
         peer_info.cluster = state.identity().cluster;
         peer_info.id = self.edge.id();
-        let servers = || state.members().filter(|member| member.role == Role::Server);
+        let servers = || state.servers();
         let settings = &state.identity().settings;
         let wanted = (settings.voters + settings.standbys) as usize;
         peer_info.wants_servers = state.is_bootstrapped() && servers().count() < wanted;

@@ -149,7 +149,7 @@ impl Server {
         let said = self.server_count().wanting;
         said.unwrap_or_else(|| {
             let state = self.replica.snapshot();
-            self.are_too_few(state.members().filter(|member| member.role == Role::Server).count())
+            self.are_too_few(state.servers().count())
         })
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use crate::model::{NodeId, Role};
+use crate::model::NodeId;
 use crate::replica::{Replica, Topic};
 use crate::state::State;
 
@@ -46,7 +46,7 @@ impl ServerStability {
     }
 
     fn note(&self, state: &State, now: SystemTime) {
-        let servers = state.members().filter(|member| member.role == Role::Server);
+        let servers = state.servers();
         let there = servers.map(|member| (member.id, state.is_there(member)));
         let mut seen = self.seen();
         let before = std::mem::take(&mut *seen);

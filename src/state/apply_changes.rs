@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::access::{EncryptedSecret, PasswordHash};
-use crate::model::{AclId, LeaseId, Revision, TokenId};
+use crate::model::{AclId, LeaseId, NodeId, Revision, Role, TokenId};
 
 use super::State;
 use super::change::{Change, Changes};
@@ -152,10 +152,22 @@ impl State {
         };
         if let Some(old) = old {
             self.agent_names.remove(&(old.name.folded(), id));
+            self.agent_nonces.remove(&(old.nonce, id));
+            self.upstreams.remove(&id);
         }
-        let rows = self.members.get(&id).into_iter().chain(self.lost.get(&id));
-        self.agent_names.extend(rows.map(|row| (row.name.folded(), id)));
+        self.index_agent(id);
         touch.topics.insert(Topic::Members);
+    }
+
+    /// Adds an agent's rows to the derived tables.
+    pub(super) fn index_agent(&mut self, id: NodeId) {
+        for row in self.members.get(&id).into_iter().chain(self.lost.get(&id)) {
+            self.agent_names.insert((row.name.folded(), id));
+            self.agent_nonces.insert((row.nonce, id));
+            if row.role != Role::Edge {
+                self.upstreams.insert(id);
+            }
+        }
     }
 
     /// Stores or removes a join token. Edges store none, even if they receive one.

@@ -34,7 +34,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::access::{Acl, EncryptedSecret, PasswordHash, UserTable};
 use crate::model::{
-    AclId, Applied, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId,
+    AclId, Applied, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, Role, TokenId,
 };
 
 use catalog::Catalog;
@@ -99,6 +99,10 @@ pub struct State {
     lost: OrdMap<NodeId, Arc<Member>>,
     /// Derived: the names of the members and of the lost ones.
     agent_names: OrdSet<(Folded, NodeId)>,
+    /// Derived: the nonces with which they have joined.
+    agent_nonces: OrdSet<(u128, NodeId)>,
+    /// Derived: those of them that are servers or relays. Edges may be a thousand times as many.
+    upstreams: OrdSet<NodeId>,
     keys: OrdMap<Key, Arc<KeyRow>>,
     tombstones: OrdMap<Key, Tombstone>,
     leases: OrdMap<LeaseId, LeaseRow>,
@@ -159,6 +163,8 @@ impl State {
             members: OrdMap::new(),
             lost: OrdMap::new(),
             agent_names: OrdSet::new(),
+            agent_nonces: OrdSet::new(),
+            upstreams: OrdSet::new(),
             keys: OrdMap::new(),
             tombstones: OrdMap::new(),
             leases: OrdMap::new(),
@@ -223,6 +229,20 @@ impl State {
     /// Returns all members, ordered by id.
     pub fn members(&self) -> impl Iterator<Item = &Arc<Member>> {
         self.members.values()
+    }
+
+    pub fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Returns the members that are servers or relays, ordered by id.
+    pub fn servers_and_relays(&self) -> impl Iterator<Item = &Arc<Member>> {
+        self.upstreams.iter().filter_map(|id| self.member(*id))
+    }
+
+    /// Returns the members that are servers, ordered by id.
+    pub fn servers(&self) -> impl Iterator<Item = &Arc<Member>> {
+        self.servers_and_relays().filter(|member| member.role == Role::Server)
     }
 
     /// Returns the member with this id.

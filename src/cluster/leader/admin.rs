@@ -85,8 +85,7 @@ impl Cluster {
             return Ok(());
         }
         let state = self.snapshot();
-        let known: Vec<String> =
-            state.members().filter(|m| m.role == Role::Server).map(place).collect();
+        let known: Vec<String> = state.servers().map(place).collect();
         let ask = if known.is_empty() { "a server".to_owned() } else { known.join(", ") };
         Err(AdminError::NotServer(ask))
     }
@@ -133,7 +132,7 @@ impl Cluster {
     pub async fn resign(&self) -> Result<bool, AdminError> {
         let id = self.cluster_status().id;
         let state = self.snapshot();
-        let mut others = state.members().filter(|member| member.role == Role::Server);
+        let mut others = state.servers();
         match self.backend_slot.backend() {
             Some(Backend::Server(_)) if others.any(|member| member.id != id) => {
                 self.operate(AdminRequest::RemoveServer(id)).await.map(|()| true)
@@ -361,7 +360,7 @@ impl Server {
         let leads = status.leads();
         Servers {
             leader: if leads { self.id() } else { NodeId(0) },
-            members: state.members().filter(|m| m.role == Role::Server).map(|m| m.id).collect(),
+            members: state.servers().map(|m| m.id).collect(),
             transferee: status.transferee(),
             voters: status.voters.into_iter().collect(),
             learners: status.learners.into_iter().collect(),

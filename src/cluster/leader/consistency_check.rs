@@ -11,7 +11,7 @@ use crate::cluster::membership::identity_store::IdentityStore;
 use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
 use crate::cluster::server::Server;
 use crate::lifecycle::{Level, Shutdown, StatusBoard, run_blocking};
-use crate::model::{Applied, NodeId, Role};
+use crate::model::{Applied, NodeId};
 use crate::net::rpc::RpcChannel;
 use crate::replica::Checksum;
 use crate::state::{Command, SnapshotScope, State};
@@ -188,7 +188,7 @@ async fn ask_leader(server: &Server, report: ChecksumReport) -> Option<ChecksumV
 /// Records a replica's report on the leader, and returns the verdict.
 pub fn take(server: &Server, report: ChecksumReport) -> ChecksumVerdict {
     let state = server.replica.snapshot();
-    let servers = state.members().filter(|member| member.role == Role::Server);
+    let servers = state.servers();
     let servers: Vec<NodeId> = servers.map(|member| member.id).collect();
     server.leader_tasks.checksum_reports.take(report, &servers, Instant::now())
 }

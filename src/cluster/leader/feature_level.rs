@@ -7,6 +7,7 @@ use crate::state::State;
 /// and an edge could not apply replicated rows. An edge that is gone for good is removed from the
 /// members after its grace time.
 pub fn raise(state: &State) -> Option<u32> {
-    let least = state.members().map(|member| member.level).min()?;
-    (least > state.identity().level).then_some(least)
+    // Nearly always the first member ends the search.
+    let is_newer = state.members().all(|member| member.level > state.identity().level);
+    is_newer.then(|| state.members().map(|member| member.level).min())?
 }

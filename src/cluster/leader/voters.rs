@@ -11,7 +11,7 @@ use crate::cluster::config::RaftTimings;
 use crate::cluster::liveness::{PeerContacts, call};
 use crate::cluster::rpc::handler::PeerService;
 use crate::cluster::server::Server;
-use crate::model::{NodeId, Role};
+use crate::model::NodeId;
 use crate::raft::Status;
 use crate::replica::Topic;
 use crate::state::Command;
@@ -94,7 +94,7 @@ async fn call_on(
     answered: &mut BTreeMap<NodeId, Answered>,
 ) {
     let state = server.replica.snapshot();
-    let others = state.members().filter(|m| m.role == Role::Server && m.id != server.id());
+    let others = state.servers().filter(|m| m.id != server.id());
     let others: Vec<NodeId> = others.map(|m| m.id).collect();
     answered.retain(|id, _| others.contains(id));
     contacts.prune(&state);
@@ -152,7 +152,7 @@ fn view(
     let there = answered.iter().filter(|(id, one)| one.there && !lost.contains(id));
     ServerView {
         leader: status.id,
-        members: state.members().filter(|m| m.role == Role::Server).map(|m| m.id).collect(),
+        members: state.servers().map(|m| m.id).collect(),
         voters: status.voters.iter().copied().collect(),
         halfway: server.raft.is_halfway(),
         there: there.map(|(id, _)| *id).chain([status.id]).collect(),

@@ -17,8 +17,10 @@ use super::join_client::request_renewal;
 const SUBJECT: &str = "cluster/certificate";
 /// Interval at which the clock is checked, because it may jump.
 const LOOK: Duration = Duration::from_secs(10);
-/// Minimum time between two checks after changes of the members.
+/// Time from a change of the members to the check of all connections.
 const PACE: Duration = Duration::from_millis(100);
+/// The pause after a check. While thousands of agents join, each check looks at all of them.
+const REST: Duration = Duration::from_millis(400);
 
 pub struct CertRenewal {
     pub agent_credentials: Arc<AgentCredentials>,
@@ -112,6 +114,7 @@ async fn recheck(tls: &PeerTls, replica: &Replica, agent_credentials: &AgentCred
         if let Err(error) = agent_credentials.update_trust(&replica.snapshot()) {
             tracing::error!(%error, "cannot retire the bootstrap key");
         }
+        sleep(REST).await;
         watch.changed().await;
         sleep(PACE).await;
     }

@@ -9,7 +9,6 @@ use rand::seq::SliceRandom;
 
 use crate::cluster::rpc::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 use crate::lifecycle::rng;
-use crate::model::Role;
 use crate::net::reason;
 use crate::net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use crate::replica::Replica;
@@ -122,7 +121,7 @@ pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
     ask: impl Fn(SocketAddr) -> F,
 ) -> Result<T, String> {
     let state = replica.snapshot();
-    let servers = state.members().filter(|member| member.role == Role::Server);
+    let servers = state.servers();
     let mut addrs: Vec<_> = servers.map(|member| member.peer_addr).collect();
     addrs.shuffle(&mut rng::Rng);
     for name in join {

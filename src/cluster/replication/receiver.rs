@@ -186,7 +186,7 @@ impl ReplicationReceiver {
             Role::Relay => state.can_serve(state.view_of(member.id).as_ref(), me),
             Role::Edge => false,
         };
-        let member_candidates = state.members().filter(|m| feeds(m) && m.id != me);
+        let member_candidates = state.servers_and_relays().filter(|m| feeds(m) && m.id != me);
         member_candidates
             .map(|member| UpstreamCandidate {
                 addr: member.peer_addr,

@@ -9,7 +9,7 @@ use crate::cluster::edge::Edge;
 use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
 use crate::cluster::server::Server;
 use crate::cluster::{Backend, Cluster};
-use crate::model::{Member, Role};
+use crate::model::Member;
 use crate::net::rpc::RpcChannel;
 use crate::replica::Replica;
 
@@ -36,9 +36,9 @@ pub async fn is_sent(replica: &Replica, index: u64) -> bool {
 /// Returns whether this server and all others, and all relays, have sent the entry in time.
 pub async fn is_sent_everywhere(server: &Server, index: u64) -> bool {
     let state = server.replica.snapshot();
-    let others = state.members().filter(|member| {
-        member.role != Role::Edge && member.id != server.id() && state.is_there(member)
-    });
+    let others = state
+        .servers_and_relays()
+        .filter(|member| member.id != server.id() && state.is_there(member));
     let others = join_all(others.map(|other| confirms(server, other, index)));
     let (own, others) = tokio::join!(is_sent(&server.replica, index), others);
     own && others.into_iter().all(|confirmed| confirmed)

@@ -13,7 +13,6 @@ use crate::cluster::edge::Edge;
 use crate::cluster::replication::Upstream;
 use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
 use crate::lifecycle::Backoff;
-use crate::model::Role;
 use crate::net::rpc::{BareConnection, ConnectionPool, RpcChannel};
 
 /// How often an agent checks that the server in use is up to date.
@@ -41,7 +40,7 @@ impl Edge {
             return Some(upstream.addr);
         }
         let state = self.replica.snapshot();
-        let servers = state.members().filter(|member| member.role == Role::Server);
+        let servers = state.servers();
         let servers: Vec<SocketAddr> = servers.map(|member| member.peer_addr).collect();
         let turn = self.server_turn.load(Ordering::Relaxed) % servers.len().max(1);
         servers.get(turn).copied()

@@ -123,7 +123,7 @@ impl Relay {
         };
         let target = timeout(limits::PEER_HELLO, target).await??;
         let state = self.replica.snapshot();
-        let mut servers = state.members().filter(|member| member.role == Role::Server);
+        let mut servers = state.servers();
         if !servers.any(|server| server.peer_addr == target) {
             return Err(refused("the address is not that of a server"));
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::model::{NodeId, Role, limits};
+use crate::model::{NodeId, limits};
 use crate::replica::Replica;
 
 /// An address that was announced since the last change of the member table. It overrides the table
@@ -90,7 +90,7 @@ impl PeerAddresses {
     /// Returns the known addresses of all servers except `me`.
     pub fn others(&self, me: NodeId) -> Vec<(NodeId, SocketAddr)> {
         let state = self.replica.snapshot();
-        let servers = state.members().filter(|m| m.role == Role::Server && m.id != me);
+        let servers = state.servers().filter(|m| m.id != me);
         servers.filter_map(|m| Some((m.id, self.addr(m.id)?))).collect()
     }
 }

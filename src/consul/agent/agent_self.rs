@@ -156,7 +156,7 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
     let services = state.instances_on_node(&node).filter(|row| is_registered(row.source)).count();
     let server = cluster_status.role == Role::Server;
     let leads = cluster_status.leader.is_some() && cluster_status.leader == Some(cluster_status.id);
-    let members = state.members().count();
+    let members = state.member_count();
     let silent = state.members().filter(|member| state.is_silent(&member.name.folded())).count();
     let critical = checks.iter().filter(|row| row.status == Health::Critical).count();
     let leader = cluster_status.leader_addr.map(|addr| addr.to_string()).unwrap_or_default();

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cluster::{AdminError, AdminRequest};
-use crate::model::{Member, NodeId, Role};
+use crate::model::{Member, NodeId};
 use crate::state::State;
 
 use super::blocking;
@@ -62,7 +62,7 @@ fn id(state: &State, member: &Member) -> String {
 }
 
 fn servers(state: &State) -> impl Iterator<Item = &Member> {
-    state.members().map(|member| &**member).filter(|member| member.role == Role::Server)
+    state.servers().map(|member| &**member)
 }
 
 #[derive(Serialize)]

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::model::{Folded, Member, NodeId, Role, limits};
+use crate::model::{Folded, Member, NodeId, limits};
 use crate::state::State;
 use crate::state::change::Change;
 use crate::state::command::{Admission, CommandRejected, Founding, Outcome};
@@ -72,9 +72,11 @@ pub(super) fn add(
 /// being one: the token of an edge must not change the role of a server.
 fn member_by_nonce<'a>(state: &'a State, admission: &Admission) -> Option<&'a Arc<Member>> {
     let follows = admission.role.follows();
-    let all = state.members.values().chain(state.lost.values());
-    all.filter(|member| member.role.follows() == follows)
-        .find(|member| member.nonce == admission.nonce)
+    let nonce = admission.nonce;
+    let ids = || state.agent_nonces.range((nonce, NodeId(0))..=(nonce, NodeId(u64::MAX)));
+    let members = ids().filter_map(|(_, id)| state.member(*id));
+    let mut all = members.chain(ids().filter_map(|(_, id)| state.lost_member(*id)));
+    all.find(|member| member.role.follows() == follows && member.nonce == nonce)
 }
 
 /// Makes sure that no other member has the name. An edge has no persistent state, so its newer
@@ -197,8 +199,7 @@ pub(super) fn raise_feature_level(
     level: u32,
 ) -> Result<Outcome, CommandRejected> {
     let current = change_set.state().identity.level;
-    let mut servers = change_set.state().members.values().filter(|m| m.role == Role::Server);
-    if level < current || servers.any(|member| member.level < level) {
+    if level < current || change_set.state().servers().any(|member| member.level < level) {
         return Err(CommandRejected::Level { asked: level, current });
     }
     change_identity(change_set, |identity| identity.level = level)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::{LeaseId, NodeId, Role, SessionId, limits};
+use crate::model::{LeaseId, NodeId, SessionId, limits};
 use crate::state::State;
 use crate::state::alarms::{Alarm, AlarmKind, RaisedBy};
 use crate::state::change::Change;
@@ -118,7 +118,7 @@ pub(super) fn raise(change_set: &mut ChangeSet<'_>) {
         return;
     }
     // etcd's alarms belong to one member. All servers store the same data, so any of them will do.
-    let mut servers = state.members.values().filter(|member| member.role == Role::Server);
+    let mut servers = state.servers();
     let member = servers.next().map_or(NodeId(0), |member| member.id);
     let alarm = Alarm { kind: AlarmKind::NoSpace, member };
     change_set.push(Change::Alarm(alarm, Some(RaisedBy::Quota)));

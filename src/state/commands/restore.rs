@@ -247,7 +247,7 @@ pub(super) fn recover(
     if base.members.get(&survivor).is_none_or(|member| member.role != Role::Server) {
         return Err(CommandRejected::NoMember(survivor));
     }
-    let lost = base.members.values().filter(|m| m.role == Role::Server && m.id != survivor);
+    let lost = base.servers().filter(|m| m.id != survivor);
     for member in lost {
         members::remove(change_set, member.id)?;
     }

@@ -201,12 +201,12 @@ impl Tables {
         match kind {
             HEAD => each(rows, |head: Head| self.head = Some(head)),
             MEMBERS => each(rows, |(id, row): (NodeId, Arc<Member>)| {
-                state.agent_names.insert((row.name.folded(), id));
                 state.members.insert(id, row);
+                state.index_agent(id);
             }),
             LOST_MEMBERS => each(rows, |(id, row): (NodeId, Arc<Member>)| {
-                state.agent_names.insert((row.name.folded(), id));
                 state.lost.insert(id, row);
+                state.index_agent(id);
             }),
             KEYS => each(rows, |(key, row): (Key, Arc<KeyRow>)| {
                 if !row.lease.is_none() {

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use crate::model::{Folded, Health, LeaseId, SessionId};
+use crate::model::{Folded, Health, LeaseId, Role, SessionId};
 use crate::state::{
     CheckRow, InstanceRow, KeyRange, KeyRow, LeaseRow, NodeRow, QueryRow, RangeError, RangeQuery,
     SortBy, State,
@@ -78,6 +78,8 @@ fn same_rows(state: &State, model: &Model) {
     let members: Vec<_> = state.members().map(|member| (**member).clone()).collect();
     let expected = model.members.all().into_iter().map(|(_, found)| found.value);
     assert_eq!(members, expected.collect::<Vec<_>>());
+    let upstreams = state.members().filter(|member| member.role != Role::Edge);
+    assert!(state.servers_and_relays().eq(upstreams));
 
     for (id, found) in model.lost.all() {
         assert_eq!(state.lost_member(id).map(|lost| &**lost), Some(&found.value));

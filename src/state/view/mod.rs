@@ -102,7 +102,7 @@ impl View {
             ..State::default()
         };
         let (empty, mut rows, mut agents) = (State::default(), Vec::new(), BTreeSet::new());
-        let members = state.members.values().chain(state.lost.values());
+        let members = self.candidate_members(state).into_iter().filter_map(|id| state.agent(id));
         for member in members.filter(|member| self.has_member(member)) {
             self.diff_member(&empty, state, member.id, &mut rows);
             agents.insert(member.name.folded());
@@ -119,6 +119,15 @@ impl View {
         selected
     }
 
+    /// Returns the agents that can be in the view. For most edges these are few, however many edges
+    /// the cluster has.
+    fn candidate_members(&self, state: &State) -> Vec<NodeId> {
+        if self.role == Role::Relay || self.rights.may_allow_nodes() {
+            return state.members.keys().chain(state.lost.keys()).copied().collect();
+        }
+        state.upstreams.iter().copied().chain([self.agent]).collect()
+    }
+
     /// Looks only at the nodes that can be in the view: those of `agents`, the allowed ones, and
     /// those of the allowed services.
     fn select_catalog(&self, state: &State, agents: &BTreeSet<Folded>) -> Catalog {
@@ -129,7 +138,9 @@ impl View {
         let services = all.services.iter().filter(|(name, _)| self.rights.service(name.as_str()));
         let services: Vec<_> = services.collect();
         let mut nodes: BTreeSet<&Folded> = agents.iter().collect();
-        nodes.extend(all.nodes.keys().filter(|name| self.rights.node(name.as_str())));
+        if self.rights.may_allow_nodes() {
+            nodes.extend(all.nodes.keys().filter(|name| self.rights.node(name.as_str())));
+        }
         nodes.extend(services.iter().flat_map(|(_, entry)| &entry.instances).map(|key| &key.node));
 
         let (mut catalog, mut strings) = (Catalog::default(), StringInterner::default());
