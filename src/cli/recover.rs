@@ -54,8 +54,8 @@ fn give_to_owner(dir: &Path) -> io::Result<()> {
 
 fn told(survivor: &ForceRecovery) -> String {
     let state = survivor.state();
-    let servers = state.servers();
-    let others: Vec<String> = servers
+    let others: Vec<String> = state
+        .servers()
         .filter(|member| member.id != survivor.id())
         .map(|member| format!("  {} (id {}, {})", member.name, member.id, member.peer_addr))
         .collect();

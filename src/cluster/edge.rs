@@ -285,8 +285,7 @@ impl Edge {
     /// agents.
     fn join_address(&self, state: &State) -> Option<SocketAddr> {
         self.upstream_addr()?;
-        let servers = state.servers();
-        let mut addrs: Vec<_> = servers.map(|member| member.peer_addr).collect();
+        let mut addrs: Vec<_> = state.servers().map(|member| member.peer_addr).collect();
         addrs.shuffle(&mut rng::Rng);
         addrs.pop()
     }

@@ -258,8 +258,7 @@ fn leader(state: &State, cluster_status: &ClusterStatus) -> Option<(NodeId, Stri
 /// heartbeats.
 fn server_view(server: &Server, contacts: &PeerContacts, changed: bool) -> ClusterView {
     let (state, cluster_status) = (server.replica.snapshot(), server.cluster_status());
-    let servers = state.servers();
-    let servers = servers.map(|member| {
+    let servers = state.servers().map(|member| {
         let silent = contacts.silence_of(member.id).map(Silence::Because);
         (member.id, LastView { name: member.name.to_string(), silent })
     });

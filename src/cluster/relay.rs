@@ -33,11 +33,10 @@ impl Relay {
         let state = self.replica.snapshot();
         peer_info.cluster = state.identity().cluster;
         peer_info.id = self.edge.id();
-        let servers = || state.servers();
         let settings = &state.identity().settings;
         let wanted = (settings.voters + settings.standbys) as usize;
-        peer_info.wants_servers = state.is_bootstrapped() && servers().count() < wanted;
-        peer_info.others = servers().map(|member| (member.id, member.peer_addr)).collect();
+        peer_info.wants_servers = state.is_bootstrapped() && state.servers().count() < wanted;
+        peer_info.others = state.servers().map(|member| (member.id, member.peer_addr)).collect();
         peer_info
     }
 

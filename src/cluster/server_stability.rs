@@ -46,8 +46,7 @@ impl ServerStability {
     }
 
     fn note(&self, state: &State, now: SystemTime) {
-        let servers = state.servers();
-        let there = servers.map(|member| (member.id, state.is_there(member)));
+        let there = state.servers().map(|member| (member.id, state.is_there(member)));
         let mut seen = self.seen();
         let before = std::mem::take(&mut *seen);
         *seen = there

@@ -65,8 +65,7 @@ fn edge_urls(ctx: &CallContext, state: &State) -> Option<Vec<String>> {
 /// Returns the servers as members. Servers that don't vote are learners.
 fn member_list(front: &EtcdContext, state: &State) -> (Option<ResponseHeader>, Vec<Member>) {
     let voters = front.cluster.cluster_status().voters;
-    let servers = state.servers();
-    let members = servers.map(|member| Member {
+    let members = state.servers().map(|member| Member {
         id: id_of(state, member.id),
         name: member.name.to_string(),
         peer_ur_ls: vec![format!("https://{}", member.peer_addr)],
@@ -109,8 +108,7 @@ pub(super) async fn add(
     let addresses =
         addresses.ok_or_else(|| Failure::invalid("etcdserver: given member URLs are invalid"))?;
     let state = ctx.front.cluster.read(Consistency::Linearizable).await?;
-    let mut servers = state.servers();
-    if servers.any(|server| addresses.contains(&server.peer_addr.to_string().as_str())) {
+    if state.servers().any(|server| addresses.contains(&server.peer_addr.to_string().as_str())) {
         return Err(failed_precondition("etcdserver: Peer URLs already exists"));
     }
     Err(failed_precondition(

@@ -44,8 +44,7 @@ async fn listed(parts: &AdminParts) -> Result<Servers, Denial> {
     let silent = parts.cluster.silent().await;
     let (state, cluster_status) = (parts.cluster.snapshot(), parts.cluster.cluster_status());
     let wanted = SettingsResponse::from(&state.identity().settings);
-    let servers = state.servers();
-    let servers = servers.map(|member| Server {
+    let servers = state.servers().map(|member| Server {
         id: member.id.0,
         name: member.name.to_string(),
         address: member.peer_addr,

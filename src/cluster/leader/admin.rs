@@ -132,9 +132,8 @@ impl Cluster {
     pub async fn resign(&self) -> Result<bool, AdminError> {
         let id = self.cluster_status().id;
         let state = self.snapshot();
-        let mut others = state.servers();
         match self.backend_slot.backend() {
-            Some(Backend::Server(_)) if others.any(|member| member.id != id) => {
+            Some(Backend::Server(_)) if state.servers().any(|member| member.id != id) => {
                 self.operate(AdminRequest::RemoveServer(id)).await.map(|()| true)
             }
             _ => Ok(false),

@@ -188,7 +188,6 @@ async fn ask_leader(server: &Server, report: ChecksumReport) -> Option<ChecksumV
 /// Records a replica's report on the leader, and returns the verdict.
 pub fn take(server: &Server, report: ChecksumReport) -> ChecksumVerdict {
     let state = server.replica.snapshot();
-    let servers = state.servers();
-    let servers: Vec<NodeId> = servers.map(|member| member.id).collect();
+    let servers: Vec<NodeId> = state.servers().map(|member| member.id).collect();
     server.leader_tasks.checksum_reports.take(report, &servers, Instant::now())
 }

@@ -121,8 +121,7 @@ pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
     ask: impl Fn(SocketAddr) -> F,
 ) -> Result<T, String> {
     let state = replica.snapshot();
-    let servers = state.servers();
-    let mut addrs: Vec<_> = servers.map(|member| member.peer_addr).collect();
+    let mut addrs: Vec<_> = state.servers().map(|member| member.peer_addr).collect();
     addrs.shuffle(&mut rng::Rng);
     for name in join {
         let named = pool.resolve(name).await.unwrap_or_default();

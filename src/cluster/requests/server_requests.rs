@@ -40,8 +40,7 @@ impl Edge {
             return Some(upstream.addr);
         }
         let state = self.replica.snapshot();
-        let servers = state.servers();
-        let servers: Vec<SocketAddr> = servers.map(|member| member.peer_addr).collect();
+        let servers: Vec<SocketAddr> = state.servers().map(|member| member.peer_addr).collect();
         let turn = self.server_turn.load(Ordering::Relaxed) % servers.len().max(1);
         servers.get(turn).copied()
     }

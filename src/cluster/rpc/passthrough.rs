@@ -123,8 +123,7 @@ impl Relay {
         };
         let target = timeout(limits::PEER_HELLO, target).await??;
         let state = self.replica.snapshot();
-        let mut servers = state.servers();
-        if !servers.any(|server| server.peer_addr == target) {
+        if !state.servers().any(|server| server.peer_addr == target) {
             return Err(refused("the address is not that of a server"));
         }
         let connecting = self.edge.pool.network().connect(target);

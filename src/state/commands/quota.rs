@@ -118,8 +118,7 @@ pub(super) fn raise(change_set: &mut ChangeSet<'_>) {
         return;
     }
     // etcd's alarms belong to one member. All servers store the same data, so any of them will do.
-    let mut servers = state.servers();
-    let member = servers.next().map_or(NodeId(0), |member| member.id);
+    let member = state.servers().next().map_or(NodeId(0), |member| member.id);
     let alarm = Alarm { kind: AlarmKind::NoSpace, member };
     change_set.push(Change::Alarm(alarm, Some(RaisedBy::Quota)));
 }
