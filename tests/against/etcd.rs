@@ -1,17 +1,17 @@
 //! A real etcd process beside the agents.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Client, Place, eventually};
+use crate::harness::{Agent, Client, Place, Process, eventually};
 
 const START: Duration = Duration::from_secs(20);
 
 pub struct Etcd {
-    child: Child,
+    child: Process,
     dir: TempDir,
     pub place: Place,
 }
@@ -45,7 +45,7 @@ impl Etcd {
         etcd.args(["--initial-advertise-peer-urls", &peer]);
         etcd.args(["--initial-cluster", &format!("server={peer}")]);
         etcd.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        let etcd = Etcd { child: etcd.spawn().unwrap(), dir, place };
+        let etcd = Etcd { child: Process::spawn(&mut etcd), dir, place };
         let health = Client::new(&etcd.authority());
         eventually("etcd is healthy", START, || {
             let answer = health.get("/health").map_err(|error| etcd.complain(&error))?;
@@ -69,12 +69,5 @@ impl Etcd {
     fn complain(&self, why: &str) -> String {
         let log = std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
         format!("{why}\n{log}")
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

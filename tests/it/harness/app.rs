@@ -9,6 +9,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use super::client::Client;
+use super::process::Process;
 use super::wait::eventually;
 
 /// Runs Python's `http.server` with a longer queue. Its own holds five connections, and on a busy
@@ -19,7 +20,7 @@ runpy.run_module('http.server', run_name='__main__')";
 
 /// Python's `http.server` with a file `who` that holds its name.
 pub struct App {
-    child: Child,
+    child: Process,
     _dir: TempDir,
 }
 
@@ -27,15 +28,15 @@ impl App {
     pub fn start(name: &str, ip: Ipv4Addr, port: u16) -> App {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("who"), name).unwrap();
-        let child = Command::new("python3")
-            .args(["-c", SERVER, &port.to_string(), "--bind", &ip.to_string()])
-            .arg("--directory")
-            .arg(dir.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
+        let child = Process::spawn(
+            Command::new("python3")
+                .args(["-c", SERVER, &port.to_string(), "--bind", &ip.to_string()])
+                .arg("--directory")
+                .arg(dir.path())
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(Stdio::null()),
+        );
         let app = App { child, _dir: dir };
         let client = Client::new(&format!("{ip}:{port}"));
         eventually(&format!("app {name} serves"), Duration::from_secs(20), || {
@@ -54,12 +55,6 @@ impl App {
     pub fn kill(&mut self) {
         let _ = self.child.kill();
         self.child.wait().unwrap();
-    }
-}
-
-impl Drop for App {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 
