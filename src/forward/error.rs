@@ -4,14 +4,21 @@ use axum::body::Body;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 
+use crate::cluster::ReadError;
+
 use super::routes;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// The status `UNAVAILABLE` of gRPC: clients try again.
 const UNAVAILABLE: HeaderValue = HeaderValue::from_static("14");
-/// etcd's errors for a cluster that cannot answer, and for a request whose outcome is unknown.
+/// What Consul's clients look for in the error of a cluster that cannot answer.
+const NO_CLUSTER_LEADER: &str = "No cluster leader";
+/// etcd's errors for a cluster that cannot answer, for a member without the cluster's state, and
+/// for a request whose outcome is unknown.
 const NO_LEADER: &str = "etcdserver: no leader";
+const NOT_SYNCED: &str =
+    "etcdserver: request timed out, waiting for the applied index took too long";
 const LOST: &str = "etcdserver: request timed out, possibly due to connection lost";
 
 /// The protocol of a request, in which its error is written.
@@ -36,8 +43,16 @@ impl Protocol {
     /// Returns the response to a request for which there is no server.
     pub fn no_server(self) -> Response<Body> {
         match self {
-            Protocol::Consul => text("No cluster leader"),
+            Protocol::Consul => text(NO_CLUSTER_LEADER),
             other => other.etcd(NO_LEADER),
+        }
+    }
+
+    /// Returns the response of an agent that has no state yet.
+    pub fn not_synced(self) -> Response<Body> {
+        match self {
+            Protocol::Consul => text(format!("{NO_CLUSTER_LEADER}: {}", ReadError::NotSynced)),
+            other => other.etcd(NOT_SYNCED),
         }
     }
 
@@ -66,13 +81,8 @@ impl Protocol {
     }
 }
 
-/// Returns Consul's error for an agent that has no state yet.
-pub fn not_synced() -> Response<Body> {
-    text("No cluster leader: this agent has not synced with the cluster yet")
-}
-
-fn text(why: &'static str) -> Response<Body> {
-    let mut response = Response::new(Body::from(why));
+fn text(why: impl Into<Body>) -> Response<Body> {
+    let mut response = Response::new(why.into());
     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
     response
 }

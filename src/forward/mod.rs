@@ -226,9 +226,7 @@ where
             match forwarder.cluster.synced().await {
                 Ok(state) if !subject.is_held(&state) => {}
                 // The router would wait as long again.
-                Err(ReadError::NotSynced) if routes::is_consul(request.uri()) => {
-                    return Ok(error::not_synced());
-                }
+                Err(ReadError::NotSynced) => return Ok(Protocol::of(&request).not_synced()),
                 _ => return router.call(request).await,
             }
             match forwarder.forward(request, subject).await {

@@ -6,7 +6,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, Uri};
 
 use crate::net::http::{token, url};
-use crate::state::State;
+use crate::state::{State, is_near_agent};
 
 /// Consul's path of a key. What follows it is taken as it is.
 const KV: &str = "/v1/kv/";
@@ -116,7 +116,7 @@ impl Subject {
 pub fn near_node(uri: &Uri, default: &str, node: &str) -> Option<PathAndQuery> {
     let parameters = || uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty());
     let asked = parameters().find_map(|it| it.strip_prefix("near=")).filter(|it| !it.is_empty());
-    if !matches!(asked.unwrap_or(default), "_agent" | "_ip") {
+    if !is_near_agent(asked.unwrap_or(default)) {
         return None;
     }
     let near = format!("near={node}");

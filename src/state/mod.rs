@@ -64,7 +64,9 @@ pub use mvcc::hash::KeyHash;
 pub use mvcc::history::{History, KeyEvent, RevisionLog};
 pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};
 pub use mvcc::range::{KeyRange, RangeError, RangeQuery, RangeResult, SortBy};
-pub use prepared_query::{QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, near};
+pub use prepared_query::{
+    QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
+};
 pub use rows::{
     Behavior, CheckKey, CheckRow, Identity, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, Lock,
     LockDelay, NodeDef, NodeRow, ServiceCheck, SessionDef, SessionRow, Settings, TokenRow,

@@ -2,7 +2,7 @@
 //! in process.
 
 use std::cell::Cell;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -24,7 +24,7 @@ use remora::telemetry::{Logs, Metrics};
 use remora::{consul, etcd, registration};
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
 use super::network::Pipes;
@@ -32,6 +32,7 @@ use super::views::expect_equal;
 
 /// What the keys start with that are read on the edge.
 const HELD: &[u8] = b"a";
+const SERVER: &str = "127.0.0.1:8300";
 const SOON: Duration = Duration::from_secs(5);
 
 /// A server, and an edge whose policies restrict the keys that it holds.
@@ -41,6 +42,7 @@ pub struct Harness {
     asks_edge: Cell<bool>,
     /// Keys that something on the edge reads, so that the edge holds them.
     read_on_edge: Watch,
+    pipes: Pipes,
     _dir: TempDir,
 }
 
@@ -48,7 +50,7 @@ struct Agent {
     /// Answers on the server; passes requests about keys on to it on the edge.
     router: ForwardingRouter<Router>,
     cluster: Cluster,
-    _context: TaskContext,
+    context: TaskContext,
 }
 
 /// The response to an API request.
@@ -75,7 +77,14 @@ pub fn decode(value: &Value) -> String {
 }
 
 impl Agent {
+    /// Starts an agent, and waits until its node is in the catalog.
     async fn start(config: Config) -> Agent {
+        let agent = Agent::launch(config).await;
+        agent.context.readiness_gates.wait(Gate::Registered).await;
+        agent
+    }
+
+    async fn launch(config: Config) -> Agent {
         let (context, metrics) = (TaskContext::default(), Metrics::default());
         let cluster = cluster::start(config, context.clone(), &metrics).await.unwrap();
         let config = registration::Config {
@@ -113,8 +122,7 @@ impl Agent {
         let router = consul.merge(etcd);
         forward::serve_edges(&cluster, router.clone(), None, &context);
         let router = Forwarder::new(&cluster, &context, etcd::is_serializable).before(router);
-        context.readiness_gates.wait(Gate::Registered).await;
-        Agent { router, cluster, _context: context }
+        Agent { router, cluster, context }
     }
 
     /// Returns the keys in this agent's memory that start with `prefix`.
@@ -153,13 +161,32 @@ impl Harness {
         let server = Agent::start(config).await;
 
         let mut config = Config::new(NodeName::new("e1").unwrap(), None);
-        config.join = vec!["127.0.0.1:8300".to_owned()];
+        config.join = vec![SERVER.to_owned()];
         config.token = Some(server.edge_token().await);
         config.environment = environment();
         let edge = Agent::start(config).await;
         assert!(!edge.cluster.snapshot().holds_all_keys(), "its policies restrict its keys");
         let read_on_edge = edge.cluster.watch([Topic::Prefix(Bytes::from_static(HELD))]);
-        Harness { server, edge, asks_edge: Cell::new(false), read_on_edge, _dir: dir }
+        Harness { server, edge, asks_edge: Cell::new(false), read_on_edge, pipes, _dir: dir }
+    }
+
+    /// Replaces the edge by one that joins, and then cannot connect to get its first state.
+    pub async fn replace_edge_by_unsynced(&mut self) {
+        let edge = Arc::new(OnceLock::<Cluster>::new());
+        let known = edge.clone();
+        let has_joined = move || known.get().is_some_and(Cluster::may_forward);
+        let mut config = Config::new(NodeName::new("e2").unwrap(), None);
+        config.join = vec![SERVER.to_owned()];
+        config.token = Some(self.server.edge_token().await);
+        config.environment.network = Arc::new(self.pipes.cut_when(has_joined.clone()));
+        self.edge = Agent::launch(config).await;
+        edge.get_or_init(|| self.edge.cluster.clone());
+        let joined = async {
+            while !has_joined() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(SOON, joined).await.expect("the edge joins");
     }
 
     /// Sends all further requests to the edge, or to the server.

@@ -11,6 +11,7 @@ mod model;
 mod network;
 mod play;
 mod script;
+mod unsynced;
 mod views;
 
 use std::thread::JoinHandle;

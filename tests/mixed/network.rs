@@ -16,9 +16,19 @@ const WINDOW: usize = 64 << 10;
 
 type Arriving = (Connection, SocketAddr);
 
-/// The agents that listen, by their addresses.
+/// A network in memory.
 #[derive(Clone, Default)]
-pub struct Pipes(Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Arriving>>>>);
+pub struct Pipes {
+    listeners: Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Arriving>>>>,
+    is_cut: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
+}
+
+impl Pipes {
+    /// Returns the same network for an agent whose new connections are refused while `is_cut`.
+    pub fn cut_when(&self, is_cut: impl Fn() -> bool + Send + Sync + 'static) -> Pipes {
+        Pipes { is_cut: Some(Arc::new(is_cut)), ..self.clone() }
+    }
+}
 
 struct Listener {
     addr: SocketAddr,
@@ -29,8 +39,9 @@ impl PeerNetwork for Pipes {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Connection>> {
         let (near, far) = duplex(WINDOW);
         let arriving: Arriving = (Box::new(far), SocketAddr::from(([127, 0, 0, 1], 1)));
-        let is_sent =
-            self.0.lock().unwrap().get(&to).is_some_and(|queue| queue.send(arriving).is_ok());
+        let is_cut = self.is_cut.as_ref().is_some_and(|is_cut| is_cut());
+        let listener = self.listeners.lock().unwrap().get(&to).filter(|_| !is_cut).cloned();
+        let is_sent = listener.is_some_and(|queue| queue.send(arriving).is_ok());
         let connected = match is_sent {
             true => Ok(Box::new(near) as Connection),
             false => Err(io::ErrorKind::ConnectionRefused.into()),
@@ -40,7 +51,7 @@ impl PeerNetwork for Pipes {
 
     fn listen(&self, _: &str, addr: SocketAddr) -> Result<Box<dyn PeerListener>, BindError> {
         let (sender, queue) = mpsc::unbounded_channel();
-        self.0.lock().unwrap().insert(addr, sender);
+        self.listeners.lock().unwrap().insert(addr, sender);
         Ok(Box::new(Listener { addr, queue }))
     }
 

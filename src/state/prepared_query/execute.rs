@@ -23,9 +23,14 @@ impl State {
 pub fn near(wanted: &str, agent: &NodeName) -> Option<Folded> {
     match wanted {
         "" => None,
-        "_agent" | "_ip" => Some(agent.folded()),
+        _ if is_near_agent(wanted) => Some(agent.folded()),
         node => Some(Folded::new(node)),
     }
+}
+
+/// Returns whether a `Near` option means the agent that is asked, and not a node of that name.
+pub fn is_near_agent(wanted: &str) -> bool {
+    matches!(wanted, "_agent" | "_ip")
 }
 
 impl QueryTarget {

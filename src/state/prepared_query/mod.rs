@@ -17,7 +17,7 @@ use super::State;
 use super::go_regex::GoRegex;
 use super::topic::{Topic, Touch};
 
-pub use execute::near;
+pub use execute::{is_near_agent, near};
 
 /// The definition of a prepared query, as the client sent it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
