@@ -31,7 +31,7 @@ def binary():
     if os.environ.get("REMORA"):
         program = os.path.abspath(os.environ["REMORA"])
     else:
-        subprocess.run(["cargo", "build", "--profile", "dist", "--locked", "--quiet"], cwd=ROOT, check=True)
+        subprocess.run(["cargo", "build", "--profile", "dist", "--locked"], cwd=ROOT, check=True)
         program = built()
     if not os.access(program, os.X_OK):
         raise SystemExit(f"there is no program {program}")
@@ -42,7 +42,7 @@ def bench(name):
     """The command that runs benches/NAME.rs: the program in the variable NAME, else a build of it."""
     if program := os.environ.get(name.upper()):
         return [os.path.abspath(program)]
-    build = ["cargo", "bench", "--locked", "--quiet", "--no-run", "--message-format", "json", "--bench", name]
+    build = ["cargo", "bench", "--locked", "--no-run", "--message-format", "json", "--bench", name]
     lines = subprocess.run(build, cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout.splitlines()
     return [built["executable"] for built in map(json.loads, lines) if built.get("target", {}).get("kind") == ["bench"]]
 
