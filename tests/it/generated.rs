@@ -23,7 +23,8 @@ fn the_code_of_etcds_messages_is_that_of_their_definitions() {
         "election",
         "health",
     ];
-    let definitions = protox::compile(files.map(|file| format!("{file}.proto")), [&proto]).unwrap();
+    let files = files.map(|file| proto.join(format!("{file}.proto")));
+    let definitions = tonic_prost_build::Config::new().load_fds(&files, &[&proto]).unwrap();
     let mut json = pbjson_build::Builder::new();
     definitions.file.iter().for_each(|file| {
         json.register_file_descriptor(file.clone());

@@ -53,8 +53,8 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
     let packages = dir.path().join("packages");
     let packages = packages.to_str().unwrap();
     let remora = format!("REMORA={program}");
-    // Skips compression and the image, which `scripts/test-containers` builds.
-    let quick = ["DPKG_DEB_COMPRESSOR_TYPE=none", "DOCKER_HOST=unix:///nowhere"];
+    // Compresses little, and skips the image, which `scripts/test-containers` builds.
+    let quick = ["GZIP=-1", "DPKG_DEB_COMPRESSOR_TYPE=none", "DOCKER_HOST=unix:///nowhere"];
     let release = [release.to_str().unwrap(), packages];
     run("env", &[&[&*remora], &quick[..], &release].concat()).unwrap();
 

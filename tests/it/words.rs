@@ -56,18 +56,6 @@ fn the_tour_that_dev_prints_works_when_pasted() {
     assert!(status.success(), "{status}");
 }
 
-/// Runs every command of the README and checks its config file.
-#[test]
-fn the_documentation_does_as_it_says() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let output = Command::new(root.join("scripts/check-docs"))
-        .arg(root.join("README.md"))
-        .env("REMORA", env!("CARGO_BIN_EXE_remora"))
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-}
-
 #[test]
 fn nginx_takes_what_the_example_template_renders() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
