@@ -3,7 +3,7 @@
 
 data_dir: /var/lib/remora
 
-# This agent founds a cluster of its own. To join one, name its servers and the file with the token
+# This agent starts a cluster of its own. To join one, name its servers and the file with the token
 # that `remora join-token` has printed at one of them:
 #
 # cluster:
