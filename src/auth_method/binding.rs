@@ -1,4 +1,4 @@
-//! Applies binding rules: what a login gets for its claims.
+//! Applies binding rules, which map a login's claims to roles, policies and identities.
 
 use std::collections::BTreeSet;
 

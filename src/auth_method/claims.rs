@@ -13,6 +13,7 @@ use super::config::Config;
 pub(super) const FIELDS: Fields =
     &[("list", Kind::Map(&Kind::Texts)), ("value", Kind::Map(&Kind::Text))];
 
+/// The mapped claims of a JWT, which binding rules know as `value.NAME` and `list.NAME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Claims {
     pub value: BTreeMap<String, String>,

@@ -1,4 +1,4 @@
-//! The configuration of an auth method of type `jwt`, in Consul's fields and with its refusals.
+//! The configuration of an auth method of type `jwt`, with Consul's fields and error texts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 
 use super::jwt::Key;
 
+/// The `Config` object of an auth method: key sources, bound claims and claim mappings.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Config {
@@ -62,6 +63,7 @@ const ALGORITHMS: [&str; 9] =
 /// A tolerance in seconds. A negative value counts as 0.
 pub type Leeway = i64;
 
+/// Why the configuration of an auth method is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error("error decoding config: 1 error(s) decoding:\n\n* '' has invalid keys: {0}")]

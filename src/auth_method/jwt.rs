@@ -18,6 +18,7 @@ pub struct Key {
     key: DecodingKey,
 }
 
+/// A PEM text contains no supported public key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("data does not contain any valid RSA, ECDSA, or ED25519 public keys")]
 pub struct KeyError;

@@ -26,6 +26,7 @@ struct KeySet {
     fetched: Instant,
 }
 
+/// Cache of the JSON Web Key Sets that were fetched from issuers.
 #[derive(Default)]
 pub struct KeySets(Mutex<BTreeMap<String, KeySet>>);
 

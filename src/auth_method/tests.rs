@@ -1,4 +1,4 @@
-//! Logins that the record of a real Consul does not show: times, pointers, names, keys.
+//! Login cases that the recording of a real Consul does not cover: times, pointers, names, keys.
 
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use serde_json::{Map, Value, json};

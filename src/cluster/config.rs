@@ -28,6 +28,7 @@ pub enum ConfiguredRole {
     Relay,
 }
 
+/// Configuration of this agent's part in the cluster.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub name: NodeName,

@@ -49,12 +49,14 @@ const SILENT: Duration = Duration::from_secs(1);
 /// reachable, it is found sooner.
 const CUT_OFF: Duration = Duration::from_secs(1);
 
+/// The backend of an edge or a relay: a replica of the state, and the upstream that gets its
+/// requests.
 pub(super) struct Edge {
     me: Arc<LocalNode>,
     pub(super) replica: Replica,
     pub(super) pool: ConnectionPool,
     pub(super) upstream: watch::Receiver<Option<Upstream>>,
-    /// Says which of the servers is asked behind a relay.
+    /// Round-robin index of the server that this agent asks while its upstream is a relay.
     pub(super) server_turn: AtomicUsize,
     read_index_batcher: OnceLock<ReadIndexBatcher>,
     since: Instant,
@@ -204,7 +206,7 @@ impl Edge {
         let _ = self.upstream.clone().wait_for(elsewhere).await;
     }
 
-    /// Returns the status of this agent for those that replicate from it.
+    /// Returns the status that this relay reports to its receivers.
     pub fn upstream_state(&self) -> Option<UpstreamState> {
         let (last, lost) = {
             let upstream = self.upstream.borrow();

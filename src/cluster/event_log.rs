@@ -30,7 +30,7 @@ struct ClusterView {
     /// Why there is no leader, if there is none.
     trouble: Trouble,
     servers: BTreeMap<NodeId, LastView>,
-    /// `None` if they have not changed.
+    /// The edges and relays; `None` if they have not changed.
     followers: Option<BTreeMap<NodeId, LastView>>,
 }
 

@@ -1,4 +1,4 @@
-//! Which members answer now, from this agent's own calls and from the log.
+//! Liveness of members, from this agent's own calls and from the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -63,7 +63,7 @@ impl PeerContacts {
     /// Removes the rows of agents that are no longer members.
     pub fn prune(&self, state: &State) {
         let mut contacts = self.lock();
-        // Each join causes a call, and must not cost a look at every member.
+        // This runs after each join, so it must not scan all members every time.
         if contacts.len() > state.member_count() {
             contacts.retain(|id, _| state.member(*id).is_some());
         }

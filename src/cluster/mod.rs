@@ -70,7 +70,7 @@ pub enum Consistency {
     Local,
 }
 
-/// What a heartbeat renews.
+/// The subject whose TTL a heartbeat renews.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum KeepAlive {
     /// This agent's own presence.

@@ -13,6 +13,7 @@ use super::requests::read_index_batch::Urgency;
 use super::requests::retry;
 use super::rpc::messages::{Forwarding, PeerInfo, PeerRequest, PeerResponse};
 
+/// The serving side of a relay: answers or forwards the requests of the agents below it.
 pub(super) struct Relay {
     pub edge: Arc<Edge>,
     pub replica: Replica,

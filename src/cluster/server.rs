@@ -1,4 +1,5 @@
-//! The backend of an agent that holds the log: its own Raft if it leads, else the leader.
+//! The backend of a server: uses the local Raft on the leader, and otherwise forwards to the
+//! leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -48,6 +49,7 @@ const HANDOVER: Duration = Duration::from_secs(1);
 /// A leader that has been silent for this long may have been deposed.
 pub(super) const LEADERLESS: Duration = Duration::from_secs(2);
 
+/// The backend of an agent that holds the Raft log.
 pub(super) struct Server {
     pub me: Admitted,
     pub raft: RaftHandle,
@@ -68,12 +70,13 @@ pub(super) struct Server {
 /// Which servers are up, as far as this server knows.
 #[derive(Default)]
 struct ServerCount {
-    /// Whether servers are missing, as the leader last reported.
+    /// True if servers are missing, as the leader last reported. `None` before its first report.
     wanting: Option<bool>,
     /// On the leader: the servers that answered the last check.
     there: BTreeSet<NodeId>,
 }
 
+/// The arguments of [`Server::start`].
 pub(super) struct ServerParts {
     pub me: Admitted,
     pub raft: RaftHandle,

@@ -1,4 +1,4 @@
-//! Since when each server has been up or down, as this agent saw it.
+//! Tracks since when each server has been up or down, as this agent saw it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -34,6 +34,7 @@ const FULL: &str = "the disk has no room for more log: writes are refused until 
 /// Interval at which a server without a leader announces its address.
 const ANNOUNCE: Duration = Duration::from_millis(500);
 
+/// Everything that a server's background tasks need.
 pub(super) struct ServerTasks {
     pub server: Arc<Server>,
     pub peer_service: Arc<PeerService>,

@@ -22,11 +22,12 @@ use super::rpc::messages::Heartbeat;
 use super::server_stability::ServerStability;
 use super::{Backend, Cluster, ClusterStatus, Config, OwnTokens, RaftRole, TtlStatus};
 
+/// The backend for tests: applies commands directly, without Raft.
 pub(super) struct SingleNode {
     writer: Mutex<Writer>,
     /// Every request to the leader waits for this lock. Tests hold it to do something in between.
     turn: Arc<tokio::sync::Mutex<()>>,
-    /// Whether this agent is cut off from the leader.
+    /// True if this agent is cut off from the leader.
     cut: AtomicBool,
     /// Another client's command, which is applied in one batch with every proposal.
     behind: Mutex<Option<Command>>,

@@ -1,4 +1,4 @@
-//! The agent's place in the cluster: what status, headers and metrics show.
+//! The agent's status in the cluster, for status endpoints, response headers and metrics.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,6 +24,7 @@ pub struct HeaderInfo {
     pub term: u64,
 }
 
+/// This agent's role in the cluster, and its view of the leader and the voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterStatus {
     /// 0 until the agent has joined.

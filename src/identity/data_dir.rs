@@ -62,6 +62,7 @@ pub struct Identity {
     pub peers: Vec<SocketAddr>,
 }
 
+/// The cluster that has admitted this agent, and the agent's id in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Admitted {

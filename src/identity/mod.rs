@@ -1,9 +1,9 @@
-//! Join tokens, the cluster's authority, certificates and how they are judged; what is on disk.
+//! Agent identity: join tokens, the certificate authority, certificates, and identity files.
 //!
 //! Nothing here opens a socket or speaks TLS, and time is always an argument. The chain of trust: a
 //! *root* key, pinned by members, certifies a *signing* key, which signs the *leaf* certificates of
 //! members. If the cluster was bootstrapped with an offline server token, the *bootstrap* key
-//! (`founding` in the code) is derived from that token, and certifies the root as well. So agents
+//! (`founding` in the state) is derived from that token, and certifies the root as well. So agents
 //! that know only the token's digest can verify the chain.
 
 mod agent_cert;

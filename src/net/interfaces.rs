@@ -10,6 +10,7 @@ use if_addrs::{IfAddr, Interface};
 /// (RFC 5737).
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
+/// Why this machine's own address cannot be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum RouteError {
     #[error("this machine has no default route that would tell its address: {0}")]

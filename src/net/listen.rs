@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, UdpSocket, UnixListener};
 /// Connections that wait to be accepted, at most.
 const BACKLOG: i32 = 4096;
 
+/// A TCP or UDP socket could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("{setting}: cannot listen on {addr}: {}", explain(source))]
 pub struct BindError {
@@ -50,6 +51,7 @@ pub fn bind_tcp(
     open().map_err(|source| BindError { setting: setting.to_owned(), addr, source })
 }
 
+/// A unix socket could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("{setting}: cannot listen on unix:{}: {}", path.display(), explain_unix(source))]
 pub struct UnixBindError {

@@ -1,5 +1,5 @@
-//! Asks name servers in their order, as resolv.conf(5) has it: the next one where one is silent, or
-//! answers SERVFAIL, NOTIMP or REFUSED.
+//! Queries name servers in order, as resolv.conf(5) describes. The next server is tried after a
+//! timeout, SERVFAIL, NOTIMP or REFUSED.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -24,7 +24,7 @@ pub struct Settings {
     pub search: Vec<Name>,
     /// A name with at least this many dots is tried as it is first.
     pub ndots: usize,
-    /// Whether to look up IPv6 addresses.
+    /// True if IPv6 addresses are looked up.
     pub ipv6: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Limits what is open at the same time: in all, and for each source.
+//! Limits concurrent connections or queries, in total and per source.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -1,4 +1,4 @@
-//! tokio's channels, as openraft asks for them.
+//! Adapters of tokio's channels to openraft's traits.
 
 use std::future::Future;
 use std::ops::RangeInclusive;
@@ -12,8 +12,11 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 /// A bounded queue with many senders and one receiver.
 pub struct Queue;
 
+/// The sending half of a [`Queue`].
 pub struct QueueSender<T>(mpsc::Sender<T>);
+/// The receiving half of a [`Queue`].
 pub struct QueueReceiver<T>(mpsc::Receiver<T>);
+/// A sender that does not keep its [`Queue`] open.
 pub struct WeakQueueSender<T>(mpsc::WeakSender<T>);
 
 impl Mpsc for Queue {
@@ -75,6 +78,7 @@ impl<T: OptionalSend> MpscReceiver<T> for QueueReceiver<T> {
 /// A channel for a single message.
 pub struct Once;
 
+/// The sending half of a oneshot channel.
 pub struct OnceSender<T>(oneshot::Sender<T>);
 
 impl Oneshot for Once {
@@ -97,7 +101,9 @@ impl<T: OptionalSend> OneshotSender<T> for OnceSender<T> {
 /// A channel that keeps only the newest value.
 pub struct Watched;
 
+/// The sending half of a watch channel.
 pub struct WatchedSender<T>(watch::Sender<T>);
+/// The receiving half of a watch channel.
 pub struct WatchedReceiver<T>(watch::Receiver<T>);
 
 impl Watch for Watched {

@@ -1,4 +1,4 @@
-//! Cluster time: what a leader stamps its proposals with.
+//! The cluster clock, which gives the leader's proposals their timestamps.
 
 use std::sync::{Mutex, PoisonError};
 

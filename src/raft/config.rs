@@ -36,6 +36,7 @@ impl Default for LogSizes {
     }
 }
 
+/// Configuration of this server's Raft node.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub id: NodeId,

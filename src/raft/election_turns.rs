@@ -1,4 +1,4 @@
-//! Which voter stands for election first: the voters take turns.
+//! Staggered election timeouts: the voters take turns at starting an election.
 //!
 //! openraft would let each voter wait for a random time after the leader's lease. That time would
 //! delay every failover, and two voters that wait equally long would split the votes.

@@ -40,6 +40,7 @@ use super::storage::open::{Opened, open};
 use super::storage::state_machine::StateMachine;
 use super::types::{Types, applied};
 
+/// openraft's own handle to the Raft node.
 pub(super) type Core = openraft::Raft<Types, StateMachine>;
 
 /// Handle to this server's Raft. Clones are cheap and share one Raft node.

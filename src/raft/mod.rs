@@ -1,4 +1,4 @@
-//! openraft, contained: the write-ahead log, snapshots, the messages between servers, one handle.
+//! Raft, built on openraft: write-ahead log, snapshots, messages between servers, and one handle.
 //!
 //! A proposal is acknowledged once a quorum has fsynced it and this server has applied it. Votes,
 //! entries and all other durable data go through one queue to one writer. The first disk error

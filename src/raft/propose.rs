@@ -24,6 +24,7 @@ use super::types::{Logged, Types, applied};
 const JUST_ELECTED: Duration = Duration::from_secs(1);
 const RETRY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(20));
 
+/// Proposes commands on the leader, and limits how many are in flight.
 pub(super) struct Proposer {
     pub(super) core: Core,
     pub(super) replica: Replica,

@@ -16,6 +16,7 @@ use crate::lifecycle::run_blocking;
 
 use super::channels::{Once, Queue, Watched};
 
+/// openraft's runtime on tokio, with the clock and the random numbers that a simulation controls.
 #[derive(Debug)]
 pub struct Runtime(Tokio);
 
@@ -135,6 +136,7 @@ impl Sub for Moment {
     }
 }
 
+/// tokio's mutex, adapted to openraft's trait.
 pub struct Lock<T>(Mutex<T>);
 
 impl<T: OptionalSend + 'static> rt::Mutex<T> for Lock<T> {

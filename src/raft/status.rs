@@ -11,6 +11,7 @@ use crate::model::{Applied, NodeId};
 
 use super::types::{LogId, Types, applied, node_ids};
 
+/// A server's current role in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Leader,
@@ -23,6 +24,7 @@ pub enum Role {
     Stopped,
 }
 
+/// This server's view of Raft at one moment: term, leader, members and log positions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub id: NodeId,

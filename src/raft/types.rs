@@ -24,16 +24,24 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
+/// A log entry: its id and its payload.
 pub type Entry = alias::EntryOf<Types>;
+/// The content of an entry: blank, a proposal, or a membership.
 pub type Payload = alias::PayloadOf<Types>;
+/// The term and index of an entry.
 pub type LogId = alias::LogIdOf<Types>;
 // These two are spelled out, because openraft's aliases would have the compiler refuse the generic
 // `From` for errors in `cli`, which is in another package.
 pub type Vote = openraft::impls::Vote<LeaderId<u64, u64>>;
+/// The voters and learners.
 pub type Membership = openraft::impls::Membership<u64, EmptyNode>;
+/// A membership, with the id of the entry that set it.
 pub type StoredMembership = alias::StoredMembershipOf<Types>;
+/// The last entry and the membership that a snapshot includes.
 pub type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+/// A snapshot's metadata and data.
 pub type Snapshot = alias::SnapshotOf<Types, super::storage::state_machine::SnapshotSource>;
+/// The leader's part of a [`LogId`], which is its term.
 pub type LeaderTerm = alias::CommittedLeaderIdOf<Types>;
 
 /// An encoded proposal. The leader encodes it once, and it has the same bytes in the log and on the

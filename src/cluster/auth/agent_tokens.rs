@@ -1,5 +1,5 @@
-//! The agent's own ACL tokens, used for callers without one. They leave it only as tokens that are
-//! shown.
+//! The agent's own ACL tokens, used for callers without a token. Other agents get such a token only
+//! as a caller's credential.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,6 +21,7 @@ pub enum OwnToken {
     Unused(&'static str),
 }
 
+/// The agent's own ACL tokens by purpose. Clones share the tokens.
 #[derive(Clone, Default)]
 pub struct OwnTokens(Arc<Mutex<BTreeMap<OwnToken, Arc<str>>>>);
 

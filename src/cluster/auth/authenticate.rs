@@ -1,4 +1,4 @@
-//! Authenticates a credential: a server itself, an edge by asking a server.
+//! Authenticates callers. A server verifies credentials itself; an edge asks a server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -223,7 +223,8 @@ impl Server {
 }
 
 impl Edge {
-    /// Sends a request that contains a secret once. That of an agent with policies passes no relay.
+    /// Sends a request that contains a secret, without retries. An agent with policies sends the
+    /// request to a server, so that no relay can read it.
     pub async fn ask_upstream(&self, request: &PeerRequest) -> Option<PeerResponse> {
         match self.has_policies() {
             true => self.ask_server(request, limits::LEADER_TIMEOUT).await,

@@ -52,6 +52,7 @@ impl LoggedIn {
     }
 }
 
+/// Why a login by JWT failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum JwtLoginError {
     #[error("there is no such auth method")]

@@ -102,6 +102,7 @@ pub struct TokenInfo {
 /// How long it is cached that a token is not a valid login token.
 const INVALID_TOKEN_TTL: Duration = Duration::from_secs(10);
 
+/// Verifies passwords and login tokens, caches verified tokens, and encrypts token secrets.
 pub struct Authenticator {
     /// None in tests of the modules above this one.
     agent_credentials: Option<Arc<AgentCredentials>>,

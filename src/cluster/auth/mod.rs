@@ -1,4 +1,4 @@
-//! Who a caller is: users, ACL tokens, logins, and the first token.
+//! Authentication of callers: users, ACL tokens, logins, and the ACL bootstrap.
 
 pub mod acl_bootstrap;
 pub mod agent_tokens;

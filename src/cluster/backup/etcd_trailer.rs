@@ -1,5 +1,5 @@
-//! The padding and SHA-256 that `etcdctl snapshot save` appends to a backup. Put on and taken off.
-//! Pure.
+//! Computes and strips the trailer of an etcd snapshot: the padding and SHA-256 that
+//! `etcdctl snapshot save` expects after a backup. Pure.
 
 use crate::identity::Sha256;
 use crate::state::{BackupError, backup_end};

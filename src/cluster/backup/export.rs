@@ -54,6 +54,7 @@ pub enum ExportKind {
     Backup,
 }
 
+/// An agent's request to a server for an export.
 #[derive(Serialize, Deserialize)]
 pub struct Request {
     pub kind: ExportKind,

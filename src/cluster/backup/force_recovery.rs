@@ -64,7 +64,7 @@ impl ForceRecovery {
 
     /// Makes this server the only one, in a new lineage. Safe to repeat after an interruption.
     pub async fn recover(self) -> Result<(), ClusterError> {
-        // The server no longer waits for those with which it bootstrapped the cluster.
+        // The server no longer waits for the other servers of `cluster.expect`.
         if let Some(mut identity) = self.dir.read_identity()?.filter(|one| one.expects > 0) {
             identity.expects = 0;
             self.dir.store_identity(&identity)?;

@@ -33,6 +33,8 @@ const UNHEARD: Duration = Duration::from_secs(1);
 const SYNC: Duration = Duration::from_secs(1);
 const TOPICS: [Topic; 4] = [Topic::Leases, Topic::Sessions, Topic::Presences, Topic::Members];
 
+/// The leader's background work: renews and expires TTLs, and compacts history. Every server has
+/// one, and keeps its TTL table up to date.
 pub struct LeaderTasks {
     raft: RaftHandle,
     replica: Replica,

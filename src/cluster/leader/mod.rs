@@ -1,4 +1,4 @@
-//! What the leader does: TTLs, voters, removals, checksums, operators' requests.
+//! The leader's tasks: TTLs, voters, removals, checksums, operators' requests.
 
 pub mod admin;
 pub mod consistency_check;

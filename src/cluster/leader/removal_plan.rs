@@ -18,6 +18,7 @@ pub struct Servers {
     pub transferee: Option<NodeId>,
 }
 
+/// The next step in the removal of a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RemovalPlan {
     /// Remove the server from Raft, then from the member table.

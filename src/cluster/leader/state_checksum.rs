@@ -24,6 +24,7 @@ pub struct ChecksumReport {
     pub sum: StateChecksum,
 }
 
+/// The result of comparing the servers' checksums.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChecksumVerdict {
     /// Not all servers have reported yet.

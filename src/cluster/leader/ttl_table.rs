@@ -151,13 +151,14 @@ pub fn prologue() -> Command {
     Command::LeaseExpire { ids: Vec::new(), term: 0 }
 }
 
+/// The deadline of each agent, lease, session and lock delay.
 #[derive(Debug)]
 pub struct TtlTable {
     table: BTreeMap<TtlOwner, Deadline>,
     woken: Moment,
     /// The term that the log has reached.
     term: u64,
-    /// Whether the leader of that term logs first heartbeats. Leaders of older releases do not.
+    /// True if the leader of `term` logs first heartbeats. Leaders of older releases do not.
     told: bool,
 }
 

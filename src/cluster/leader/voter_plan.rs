@@ -29,6 +29,7 @@ pub struct ServerView {
     pub wanted: usize,
 }
 
+/// One change of Raft's membership or of the member table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VoterChange {
     /// Commit the second half of the last change of voters.

@@ -116,7 +116,7 @@ async fn call_on(
 
 struct Answered {
     there: bool,
-    /// When `there` changed last.
+    /// When the server last began or ceased to answer.
     since: Instant,
     /// When the server answered last, or was called first.
     last: Instant,

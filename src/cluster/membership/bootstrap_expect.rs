@@ -36,7 +36,7 @@ impl BootstrapCandidate {
         self.promise.pledge.as_ref().is_some_and(held)
     }
 
-    /// Returns true if it gathers pledges, which means that it is pledged to itself.
+    /// Returns true if this candidate gathers pledges, which means that it is pledged to itself.
     fn stands(&self) -> bool {
         self.is_held_by(self)
     }
@@ -50,7 +50,7 @@ impl BootstrapCandidate {
     }
 }
 
-/// What was found behind one entry of `join`.
+/// The result of contacting one address of `join`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Discovered {
     /// This agent itself, which is ignored.
@@ -64,6 +64,7 @@ pub enum Discovered {
     Stranger(String),
 }
 
+/// The next step of an agent that belongs to no cluster yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BootstrapDecision {
     Found,

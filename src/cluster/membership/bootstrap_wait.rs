@@ -1,4 +1,5 @@
-//! Holds a new cluster back until `cluster.expect` servers vote, so that it survives its founder.
+//! Delays serving until `cluster.expect` servers vote. A new cluster then survives the loss of the
+//! server that bootstrapped it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +20,8 @@ use super::identity_store::IdentityStore;
 /// takes longer has probably failed.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Whether the cluster is held back. Cheap to clone; all clones share the state.
+/// A flag that is set while a new cluster waits for its voters and serves no clients. Clones share
+/// the flag.
 #[derive(Debug, Clone, Default)]
 pub struct Bootstrap(Arc<AtomicBool>);
 
@@ -46,7 +48,7 @@ impl Bootstrap {
     }
 }
 
-/// One of the servers that bootstrap a cluster together.
+/// The task that waits until all servers that bootstrap a cluster together are voters.
 pub struct BootstrapWait {
     pub bootstrap: Bootstrap,
     pub server: Arc<Server>,

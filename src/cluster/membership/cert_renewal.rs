@@ -22,6 +22,7 @@ const PACE: Duration = Duration::from_millis(100);
 /// The pause after a check. While thousands of agents join, each check looks at all of them.
 const REST: Duration = Duration::from_millis(400);
 
+/// The tasks that renew this agent's certificate and disconnect removed members.
 pub struct CertRenewal {
     pub agent_credentials: Arc<AgentCredentials>,
     pub tls: PeerTls,

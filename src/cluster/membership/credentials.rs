@@ -26,6 +26,7 @@ use crate::state::{self, State, TokenDef};
 
 use super::identity_store::IdentityStore;
 
+/// This agent's certificate, key and trust anchors. Also authenticates peers in TLS handshakes.
 pub struct AgentCredentials {
     token: Option<JoinToken>,
     /// The identity file, with the directory for keys, if this agent stores anything.
@@ -76,7 +77,7 @@ impl Own {
     }
 }
 
-/// What a cluster grants to an agent that joins.
+/// The id, role and certificates that a cluster grants to a joining agent.
 pub struct Membership {
     pub cluster: u128,
     pub id: NodeId,

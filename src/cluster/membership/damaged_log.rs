@@ -1,6 +1,7 @@
-//! Decides what a server does about a damaged log. It may be one of the last that have what is in
-//! it, so it gives the log up only when the others are known to go on without it, and then joins as
-//! a new one.
+//! Waits until a server may discard its damaged log.
+//!
+//! The log may be one of the last copies of its entries. So the server discards it only once the
+//! other servers have a quorum without it. The server then joins as a new member.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Reads and writes the identity file of a running agent. Nothing else writes it meanwhile.
+//! Reads and writes the identity file. No other code writes the file while the agent runs.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -129,7 +129,7 @@ impl IdentityStore {
         self.set_aside()?;
         let expect = self.expect;
         self.write(|identity| {
-            // An agent that has pledged is one of those that bootstrap the cluster.
+            // An agent that has pledged is one of the servers that bootstrap the cluster.
             identity.expects = if identity.promise.pledge.is_some() { expect } else { 0 };
             identity.admitted = Some(admitted);
             identity.surplus = false;

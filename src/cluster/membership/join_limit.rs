@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub struct JoinRateLimiter {
     /// For each address, the time when all its rejections will be forgotten.
     until: BTreeMap<IpAddr, Duration>,
-    /// The same for all addresses together that do not fit into the table.
+    /// Like `until`, shared by all addresses that do not fit into the table.
     crowd: Duration,
 }
 

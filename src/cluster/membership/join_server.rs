@@ -35,6 +35,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// Timeout for the leader to check that.
 const PROBE: Duration = Duration::from_secs(4);
 
+/// Handles join requests and certificate renewals on a server.
 pub struct JoinServer {
     agent_credentials: Arc<AgentCredentials>,
     rate_limiter: Mutex<JoinRateLimiter>,
@@ -165,7 +166,7 @@ impl JoinServer {
 /// rejected before.
 pub const TOO_MANY: &str = "too many tries from this address were denied: wait a little";
 
-/// Also the response to unknown tokens, so that guessing reveals nothing.
+/// The response to an invalid proof. Unknown tokens get it too, so that guessing reveals nothing.
 const WRONG: &str = "wrong token: it was retired, or is another cluster's; `remora join-token` at a \
                      server makes another";
 

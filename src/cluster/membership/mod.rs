@@ -1,4 +1,4 @@
-//! How an agent becomes a member and stays one: discovery, bootstrap, join, certificates.
+//! Cluster membership of this agent: discovery, bootstrap, join, certificate renewal.
 
 pub mod bootstrap_expect;
 pub mod bootstrap_wait;

@@ -10,7 +10,7 @@ use crate::net::words;
 
 use super::discovery;
 
-/// What was found at an address.
+/// The result of probing an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeResult {
     /// A member of this cluster, or this agent itself.

@@ -19,6 +19,7 @@ const SUBJECT: &str = "cluster/admission";
 /// Logged for an agent that has to join again.
 pub const FORGOTTEN: &str = "the cluster has removed this agent, and does not admit it again";
 
+/// The task that joins again when servers reject this edge's or relay's certificate.
 pub struct Rejoin {
     pub edge: Arc<Edge>,
     pub agent_credentials: Arc<AgentCredentials>,

@@ -23,8 +23,8 @@ pub async fn dismissed(server: &Server, agent_credentials: &AgentCredentials) {
     }
 }
 
-/// Returns true if as many voters say so as could decide it without this server. So a single server
-/// that was recovered from a backup by mistake cannot remove one that still has a quorum.
+/// Returns true if enough voters report the removal to have decided it without this server. So one
+/// server that was recovered by mistake cannot remove a server that still has a quorum.
 fn is_dismissed(voters: &[NodeId], me: NodeId, says: impl Fn(NodeId) -> bool) -> bool {
     let others = voters.iter().filter(|id| **id != me);
     let needed = (voters.len() / 2 + 1).min(others.clone().count());

@@ -489,8 +489,7 @@ impl Startup {
         Ok(())
     }
 
-    /// Serves clients from now on, or once the servers are there that bootstrap the cluster
-    /// together.
+    /// Starts serving clients: at once, or once the `cluster.expect` servers of a bootstrap vote.
     fn open(&self, server: &Arc<Server>, identity_store: &IdentityStore) {
         if identity_store.expects() == 0 {
             self.backend_slot.open(Backend::Server(server.clone()));
@@ -547,7 +546,7 @@ impl Startup {
             self.listening.begin();
         }
         let context = self.context.clone();
-        // Changes that pass through a relay would spare nobody.
+        // No passthrough: a stream that a relay only passes on would not relieve the server.
         let pool = self.pool.with_network(self.config.environment.network.clone());
         let differed = self.metrics.register(
             "cluster_edge_differed",

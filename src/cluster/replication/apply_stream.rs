@@ -39,13 +39,14 @@ pub(super) enum StreamError {
     Outdated { spoken: u32, current: u32 },
 }
 
+/// Applies the frames of replication streams to this agent's state.
 pub(super) struct StreamApplier {
     writer: Writer,
     /// A partly received snapshot, the number of missing bytes, and whose view it is.
     arriving: Option<(Decoder, u64, Option<NodeId>)>,
     /// The last stream did not fit this agent's state: the next one must begin with a snapshot.
     anew: bool,
-    /// Whether this agent forwards the changes to others.
+    /// True if this agent is a relay, which forwards the changes to other agents.
     relay: bool,
     /// Highest feature level that this agent supports.
     level: u32,

@@ -24,14 +24,14 @@ use super::view_sender::{ViewSender, ViewTurns};
 /// How long a receiver waits for this agent to learn of its admission. Then it asks another one.
 const ADMISSION: Duration = Duration::from_secs(2);
 
-/// Current status of this agent, for those that replicate from it.
+/// Current status of this agent, as reported to its receivers.
 pub struct UpstreamState {
     pub status: UpstreamStatus,
-    /// Whether this agent accepts new receivers. A relay without an upstream does not.
+    /// True if this agent accepts new receivers. A relay without an upstream does not.
     pub open: bool,
 }
 
-/// What all replication streams of an agent share.
+/// State shared by all outgoing replication streams of an agent.
 pub(super) struct Source {
     pub replica: Replica,
     pub snapshots: SnapshotCache,

@@ -1,7 +1,7 @@
-//! Keys for an edge whose policies restrict them: it asks for those that something on it reads.
+//! Replicates keys on demand to an edge with policies: only the ranges that are read on the edge.
 //!
-//! The edge sends the ranges and the checksum of what it holds. A server answers once that is not
-//! what the edge may hold, because a key, the policies or the ranges have changed.
+//! The edge sends the ranges and the checksum of the keys that it holds. This is a long poll: a
+//! server answers once a key, the policies or the ranges have changed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,17 +20,17 @@ use crate::state::HeldKeys;
 
 /// How long a server waits for a change before it answers that there was none.
 const WAIT: Duration = Duration::from_secs(10);
-/// How long a server may take to get what the edge has. Then the edge asks another one.
+/// How long a server may take to catch up with the edge. The edge then asks another server.
 const BEHIND: Duration = Duration::from_secs(2);
-/// Timeout of a request, longer than both together.
+/// Timeout of a request: longer than the two waits above together.
 const ANSWER: Duration = Duration::from_secs(14);
 
 /// Keys that have arrived, and the channel that reports that readers see them.
 pub(super) type Arrived = (HeldKeys, oneshot::Sender<()>);
 
-/// Returns the keys that an edge may hold of these ranges, and the log index at which they were
-/// read. Waits for a while if the edge has them already, which `held` tells. Returns an error if
-/// this server does not have what the edge has `seen`.
+/// Returns the keys in these ranges that an edge may hold, and the log index at which they were
+/// read. Waits for a while if their checksum is `held`, because the edge has them already. Returns
+/// an error if this server does not reach the log index `seen` in time.
 pub async fn changed_keys(
     replica: &Replica,
     edge: NodeId,
@@ -59,7 +59,7 @@ pub async fn changed_keys(
     }
 }
 
-/// The asking side, on an edge.
+/// The task on an edge that polls a server for keys.
 pub(super) struct KeyFollower {
     pub replica: Replica,
     pub edge: Arc<Edge>,

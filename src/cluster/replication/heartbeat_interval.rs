@@ -19,7 +19,7 @@ pub(super) fn for_receivers(receivers: u32) -> Duration {
     (SHORTEST * receivers.div_ceil(RECEIVERS_PER_STEP)).clamp(SHORTEST, LONGEST)
 }
 
-/// Returns how long an upstream that has announced this interval may send no byte.
+/// Returns the timeout for a silent upstream that has announced this heartbeat interval.
 pub(super) fn silence(interval: Duration) -> Duration {
     interval.min(LONGEST) + OVERDUE
 }

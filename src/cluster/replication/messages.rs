@@ -50,11 +50,13 @@ pub struct UpstreamStatus {
     pub path: Vec<NodeId>,
 }
 
+/// A message from an upstream to its receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ReplicationFrame {
     /// Start of a snapshot of this many bytes, which follows in chunks.
     Snapshot(u64),
-    /// The same for the view of this agent, which has policies. Sent again when its rights change.
+    /// Start of a snapshot of the receiver's view, for a receiver with policies. Sent again when
+    /// the receiver's permissions change.
     View(u64, NodeId),
     Chunk(Bytes),
     /// Encoded changes, oldest first.

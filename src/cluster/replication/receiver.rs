@@ -52,6 +52,7 @@ impl Upstream {
     }
 }
 
+/// The task that replicates the state from an upstream, and fails over to another one.
 pub struct ReplicationReceiver {
     pub context: TaskContext,
     pub join: Vec<String>,
@@ -65,7 +66,7 @@ pub struct ReplicationReceiver {
     begun_at: Option<u64>,
     last_switch: Option<Instant>,
     losses: u64,
-    /// Whether this agent has already left the leader for a less busy upstream.
+    /// True if this agent has already left the leader for a less busy upstream.
     left_leader: bool,
     /// The current upstream works, but this agent is leaving it.
     leaving: bool,

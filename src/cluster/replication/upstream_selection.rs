@@ -1,4 +1,4 @@
-//! Decides which upstream an edge replicates from. Pure; chance is an argument.
+//! Selects the upstream that an edge or a relay replicates from. Pure; randomness is an argument.
 
 use std::net::SocketAddr;
 
@@ -31,7 +31,7 @@ pub fn rank(mine: Role, theirs: Role, leads: bool) -> Rank {
 pub struct UpstreamCandidate {
     pub addr: SocketAddr,
     pub rank: Rank,
-    /// Whether the last attempt failed, or the last stream broke.
+    /// True if the last attempt to connect failed, or the last stream broke.
     pub failed: bool,
 }
 

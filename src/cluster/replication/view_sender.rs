@@ -23,7 +23,8 @@ use super::snapshot_cache::snapshot_frames;
 
 /// Snapshots of views that an agent encodes at the same time.
 const ENCODINGS: usize = 2;
-/// The pause after a checksum, as a multiple of its time: they take a twentieth of a core at most.
+/// The pause after a checksum, as a multiple of the time that it took. So checksums use at most 5 %
+/// of a core.
 const CHECKSUM_PAUSE: u32 = 19;
 /// Changes of more bytes are sent as a snapshot, which is split into frames.
 const LARGEST_CHANGES: usize = limits::PEER_FRAME / 2;

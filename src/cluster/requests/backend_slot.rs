@@ -14,6 +14,7 @@ use crate::telemetry::{Counter, Gauge, Histogram, Metrics, latencies};
 
 use super::read_batch::ReadBatcher;
 
+/// Holds the backend once the agent has joined, and the metrics of proposals.
 pub struct BackendSlot {
     backend: OnceLock<Backend>,
     /// A server that bootstraps a cluster with others, before the cluster serves requests.

@@ -1,4 +1,4 @@
-//! How requests reach the leader: retries, batches, reads of the past.
+//! Requests on their way to the leader: retries, batching, reads of past revisions.
 
 pub mod backend_slot;
 mod client_forwarding;

@@ -1,4 +1,4 @@
-//! Tells when a change has reached the other agents.
+//! Waits until a change has been replicated to all other agents.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::replica::Replica;
 
 /// How long an agent waits until its receivers have been sent an entry.
 const WAIT: Duration = Duration::from_secs(2);
-/// Timeout of the response to that, and of the response for all agents.
+/// Timeouts of the request to one agent, and of the request that covers all agents.
 const ANSWER: Duration = Duration::from_secs(3);
 const ANSWER_OF_ALL: Duration = Duration::from_secs(4);
-/// A change is on its way for milliseconds.
+/// Polling interval. Replicating a change takes milliseconds.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// Returns whether this agent has applied the entry at `index` in time, and has sent it to all
@@ -52,7 +52,7 @@ async fn confirms(server: &Server, other: &Member, index: u64) -> bool {
     matches!(response, Some(PeerResponse::Replicated(true)))
 }
 
-/// Has a server answer for all agents.
+/// Asks a server whether all servers and relays have sent the entry at `index`.
 pub async fn ask_upstream(edge: &Edge, index: u64) -> bool {
     let request = PeerRequest::WaitReplicated { index, everywhere: true };
     let response = edge.call_upstream(&request, ANSWER_OF_ALL).await;

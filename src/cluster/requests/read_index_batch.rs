@@ -20,7 +20,7 @@ use crate::telemetry::Scope;
 /// Minimum time between two messages that are not urgent.
 pub const MERGE: Duration = Duration::from_millis(20);
 
-/// Whether a request may wait to be batched with others.
+/// The urgency of a request: sent at once, or delayed to be batched with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
     Now,

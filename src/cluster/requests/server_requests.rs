@@ -1,5 +1,5 @@
-//! Requests that an edge with policies sends to a server itself. They may contain keys and tokens,
-//! which no relay should see.
+//! Requests that an edge with policies sends directly to a server. They may contain keys and
+//! tokens, which no relay should see.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,7 +17,7 @@ use crate::net::rpc::{BareConnection, ConnectionPool, RpcChannel};
 
 /// How often an agent checks that the server in use is up to date.
 const LOOK: Duration = Duration::from_secs(2);
-/// A server that has not caught up with this agent after this time is left.
+/// This agent switches to another server if its server has not caught up after this time.
 const BEHIND: Duration = Duration::from_secs(3);
 
 impl Edge {
@@ -122,7 +122,7 @@ impl Edge {
 
     /// Returns whether a server does not have the changes that this agent has.
     async fn is_behind(&self, addr: SocketAddr) -> bool {
-        // No keys have the checksum 0, so the server answers as soon as it has the entry.
+        // No set of keys has the checksum 0, so the server answers as soon as it has the entry.
         let seen = self.replica.snapshot().applied().index;
         let request = PeerRequest::FollowKeys { asked: BTreeSet::new(), held: 0, seen };
         let request = messages::encode(&request);

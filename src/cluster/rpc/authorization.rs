@@ -1,4 +1,4 @@
-//! Which requests each kind of agent may send: the table. Pure: the one table of who may do what.
+//! The permission table for requests between agents: which kind of peer may send what. Pure.
 
 use crate::access::Caller;
 use crate::model::{Folded, NodeId, Role, Source};
@@ -10,7 +10,7 @@ use super::messages::{self, Forwarding, Heartbeat, PeerRequest, RequestKind};
 /// Kind of a peer, which decides what it may request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerKind {
-    /// Has shown no certificate.
+    /// Has presented no certificate.
     Stranger,
     /// Holds the bootstrap key, and belongs to no cluster yet.
     Candidate,
@@ -196,7 +196,7 @@ enum CommandPermission {
     /// server may state an authenticated identity, or propose such a command for the cluster
     /// itself.
     Somebody,
-    /// What an agent reports about itself. Servers and relays forward such reports.
+    /// An agent's reports about itself. Servers and relays forward such reports.
     Oneself(NodeId),
     /// Requests of operators, which servers propose.
     Servers,

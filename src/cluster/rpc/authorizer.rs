@@ -20,6 +20,7 @@ use super::handler::PeerService;
 use super::messages::{self, Heartbeat, PeerInfo, PeerRequest, PeerResponse};
 use super::traced;
 
+/// Checks the permission of each peer request, and passes allowed ones to the [`PeerService`].
 pub struct RequestAuthorizer {
     peer_service: Arc<PeerService>,
     join_server: Arc<JoinServer>,

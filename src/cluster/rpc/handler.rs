@@ -22,6 +22,7 @@ use crate::telemetry::{Gauge, Tracer};
 use super::authorizer::RequestAuthorizer;
 use super::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 
+/// Dispatches authorized peer requests to this agent's server or relay.
 pub struct PeerService {
     /// The answer to `Hello` until this agent has joined.
     peer_info: Mutex<PeerInfo>,

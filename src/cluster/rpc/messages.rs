@@ -78,7 +78,8 @@ pub enum PeerRequest {
         /// From all other servers and relays, too.
         everywhere: bool,
     },
-    /// Waits until the keys that an edge with policies may hold are not those that it has.
+    /// Long poll of an edge with policies: waits until the keys that the edge may hold differ from
+    /// the keys that it has.
     FollowKeys {
         /// The ranges that something on the edge reads.
         asked: BTreeSet<KeyRange>,
@@ -125,6 +126,7 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// Response to a [`PeerRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerResponse {
     Hello(PeerInfo),
@@ -146,7 +148,7 @@ pub enum PeerResponse {
     Denied(String),
     /// Certificate chain in DER, the member's own certificate first.
     Renewed(Vec<Vec<u8>>),
-    /// Whether the server in question answers.
+    /// True if the leader reaches the server in question.
     Reachable(bool),
     ChecksumVerdict(ChecksumVerdict),
     /// The leader answers, but cannot reach a quorum.
@@ -159,7 +161,7 @@ pub enum PeerResponse {
     TokenSecret(Option<Secret>),
     Unreachable(BTreeSet<NodeId>),
     JwtLogin(Result<LoggedIn, JwtLoginError>),
-    /// Whether the entry was sent in time.
+    /// True if the entry was replicated in time.
     Replicated(bool),
     /// The keys that the edge may hold, and the log index at which they were read.
     Keys(u64, FollowedKeys),
@@ -201,7 +203,7 @@ pub struct JoinRequest {
     pub proof: Proof,
 }
 
-/// What an agent needs to know once it has been admitted.
+/// The response to an admitted agent: its id, its cluster and its certificates.
 #[derive(Serialize, Deserialize)]
 pub struct JoinResponse {
     pub id: NodeId,
@@ -220,15 +222,15 @@ impl fmt::Debug for JoinResponse {
     }
 }
 
-/// Who may answer a request. With `Leader` the receiver must lead. With `Cluster`, which edges and
-/// relays send, the receiver may forward the request to the leader.
+/// The forwarding mode of a request. With `Leader` the receiver must be the leader. With `Cluster`,
+/// which edges and relays send, the receiver may forward the request to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Forwarding {
     Leader,
     Cluster,
 }
 
-/// What agents tell each other with `Hello`, even if they have never met.
+/// An agent's description of itself. Agents exchange it with `Hello`, even before they join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerInfo {
     /// Random number, drawn at every start. An agent recognises itself behind an address by it.
@@ -239,7 +241,7 @@ pub struct PeerInfo {
     pub id: NodeId,
     /// Address at which other agents reach this one.
     pub addr: SocketAddr,
-    /// Whether the cluster needs another server.
+    /// True if the cluster needs another server.
     pub wants_servers: bool,
     /// Addresses of the other servers, as far as the agent knows them.
     pub others: Vec<(NodeId, SocketAddr)>,

@@ -18,6 +18,7 @@ struct Heard {
     instead_of: Option<SocketAddr>,
 }
 
+/// The current address of each server, and the servers that are being removed.
 pub struct PeerAddresses {
     replica: Replica,
     heard: Mutex<BTreeMap<NodeId, Heard>>,

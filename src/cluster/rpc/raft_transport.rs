@@ -16,6 +16,7 @@ use super::peer_addresses::PeerAddresses;
 /// Length of the header: cluster, sender and receiver.
 const HEAD: usize = 16 + 8 + 8;
 
+/// Raft's [`Transport`] over the connection pool.
 pub struct RaftTransport {
     pub cluster: u128,
     pub me: NodeId,

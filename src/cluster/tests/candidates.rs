@@ -1,4 +1,4 @@
-//! Bootstrap candidates: restarts, lost messages and one-way links never found two clusters.
+//! Bootstrap candidates: restarts, lost messages and one-way links never lead to two clusters.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ fn addr(agent: usize) -> std::net::SocketAddr {
     ([127, 0, 0, 1], 1000 + u16::try_from(agent).unwrap()).into()
 }
 
-/// What an agent answers about itself.
+/// An agent's response to `Hello`.
 #[derive(Debug, Clone)]
 enum Said {
     Candidate(BootstrapCandidate),

@@ -19,7 +19,7 @@ use crate::state::{
 
 const POLICY: AclId = AclId(9);
 
-/// Returns the config of a server that founds a cluster with ACLs.
+/// Returns the config of a server that bootstraps a cluster with ACLs.
 fn server(world: &World) -> Config {
     let acl = AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 };
     let mut config = Config { acl: Some(acl), ..world.server("s1", &[]) };

@@ -1,4 +1,4 @@
-//! Bootstrap: which server founds the cluster, and what a lone server does.
+//! Bootstrap: which server bootstraps the cluster, and what a lone server does.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

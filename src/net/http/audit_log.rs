@@ -1,4 +1,4 @@
-//! The audit log: a line of JSON for each request, with who asked for what, and whether it was
+//! The audit log: one line of JSON per request, with the caller, the request, and whether it was
 //! allowed.
 
 use std::fs::{self, File, OpenOptions};
@@ -16,7 +16,7 @@ use crate::telemetry::{Counter, Metrics};
 
 /// The name that stands for standard output.
 const STDOUT: &str = "-";
-/// How often the log looks whether its file was moved away, as `logrotate` does.
+/// Interval at which the log checks whether its file was moved away, as `logrotate` does.
 const LOOK: Duration = Duration::from_secs(1);
 /// Most keys of one request that are listed.
 const KEYS: usize = 32;
@@ -27,7 +27,7 @@ const DENIED: [&[u8]; 2] = [b"7", b"16"];
 #[derive(Clone)]
 pub struct AuditLog {
     output: Arc<Mutex<Output>>,
-    /// Whether the last line could not be written.
+    /// True if the last line could not be written.
     is_failing: Arc<AtomicBool>,
     /// Requests whose line could not be written.
     lost: Counter,

@@ -8,6 +8,7 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 
+/// Why a request body could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// `len` is the announced length, or what had arrived when the limit was exceeded.

@@ -1,4 +1,4 @@
-//! Serves HTTP/1 and HTTP/2 on one listener: own accept loop, TLS, limits, a drain at the end.
+//! The HTTP/1 and HTTP/2 server: accept loop, TLS, limits, graceful shutdown.
 
 mod audit_log;
 mod blocking_body;

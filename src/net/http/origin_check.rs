@@ -13,6 +13,7 @@ pub struct HostRules {
     pub names: Vec<String>,
 }
 
+/// The result of checking a request's `Host` and `Origin`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OriginVerdict {
     Allowed,

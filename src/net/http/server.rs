@@ -39,6 +39,7 @@ use super::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin};
 /// How long to wait after a failed `accept`: most likely, the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// Limits and timeouts of an HTTP listener.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// Open connections; more wait in the kernel's queue.
@@ -112,7 +113,7 @@ pub async fn serve<S, B>(
     connections.shutdown().await;
 }
 
-/// What all connections of a listener share.
+/// State shared by all connections of a listener.
 struct ServerContext {
     http1: http1::Builder,
     rules: HostRules,

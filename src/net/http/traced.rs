@@ -12,9 +12,9 @@ use crate::telemetry::{Span, SpanKind, TRACEPARENT, Tracer};
 
 use super::{grpc_status, url};
 
-/// First parts of the paths of probes, which are many and about nothing else.
+/// First path segments of health probes and metric scrapes. These are frequent, and not traced.
 const PROBES: [&str; 5] = ["livez", "readyz", "health", "metrics", "grpc.health.v1.Health"];
-/// What follows these paths may be the secret of a token.
+/// Path prefixes after which the secret of a token may follow.
 const TOKENS: [&str; 2] = ["/v1/acl/", "/admin/join-tokens/"];
 /// The codes that are no fault of the client.
 const GRPC_FAULTS: [&str; 6] =

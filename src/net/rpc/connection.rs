@@ -24,7 +24,8 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 /// Most calls that are combined into one write.
 const BATCH: usize = 256;
 
-/// Whether a call may have reached the peer. The first transition out of `QUEUED` decides that.
+/// The state of a call: queued, written or abandoned. The first transition out of `QUEUED` decides
+/// whether the call may have reached the peer.
 #[derive(Debug, Default)]
 pub(super) struct Stage(AtomicU8);
 
@@ -43,6 +44,7 @@ impl Stage {
     }
 }
 
+/// A request in a connection's queue, with the channel for its response.
 pub(super) struct Call {
     pub body: Bytes,
     pub stage: Arc<Stage>,

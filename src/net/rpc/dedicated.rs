@@ -32,6 +32,7 @@ impl BareConnection {
     }
 }
 
+/// A connection outside the pool, with one call at a time.
 pub struct DedicatedConnection {
     /// The agent at the other end.
     pub caller: PeerCaller,

@@ -34,6 +34,7 @@ pub(super) const PING: Duration = Duration::from_secs(2);
 /// A peer that sends nothing for this long is considered dead.
 pub(super) const SILENCE: Duration = Duration::from_secs(4);
 
+/// The type of a frame, with its code on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Hello = 1,
@@ -57,6 +58,7 @@ impl Kind {
     }
 }
 
+/// One message on a connection between agents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Frame {
     pub kind: Kind,
@@ -75,6 +77,7 @@ fn invalid_data(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
+/// Reads frames from a connection.
 pub(super) struct Reader {
     half: ReadHalf<Connection>,
     buffer: BytesMut,
@@ -134,6 +137,7 @@ impl Reader {
     }
 }
 
+/// Writes frames to a connection, through a buffer.
 pub(super) struct Writer {
     half: WriteHalf<Connection>,
     buffer: BytesMut,

@@ -30,7 +30,8 @@ pub use pool::ConnectionPool;
 pub use server::{Service, serve};
 pub use stream::{StreamReceiver, StreamSender};
 
-/// What a connection is for. Traffic on one channel never waits for that on another.
+/// The kind of traffic that a connection carries. Traffic on one channel never waits for another
+/// channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RpcChannel {
     /// Votes, appends, read index probes.

@@ -23,6 +23,7 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
+/// A byte stream over TCP, TLS or the simulated network.
 pub type Connection = Box<dyn ByteStream>;
 
 /// Accepts connections of other agents.

@@ -20,7 +20,7 @@ use super::connection::{self, Call, Stage};
 use super::frame::{self, Open};
 use super::{BareConnection, CallError, DedicatedConnection, RpcChannel, StreamReceiver};
 
-/// Clones share the connections.
+/// The pool of connections to peers. Clones share the connections.
 #[derive(Clone)]
 pub struct ConnectionPool {
     shared: Arc<Shared>,

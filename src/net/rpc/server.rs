@@ -23,7 +23,7 @@ use super::frame::{self, Frame, Kind, Open, Reader, Writer};
 use super::stream::StreamSender;
 use super::{BareService, Handler, NotHandled, PeerCaller, RpcChannel, Streamer};
 
-/// What a channel offers.
+/// The handler of a channel: for calls, for a stream, or for a connection without frames.
 #[derive(Clone)]
 pub enum Service {
     Calls(Handler),

@@ -18,6 +18,7 @@ use super::pem::PemError;
 /// How old the certificates may be for a new connection.
 const FRESH: Duration = Duration::from_secs(60);
 
+/// Opens TLS connections as a client, and reloads its certificate files periodically.
 pub struct TlsConnector {
     files: ClientFiles,
     loaded: Mutex<(Instant, Arc<ClientConfig>)>,

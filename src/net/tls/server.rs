@@ -58,7 +58,7 @@ pub struct ServerTls {
     meters: TlsMetrics,
 }
 
-/// What the files contained when they were loaded.
+/// The TLS configuration that was loaded from the files.
 #[derive(Clone)]
 struct Loaded {
     config: Arc<ServerConfig>,

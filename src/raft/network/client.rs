@@ -55,6 +55,7 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, CallError>>;
 }
 
+/// Creates openraft's client for each other server.
 pub struct Network {
     transport: Arc<dyn Transport>,
     acknowledged: Arc<Acknowledged>,

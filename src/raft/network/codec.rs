@@ -16,6 +16,7 @@ use crate::raft::types::{
 #[error("{0} cannot be read: {1}")]
 pub struct CodecError(pub &'static str, pub String);
 
+/// A vote as it is stored and sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlainVote {
     pub term: u64,

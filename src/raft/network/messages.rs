@@ -17,6 +17,7 @@ use super::lost_log::LogExtent;
 /// The first byte of every message. A change of the messages needs a new version.
 const VERSION: u8 = 1;
 
+/// A Raft request from one server to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     Append(Append),
@@ -31,6 +32,7 @@ pub enum Request {
     Room,
 }
 
+/// Response to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
     Append(AppendReply, LogExtent),
@@ -43,6 +45,7 @@ pub enum Response {
     Noted,
 }
 
+/// Raft's `AppendEntries` request. Without entries it is a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Append {
     vote: PlainVote,
@@ -52,6 +55,7 @@ pub struct Append {
     commit: Option<PlainId>,
 }
 
+/// Response to an [`Append`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendReply {
     Success,
@@ -60,6 +64,7 @@ pub enum AppendReply {
     HigherVote(PlainVote),
 }
 
+/// Raft's `RequestVote` request, also used for pre-votes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballot {
     vote: PlainVote,
@@ -67,6 +72,7 @@ pub struct Ballot {
     transfer: bool,
 }
 
+/// Response to a [`Ballot`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BallotReply {
     vote: PlainVote,
@@ -94,6 +100,7 @@ pub struct SnapshotId {
     pub crc: u32,
 }
 
+/// Response to a [`Chunk`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkReply {
     /// Everything before this offset is durable. The sender continues there.
@@ -102,6 +109,7 @@ pub enum ChunkReply {
     Installed(PlainVote),
 }
 
+/// A leader's request to transfer its leadership to the server `to`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
     from: PlainVote,
@@ -109,6 +117,7 @@ pub struct Transfer {
     last: Option<PlainId>,
 }
 
+/// Response to a [`Transfer`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransferReply {
     Accepted,

@@ -22,6 +22,7 @@ use super::messages::{self, Append, Chunk, ChunkReply, Request, Response};
 
 type Core = openraft::Raft<Types, StateMachine>;
 
+/// Handles the Raft requests of other servers.
 #[derive(Clone)]
 pub struct RaftService {
     core: Core,

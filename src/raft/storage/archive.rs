@@ -1,4 +1,4 @@
-//! Moves the remains of a log aside.
+//! Moves the log and snapshots of a former membership aside.
 
 use std::io;
 use std::path::Path;

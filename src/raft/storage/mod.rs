@@ -1,4 +1,4 @@
-//! What Raft keeps on disk: the log, snapshots, the state machine.
+//! Raft's storage: the log, snapshots, the state machine.
 
 pub mod archive;
 pub mod fs;

@@ -21,6 +21,7 @@ const LOCK: &str = "lock";
 /// Lock of the data directory against other processes.
 pub type Lock = Box<dyn Send + Sync>;
 
+/// The open log and snapshot store of a data directory.
 pub struct Opened {
     pub incarnation: u64,
     pub log: LogStore,

@@ -30,6 +30,7 @@ pub enum SnapshotSource {
     Received(SnapshotId, Box<State>),
 }
 
+/// Applies committed entries to the replica, and builds and installs snapshots.
 pub struct StateMachine {
     writer: Writer,
     last: Option<LogId>,

@@ -13,6 +13,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Bytes of the first read. Most request headers fit into it.
 const PIECE: usize = 512;
 
+/// The HTTP version that a client speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DetectedVersion {
     Http1,

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::model::limits;
 
+/// A request body that hands its unread rest to an [`UnreadBody`] when it is dropped.
 pub struct DrainableBody<B: Body> {
     /// Taken when this is dropped.
     body: Option<B>,

@@ -27,6 +27,7 @@ pub struct ConnectionTimeouts {
     pub idle: Duration,
 }
 
+/// The result of checking a connection's timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// No timeout has passed; check again at this time.

@@ -10,6 +10,7 @@ use tokio::io::AsyncWrite;
 /// Limit of buffered bytes; what exceeds it is written at once.
 const CAPACITY: usize = 16 * 1024;
 
+/// Collects small writes, so that they are sent together.
 #[derive(Debug, Default)]
 pub struct WriteBuffer {
     held: BytesMut,

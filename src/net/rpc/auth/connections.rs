@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::net::rpc::{Peer, PeerRejected};
 
-/// Clones share the registry.
+/// The open connections, each with its peer. Clones share the registry.
 #[derive(Clone, Default)]
 pub struct ConnectionRegistry {
     rows: Arc<Mutex<Rows>>,
@@ -46,7 +46,7 @@ impl ConnectionRegistry {
         ConnectionGuard { registry: self.clone(), row, cut }
     }
 
-    /// Closes the connections of all peers that `knows` rejects.
+    /// Closes the connections of all peers that the given check rejects.
     pub fn recheck(&self, knows: impl Fn(Peer) -> Result<(), PeerRejected>) {
         let open: Vec<(Peer, CancellationToken)> = self.lock().open.values().cloned().collect();
         for (peer, cut) in open {

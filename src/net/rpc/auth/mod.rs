@@ -1,4 +1,4 @@
-//! Mutual TLS between agents, and who is behind a connection.
+//! Mutual TLS between agents, and the identity of a connection's peer.
 
 pub mod connections;
 pub mod identity;

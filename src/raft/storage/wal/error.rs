@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
+/// Why the write-ahead log cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
     #[error("cannot {action} {}: {source}", path.display())]

@@ -18,6 +18,7 @@ pub(super) struct Found {
     pub(super) segments: Vec<Segment>,
 }
 
+/// A segment file as recovery has read it.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) header: Header,

@@ -16,6 +16,7 @@ const VERSION: u32 = 1;
 const SUFFIX: &str = ".wal";
 pub(super) const SPARE_PREFIX: &str = "spare-";
 
+/// The header at the start of each segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     /// Number of this segment, and its file name.
@@ -26,6 +27,7 @@ pub(super) struct Header {
     pub(super) first_frame: u64,
 }
 
+/// Why a segment's header is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HeaderError {
     #[error("it does not begin as a segment does")]

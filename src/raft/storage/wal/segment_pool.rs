@@ -19,6 +19,7 @@ const KEPT: usize = 4;
 /// Delay before a failed creation is retried. The disk may have room again by then.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// Spare files from which new segments are made.
 pub(super) struct SegmentPool {
     disk: Arc<dyn Disk>,
     dir: PathBuf,

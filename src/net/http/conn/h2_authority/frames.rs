@@ -11,7 +11,7 @@ const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 
-/// What comes next on a connection.
+/// State of the frame parser: the kind of bytes that it expects next.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Frames {
     /// The rest of the preface, of which this many bytes have arrived.

@@ -10,6 +10,7 @@ use tokio_util::io::poll_read_buf;
 
 use super::frames::Frames;
 
+/// Reads from a connection, and holds back an incomplete frame until it can be rewritten.
 #[derive(Debug)]
 pub struct Reader {
     frames: Frames,
