@@ -1,4 +1,4 @@
-//! Named ports, locality and unix socket of a registration: read, checked and shown.
+//! Named ports, locality and unix socket of a registration: decoding, validation and JSON.
 
 use serde::{Deserialize, Serialize};
 
@@ -122,6 +122,7 @@ fn checked(given: Vec<NamedPort>) -> Result<Vec<model::NamedPort>, String> {
     Ok(ports)
 }
 
+/// A named port in a response.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct PortJson {
@@ -142,6 +143,7 @@ pub fn ports(def: &ServiceDef) -> Vec<PortJson> {
         .collect()
 }
 
+/// A region and zone in a response.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct LocalityJson<'a> {

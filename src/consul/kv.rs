@@ -70,6 +70,7 @@ async fn one(call: &ConsulRequest<'_>, options: &Options, key: Key) -> HttpResul
     Ok(shown(call, options, &key, &told.evaluated.content, &told.freshness))
 }
 
+/// A query for a single key.
 pub struct OneKey {
     pub key: Key,
     pub range: KeyRange,
@@ -198,8 +199,8 @@ impl CacheableQuery for Keys {
     }
 }
 
-/// Checks that this agent can tell which keys a range has. One with policies passes reads on to a
-/// server, and answers itself only while there is none.
+/// Checks that this agent holds all keys of a range. An agent with policies forwards reads to a
+/// server, and answers them itself only while no server is reachable.
 fn holds(state: &State, range: &KeyRange) -> Result<(), Failure> {
     state.holds_range(range).map_err(|why| Failure::internal(format!("No cluster leader: {why}")))
 }

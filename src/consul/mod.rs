@@ -48,6 +48,7 @@ pub use attributes::{Attributes, NamedPort, Place};
 pub use definition_file::{Definition, definitions, definitions_in};
 pub use http::decode::{DecodeError, UNKNOWN_KEY};
 
+/// The settings of the Consul API.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The cluster's one datacenter.

@@ -70,6 +70,7 @@ pub enum Endpoint {
     AgentCheckUpdate,
 }
 
+/// The HTTP methods that a route allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Methods {
     Get,
@@ -122,6 +123,7 @@ impl Methods {
     }
 }
 
+/// An entry of the routing table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Route {
     /// A path that ends with a slash also matches everything that follows it, slashes included.

@@ -57,7 +57,7 @@ struct Entry {
     weight: usize,
 }
 
-/// What an answer depends on.
+/// The item in the state that an answer depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Subject {
     Service(Box<str>),

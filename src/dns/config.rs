@@ -20,6 +20,7 @@ pub enum Forward {
     Servers(Vec<SocketAddr>),
 }
 
+/// The settings of the DNS frontend.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// UDP and TCP; port 0 takes the same free port for both.

@@ -28,6 +28,7 @@ use super::responder::{Channel, limit};
 /// Largest UDP payload that passes the internet without fragments (DNS flag day 2020).
 const DATAGRAM: u16 = 1232;
 
+/// A caching client of the upstream name servers.
 #[derive(Clone)]
 pub struct Forwarder {
     upstreams: Upstreams,
@@ -136,8 +137,9 @@ impl Forwarder {
         unfinished.finish(limit(&query, client_query.channel), client_query.channel)
     }
 
-    /// Returns a result that is ready at once, such as a cached one. Other work counts toward the
-    /// limits of queries in flight; none if a limit is reached. Loopback may use them up.
+    /// Runs `work` within the limits of queries in flight; none if a limit is reached. A result
+    /// that is ready at once, such as a cached one, doesn't count. Loopback has no per-source
+    /// limit.
     async fn within_limits<T>(&self, from: SocketAddr, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         if let Poll::Ready(done) = poll!(work.as_mut()) {

@@ -27,6 +27,7 @@ struct Entry {
     until: Instant,
 }
 
+/// A bounded cache of upstream responses.
 #[derive(Debug, Default)]
 pub struct Cache {
     entries: Mutex<HashMap<Key, Entry>>,

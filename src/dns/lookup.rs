@@ -21,6 +21,7 @@ const NAME_SERVERS: usize = 3;
 /// Most names in the answer for one address. With more than that, none of them identifies the host.
 const NAMES: usize = 64;
 
+/// The result of looking up a name.
 #[derive(Debug)]
 pub enum Found {
     Records(RecordSet),
@@ -89,7 +90,7 @@ impl<'a> Lookup<'a> {
         }
     }
 
-    /// Returns whether the caller may not know if such a name exists.
+    /// Returns whether ACLs forbid the caller to learn if the name exists.
     fn is_closed(&self, target: &NameTarget, qtype: u16) -> bool {
         let open = || match target {
             // The servers are the instances of a service. The existence of the zone isn't secret.
@@ -108,7 +109,7 @@ impl<'a> Lookup<'a> {
         !self.visibility.is_open() && !open()
     }
 
-    /// Returns whether this agent's policies let it hold what the name is about.
+    /// Returns whether the name's service, node or query is in this agent's view.
     fn is_held(&self, target: &NameTarget) -> bool {
         match target {
             _ if self.state.holds_catalog() => true,

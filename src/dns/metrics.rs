@@ -33,6 +33,7 @@ const RCODES: [Rcode; 7] = [
     Rcode::BadVers,
 ];
 
+/// Metrics of queries, forwarding and connections.
 #[derive(Clone)]
 pub struct DnsMetrics {
     queries: Family<Labels, Counter>,

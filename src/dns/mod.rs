@@ -58,6 +58,7 @@ const LISTEN: &str = "dns.listen";
 /// Attempts to find a port that is free for both TCP and UDP.
 const PORTS: usize = 16;
 
+/// Why the DNS frontend cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -80,7 +81,7 @@ pub struct Handle {
     pub answers: ServiceAnswers,
 }
 
-/// What all workers and connections share.
+/// State shared by all workers and connections.
 #[derive(Clone)]
 struct DnsContext {
     zone: Arc<Zone>,

@@ -72,6 +72,7 @@ pub fn domain_of<'z>(zone: &'z Zone, labels: &Labels<'_>) -> Option<&'z Domain> 
     inside.max_by_key(|domain| domain.labels)
 }
 
+/// The meaning of a name below one of our domains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NameTarget {
     /// The domain itself.
@@ -175,7 +176,7 @@ pub fn is_reverse(labels: &Labels<'_>) -> bool {
     end == Some(b"\x07in-addr\x04arpa\0") || end == Some(b"\x03ip6\x04arpa\0")
 }
 
-/// What a name below `in-addr.arpa` or `ip6.arpa` refers to.
+/// The meaning of a name below `in-addr.arpa` or `ip6.arpa`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reverse {
     /// The address whose reverse name it is.

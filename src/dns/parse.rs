@@ -21,6 +21,7 @@ pub struct Head {
     pub checking_disabled: bool,
 }
 
+/// The question section of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Question<'a> {
     /// Name, type and class as they were sent.

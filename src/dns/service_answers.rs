@@ -1,4 +1,4 @@
-//! What DNS answers for a service now, as operators see it.
+//! Shows operators the current DNS answer for a service.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use crate::cluster::OwnToken;
 use super::DnsContext;
 use super::responder::{Channel, Responder};
 
-/// Asks for the records of services without a socket.
+/// A handle that queries the records of services in-process, without a socket.
 #[derive(Clone)]
 pub struct ServiceAnswers(pub(super) DnsContext);
 

@@ -14,6 +14,7 @@ use super::metrics::DnsMetrics;
 const LOOK: Duration = Duration::from_secs(1);
 const SUBJECT: &str = "dns/staleness";
 
+/// The age class of this agent's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
     /// The state was never received.

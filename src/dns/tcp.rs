@@ -24,7 +24,7 @@ use super::DnsContext;
 use super::forward::ClientQuery;
 use super::responder::{Channel, Responder, ResponseKind};
 
-/// What all connections of a listener share.
+/// State shared by all connections of a listener.
 struct TcpConnections {
     front: DnsContext,
     answering: Mutex<(Responder, SmallRng)>,

@@ -62,7 +62,7 @@ pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
     }
 }
 
-/// Whether datagrams may still be in the socket.
+/// The state of the socket's receive queue when a worker stops reading.
 #[derive(PartialEq, Eq)]
 enum Left {
     Nothing,

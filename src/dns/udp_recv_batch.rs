@@ -16,6 +16,7 @@ use crate::model::limits;
 /// Smallest batch. Its size doubles with the datagrams that arrive.
 const FEW: usize = 4;
 
+/// Reusable buffers for the datagrams of one receive call.
 pub struct RecvBatch {
     packets: Vec<Box<[u8]>>,
     datagrams: Vec<ReceivedDatagram>,

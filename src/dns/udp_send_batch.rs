@@ -25,6 +25,7 @@ pub struct SendBatch {
     has_gso: bool,
 }
 
+/// A response that waits to be sent.
 pub struct Datagram {
     pub to: SocketAddr,
     /// The local address that was queried, if the socket has several: the answer comes from it.

@@ -21,7 +21,7 @@ pub struct Zone {
     pub a_record_limit: Option<usize>,
     /// Most records in an answer over UDP. The others are left out on purpose, so TC isn't set.
     pub udp_answer_limit: Option<usize>,
-    /// Whether names outside our domains are forwarded, as RA says.
+    /// True if names outside our domains are forwarded. Sets the RA flag.
     pub recursion: bool,
     pub soa: Soa,
     /// Factor for the weights of instances in SRV records.

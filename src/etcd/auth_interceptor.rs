@@ -66,7 +66,7 @@ impl CallContext {
             CallPermission::User => RequiredPermission::User,
             CallPermission::Root => RequiredPermission::Root,
         };
-        // This fails while the agent has no state yet, which may forbid the call.
+        // The read fails while the agent has no state yet, because that state may forbid the call.
         let state = ctx.front.cluster.read(Consistency::Local).await?;
         match state.authorize(&ctx.requester.caller, need) {
             Ok(()) => Ok(ctx),
@@ -84,7 +84,8 @@ impl CallContext {
         Ok(state.authorize(&self.requester.caller, need).map_err(|denied| self.denied(denied))?)
     }
 
-    /// Records a denial in the audit log: etcd has status codes for it that say something else.
+    /// Records a denial in the audit log. The status code alone doesn't identify one: etcd also
+    /// uses other codes for denials.
     fn denied(&self, denied: Denied) -> Denied {
         if let Some(entry) = &self.entry {
             entry.deny();

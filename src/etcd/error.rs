@@ -48,6 +48,7 @@ impl Code {
     }
 }
 
+/// An error response: a gRPC code and a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {

@@ -289,7 +289,7 @@ fn json_response(body: Body) -> Response<Body> {
     response
 }
 
-/// Redirects to another path with the same query. A client that reads pages also gets one.
+/// Redirects to another path with the same query. GET and HEAD also get an HTML body with the link.
 fn redirect(path: &str, request: &Request<Body>) -> Response<Body> {
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let to = format!("{path}{query}");

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use crate::net::http::url;
 
+/// The result of parsing a request's path.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum GatewayRoute<'a> {
     /// The decoded path below `/v3/`.

@@ -185,8 +185,8 @@ pub(super) async fn read_range(
     Ok((result, header(&ctx.front, &state)))
 }
 
-/// Reads a range on an agent whose policies restrict its keys. It answers itself only while no
-/// server can be reached, and only from what it has.
+/// Reads a range on an agent whose policies restrict its keys. The agent answers itself only while
+/// no server is reachable, and only from the keys that it holds.
 fn held_range(
     state: &State,
     serializable: bool,
@@ -289,7 +289,7 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResp
             Err(CommandRejected::NoHistory) => history::txn(&ctx.front, asked).await?,
             done => done.map_err(Failure::from)?,
         };
-        // The server that has read the past may be ahead of this agent.
+        // The server that has read the history may be ahead of this agent.
         let revision = done.revision().unwrap_or(0).max(state.revision());
         (done, header_at(&ctx.front, &state, revision))
     } else {

@@ -28,14 +28,14 @@ use super::proto::LeaseGrantRequest;
 /// TTL of a lease that is granted to a caller without one.
 const LEASE: Duration = Duration::from_secs(60);
 
-/// A place in the queue that has reached the front.
+/// A waiter's entry that has reached the front of the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct QueueTurn {
     pub key: Key,
     /// The key's create revision: it increases with every new holder.
     pub created: Revision,
     pub lease: LeaseId,
-    /// The store's revision when the place was taken, or was found to exist.
+    /// The store's revision when the entry was created, or was found to exist.
     pub entered: Revision,
 }
 
@@ -50,20 +50,20 @@ pub(super) fn created_at(key: &Key, revision: Revision) -> Compare {
     Compare { range, relation: Relation::Equal, target: Target::Create(revision) }
 }
 
-/// Returns the write of a place's key.
+/// Returns the operation that writes a waiter's key.
 pub(super) fn put(key: &Key, value: &Bytes, lease: LeaseId) -> TxnOp {
     let (key, value) = (key.clone(), value.clone());
     let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
     TxnOp::Put(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
 }
 
-/// Returns the command that deletes the place's key, if it is still the same place.
+/// Returns the command that deletes a waiter's key, if the key still has that create revision.
 pub(super) fn leave(key: &Key, created: Revision) -> Command {
     leave_if(key, created_at(key, created))
 }
 
-/// Returns the command that deletes a place taken after this revision. It is for a caller that
-/// doesn't know whether its own write was applied.
+/// Returns the command that deletes a waiter's key if it was created after this revision. It is for
+/// a caller that doesn't know whether its own write was applied.
 fn leave_taken_after(key: &Key, before: Revision) -> Command {
     let later = Compare { relation: Relation::Greater, ..created_at(key, before) };
     leave_if(key, later)
@@ -86,7 +86,7 @@ pub(super) fn queue_holder<'a>(
     queue_keys(state, prefix).min_by_key(|(_, row)| row.create)
 }
 
-/// Returns the keys that are places in the queue.
+/// Returns the keys of the waiters in the queue.
 fn queue_keys<'a>(
     state: &'a State,
     prefix: &'a Key,
@@ -106,8 +106,9 @@ pub(super) async fn grant_lease(ctx: &CallContext) -> Result<LeaseId, Failure> {
     Ok(LeaseId(granted.id))
 }
 
-/// Joins the queue, and returns when the place reaches the front. A caller that stops waiting
-/// leaves the queue. A lease has one place, however many calls it makes; its key gets `value`.
+/// Joins the queue, and returns when the caller's entry reaches the front. A caller that stops
+/// waiting leaves the queue. A lease has one entry, however many calls it makes; its key gets
+/// `value`.
 pub(super) async fn queue(
     ctx: &CallContext,
     name: &Bytes,
@@ -137,13 +138,13 @@ pub(super) async fn queue(
     let known = state.key(&key).filter(|row| row.value == *value && row.lease == lease);
     if let Some(created) = known.map(|row| row.create) {
         let turn = QueueTurn { key: key.clone(), created, lease, entered: state.revision() };
-        // The place reached the front in an earlier call: a failure of this call doesn't give it
-        // up.
+        // The entry reached the front in an earlier call, so a failure of this call must not remove
+        // it.
         if predecessor(&state, &queue_prefix(name), &turn)?.is_none() {
             return Ok(turn);
         }
     }
-    // A client that disconnects while its place is being taken leaves the queue, too.
+    // A client that disconnects while its entry is being created leaves the queue, too.
     let mut waiting = Waiting { ctx: ctx.clone(), leave: None };
     if known.is_none() {
         waiting.leave = Some(leave_taken_after(&key, state.revision()));
@@ -171,7 +172,7 @@ pub(super) async fn queue(
     Ok(turn)
 }
 
-/// Waits for the place right before this one, so that a release wakes only one waiter.
+/// Waits for the preceding entry only, so that a release wakes only one waiter.
 async fn wait_for_turn(
     ctx: &CallContext,
     name: &Bytes,
@@ -221,7 +222,7 @@ fn expired() -> Failure {
 /// A waiter in the queue. It leaves the queue if it is dropped before it reaches the front.
 struct Waiting {
     ctx: CallContext,
-    /// The command that leaves the queue; none if the place is kept.
+    /// The command that leaves the queue; none if the entry is kept.
     leave: Option<Command>,
 }
 

@@ -51,6 +51,7 @@ pub use serializable::is_serializable;
 /// The etcd version whose API is served. Clients use it to detect features.
 const ETCD_VERSION: &str = "3.6.0";
 
+/// The limits of the etcd API.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Most bytes of a request in protobuf encoding.
@@ -74,7 +75,7 @@ impl Config {
     }
 }
 
-/// What all calls share.
+/// State shared by all calls.
 struct EtcdContext {
     config: Config,
     cluster: Cluster,

@@ -1,4 +1,4 @@
-//! Finds out whether a client accepts stale keys, before its request is answered.
+//! Detects a serializable range request, which accepts stale keys, before the request is handled.
 
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
@@ -7,8 +7,8 @@ use prost::Message as _;
 use super::json;
 use super::proto::RangeRequest;
 
-/// Returns whether a request to read a range accepts what the agent has. `body` is that of a call
-/// over gRPC or of the JSON gateway.
+/// Returns whether a range request is serializable. `body` is that of a gRPC call or of a request
+/// to the JSON gateway.
 pub fn is_serializable(headers: &HeaderMap, body: &[u8]) -> bool {
     let kind = headers.get(CONTENT_TYPE).map_or(&b""[..], |kind| kind.as_bytes());
     let request = match (kind.starts_with(b"application/grpc"), body.split_first_chunk()) {

@@ -35,8 +35,9 @@ pub(super) fn look(def: &CheckDef, own: &Folded, state: &State) -> (Health, Stri
         return (Health::Critical, output);
     }
     let of_service = service.as_ref().map_or(&[][..], |id| state.checks_of(&node, id));
-    // The heartbeat of this agent's own node says nothing new. Two aliases of one node that counted
-    // each other would stay critical for ever.
+    // The heartbeat check of this agent's own node is skipped: the agent is evidently alive.
+    // Aliases are skipped, too: two on one node that counted each other would stay critical
+    // forever.
     let counts = |row: &&Arc<CheckRow>| match row.def.kind {
         CheckKind::Presence => !named.is_empty(),
         CheckKind::Alias { .. } => false,

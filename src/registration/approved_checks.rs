@@ -10,6 +10,7 @@ use crate::model::{CheckDef, CheckKind, limits};
 
 use super::plan::runs_program;
 
+/// The allowlist of checks that this agent may adopt from the catalog.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ApprovedChecks {
     /// Checks that are not in the local state, by id, in the latest definitions that the catalog
@@ -27,7 +28,7 @@ impl ApprovedChecks {
         approved
     }
 
-    /// Adds a check of which it is unknown whether it has reached the catalog.
+    /// Adds a check whose registration may or may not have reached the catalog.
     pub(super) fn note(&mut self, def: &CheckDef) {
         if self.checks.len() < limits::CHECKS_PER_AGENT {
             let forms = self.checks.entry(def.id.clone()).or_default();

@@ -19,10 +19,11 @@ use super::local_state::Check;
 pub(super) const OUTPUT_REST: Duration = Duration::from_secs(60);
 /// The minimum of `deregister_after`.
 const GIVE_UP_LEAST: Duration = Duration::from_secs(1);
-/// The same minimum for a check that has always been critical since it was registered. Apps
-/// register before they listen, and Consul's minimum is one minute.
+/// The minimum of `deregister_after` for a check that has been critical ever since it was
+/// registered. Apps register before they listen, and Consul's minimum is one minute.
 const GIVE_UP_UNPROVEN: Duration = Duration::from_secs(60);
 
+/// The deadlines of all checks of this agent.
 #[derive(Debug, Default)]
 pub(super) struct CheckTimers {
     ttls: Deadlines,
@@ -60,7 +61,8 @@ impl CheckTimers {
         match check.def.kind {
             CheckKind::Ttl { ttl } => {
                 self.ttls.set(id, now + ttl);
-                // Only the app itself reports the status, so it counts.
+                // The status of a TTL check comes from the app itself, so the initial status
+                // counts, too.
                 self.prove(id, check.status);
             }
             _ => self.ttls.clear(id),
@@ -146,7 +148,7 @@ impl CheckTimers {
         self.critical_limit(check).is_some() && !self.deregistrations.contains(&check.def.id)
     }
 
-    /// Deregistering has failed. Sets the next attempt to `at`, if it is still needed.
+    /// Schedules another attempt at `at` after a failed deregistration, if it is still needed.
     pub(super) fn retry_deregistration(&mut self, check: &Check, at: Instant) {
         if self.must_deregister(check) {
             self.deregistrations.set(&check.def.id, at);

@@ -14,6 +14,7 @@ use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, Service};
 use super::{RegistrationError, validate};
 
+/// The settings of this agent's node, and its configured services.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub node: NodeName,
@@ -28,14 +29,14 @@ pub struct Config {
     pub services: Vec<(ServiceDef, Vec<CheckDef>)>,
     /// The port of the service `consul`, whose instances are the servers.
     pub peer_port: u16,
-    /// Whether checks that are registered by API may run programs on this host.
+    /// True if checks that are registered by API may run programs on this host.
     pub exec_checks: bool,
     /// Where services registered by API are persisted; none: they are not.
     pub data_dir: Option<PathBuf>,
 }
 
 impl Config {
-    /// Checks what `start` would reject, without starting anything.
+    /// Validates the config as `start` does, without starting anything.
     pub fn check(&self) -> Result<(), RegistrationError> {
         self.clone().local_state().map(drop)
     }

@@ -3,6 +3,7 @@
 use crate::cluster::ProposeError;
 use crate::state::CommandRejected;
 
+/// Why a registration, deregistration or status report failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegistrationError {
     #[error("this agent has no service with the id {0:?}")]

@@ -17,8 +17,10 @@ use super::plan::LocalRequest;
 /// How long a clean stop waits for the update of the catalog.
 const WITHDRAW_DEADLINE: Duration = Duration::from_secs(5);
 
+/// The channel on which the worker responds to a request.
 pub(super) type Answer = oneshot::Sender<Result<(), RegistrationError>>;
 
+/// A request from the handle to the worker.
 #[derive(Debug)]
 pub(super) enum Request {
     Local(LocalRequest, Answer),

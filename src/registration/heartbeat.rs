@@ -11,6 +11,7 @@ use crate::telemetry::Counter;
 
 const SUBJECT: &str = "presence/heartbeat";
 
+/// The outputs of the heartbeat task.
 pub(super) struct HeartbeatLoop {
     /// Notified when the leader considers this agent dead.
     pub(super) gone: Arc<Notify>,

@@ -14,12 +14,14 @@ use super::former_instances::FormerInstances;
 /// The id and name of the service whose instances are the servers.
 pub(super) const SERVERS: &str = "consul";
 
+/// An instance that this agent runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Service {
     pub(super) def: ServiceDef,
     pub(super) source: Source,
 }
 
+/// A check of this agent, with its last result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Check {
     pub(super) def: CheckDef,
@@ -29,6 +31,7 @@ pub(super) struct Check {
     pub(super) output: String,
 }
 
+/// The node, instances and checks that this agent keeps in the catalog.
 #[derive(Debug, Clone)]
 pub(super) struct LocalState {
     pub(super) node: NodeDef,
@@ -38,7 +41,7 @@ pub(super) struct LocalState {
     pub(super) node_create: Option<Index>,
     peer_port: u16,
     pub(super) node_id: Option<Uuid>,
-    /// Whether checks that were registered by API may run programs.
+    /// True if checks that were registered by API may run programs.
     pub(super) exec_checks: bool,
     pub(super) approved_checks: ApprovedChecks,
     pub(super) former_instances: FormerInstances,
@@ -50,7 +53,7 @@ pub(super) struct LocalState {
     checks_of: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
 }
 
-/// A change of the local state, and the same change of the catalog.
+/// A change of the local state. `Edit::op` is the matching change of the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Edit {
     PutService(Service),
@@ -174,7 +177,7 @@ impl LocalState {
         }
     }
 
-    /// Notes edits of which it is unknown whether they reach the catalog.
+    /// Records edits that may or may not reach the catalog.
     pub(super) fn note(&mut self, edits: &[Edit]) {
         for edit in edits {
             if let Edit::PutCheck(check) = edit {
@@ -212,7 +215,7 @@ impl LocalState {
 }
 
 impl Edit {
-    /// Returns the same change of the catalog.
+    /// Returns the catalog operation that makes the same change.
     pub(super) fn op(&self, node: &Folded) -> CatalogOp {
         let node = node.clone();
         match self {

@@ -2,6 +2,7 @@
 
 use crate::telemetry::{Counter, Gauge, Metrics};
 
+/// Metrics of this agent's instances, catalog updates and heartbeats.
 #[derive(Clone)]
 pub(super) struct RegistrationMetrics {
     pub(super) services: Gauge,

@@ -28,6 +28,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause before a failed write is retried.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
+/// The content of the registrations file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PersistedServices {
     /// The create index of the node's row. If it differs now, or the row is missing, the node was
@@ -37,12 +38,14 @@ pub(super) struct PersistedServices {
     checks: Vec<CheckDef>,
 }
 
+/// Schedules the writes of the registrations file, and holds its content from the previous run.
 pub(super) struct PersistedState {
     /// The services of the previous run, until it is known whether they have to be restored.
     previous: Option<PersistedServices>,
-    /// When the changes are written; none if there are none.
+    /// The time of the next write; `None` if nothing has changed.
     due: Option<Instant>,
-    /// What is written is ahead of the local state, because a command is in flight.
+    /// True if the file is ahead of the local state, because it has the edits of a command in
+    /// flight.
     ahead: bool,
     disk: Option<Writer>,
 }
@@ -122,8 +125,8 @@ impl PersistedState {
         }
     }
 
-    /// Writes nothing before the local state was compared with the catalog, because it is
-    /// incomplete until then.
+    /// Passes new content to the writer task. Does nothing before the first comparison with the
+    /// catalog, because the local state is incomplete until then.
     fn put(&self, now: impl FnOnce() -> PersistedServices) {
         if let (Some(disk), None) = (&self.disk, &self.previous) {
             disk.newest.send_if_modified(|draft| {
@@ -157,7 +160,7 @@ impl PersistedState {
         }
     }
 
-    /// Has to be called when the command was applied or has failed.
+    /// Allows regular writes again. Must be called when the command was applied or has failed.
     pub(super) fn command_done(&mut self) {
         self.ahead = false;
     }

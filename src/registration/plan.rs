@@ -10,11 +10,12 @@ use super::local_state::{Check, Edit, LocalState, SERVERS, Service};
 use super::reload::{Configured, configure};
 use super::{RegistrationError, validate};
 
-/// The check that takes a node out of service while the app beside its agent ends.
+/// The check that takes a node out of service while the agent's app shuts down.
 const DRAINING: &str = "agentDraining";
 /// The check that makes a node critical while its agent is stopped and expected to return.
 const STOPPED: &str = "agentStopped";
 
+/// A request that changes the local state.
 #[derive(Debug, Clone)]
 pub(super) enum LocalRequest {
     Register {
@@ -63,7 +64,8 @@ fn register(
 ) -> Result<Vec<Edit>, RegistrationError> {
     validate::service(def)?;
     let known = local.service(&def.id);
-    // A configured service stays one. At the next start it is registered as configured.
+    // A service from the config keeps that source. At the next start it is registered as
+    // configured.
     let source = known.map_or(Source::Api, |known| known.source);
     let mut edits = vec![Edit::PutService(Service { def: def.clone(), source })];
     let checks = name_checks(def, checks.to_vec());
@@ -177,7 +179,7 @@ fn withdraw(local: &LocalState, state: &State) -> Vec<Edit> {
     let has_session = |check: &Check| has_dependent_session(state, &local.folded, &check.def.id);
     for check in local.checks().filter(|check| own(check.source)) {
         if check.source == Source::System {
-            // Apps that were drained have ended. What they registered must not become healthy.
+            // Drained apps have exited, so their instances must not become healthy again.
             if returns {
                 continue;
             }

@@ -1,12 +1,12 @@
-//! Decides whether the catalog's state of an own instance can be trusted.
+//! Detects whether the probes of a node have run since its agent started.
 
 use crate::model::{CheckKind, Folded, Health};
 use crate::state::{CheckRow, State};
 
 use super::sync::UNPROVEN;
 
-/// Returns false while a probe on `node` has not run since its agent started. Until then it is
-/// critical.
+/// Returns false while a probe on `node` has not run since its agent started. Until its first
+/// result, a probe is critical.
 pub fn is_proven(node: &Folded, state: &State) -> bool {
     let is_open = |row: &CheckRow| {
         let has_run = !row.output.is_empty() && row.output != UNPROVEN;

@@ -36,12 +36,14 @@ const AT_ONCE: usize = 512;
 
 type PendingProposal = Pin<Box<dyn Future<Output = Result<Outcome, ProposeError>> + Send>>;
 
+/// The channels that the worker reads.
 pub(super) struct Inputs {
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) findings: mpsc::Receiver<Finding>,
     pub(super) gone: Arc<Notify>,
 }
 
+/// The task that owns the local state and syncs it to the catalog.
 pub(super) struct Worker {
     cluster: Cluster,
     context: TaskContext,

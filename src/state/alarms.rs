@@ -6,6 +6,7 @@ use crate::model::NodeId;
 
 use super::State;
 
+/// The kind of an alarm, which decides the writes that it blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AlarmKind {
     /// Rejects writes that grow the store.

@@ -214,8 +214,8 @@ impl State {
         };
     }
 
-    /// Replaces the keys that an edge with policies holds, and returns the topics that this
-    /// touched. They come from a server apart from the log's changes.
+    /// Replaces the keys that an edge with policies holds, and returns the affected topics. A
+    /// server sends these keys separately from the log's changes.
     pub fn hold_keys(&mut self, held: &HeldKeys) -> BTreeSet<Topic> {
         let rows: BTreeMap<&Key, &Arc<KeyRow>> =
             held.rows.iter().map(|(key, row)| (key, row)).collect();

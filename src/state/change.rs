@@ -77,7 +77,7 @@ pub enum Change {
     Secret(AclId, Option<EncryptedSecret>),
     /// A former member that may rejoin with its certificate, or `None` if it no longer may.
     Lost(NodeId, Option<Member>),
-    /// The policies that say what an edge may hold; `None` if it may hold all. Sent from
+    /// The policies that restrict an edge's view; `None` if it replicates everything. Sent from
     /// feature level 3 on.
     MemberPolicies(NodeId, Option<Arc<[AclId]>>),
     /// The policies that a join token gives to the edges that join with it. Servers only; not

@@ -205,7 +205,7 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// A cluster of one server that nobody connects to: for a state that no cluster shares.
+    /// Returns the bootstrap data of a single server without peers, for a standalone state.
     pub fn unshared(name: NodeName) -> Founding {
         let founder = Admission {
             name,

@@ -17,7 +17,7 @@ use super::rows::{Key, KeyRow};
 /// The ranges that an edge has asked for, each with the servers' decision.
 pub(super) type Grants = BTreeMap<KeyRange, KeyGrant>;
 
-/// Whether an edge holds the keys of a range.
+/// A server's decision on a range of keys that an edge has requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyGrant {
     Held,
@@ -39,7 +39,7 @@ pub enum NotHeld {
     TooLarge(String),
 }
 
-/// What a server sends to an edge that has asked for ranges of keys.
+/// A server's response to an edge that has requested ranges of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HeldKeys {
     pub(super) grants: Arc<Grants>,
@@ -49,7 +49,7 @@ pub struct HeldKeys {
     pub revision: Revision,
 }
 
-/// What an edge knows about the keys that it holds.
+/// The grants and the revision of the keys that an edge holds.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HeldRanges {
     pub grants: Arc<Grants>,
@@ -68,7 +68,7 @@ impl HeldKeys {
         held.any(|(range, grant)| self.grants.get(range) != Some(grant))
     }
 
-    /// Returns a checksum, by which a server finds out whether an edge has these keys.
+    /// Returns a checksum, by which a server detects that an edge already has these keys.
     pub fn checksum(&self) -> u32 {
         match postcard::to_stdvec(&(&self.grants, &self.rows)) {
             Ok(bytes) => crc32fast::hash(&bytes),
@@ -88,7 +88,7 @@ impl State {
         self.token_policies.get(&id)
     }
 
-    /// Returns what an edge may hold of the ranges that it asks for.
+    /// Returns the keys of the requested ranges that an edge may hold, with a grant for each range.
     pub fn readable_keys(&self, edge: NodeId, asked: &BTreeSet<KeyRange>) -> HeldKeys {
         let policies = self.policies_of(edge).map_or(&[][..], |policies| policies);
         let (mut grants, mut rows, mut bytes) = (Grants::new(), BTreeMap::new(), 0);
@@ -123,14 +123,14 @@ impl State {
         Some(HeldKeys { grants, rows, revision })
     }
 
-    /// Returns the revision of the keys. Those of an edge with policies arrive apart from the other
-    /// changes, and may be older or newer than these.
+    /// Returns the revision of the keys. An edge with policies receives keys separately from the
+    /// other changes, so its keys may be older or newer than the rest of its state.
     pub fn keys_revision(&self) -> Revision {
         self.held.as_ref().map_or(self.revision, |held| held.revision)
     }
 
-    /// Checks that this agent holds all keys of a range. Otherwise a key that it does not have may
-    /// exist.
+    /// Checks that this agent holds all keys of a range. Otherwise a key that is missing here may
+    /// still exist in the cluster.
     pub fn holds_range(&self, range: &KeyRange) -> Result<(), NotHeld> {
         let Some(HeldRanges { grants, .. }) = &self.held else { return Ok(()) };
         let includes = |(held, grant): (&KeyRange, &KeyGrant)| {

@@ -1,4 +1,4 @@
-//! Texts with variables, `${…}`, as prepared queries and binding rules have them.
+//! Interpolation of `${…}` variables, for prepared queries and binding rules.
 
 /// A part of a text, in which literals and variables alternate.
 #[derive(Debug, PartialEq, Eq)]

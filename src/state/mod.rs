@@ -99,11 +99,11 @@ pub struct State {
     members: OrdMap<NodeId, Arc<Member>>,
     /// Edges and relays that were removed from the members because they failed. They may rejoin.
     lost: OrdMap<NodeId, Arc<Member>>,
-    /// Derived: the names of the members and of the lost ones.
+    /// Derived: the names of the members and of the lost members.
     agent_names: OrdSet<(Folded, NodeId)>,
-    /// Derived: the nonces with which they have joined.
+    /// Derived: the join nonces of the members and of the lost members.
     agent_nonces: OrdSet<(u128, NodeId)>,
-    /// Derived: those of them that are servers or relays. Edges may be a thousand times as many.
+    /// Derived: the servers and relays among these agents. Edges may be a thousand times as many.
     upstreams: OrdSet<NodeId>,
     keys: OrdMap<Key, Arc<KeyRow>>,
     tombstones: OrdMap<Key, Tombstone>,
@@ -118,7 +118,7 @@ pub struct State {
     keys_size: u64,
     accounts: UserTable,
     acl: Acl,
-    /// The policies that say what an edge may hold. An edge without any may hold all.
+    /// The policies that restrict each edge's view. An edge without any replicates everything.
     member_policies: OrdMap<NodeId, Arc<[AclId]>>,
     /// On an edge with policies: the part of the state that it replicates.
     view: Option<Arc<View>>,

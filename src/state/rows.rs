@@ -57,7 +57,7 @@ pub struct Lock {
     pub index: u64,
 }
 
-/// What happens to a session's keys when it ends.
+/// The effect that the end of a session has on the keys that it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Behavior {
     /// The keys stay, and their locks are released.

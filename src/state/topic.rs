@@ -43,11 +43,11 @@ pub enum Topic {
     /// Any check. Its index is `State::checks_index`.
     Checks,
     /// The agents whose heartbeats are monitored, and which of them count as failed:
-    /// `State::presences`. Edges without a node are covered by `Topic::Members`.
+    /// `State::agent_health`. Edges without a node are covered by `Topic::Members`.
     Presences,
     /// The members of the cluster and its settings.
     Members,
-    /// Which policies a member has.
+    /// The policies of a member.
     Policies(NodeId),
     /// The granted leases, without the keys attached to them.
     Leases,

@@ -28,6 +28,7 @@ pub struct KeyPut {
     pub flags: u64,
 }
 
+/// A KV verb of Consul's transactions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyOp {
     Get,
@@ -88,6 +89,7 @@ pub struct OpFailure {
     pub why: OpError,
 }
 
+/// Why an operation of a transaction failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpError {
     Denied(Denied),

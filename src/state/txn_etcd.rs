@@ -24,6 +24,7 @@ pub struct Txn {
     pub failure: Vec<TxnOp>,
 }
 
+/// One operation in a branch of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnOp {
     Range(RangeQuery),
@@ -42,6 +43,7 @@ pub struct Compare {
     pub target: Target,
 }
 
+/// The comparison operator of a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
     Equal,

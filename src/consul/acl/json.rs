@@ -10,6 +10,7 @@ use crate::access::{Acl, AclPolicy, AclRole, AclToken, Links};
 use crate::identity;
 use crate::model::{AclId, Index};
 
+/// A policy in a response, with its rules.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct PolicyJson<'a> {
@@ -127,6 +128,7 @@ impl<'a> LinksJson<'a> {
     }
 }
 
+/// A role in a response.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct RoleJson<'a> {
@@ -155,6 +157,7 @@ impl<'a> RoleJson<'a> {
     }
 }
 
+/// An ACL token in a response.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct TokenJson<'a> {

@@ -10,7 +10,7 @@ use crate::consul::http::decode::{DecodeError, Fields};
 use crate::consul::http::go_duration;
 use crate::model::{CheckKind, HttpTarget, Target, TlsTarget};
 
-/// What a check does, without its interval.
+/// The kind and target of a check, without its interval.
 pub enum CheckRequest {
     /// The agent runs nothing: the app reports the status, or a client writes it to the catalog.
     Nothing,
@@ -83,7 +83,7 @@ impl CheckRequest {
     }
 }
 
-/// Serializes the same fields. Unset fields are omitted, as in Consul.
+/// A serializer of the fields that say what is checked. Unset fields are omitted, as in Consul.
 pub struct Members<M>(pub M);
 
 impl<M: SerializeMap> Members<M> {

@@ -1,4 +1,4 @@
-//! `/v1/agent/members`: who belongs to the cluster.
+//! `/v1/agent/members`: lists the members of the cluster.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,7 @@ const ALIVE: u8 = 1;
 const LEFT: u8 = 3;
 const FAILED: u8 = 4;
 
+/// A member, in the shape of a member of Consul's gossip pool.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct MemberJson<'a> {
@@ -86,7 +87,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     Ok(response::json(&rows, call.pretty()))
 }
 
-/// Returns a member with the name that it has between datacenters.
+/// Returns a member with its WAN name, `<node>.<datacenter>`.
 fn across<'a>(member: MemberJson<'a>, datacenter: &str) -> MemberJson<'a> {
     MemberJson { name: format!("{}.{datacenter}", member.name).into(), ..member }
 }

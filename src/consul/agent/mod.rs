@@ -160,7 +160,7 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let (def, checks) = definition::service(&body)?;
     let replace = call.params.get("replace-existing-checks");
     let replace = replace.is_some_and(|value| matches!(value, "" | "true"));
-    // Their ids tell which services the checks belong to so far.
+    // The ids are needed for authorization: a check may currently belong to another service.
     let checks = name_checks(&def, checks);
     call.may_run(&def, &checks)?;
     done(call.front.registration.register(def, checks, replace).await)
@@ -182,7 +182,7 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
     let state = call.front.cluster.snapshot();
     let unknown = || done(Err(RegistrationError::UnknownService(id.to_string())));
     let with_id = state.nodes().filter(|(node, _)| state.instance(node, &id).is_some());
-    // With a part of the catalog, this agent cannot tell whether it is the only one.
+    // An agent that holds only part of the catalog cannot tell whether the id is unique.
     match only(with_id).filter(|_| state.holds_catalog()) {
         None => unknown(),
         Some((node, _)) => {
@@ -242,7 +242,7 @@ async fn tell(call: &ConsulRequest<'_>, status: Health, output: String) -> HttpR
         call.may_report(&id)?;
         done(call.front.registration.report(&id, status, output).await)
     };
-    // Apps register again after this status. Older ones (Spring's) do so after no other.
+    // Apps register again after status 500. Older clients (Spring's) do so after no other status.
     told.await.map_err(|failure| match failure.status {
         StatusCode::NOT_FOUND => Failure::internal(failure.text),
         _ => failure,

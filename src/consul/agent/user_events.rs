@@ -14,6 +14,7 @@ use super::is_registered;
 /// An event with its number.
 pub type NumberedEvent = (u64, Arc<EventDef>);
 
+/// A buffer of the recent user events that match this agent.
 #[derive(Debug, Default)]
 pub struct UserEvents(Mutex<Ring>);
 

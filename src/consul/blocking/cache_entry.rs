@@ -20,7 +20,7 @@ use super::cached_query::{CacheKey, CacheableQuery, CachedBody, QueryIndex};
 pub struct Evaluated {
     pub mark: QueryIndex,
     pub content: CachedBody,
-    /// Whether some rows were hidden from the caller.
+    /// True if ACLs hid some rows from the caller.
     pub hidden: bool,
     digest: u64,
     stamp: EntryVersion,
@@ -34,13 +34,13 @@ struct EntryVersion {
     rights: Option<(Index, u64)>,
 }
 
-/// What waiters compare to find out whether a response has changed.
+/// The version of a response. Waiters compare it to detect a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResponseVersion {
     pub mark: QueryIndex,
     pub digest: u64,
     pub lineage: u64,
-    /// Whether the caller is still permitted to make the query.
+    /// True if the caller is still permitted to make the query.
     pub allowed: bool,
 }
 
@@ -59,6 +59,7 @@ impl ResponseVersion {
     }
 }
 
+/// A cached query with its latest response and its waiters.
 pub struct CacheEntry {
     key: Arc<CacheKey>,
     query: Box<dyn CacheableQuery>,

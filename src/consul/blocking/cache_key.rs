@@ -9,6 +9,7 @@ use crate::consul::http::params::Params;
 const NOT_ASKED: [&str; 9] =
     ["index", "wait", "stale", "consistent", "cached", "max_stale", "token", "dc", "datacenter"];
 
+/// The identity of a query. Requests with equal keys share one response.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct CacheKey {
     text: Box<[u8]>,

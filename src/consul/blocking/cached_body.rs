@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::consul::http::go_json;
 
+/// The encoded result of a query.
 #[derive(Debug, Clone)]
 pub enum CachedBody {
     /// There are no rows. `omitted`: the number of keys whose names JSON cannot represent.

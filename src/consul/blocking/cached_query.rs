@@ -23,7 +23,7 @@ pub use super::query::{CacheableQuery, QueryIndex};
 pub struct CachedResponse {
     pub evaluated: Arc<Evaluated>,
     pub freshness: QueryMeta,
-    /// Whether the query has `?cached` and Consul's agent would have the response in its cache.
+    /// True if the query has `?cached` and Consul's agent would have the response in its cache.
     pub cache_hit: bool,
 }
 

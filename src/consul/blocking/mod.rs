@@ -56,7 +56,7 @@ impl Class {
 #[derive(Debug, Clone, Copy)]
 pub struct End {
     deadline: Instant,
-    /// Whether the loss of the leader ends the wait, too.
+    /// True if the loss of the leader ends the wait, too.
     leaderless: bool,
 }
 
@@ -77,8 +77,8 @@ pub struct View {
     pub freshness: QueryMeta,
 }
 
-/// Reads the state. With `options.index`, then waits until `mark` rises above it, the time runs
-/// out, or the agent stops. `topics` are all topics that can raise the mark.
+/// Reads the state. With `options.index`, then waits until the query's index rises above it, the
+/// time runs out, or the agent stops. `topics` are all topics that can raise that index.
 pub async fn read(
     front: &ConsulContext,
     class: Class,

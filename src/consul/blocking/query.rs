@@ -12,18 +12,19 @@ use super::cached_query::CachedBody;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueryIndex {
     pub index: Index,
-    /// Whether the item exists.
+    /// True if the item exists.
     pub found: bool,
 }
 
+/// A query whose response can be cached and waited for.
 pub trait CacheableQuery: Send + Sync {
-    /// Returns all topics that can raise the mark.
+    /// Returns all topics that can raise the query's index.
     fn topics(&self) -> Vec<Topic>;
 
     fn mark(&self, state: &State) -> QueryIndex;
 
     /// Returns two indexes, one of which changes whenever the rows do, within one lineage. They
-    /// cover more than the mark if the rows show data that clients do not wait for.
+    /// cover more than the query's index if the rows include data that clients do not wait for.
     fn stamp(&self, state: &State) -> [Index; 2] {
         [self.mark(state).index, 0]
     }

@@ -28,6 +28,7 @@ pub async fn service(call: &ConsulRequest<'_>) -> HttpResult {
     .await
 }
 
+/// The query of `health/service/:name`.
 pub struct OfService {
     pub wanted: Wanted,
     pub passing: bool,

@@ -39,6 +39,7 @@ impl Serialize for KeyJson<'_> {
     }
 }
 
+/// A node in the responses of catalog and health.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct NodeJson<'a> {
@@ -76,6 +77,7 @@ impl<'a> NodeJson<'a> {
     }
 }
 
+/// A tagged address of an instance.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct AddressJson<'a> {
@@ -92,6 +94,7 @@ fn addresses(tagged: &BTreeMap<String, TaggedAddress>) -> Addresses<'_> {
         .collect()
 }
 
+/// The weights of an instance while it is passing and while it is warning.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct WeightsJson {
@@ -308,7 +311,7 @@ pub struct CheckJson<'a> {
     row: &'a CheckRow,
     node: &'a str,
     instance: Option<&'a ServiceDef>,
-    /// Whether the indexes are set. Those in an agent's own list are 0.
+    /// True if the indexes are encoded. In an agent's own list they are 0.
     indexed: bool,
     /// The output, if the agent has a newer one than the catalog.
     newest: Option<String>,

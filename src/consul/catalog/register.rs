@@ -66,11 +66,12 @@ struct Entry {
     node: NodeDef,
     skip_node_update: bool,
     service: Option<ServiceDef>,
-    /// Whether the client gave an id for the service.
+    /// True if the client gave an id for the service.
     service_id: bool,
     checks: Vec<Check>,
 }
 
+/// A decoded check of a catalog registration.
 pub struct Check {
     pub def: CheckDef,
     pub node: String,

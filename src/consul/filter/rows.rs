@@ -63,6 +63,7 @@ impl Row for Weights {
     }
 }
 
+/// A row of `catalog/nodes`.
 pub struct Node<'a> {
     pub row: &'a NodeRow,
     pub datacenter: &'a str,

@@ -31,7 +31,7 @@ pub struct RequestAuth {
     pub requester: AuthenticatedCaller,
     /// The secret of the token.
     pub secret: Option<String>,
-    /// Whether the request itself has a token.
+    /// True if the request itself has a token.
     has_token: bool,
 }
 
@@ -180,7 +180,7 @@ impl ConsulRequest<'_> {
     }
 
     /// Checks that the caller may have this agent run an instance with these checks, including
-    /// those that belong to another service so far.
+    /// checks that currently belong to another service.
     pub fn may_run(&self, def: &ServiceDef, checks: &[CheckDef]) -> Result<(), Failure> {
         let (node, source) = (self.node(), Source::Api);
         let mut ops = vec![CatalogOp::PutInstance { node, def: def.clone(), source }];

@@ -1,5 +1,5 @@
-//! Decodes JSON bodies with Go's rules and error texts. What people write into files is read in the
-//! same way, with errors that name the line and the key.
+//! Decodes JSON bodies with Go's rules and error texts. Definition files are decoded in the same
+//! way, with errors that name the line and the key.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -499,7 +499,7 @@ enum Shape {
 }
 
 impl Shape {
-    /// Converts a value that people write instead, if it cannot mean anything else.
+    /// Coerces a value in a file to this shape, if the conversion is unambiguous.
     fn of(self, value: Value) -> Value {
         match (self, value) {
             (Shape::Text, value @ (Value::Number(_) | Value::Bool(_))) => value.to_string().into(),

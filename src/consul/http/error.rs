@@ -19,7 +19,7 @@ use super::response;
 pub struct Failure {
     pub status: StatusCode,
     pub text: Cow<'static, str>,
-    /// Whether the response has index headers. Failed reads of the catalog have them, too.
+    /// True if the response has index headers. Failed reads of the catalog have them, too.
     pub with_index: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What all of Consul's endpoints share: requests, responses, errors, JSON as Go writes it.
+//! HTTP support for all of Consul's endpoints: requests, responses, errors, Go-compatible JSON.
 
 pub mod auth;
 pub mod decode;

@@ -32,6 +32,7 @@ use super::error::{Failure, plain};
 use super::params::{self, Options, Params};
 use super::{auth, gzip, response};
 
+/// The result of a handler.
 pub type HttpResult = Result<Response<Body>, Failure>;
 
 /// A request whose endpoint has been found.
@@ -49,7 +50,7 @@ pub struct ConsulRequest<'a> {
     pub requester: AuthenticatedCaller,
     /// The token of the request, or the agent's own if it has none.
     pub secret: Option<String>,
-    /// Whether something was hidden from the caller.
+    /// True if ACLs hid something from the caller.
     pub hidden: Arc<AtomicBool>,
 }
 

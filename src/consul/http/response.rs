@@ -19,7 +19,7 @@ const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 const EFFECTIVE: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
-/// Whether a response came from a cache.
+/// The header that reports a cache hit or miss.
 const CACHE: HeaderName = HeaderName::from_static("x-cache");
 /// The number of keys that the JSON omits because they are not UTF-8.
 const OMITTED: HeaderName = HeaderName::from_static("x-remora-omitted");

@@ -9,6 +9,7 @@ use crate::consul::catalog::json::HealthJson;
 use crate::model::Index;
 use crate::state::QueryRow;
 
+/// The definition of a prepared query in a response.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct QueryJson<'a> {
@@ -64,6 +65,7 @@ struct Elsewhere<'a> {
     datacenter: &'a str,
 }
 
+/// The DNS options of a prepared query.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Dns<'a> {
@@ -124,6 +126,7 @@ pub struct Inline {
     pub not_modified: bool,
 }
 
+/// The response of `query/:id/execute`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Executed<'a> {
@@ -137,6 +140,7 @@ pub struct Executed<'a> {
     pub inline: Inline,
 }
 
+/// The response of `query/:id/explain`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Explained<'a> {

@@ -5,6 +5,7 @@ use serde::Serialize;
 use crate::model::Index;
 use crate::state::{Behavior, SessionRow};
 
+/// A session in a response.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct SessionJson<'a> {

@@ -14,8 +14,8 @@ use crate::state::{CheckKey, CheckPut, ConsulTxnOp, InstanceKey, KeyOp, KeyPut, 
 /// A decoded operation, or the reason why it is invalid.
 pub struct Wanted {
     pub op: Result<ConsulTxnOp, Flaw>,
-    /// Whether the verb is a read. An unknown verb counts as one for keys, and as a write for other
-    /// rows.
+    /// True if the verb is a read. An unknown verb counts as a read for keys, and as a write for
+    /// other rows.
     reads: bool,
     /// The key or node, as the client wrote it.
     pub name: String,
@@ -27,7 +27,7 @@ pub struct Wanted {
 #[derive(Debug, Clone)]
 pub struct Flaw {
     pub what: String,
-    /// Whether the error is found before any operation is tried.
+    /// True if the error is found before any operation is tried.
     pub early: bool,
 }
 

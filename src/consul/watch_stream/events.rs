@@ -1,5 +1,5 @@
-//! Produces the events of one stream. Nothing is queued: an event is made when its client has taken
-//! the one before, of what there is then, so who reads slowly is told less often.
+//! Produces the events of one stream. Nothing is queued: each event is built from the current state
+//! once the client has read the previous one. A slow client therefore gets fewer events.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -26,6 +26,7 @@ use super::subscription::Subscription;
 /// A comment line, which clients ignore.
 const HEARTBEAT: &[u8] = b":\n\n";
 
+/// The state of one client's stream of server-sent events.
 pub struct EventStream {
     front: Arc<ConsulContext>,
     subscriptions: Vec<Subscription>,
@@ -44,7 +45,7 @@ pub struct EventStream {
 /// One pass over all subscriptions, which began at this position of the state.
 struct Round {
     position: Cursor,
-    /// Whether any key has changed since the previous round.
+    /// True if any key has changed since the previous round.
     keys: bool,
     next: usize,
     /// The event that is held back until it is known whether another one follows. Only the last

@@ -19,6 +19,7 @@ use crate::state::{KeyRange, State};
 
 use super::cursor::Cursor;
 
+/// The kind of item that a subscription watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubscriptionKind {
     Service,
@@ -46,6 +47,7 @@ impl SubscriptionKind {
     }
 }
 
+/// One watched service, key or prefix, with the version that was sent last.
 pub struct Subscription {
     pub kind: SubscriptionKind,
     pub name: String,

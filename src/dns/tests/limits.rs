@@ -9,7 +9,7 @@ async fn crowd(config: &Config, size: usize) -> Bed {
     uneven_crowd(config, size, |_| weighing(1, 1)).await
 }
 
-/// Returns the same with a weight for each instance.
+/// Returns a service like [`crowd`], with a weight for each instance.
 async fn uneven_crowd(config: &Config, size: usize, weights: fn(usize) -> Weights) -> Bed {
     let bed = Bed::empty(config);
     let mut ops = Vec::new();

@@ -268,7 +268,7 @@ async fn what_is_remembered_is_told_however_many_wait() {
     assert_eq!(tell(other, "new.example.test.").await, b"refused");
     assert_eq!(tell(this_host, "new.example.test.").await, b"refused");
     drop(permits);
-    // A source may have some of the places, and this host all.
+    // A remote source may use only some of the forwarding slots. Loopback may use all of them.
     let permits = [other, this_host].map(|from| take(from, limits::DNS_FORWARDS_OF_ONE));
     assert_eq!(tell(other, "new.example.test.").await, b"refused");
     assert_ne!(tell(this_host, "newer.example.test.").await, b"refused");

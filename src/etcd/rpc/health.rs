@@ -36,7 +36,7 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-// Written as `services.rs` says.
+// Written by hand instead of with `async_trait`, for compile time: see `service!` in `services.rs`.
 impl Health for Services {
     fn check<'a, 'r>(
         &'a self,

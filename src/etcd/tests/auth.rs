@@ -85,7 +85,7 @@ async fn harness() -> (GrpcRouter, String, String) {
     (api, root, bob)
 }
 
-/// Creates the same before authentication is enabled.
+/// Creates the users, leases and keys of [`harness`], without enabling authentication.
 pub(super) async fn furnish(api: &GrpcRouter) {
     let app = json!({"permType": "READWRITE", "key": b64("app/"), "range_end": b64("app0")});
     let steps = [

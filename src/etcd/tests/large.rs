@@ -33,7 +33,7 @@ async fn laden() -> Cluster {
     cluster
 }
 
-/// Otherwise it would be deleted, and the client would get an unknown outcome.
+/// Otherwise the keys would be deleted, and the client would get an unknown outcome.
 #[tokio::test]
 async fn a_deletion_that_would_show_too_much_deletes_nothing() {
     let cluster = laden().await;

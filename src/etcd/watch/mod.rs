@@ -49,7 +49,9 @@ const RECALL_AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration:
 /// The watch id of a response that belongs to no watch.
 const NO_WATCH: i64 = -1;
 
+/// The client's side of a watch stream.
 pub(super) type Requests = BoxStream<'static, Result<WatchRequest, Failure>>;
+/// The agent's side of a watch stream.
 pub(super) type Answers = BoxStream<'static, Result<WatchResponse, Failure>>;
 
 /// Responds until the client is gone, even if it has closed its side of the stream.
@@ -402,7 +404,8 @@ impl WatchStream {
 
     /// Returns the state, and the watches that haven't received all of its events.
     fn behind(&mut self) -> (Arc<State>, Vec<i64>) {
-        // For all watches before the state is read: a change in between would be skipped otherwise.
+        // Done for all watches before the state is read. Otherwise a change in between would be
+        // skipped.
         for Open { watcher, watch } in self.watchers.values_mut() {
             watcher.skip(watch.untouched());
         }

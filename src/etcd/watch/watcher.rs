@@ -15,6 +15,7 @@ use crate::state::{EventsPage, EventsQuery, HistoryEvent, KeyRange, RangeError, 
 /// revisions, while other watches get a response for each.
 const BEHIND: Revision = 64;
 
+/// One watch: its range, its options, and its position in the history.
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub id: i64,
@@ -26,7 +27,7 @@ pub(super) struct Watcher {
     no_delete: bool,
     pub fragment: bool,
     pub progress_notify: bool,
-    /// It was up to date when it was last checked.
+    /// True if the watch was up to date when it was last checked.
     synced: bool,
     /// A server is being asked for the next events.
     pub recalling: bool,
@@ -69,7 +70,7 @@ impl WatchRejected {
     }
 }
 
-/// What a watch has to be sent next.
+/// The next step of a watch: events to send, or the reason why there are none.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Next {
     /// Nothing: it is up to date with the state.

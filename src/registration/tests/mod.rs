@@ -1,4 +1,4 @@
-//! Tests of registrations: a cluster of one in paused time, and pure decisions as values.
+//! Tests of registrations: against a cluster of one in paused time, and unit tests of pure code.
 
 mod configuring;
 mod harness;

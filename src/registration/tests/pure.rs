@@ -1,4 +1,4 @@
-//! Names, limits and timers, as pure values.
+//! Unit tests of check ids, validation and timers, without a cluster.
 
 use std::collections::VecDeque;
 use std::time::Duration;

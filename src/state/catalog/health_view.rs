@@ -43,7 +43,7 @@ impl<'a> InstanceView<'a> {
         }
     }
 
-    /// Returns where the instance runs, or else its node.
+    /// Returns the instance's locality, or else its node's.
     pub fn locality(&self) -> Option<Locality<'a>> {
         Locality::of(&self.instance.def.meta).or_else(|| Locality::of(&self.node.def.meta))
     }
@@ -53,7 +53,8 @@ impl<'a> InstanceView<'a> {
         self.instance.def.weights.at(self.health())
     }
 
-    /// Returns where to connect to. None: the port is invalid, and there is no unix socket.
+    /// Returns the endpoint to connect to. `None` if the port is invalid and there is no unix
+    /// socket.
     pub fn endpoint(&self) -> Option<Endpoint> {
         let socket = Some(self.instance.def.socket_path()).filter(|path| !path.is_empty());
         let port = u16::try_from(self.instance.def.port).ok().filter(|port| *port != 0);
@@ -253,7 +254,8 @@ impl State {
         self.catalog.nodes.get(&*fold(node))
     }
 
-    /// Outside its view, an agent has only its own instances. They must not pass for the service.
+    /// Returns the service's entry, unless the service is outside this agent's view. The agent then
+    /// has only its own instances, which must not be mistaken for the whole service.
     fn service_entry(&self, service: &str) -> Option<&ServiceEntry> {
         self.catalog.services.get(&*fold(service)).filter(|_| self.holds_service(service))
     }
@@ -267,7 +269,7 @@ impl State {
 
     fn absent_service_index(&self, service: &str) -> Index {
         match self.catalog.indexes {
-            // Whoever waits for a service that has left the view must learn of that.
+            // A subscriber must be woken when its service leaves the view.
             _ if !self.holds_service(service) => self.index,
             indexes if indexes.lost_service > 0 => indexes.lost_service,
             indexes => indexes.services,

@@ -22,6 +22,7 @@ use agent_health::PRESENCE_CHECK;
 /// copied once.
 pub(super) type Checks = Arc<Vec<Arc<CheckRow>>>;
 
+/// The tables of nodes, instances and checks, with their derived indexes.
 #[derive(Clone, Default)]
 pub(super) struct Catalog {
     pub(super) nodes: OrdMap<Folded, NodeEntry>,
@@ -36,6 +37,7 @@ pub(super) struct Catalog {
     pub(super) indexes: TableIndexes,
 }
 
+/// A node's row with its own checks and its indexes.
 #[derive(Clone, PartialEq)]
 pub(super) struct NodeEntry {
     pub(super) row: Arc<NodeRow>,
@@ -47,6 +49,7 @@ pub(super) struct NodeEntry {
     pub(super) index: Index,
 }
 
+/// An instance's row with its checks.
 #[derive(Clone, PartialEq)]
 pub(super) struct InstanceEntry {
     pub(super) row: Arc<InstanceRow>,
@@ -54,6 +57,7 @@ pub(super) struct InstanceEntry {
     pub(super) checks: Checks,
 }
 
+/// The instances of a service, and the indexes of blocking queries on it.
 #[derive(Clone, Default)]
 pub(super) struct ServiceEntry {
     pub(super) instances: OrdSet<InstanceKey>,

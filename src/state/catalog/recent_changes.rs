@@ -1,4 +1,4 @@
-//! The services that changed last, so that caches look at those alone.
+//! Log of recently changed services, so that caches revalidate only these.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

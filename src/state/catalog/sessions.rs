@@ -10,6 +10,7 @@ use crate::state::mvcc::quota_usage;
 use crate::state::rows::{Key, LockDelay, SessionRow};
 use crate::state::topic::{Topic, Touch};
 
+/// The tables of sessions and lock delays.
 #[derive(Clone, Default)]
 pub struct Sessions {
     pub rows: OrdMap<SessionId, Arc<SessionRow>>,

@@ -63,8 +63,8 @@ pub(super) fn put_for(
     Ok(outcome)
 }
 
-/// Returns the changes that give a member the policies of the join token that it shows. A member
-/// that shows none keeps its own.
+/// Gives a member the policies of the join token that it presents. A member that presents no token
+/// keeps its policies.
 pub(super) fn give_policies(change_set: &mut ChangeSet<'_>, id: NodeId, admission: &Admission) {
     let Some(token) = admission.token else { return };
     let state = change_set.state();

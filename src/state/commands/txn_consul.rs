@@ -212,8 +212,8 @@ fn operate(
     Ok(shown.into_iter().filter(|shown| shows(state, authorizer, shown)).collect())
 }
 
-/// Applies an operation to a row whose last change is `is`, and ends the sessions that depended on
-/// it.
+/// Applies an operation to a row that was last changed at index `is`, and ends the sessions that
+/// depended on the row.
 fn step<T>(
     change_set: &mut ChangeSet<'_>,
     op: &RowOp<T>,

@@ -40,6 +40,7 @@ pub enum HistoryQuery {
     },
 }
 
+/// A server's response to a `HistoryQuery`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryPage {
     Events(EventsPage),
@@ -65,6 +66,7 @@ pub struct EventsQuery {
     pub lineage: u64,
 }
 
+/// One page of the events that match an `EventsQuery`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventsPage {
     pub events: Vec<HistoryEvent>,

@@ -28,7 +28,7 @@ pub fn near(wanted: &str, agent: &NodeName) -> Option<Folded> {
     }
 }
 
-/// Returns whether a `Near` option means the agent that is asked, and not a node of that name.
+/// Returns whether a `Near` option means the responding agent, and not a node of that name.
 pub fn is_near_agent(wanted: &str) -> bool {
     matches!(wanted, "_agent" | "_ip")
 }

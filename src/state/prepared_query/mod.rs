@@ -133,6 +133,7 @@ impl QueryDef {
     }
 }
 
+/// The table of prepared queries, with its lookups by name and session.
 #[derive(Clone, Default)]
 pub(super) struct Queries {
     pub(super) rows: OrdMap<QueryId, Arc<QueryRow>>,

@@ -35,7 +35,8 @@ impl Head {
         }
     }
 
-    /// Sets the values. To be called after the rows were put, which advances indexes.
+    /// Copies the values into the state. Must be called after the rows were put, because putting
+    /// rows advances indexes.
     pub fn apply_to(self, state: &mut State) {
         state.applied = self.applied;
         state.stamp = self.stamp;

@@ -1,4 +1,4 @@
-//! Snapshots and backups of a state: the format, its sections, and how they are read again.
+//! Snapshots and backups of a state: the format, its sections, and loading.
 
 pub mod backup;
 pub mod decode_depth;

@@ -96,7 +96,7 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
     let mut instances = catalog.instances.iter();
     instances.try_for_each(|(key, instance)| out.row(INSTANCES, &(key, &instance.row)))?;
     catalog.checks.iter().try_for_each(|row| out.row(CHECKS, &row))?;
-    // A view has the servers' indexes only of what it has completely.
+    // A view has the servers' indexes only for the nodes and services that it holds completely.
     let mut nodes = catalog.nodes.iter().filter(|_| state.holds_catalog());
     nodes.try_for_each(|(name, node)| out.row(NODE_INDEXES, &(name, node.indexes())))?;
     let mut services =

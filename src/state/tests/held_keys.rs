@@ -1,4 +1,4 @@
-//! What an edge with policies may hold, against a simple model.
+//! The keys that an edge with policies may hold, compared with a simple model.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ proptest! {
             prop_assert!(reads(&rules, key), "{:?} may not be read", key);
             prop_assert!(ranges.iter().any(|range| range.contains(key.as_bytes())));
         }
-        // Where the edge says that it holds a range, it has all keys of the server.
+        // If the edge claims to hold a range, it has all of the server's keys in that range.
         let range = range_of(&wanted);
         if edge.holds_range(&range).is_ok() {
             prop_assert!(edge.keys_in(&range).eq(server.keys_in(&range)));
@@ -101,7 +101,7 @@ proptest! {
                 prop_assert_eq!(edge.holds_range(range).is_ok(), may);
             }
         }
-        // Withdrawn rights leave nothing behind.
+        // After its permissions are revoked, the edge keeps no keys.
         apply(&mut server, vec![policy(&[])]);
         edge.hold_keys(&server.readable_keys(EDGE, &ranges));
         prop_assert_eq!(edge.key_count(), 0);

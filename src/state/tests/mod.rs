@@ -1,4 +1,4 @@
-//! Tests of the state: against a simple model, and against itself by other ways.
+//! Tests of the state: against a simple model, and for consistency of snapshots and replicas.
 
 mod accounts;
 mod acl;

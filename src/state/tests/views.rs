@@ -58,7 +58,7 @@ pub fn first_state(upstream: &State, id: NodeId) -> State {
     State::decode(&bytes, SnapshotScope::Shared).unwrap().into_view(id).unwrap()
 }
 
-/// Sends an agent what its upstream would: rows only if the difference concerns it.
+/// Applies the view changes that an upstream would send: rows only if the diff concerns the agent.
 fn follow(agent: &mut State, old: &State, new: &State) {
     let (view, diff) = (agent.view().unwrap(), StateDiff::between(old, new));
     let is_woken = view.role == Role::Relay
@@ -98,7 +98,8 @@ fn batches() -> impl Strategy<Value = Vec<Vec<(ClusterTime, Command)>>> {
     vec(vec(prop_oneof![1 => command(), 3 => of_catalog], 1..6), 1..40)
 }
 
-/// Checks that an edge has no row beyond its rights, and answers as the server does within them.
+/// Checks that an edge has no row beyond its permissions, and answers permitted queries like the
+/// server.
 fn assert_exact(edge: &State, server: &State, own: &Folded) {
     let rights = &edge.view().unwrap().rights;
     let answer = |state: &State, name| {

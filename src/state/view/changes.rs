@@ -13,7 +13,8 @@ use crate::state::snapshot::head::Head;
 use super::diff::{NodeDiff, StateDiff};
 use super::{NodePart, View};
 
-/// What an upstream sends to an agent with policies. Without rows, only the log position advances.
+/// The changes that an upstream sends to an agent with policies. Without rows, only the log
+/// position advances.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewChanges {
     pub(in crate::state) head: Head,
@@ -42,7 +43,8 @@ impl ViewChanges {
     }
 }
 
-/// Returns the new row, or its absence, if it is not the old one.
+/// Returns `None` if the row is unchanged. Otherwise returns the new row, or `Some(None)` if it was
+/// removed.
 fn differing<T: PartialEq + Clone>([old, new]: [Option<&T>; 2]) -> Option<Option<T>> {
     (old != new).then(|| new.cloned())
 }

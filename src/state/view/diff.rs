@@ -1,4 +1,4 @@
-//! Which rows differ between two states, and which views that concerns.
+//! The diff of two states: the changed rows, and the views that they affect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::state::State;
 use crate::state::change::Change;
 use crate::state::rows::{CheckKey, Identity, InstanceKey};
 
-/// The differences between two states of one lineage, as far as views can have them.
+/// The differences between two states of one lineage, limited to the tables that views contain.
 pub struct StateDiff<'a> {
     pub(super) old: &'a State,
     pub(super) new: &'a State,
@@ -21,10 +21,10 @@ pub struct StateDiff<'a> {
     pub(super) services: Vec<&'a Folded>,
 }
 
-/// What differs on one node.
+/// The changed rows of one node.
 #[derive(Default, Clone)]
 pub(super) struct NodeDiff {
-    /// Its row, one of its own checks, or its agent.
+    /// True if the node's row, one of the node's own checks, or its agent has changed.
     itself: bool,
     pub instances: BTreeSet<InstanceKey>,
     pub checks: BTreeSet<CheckKey>,
@@ -63,12 +63,12 @@ impl<'a> StateDiff<'a> {
         StateDiff { old, new, common: common_changes(old, new), members, nodes, services }
     }
 
-    /// Returns whether no view has a row that differs, as after changes of keys and leases.
+    /// Returns whether no view is affected, as after changes of keys and leases only.
     pub fn is_empty(&self) -> bool {
         self.common.is_empty() && self.nodes.is_empty() && self.services.is_empty()
     }
 
-    /// Returns whether every view has a row that differs. Only then rights may have changed.
+    /// Returns whether every view is affected. Permissions can have changed only in this case.
     pub fn concerns_all(&self) -> bool {
         let is_upstream = |name| {
             let mut agents = [self.old, self.new].into_iter().filter_map(|it| it.agent_named(name));
@@ -77,14 +77,14 @@ impl<'a> StateDiff<'a> {
         !self.common.is_empty() || self.changed_nodes().any(is_upstream)
     }
 
-    /// Returns whether these rights allow a row that differs.
+    /// Returns whether a changed row is visible with these permissions.
     pub fn concerns(&self, rights: &CatalogRights) -> bool {
         self.services.iter().any(|name| rights.service(name.as_str()))
             || self.changed_nodes().any(|name| rights.node(name.as_str()))
             || rights.is_unlimited() && !self.old.catalog.nodes.ptr_eq(&self.new.catalog.nodes)
     }
 
-    /// Returns the agents whose own rows differ, whatever their rights are.
+    /// Returns the agents whose own rows have changed, regardless of their permissions.
     pub fn agents(&self) -> impl Iterator<Item = NodeId> {
         let of_nodes = self.nodes.keys().filter_map(|name| self.new.agent_named(name));
         of_nodes.map(|agent| agent.id).chain(self.members.iter().copied())

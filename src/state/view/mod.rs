@@ -52,7 +52,8 @@ impl View {
         self.role == Role::Relay && (self.rights.is_unlimited() || has_them())
     }
 
-    /// Relays have all members, because they check the certificate of whoever connects.
+    /// Returns whether the view contains the member. Relays have all members, because they check
+    /// the certificate of each peer that connects.
     fn has_member(&self, member: &Member) -> bool {
         self.role == Role::Relay
             || member.role != Role::Edge
@@ -128,8 +129,8 @@ impl View {
         state.upstreams.iter().copied().chain([self.agent]).collect()
     }
 
-    /// Looks only at the nodes that can be in the view: those of `agents`, the allowed ones, and
-    /// those of the allowed services.
+    /// Returns the view's part of the catalog. Visits only the nodes that can be in the view: those
+    /// in `agents`, the allowed ones, and those of the allowed services.
     fn select_catalog(&self, state: &State, agents: &BTreeSet<Folded>) -> Catalog {
         let all = &state.catalog;
         if self.rights.is_unlimited() {
@@ -185,7 +186,7 @@ impl State {
         self.view = Some(Arc::new(self.view_of(agent)?));
         self.held = Some(HeldRanges::default());
         if !self.holds_catalog() {
-            // The snapshot has no indexes of nodes. Caches must take each node for changed.
+            // The snapshot has no node indexes, so caches must treat every node as changed.
             for name in self.catalog.nodes.clone().keys() {
                 self.catalog.load_node_indexes(name, [self.index; 2]);
             }
@@ -193,12 +194,13 @@ impl State {
         Some(self)
     }
 
-    /// Returns whether an agent may hold the whole shared state. One that is not known may not.
+    /// Returns whether an agent may hold the whole shared state. An unknown agent may not.
     pub fn may_hold_all(&self, agent: NodeId) -> bool {
         self.agent(agent).is_some() && self.policies_of(agent).is_none()
     }
 
-    /// Returns whether an upstream with this view, or without any, has all that an agent may hold.
+    /// Returns whether an upstream has every row that an agent may hold. An upstream without a view
+    /// always has.
     pub fn can_serve(&self, upstream: Option<&View>, agent: NodeId) -> bool {
         let policies = self.policies_of(agent);
         upstream.is_none_or(|view| policies.is_some_and(|policies| view.includes(policies)))
