@@ -1,4 +1,4 @@
-//! Finds the numbers of users and groups.
+//! Resolves the names of users and groups to their ids.
 
 use std::{fs, io};
 

@@ -32,7 +32,7 @@ const LINKS_MAX: usize = 40;
 pub(super) struct StagedFile {
     /// The temporary file. `None` if the content is only in memory.
     path: Option<PathBuf>,
-    /// What is removed in the end: the temporary file, or the directory around it.
+    /// The path to remove on drop: the temporary file, or the directory around it.
     to_remove: Option<PathBuf>,
     text: Vec<u8>,
     destination: PathBuf,

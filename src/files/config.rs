@@ -1,4 +1,4 @@
-//! What `templates:` and `files:` ask for, already valid.
+//! The validated configuration of `templates:` and `files:`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use crate::render::Syntax;
 /// A program and its arguments, run without a shell. Never empty.
 pub type Argv = Vec<String>;
 
+/// The templates and key prefixes that an agent writes to files.
 #[derive(Debug, Clone, Default)]
 pub struct Config {
     pub templates: Vec<TemplateSpec>,
@@ -80,6 +81,7 @@ impl ShrinkLimit {
     pub const WAIT: Duration = Duration::from_secs(5 * 60);
 }
 
+/// The text of a template: in a file, or inline in the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TemplateSource {
     /// Read at the start, and at each reload of the configuration.
@@ -100,24 +102,26 @@ pub struct PrefixSpec {
     pub wait: Wait,
 }
 
-/// What runs after a file has changed, and when. Files with equal values share the runs.
+/// The action that runs after a file has changed, and its timing. Files with equal specs share the
+/// runs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReloadSpec {
-    /// Its name in `reloads:`, or `None` if it belongs to an entry.
+    /// The name in `reloads:`, or `None` if the reload is defined within an entry.
     pub name: Option<String>,
     pub action: ReloadAction,
     /// After this time a command is killed.
     pub timeout: Duration,
-    /// Least time from the begin of a run to that of the next.
+    /// Minimum time between the starts of two runs.
     pub min_interval: Duration,
     /// A run is delayed by a random time up to this one.
     pub splay: Duration,
-    /// How many agents of the cluster may run it at the same time. `None` does not limit them.
+    /// Limits how many agents of the cluster run the reload at the same time. `None`: no limit.
     pub slots: Option<Slots>,
-    /// Bring the old files back if it fails.
+    /// True to restore the old files if the reload fails.
     pub rollback: bool,
 }
 
+/// The command or signal that makes an app reload its files.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReloadAction {
     Command(Argv),
@@ -128,7 +132,7 @@ pub enum ReloadAction {
     },
 }
 
-/// A lock that several agents may hold at the same time.
+/// A cluster-wide semaphore: a lock that several agents may hold at the same time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slots {
     /// The lock's name, as for `remora lock`.

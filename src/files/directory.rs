@@ -10,6 +10,7 @@ use super::layout::{Layout, LayoutError};
 use super::manifest::{self, Manifest};
 use super::pending_reload::PendingReload;
 
+/// The directory of a key prefix, with the list of files that Remora wrote to it.
 pub(super) struct Directory {
     root: PathBuf,
     /// Directory for content that waits for its check. `None` if there is no check.
@@ -29,6 +30,7 @@ pub(super) struct Prepared {
     kept: bool,
 }
 
+/// The result of updating a directory.
 #[derive(Default)]
 pub(super) struct Finished {
     pub(super) written: u64,

@@ -10,7 +10,7 @@ use crate::state::State;
 
 use super::config::ShrinkLimit;
 
-/// Returns what is missing if a service that the template has read has too few healthy instances.
+/// Returns a status message if a service that the template has read has too few healthy instances.
 pub(super) fn missing_instances(
     min: usize,
     reads: &BTreeSet<Dependency>,
@@ -38,12 +38,12 @@ pub(super) struct ShrinkGuard {
 }
 
 impl ShrinkGuard {
-    /// Returns whether a text may be written although it is too small: it has been so for long.
+    /// Returns whether a text that is too small may be written, because `limit.wait` has passed.
     pub(super) fn accepts(&self, limit: ShrinkLimit, now: Instant) -> bool {
         self.since.is_some_and(|since| now.duration_since(since) >= limit.wait)
     }
 
-    /// Returns when a text that is too small now will be written.
+    /// Records that the new text is too small. Returns when it will be written anyway.
     pub(super) fn is_too_small(&mut self, limit: ShrinkLimit, now: Instant) -> Instant {
         *self.since.get_or_insert(now) + limit.wait
     }

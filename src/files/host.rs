@@ -14,7 +14,7 @@ use crate::model::limits;
 use crate::net;
 use crate::render::{Host, HostAddress};
 
-/// How often the files that a template has read are looked at.
+/// Interval at which the files that a template has read are checked for changes.
 const FILE_POLL: Duration = Duration::from_secs(2);
 
 /// Where systems keep the rules of time zones (package `tzdata`).
@@ -30,7 +30,7 @@ pub struct LocalHost {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ReadFiles(BTreeMap<PathBuf, Option<FileStamp>>);
 
-/// Differs after nearly every change of a file.
+/// File metadata that differs after nearly every change of the file.
 #[derive(Debug, PartialEq, Eq)]
 struct FileStamp {
     inode: u64,
@@ -118,7 +118,7 @@ fn blocking<T>(work: impl Future<Output = T>) -> Result<T, String> {
     Ok(runtime.map_err(|error| error.to_string())?.block_on(work))
 }
 
-/// Only regular files are read: a pipe could block the template for ever.
+/// Reads a file, which must be a regular file: a pipe could block the template for ever.
 fn read(path: &Path) -> io::Result<String> {
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));

@@ -21,6 +21,7 @@ struct ManifestFile {
     files: BTreeSet<String>,
 }
 
+/// The files that Remora wrote to a directory. Only these are ever updated or removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Manifest {
     /// The cluster that the files' keys are from, as `/status` shows it. `None` if it is unknown.

@@ -2,6 +2,7 @@
 
 use crate::telemetry::{Counter, Family, Gauge, Histogram, Labels, Metrics, short_times};
 
+/// The metric families of all files.
 #[derive(Clone)]
 pub(super) struct FileMetrics {
     renders: Family<Labels, Counter>,

@@ -113,12 +113,12 @@ pub fn start(
 }
 
 impl Files {
-    /// Returns a receiver that hears of every write that changes a file.
+    /// Returns a receiver that is notified of every write that changes a file.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.writes.subscribe()
     }
 
-    /// Returns what operators see of the files, and how they have one rendered.
+    /// Returns the handle through which operators inspect files and force a rendering.
     pub fn renders(&self) -> Renders {
         self.renders.clone()
     }

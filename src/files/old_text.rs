@@ -1,4 +1,4 @@
-//! Copies a file with its attributes, before a new text replaces it.
+//! Copies a file with its attributes before it is replaced, for backups and rollbacks.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};

@@ -22,6 +22,7 @@ use super::pending_reload::PendingReload;
 use super::watch_loop::{FileJob, RunReport, RunResult};
 use super::writers;
 
+/// The job that writes the keys below one prefix to a directory.
 pub(super) struct PrefixJob {
     spec: PrefixSpec,
     /// The prefix with a slash at its end. Empty for all keys.

@@ -1,4 +1,4 @@
-//! Runs reloads: once for files that change together, when their turn has come, until they succeed.
+//! Runs reloads: once for files that change together, within their rate limits, and with retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -34,7 +34,7 @@ pub(super) struct Reloads {
     file_metrics: FileMetrics,
 }
 
-/// Changed files that wait for a run, with the way to ask for their old text.
+/// Changed files that wait for a run, each with the channel for its rollback requests.
 type ChangedFiles = BTreeMap<PendingReload, mpsc::Sender<Rollback>>;
 
 /// A reload, and the files that need it to run.
@@ -54,7 +54,7 @@ struct Demand {
     requests: u64,
 }
 
-/// Asks a file's task to bring the old text back, because the reload with the new one has failed.
+/// A request to a file's task to restore the old text, because the reload has failed.
 pub(super) struct Rollback {
     /// The last request that the failed run has covered.
     handled: u64,
@@ -134,8 +134,8 @@ impl ReloadHandle {
         PendingWrite(self.reload.clone())
     }
 
-    /// Returns when the old text has to come back. A file that was written again after the failed
-    /// run gets another run instead.
+    /// Waits for a rollback request. A file that was written again after the failed run gets
+    /// another run instead.
     pub(super) async fn rollback(&mut self) -> Rollback {
         loop {
             match self.rollbacks.recv().await {
@@ -304,7 +304,7 @@ impl ReloadTask {
     }
 }
 
-/// Asks for the old text of all changed files. Returns whether any file has it again.
+/// Requests a rollback of all changed files. Returns whether any file was restored.
 async fn roll_back(changed: &ChangedFiles, handled: u64, error: &str) -> bool {
     let mut any = false;
     for sender in changed.values() {
@@ -316,6 +316,7 @@ async fn roll_back(changed: &ChangedFiles, handled: u64, error: &str) -> bool {
     any
 }
 
+/// Counts a file as about to be written, until dropped. A shared reload waits for it.
 pub(super) struct PendingWrite(Arc<Reload>);
 
 impl Drop for PendingWrite {

@@ -12,7 +12,7 @@ use super::command;
 use super::config::{ReloadAction, ReloadSpec};
 use super::error::CommandError;
 
-/// Runs the action, and returns what there is to say about its success.
+/// Runs the action. On success, returns a text for the status board.
 pub(super) async fn run(spec: &ReloadSpec) -> Result<String, CommandError> {
     match &spec.action {
         ReloadAction::Command(argv) => command::run(argv, None, spec.timeout).await,
@@ -48,7 +48,7 @@ fn send(signal: Signal, pid_file: &Path) -> Result<String, CommandError> {
 }
 
 impl ReloadSpec {
-    /// Returns how `status` calls it: by its name, its command or its pid file.
+    /// Returns the title of the reload in `status`: its name, its command or its pid file.
     pub(super) fn title(&self) -> String {
         match (&self.name, &self.action) {
             (Some(name), _) => name.clone(),

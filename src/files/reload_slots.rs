@@ -123,8 +123,8 @@ impl Slot {
         }
     }
 
-    /// Returns whether this agent has the keys of the queue. One with policies gets them apart from
-    /// the log's changes, so its own place may arrive late.
+    /// Returns whether this agent has the keys of the queue. An agent with policies receives keys
+    /// separately from the log's changes, so its own key may arrive late.
     fn sees_queue(&self, prefix: &Key, state: &State) -> Result<bool, String> {
         match state.holds_range(&KeyRange::prefix(prefix)) {
             Ok(()) => Ok(state.holds_all_keys() || state.key(&self.key).is_some()),

@@ -1,4 +1,4 @@
-//! What operators see of each file, and how they have it rendered now.
+//! Lets operators see the last rendering of each file, and force a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,11 +9,11 @@ use tokio::sync::Notify;
 
 use crate::replica::Topic;
 
-/// All files of this agent, by their paths.
+/// The render state of all files of this agent, by path.
 #[derive(Clone, Default)]
 pub struct Renders(Arc<Mutex<BTreeMap<String, Arc<Render>>>>);
 
-/// One template or prefix.
+/// The render state of one template or prefix.
 #[derive(Default)]
 pub(super) struct Render {
     last: Mutex<LastRender>,
@@ -26,11 +26,11 @@ struct LastRender {
     topics: BTreeSet<Topic>,
 }
 
-/// What a file was made of.
+/// The time and the dependencies of a file's last rendering.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RenderStatus {
     pub file: String,
-    /// When it was rendered last (RFC 3339, UTC).
+    /// When the file was last rendered (RFC 3339, UTC).
     pub rendered: Option<String>,
     pub keys: Vec<String>,
     pub prefixes: Vec<String>,
@@ -58,7 +58,7 @@ impl Renders {
         render.inspect(|render| render.wanted.notify_one()).is_some()
     }
 
-    /// Returns what each file was made of.
+    /// Returns the status of each file.
     pub fn status(&self) -> Vec<RenderStatus> {
         self.files().iter().map(|(file, render)| render.status(file)).collect()
     }
@@ -69,7 +69,7 @@ impl Render {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a render that has read these.
+    /// Records a rendering with its dependencies.
     pub(super) fn done(&self, topics: &BTreeSet<Topic>) {
         let mut last = self.last();
         last.at = Some(SystemTime::now());
@@ -78,7 +78,7 @@ impl Render {
         }
     }
 
-    /// Returns once an operator wants the file to be rendered.
+    /// Waits until an operator requests a rendering.
     pub(super) async fn wanted(&self) {
         self.wanted.notified().await;
     }

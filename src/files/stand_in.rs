@@ -1,6 +1,6 @@
-//! A directory that stands in for one that cannot be written, so that a check finds the new text
-//! under the file's own name and beside its neighbours: configs include each other by relative
-//! paths.
+//! A stand-in for a directory that cannot be written. A check command finds the new text there
+//! under the file's own name, beside links to its neighbours. Configs include each other by
+//! relative paths.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf, absolute};

@@ -24,6 +24,7 @@ use super::pending_reload::PendingReload;
 use super::watch_loop::{FileJob, RunReport, RunResult};
 use super::writers;
 
+/// The job that renders one template to its file.
 pub(super) struct TemplateJob {
     spec: Arc<TemplateSpec>,
     template: Arc<Template>,
@@ -37,7 +38,7 @@ pub(super) struct TemplateJob {
     shrink_guard: ShrinkGuard,
 }
 
-/// What a rendering has read.
+/// The dependencies of a rendering.
 #[derive(Default)]
 struct Reads {
     rows: BTreeSet<Dependency>,

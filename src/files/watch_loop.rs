@@ -28,7 +28,7 @@ const RETRY_LEAST: Duration = Duration::from_secs(1);
 const RETRY_MOST: Duration = Duration::from_secs(60);
 /// Polling interval while the agent waits for its first sync or its own instances.
 const SYNC_POLL: Duration = Duration::from_millis(50);
-/// How often to look whether an operator has removed a file that a much smaller text would replace.
+/// Interval at which to check whether an operator has removed a file that the shrink guard holds.
 const HELD_POLL: Duration = Duration::from_secs(5);
 /// Maximum wait at the start for this agent's own instances to be back in the catalog.
 const RETURN: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ pub(super) trait FileJob: Send + 'static {
 
 /// The result of one run.
 pub(super) struct RunReport {
-    /// What the result depends on. Another run is needed only after one of these has changed.
+    /// The dependencies of the result. Another run is needed only after one of them has changed.
     pub(super) topics: BTreeSet<Topic>,
     /// Files that the result depends on.
     pub(super) files: ReadFiles,
@@ -61,6 +61,7 @@ pub(super) struct RunReport {
     pub(super) written: u64,
 }
 
+/// The state of a job's files after a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RunResult {
     /// The files are up to date.
@@ -100,8 +101,8 @@ impl Runner {
         if stop.or(self.synced()).await.is_none() {
             return;
         }
-        // The last shutdown has deregistered them, but the app kept running, and the existing files
-        // still contain them.
+        // The last shutdown has deregistered this agent's instances. But the app kept running, and
+        // the existing files still contain them.
         if job.may_name_instances() {
             let returned = tokio::time::timeout(RETURN, self.returned());
             if stop.or(returned).await.is_none() {
@@ -170,7 +171,7 @@ impl Runner {
         }
     }
 
-    /// Waits until the next run is due, and rolls back as the reload asks for it.
+    /// Waits until the next run is due, and handles the rollback requests of the reload meanwhile.
     async fn idle(
         &mut self,
         job: &mut impl FileJob,

@@ -1,4 +1,4 @@
-//! Runs the work of templates and prefixes that blocks: rendering, reading and writing files.
+//! Runs the blocking work of templates and prefixes: rendering, reading and writing files.
 
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+/// A parsed filter that is not type-checked yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expression {
     /// At least two expressions, one of which must match.
@@ -22,6 +23,7 @@ pub struct Match {
     pub value: String,
 }
 
+/// The operator of a match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operator {
     Equal,
@@ -103,6 +105,7 @@ impl fmt::Display for Match {
     }
 }
 
+/// Returns whether the text is an identifier, which a selector can have without brackets.
 pub fn is_name(text: &str) -> bool {
     let mut chars = text.chars();
     chars.next().is_some_and(|c| c.is_ascii_alphabetic())

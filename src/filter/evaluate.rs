@@ -28,6 +28,7 @@ pub trait Row {
 }
 
 impl Question {
+    /// Returns whether the row matches the filter.
     pub fn holds(&self, row: &dyn Row) -> bool {
         match self {
             Question::Any(parts) => parts.iter().any(|part| part.holds(row)),

@@ -13,15 +13,17 @@ pub enum Kind {
     /// Fields of one kind, with arbitrary names.
     Map(&'static Kind),
     Part(Fields),
-    /// A list of parts. A test is true if it is true for any of them.
+    /// A list of nested rows. A test is true if it is true for any of them.
     Parts(Fields),
 }
 
+/// The schema of a row: the names and types of its fields.
 pub type Fields = &'static [(&'static str, Kind)];
 
 use Kind::{Map, Number, Part, Parts, Text, Texts, Truth};
 
 impl Kind {
+    /// Returns whether the operator is valid for a field of this type.
     pub fn takes(&self, operator: Operator) -> bool {
         use Operator as O;
         match self {

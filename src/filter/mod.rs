@@ -1,5 +1,5 @@
-//! Boolean expressions over the fields of a row, as Consul's `?filter=` and its binding rules have
-//! them: read, held against the fields that there are, and evaluated.
+//! Parses, type-checks and evaluates boolean expressions over the fields of a row. Consul's
+//! `?filter=` and its binding rules use this language.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod ast;

@@ -5,7 +5,7 @@ use crate::state::{BadRegex, GoRegex};
 use super::ast::{Expression, Match, Operator};
 use super::kind::{Fields, Kind};
 
-/// A filter that fits its rows.
+/// A type-checked filter, ready to be evaluated.
 #[derive(Debug)]
 pub enum Question {
     Any(Vec<Question>),
@@ -19,22 +19,23 @@ pub enum Question {
 pub struct Ask {
     pub path: Vec<String>,
     pub test: Test,
-    /// Whether the result is negated, separately for each value that is tested.
+    /// True if the result is negated, separately for each value that is tested.
     pub negated: bool,
 }
 
+/// The comparison that is applied to a field, with its operand.
 #[derive(Debug)]
 pub enum Test {
     Text(String),
     Number(i64),
     Truth(bool),
-    /// A text contains it, a list has it as an item, or a map has it as a key.
+    /// Matches a substring of a text, an item of a list, or a key of a map.
     Contains(String),
     Empty,
     Matches(GoRegex),
 }
 
-/// Checks an expression against the fields of the rows. The error says what does not fit.
+/// Type-checks an expression against the fields of the rows. The error names the mismatch.
 pub fn select(tree: &Expression, fields: Fields) -> Result<Question, String> {
     let all = |parts: &[Expression]| -> Result<Vec<Question>, String> {
         parts.iter().map(|part| select(part, fields)).collect()

@@ -264,7 +264,7 @@ fn headers(wanted: &BTreeMap<String, Vec<String>>) -> Result<HeaderMap, String> 
     Ok(headers)
 }
 
-/// Returns why there was no response.
+/// Returns the reason why there was no response, for the check's output.
 fn why(error: &hyper::Error) -> String {
     let io = error.source().and_then(|source| source.downcast_ref::<io::Error>());
     match io {

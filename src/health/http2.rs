@@ -12,7 +12,7 @@ use super::tcp_udp::{Io, Tls, while_driven};
 const ALPN: &[&[u8]] = &[b"h2"];
 /// Most bytes of a response that are kept. One of `grpc.health.v1` has a few bytes.
 const ANSWER: usize = 1024;
-/// `SERVING` of its `ServingStatus`.
+/// The value `SERVING` of `grpc.health.v1`'s `ServingStatus`.
 const SERVING: u64 = 1;
 /// The names of gRPC's codes, by number.
 const CODES: [&str; 17] = [

@@ -2,8 +2,8 @@
 
 use crate::model::limits;
 
-/// Truncates the note that an app sends with its report to the beginning and the total size
-/// (Consul's format).
+/// Truncates the note of an app's TTL update to its beginning, and appends the total size (Consul's
+/// format).
 pub fn cut_note(note: String) -> String {
     const MOST: usize = limits::CHECK_OUTPUT;
     if note.len() <= MOST {

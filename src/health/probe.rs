@@ -50,7 +50,7 @@ impl Probe {
     }
 }
 
-/// What all probes share.
+/// Runs probes, with the TLS configuration that all of them share.
 #[derive(Clone)]
 pub(super) struct Prober {
     tls: tcp_udp::Tls,

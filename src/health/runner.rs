@@ -19,13 +19,13 @@ use super::probe_times::ProbeTimes;
 /// Longest interval between the probes of an app that was just started.
 const STARTUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A status that has changed, or new output for one that hasn't.
+/// A check update: a status that has changed, or new output for one that hasn't.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     pub check: Arc<str>,
     pub status: Health,
     pub output: String,
-    /// The start of the check to which it belongs.
+    /// Identifies the start of the probe that sent this update. See [`Runner::is_current`].
     start: u64,
 }
 
@@ -79,7 +79,7 @@ impl Runner {
         Ok((Runner { running: BTreeMap::new(), starts: 0, shared }, received))
     }
 
-    /// Returns when the checks run.
+    /// Returns the times of the last and next run of each check.
     pub fn times(&self) -> ProbeTimes {
         self.shared.times.clone()
     }

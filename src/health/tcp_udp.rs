@@ -15,9 +15,10 @@ use crate::model::TlsTarget;
 use crate::net::pki_types::ServerName;
 use crate::net::{self, ConnectError, Trust, client_tls, tls_error_text, words};
 
+/// A connection to an app, with or without TLS.
 pub(super) type Io = net::Connection;
 
-/// What a UDP probe sends. The target need not understand it.
+/// The payload of a UDP probe. The target need not understand it.
 const HELLO: &[u8] = b"remora health check\n";
 const NO_TLS: &str = "tls: first record does not look like a TLS handshake";
 /// Part of the timeout for which a UDP probe waits for an error.

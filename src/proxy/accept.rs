@@ -24,9 +24,10 @@ const V1_LONGEST: usize = 107;
 /// Clients of a unix socket count as local.
 const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
+/// A socket on which an upstream accepts connections.
 pub(super) enum ListeningSocket {
     Tcp(TcpListener),
-    /// With the agent's certificate.
+    /// TLS with the agent's certificate.
     Tls(TcpListener, ServerTls),
     Unix(UnixSocketListener),
 }
@@ -39,7 +40,7 @@ pub(super) struct Accepted {
 }
 
 impl ListeningSocket {
-    /// Returns where it listens; none for a unix socket, whose path is in the config.
+    /// Returns the local address; none for a unix socket, whose path is in the config.
     pub(super) fn listen(&self) -> Option<Listen> {
         match self {
             ListeningSocket::Tcp(listener) => listener.local_addr().ok().map(Listen::Tcp),
@@ -84,8 +85,8 @@ impl Accepted {
     }
 }
 
-/// Reads the header and nothing after it. Returns no addresses if it has none, as those of a health
-/// check by the proxy itself.
+/// Reads the PROXY protocol header and nothing after it. Returns none for a header without
+/// addresses, such as that of the sending proxy's own health check.
 async fn read_header(stream: &mut Stream) -> io::Result<Option<ClientAddr>> {
     let invalid = |error: String| {
         let text = format!("it does not begin with a header of the PROXY protocol: {error}");

@@ -41,8 +41,8 @@ impl<'u> Attempts<'u> {
         Err(Failure::Unreachable(std::mem::take(&mut self.failed)))
     }
 
-    /// Returns how many instances may be tried. Without retries a request still goes to another one
-    /// if it was not sent.
+    /// Returns how many instances may be tried. Even without retries, a request that was not sent
+    /// goes to another instance.
     fn most(&self) -> usize {
         limits::PROXY_TRIES.max(self.upstream.config.retries + 1)
     }
@@ -52,7 +52,7 @@ impl<'u> Attempts<'u> {
         self.tried.len() + 1 < self.upstream.len().min(self.most())
     }
 
-    /// Returns whether the request is sent again after a failed attempt, and pays for the retry.
+    /// Returns whether the request is sent again after a failed attempt, and charges the retry.
     /// `was_stale`: an idle connection had been closed, so the same instance may get the request.
     pub(super) fn may_retry(
         &self,
@@ -66,7 +66,7 @@ impl<'u> Attempts<'u> {
                 && retries.take(stage, is_reused, self.upstream.now()))
     }
 
-    /// Returns what the client is told if the request is not sent again.
+    /// Returns the failure that the client gets if the request is not retried.
     pub(super) fn failure(&self, target: &EndpointTarget, broken: Broken) -> Failure {
         let address = target.address();
         match broken.stage {
@@ -82,13 +82,14 @@ impl<'u> Attempts<'u> {
         }
     }
 
-    /// Has the next attempt go to another instance.
+    /// Records a failed attempt, so that the next attempt goes to another instance.
     pub(super) fn give_up(&mut self, target: &Arc<EndpointTarget>, reason: String) {
         self.failed.push(Attempt { address: target.address(), reason });
         self.tried.push(target.clone());
     }
 
-    /// Connects to an instance. Records a failure, after which nothing has been sent.
+    /// Connects to an instance. On a failure, records it and returns none; no request has been
+    /// sent.
     pub(super) async fn connect(&mut self, picked: &Picked, alpn: Alpn) -> Option<Stream> {
         let target = &picked.target;
         match self.upstream.connector.connect(&target.endpoint, self.client, alpn).await {

@@ -1,5 +1,5 @@
-//! Where the body of an HTTP/1 message ends (RFC 9112, sections 6 and 7). Bodies are passed on as
-//! they come: this only counts.
+//! Finds the end of an HTTP/1 message body (RFC 9112, sections 6 and 7). Bodies are forwarded as
+//! they arrive; this module only counts their bytes.
 
 /// The rest of a body that has not been read yet.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use crate::balance::Policy;
 use crate::model::limits;
 use crate::net::ClientFiles;
 
+/// The configuration of the proxy.
 #[derive(Debug, Clone, Default)]
 pub struct Config {
     pub upstreams: Vec<UpstreamConfig>,
@@ -24,7 +25,7 @@ pub struct UpstreamConfig {
     pub listen: Listen,
     pub protocol: Protocol,
     pub balance: Policy,
-    /// What [`Policy::RingHash`] follows.
+    /// The part of a request that [`Policy::RingHash`] hashes.
     pub hash_on: HashOn,
     /// Has to be set for a listener beyond loopback without TLS.
     pub insecure: bool,
@@ -38,25 +39,25 @@ pub struct UpstreamConfig {
     pub connections: usize,
     /// The maximum number of requests, or connections over TCP, that one instance handles at once.
     pub instance_requests: u32,
-    /// The maximum number of requests that wait until an instance has fewer.
+    /// The maximum number of requests that wait while all instances are at `instance_requests`.
     pub pending: usize,
     /// How often a failed request is sent again.
     pub retries: usize,
-    /// How long a new instance takes to get its whole share.
+    /// The time over which a new instance's share of the traffic rises to its full weight.
     pub slow_start: Duration,
     /// Every request is logged.
     pub access_log: bool,
     pub timeouts: Timeouts,
 }
 
-/// The name of the service of an upstream for all of them.
+/// The service name of a wildcard upstream, which serves every service.
 pub const EVERY_SERVICE: &str = "*";
 
 /// Where an upstream listens.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Listen {
     Tcp(SocketAddr),
-    /// With the agent's own certificate.
+    /// TLS with the agent's own certificate.
     Tls(SocketAddr),
     Udp(SocketAddr),
     Unix(PathBuf),
@@ -147,6 +148,7 @@ impl UpstreamConfig {
     }
 }
 
+/// The protocol that an upstream forwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
     #[default]
@@ -159,20 +161,20 @@ pub enum Protocol {
 /// How long each step of a request or a connection may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timeouts {
-    /// To resolve an instance's host and connect to it. Each attempt has its own timeout.
+    /// Time to resolve an instance's host and connect to it. Each attempt has its own timeout.
     pub connect: Duration,
-    /// To wait for a response's headers, once the request makes no more progress. All attempts
-    /// together.
+    /// Time to wait for the response headers once the request makes no more progress, for all
+    /// attempts together.
     pub response: Duration,
-    /// The same for one attempt, if the request can be sent again.
+    /// Time to wait for the response headers of one attempt, if the request can be retried.
     pub attempt: Option<Duration>,
-    /// Between two bytes, in either direction, of a connection that is in use.
+    /// Longest time between two bytes, in either direction, of a connection that is in use.
     pub idle: Duration,
-    /// For a client to send a request's headers. Enforced within twice this time.
+    /// Time for a client to send a request's headers. Enforced within twice this time.
     pub head: Duration,
-    /// For a client to send its next request on the same connection.
+    /// Time for a client to send its next request on the same connection.
     pub keep_alive: Duration,
-    /// For an idle connection to an instance to wait for its next request.
+    /// Time for which an idle connection to an instance stays in the pool.
     pub pool_idle: Duration,
     /// How long a stopping agent goes on serving while clients still connect. Also the time for
     /// open connections to end if their upstream was removed, or has other instances now.

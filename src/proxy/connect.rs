@@ -23,10 +23,10 @@ const KEEPALIVE_TIME: Duration = Duration::from_secs(15);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_RETRIES: u32 = 3;
 
-/// How the instances of an upstream are connected to.
+/// Opens connections to the instances of an upstream.
 pub(super) struct Connector {
-    /// For the connection, and for the TLS handshake. Resolving a name takes as long as the host's
-    /// name servers do.
+    /// Timeout of the connect, and of the TLS handshake. Name resolution has its own limit,
+    /// `limits::PROXY_RESOLVE`.
     pub timeout: Duration,
     pub tls: Option<Arc<TlsConnector>>,
     /// The name in the instances' certificates. None: the host that an instance is registered with.
@@ -38,7 +38,7 @@ pub(super) struct Connector {
 /// The protocols that are offered to an instance over TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Alpn {
-    /// Over TCP it is unknown what the client speaks.
+    /// A TCP upstream offers none, because the client's protocol is unknown.
     None,
     Http1,
     Http2OrHttp1,
@@ -89,7 +89,7 @@ impl Connector {
         Ok(Stream::Tls(Box::new(TlsStream::Client(secured))))
     }
 
-    /// Sends the header of the PROXY protocol, if the instances want it.
+    /// Sends the header of the PROXY protocol if `send_proxy` is set.
     async fn begin(
         &self,
         stream: &mut (impl AsyncWrite + Unpin),
@@ -103,7 +103,7 @@ impl Connector {
     }
 }
 
-/// Returns where an instance listens that has no unix socket. The error is a text for users.
+/// Resolves the addresses of an instance without a unix socket. The error is a text for users.
 pub(super) async fn addresses(endpoint: &Endpoint) -> Result<Vec<SocketAddr>, String> {
     if let Some(ip) = endpoint.ip() {
         return Ok(vec![SocketAddr::new(ip, endpoint.port)]);

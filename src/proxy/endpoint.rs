@@ -28,11 +28,11 @@ pub(super) struct EndpointTarget {
     pub removed: Shutdown,
     /// Identifies the instance for consistent hashing.
     identity: String,
-    /// When it joined the set.
+    /// When the instance joined the set.
     joined: Duration,
-    /// When it last began a response, in milliseconds of the upstream's clock.
+    /// When the instance last began a response, in milliseconds of the upstream's clock.
     heard: AtomicU64,
-    /// Why it was ejected last.
+    /// The reason of the last ejection.
     reason: Mutex<String>,
 }
 
@@ -57,7 +57,7 @@ impl<'e> EndpointKey<'e> {
 pub(super) struct Choice {
     pub target: Arc<EndpointTarget>,
     pub weight: u16,
-    /// How long a new instance takes to get its whole share.
+    /// The time over which a new instance's share of the traffic rises to its full weight.
     pub slow_start: Duration,
 }
 
@@ -79,7 +79,7 @@ impl SetMember for Choice {
             return 1.0;
         }
         let age = now.saturating_sub(self.target.joined);
-        // Without a few requests it would never get warm.
+        // A new instance needs a few requests to warm up, so its share is never zero.
         (age.as_secs_f64() / self.slow_start.as_secs_f64()).clamp(0.05, 1.0)
     }
 }

@@ -17,9 +17,10 @@ use super::failure::Failure;
 use super::starter::Starter;
 use super::upstream::{Instances, Upstream};
 
-/// How often an agent that has not synced checks whether it has.
+/// Interval at which the watch polls for the agent's sync.
 const UNSYNCED_LOOK: Duration = Duration::from_millis(100);
 
+/// The task that updates an upstream's endpoint set and prunes its idle connections.
 pub(super) struct EndpointWatch {
     upstream: Arc<Upstream>,
     cluster: Cluster,
@@ -49,8 +50,8 @@ impl EndpointWatch {
     }
 
     /// Runs until the shutdown, or until the upstream is replaced and its last connection has
-    /// ended: connections have to leave an instance that leaves. A change only wakes it; it then
-    /// reads the current state.
+    /// ended. Until then, open connections must still be closed when their instance leaves. A
+    /// change only wakes the task, which then reads the current state.
     pub(super) async fn run(mut self) {
         let period = self.upstream.config.timeouts.pool_idle / 2;
         let mut prune = interval(period.max(Duration::from_millis(1)));
@@ -63,7 +64,7 @@ impl EndpointWatch {
                 () = sleep(UNSYNCED_LOOK), if !synced => {}
                 _ = prune.tick() => {
                     self.upstream.prune();
-                    // Nobody but this task has it.
+                    // Only this task still holds the upstream.
                     if self.replaced.has_begun() && Arc::strong_count(&self.upstream) == 1 {
                         return;
                     }
@@ -140,8 +141,8 @@ pub(super) fn seen(
     Some(instances)
 }
 
-/// An instance of unknown locality counts as near. Otherwise the first one that has a locality
-/// would get all traffic of its zone.
+/// Returns the distance between this agent and an instance. An unknown locality counts as near.
+/// Otherwise the first instance with a locality would get all traffic of its zone.
 fn distance(own: Option<Locality<'_>>, other: Option<Locality<'_>>) -> Distance {
     let (Some(own), Some(other)) = (own, other) else { return Distance::Near };
     match () {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use crate::net::{BindError, PemError, UnixBindError};
 
+/// Why the upstreams of a config cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]

@@ -20,12 +20,12 @@ use super::socket::{NoHead, Socket, consume, fill, read_head};
 use super::stream::{ReadHalf, WriteHalf};
 use super::upstream::Upstream;
 
-/// How long the proxy waits before it passes on that the client has closed its sending side. Many
-/// servers take that for the end of the client, but busybox' wget and `nc -N`, for example, only
-/// mean that the request is complete.
+/// Delay before a client's half-close is passed on to the instance. Many servers treat a half-close
+/// as a disconnect. But busybox' wget and `nc -N`, for example, only mean that the request is
+/// complete.
 const HALF_CLOSED: Duration = Duration::from_secs(1);
 
-/// The two connections of a request, and what else it needs.
+/// One request, with its connections to the client and to the instance.
 pub(super) struct Exchange<'x, 'b> {
     pub upstream: &'x Upstream,
     pub target: &'x EndpointTarget,
@@ -46,9 +46,9 @@ pub(super) struct End {
     pub status: u16,
     /// The client has received the whole response.
     pub is_complete: bool,
-    /// Its connection can be reused.
+    /// The client's connection can be reused.
     pub keep_alive: bool,
-    /// The client has sent nothing that was not read.
+    /// The proxy has read everything that the client sent.
     pub is_read: bool,
     /// The connection to the instance can be reused.
     pub reusable: bool,
@@ -68,7 +68,7 @@ enum Stopped {
 #[derive(Default)]
 struct Progress {
     is_sent: AtomicBool,
-    /// The client has closed its sending side, and the instance has been told.
+    /// The client has closed its sending side, and the proxy has passed that on to the instance.
     half_closed: AtomicBool,
 }
 
@@ -200,8 +200,8 @@ async fn send(
     pending().await
 }
 
-/// Records what the attempt shows of the instance. A response that the instance cannot serve now is
-/// given up if the request can go to another one.
+/// Records the result of the attempt for the instance's health and latency. A 502, 503 or 504
+/// becomes an error if the request can be retried on another instance.
 fn judge(
     result: Result<Response, Broken>,
     observation: Observation<'_>,
@@ -225,8 +225,8 @@ fn judge(
     }
 }
 
-/// Returns whether the instance is to blame. It may close an idle connection at the moment of the
-/// next request.
+/// Returns whether the failure counts against the instance. An instance may close an idle
+/// connection at the moment of the next request, which is no fault.
 fn is_fault(stage: Stage, is_reused: bool) -> bool {
     match stage {
         Stage::Unsent | Stage::Sent { heard: false } => !is_reused,
@@ -235,7 +235,7 @@ fn is_fault(stage: Stage, is_reused: bool) -> bool {
     }
 }
 
-/// The path of the response, from the instance to the client.
+/// Forwards the response from the instance to the client.
 struct Answer<'x> {
     from: ReadHalf<'x>,
     input: &'x mut BytesMut,
@@ -303,7 +303,7 @@ impl Answer<'_> {
                     return self.to.send(end).await.is_ok();
                 }
                 _ => {
-                    // After an orderly close the client would take the body for complete.
+                    // After an orderly close the client would assume that the body is complete.
                     if response.body == Body::UntilClose {
                         self.to.reset_at_end();
                     }
@@ -315,8 +315,8 @@ impl Answer<'_> {
 }
 
 impl Response {
-    /// Appends the part of the body in `input` to `out`, and returns how many bytes of `input` it
-    /// has.
+    /// Appends the part of the body in `input` to `out`. Returns how many bytes of `input` belong
+    /// to the body.
     fn pass(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, BadChunk> {
         match self.framing {
             Framing::AsItIs => {

@@ -20,6 +20,7 @@ impl fmt::Display for Attempt {
     }
 }
 
+/// Why the proxy responds itself instead of forwarding a request or connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
     /// The agent has never received the state, so it does not know the service's instances.
@@ -28,7 +29,7 @@ pub(super) enum Failure {
     NotHeld,
     /// All instances are critical, or there are none.
     NoInstance,
-    /// All instances handle as many requests as they may.
+    /// All instances are at their limit of concurrent requests.
     Busy,
     /// The request names no service of the catalog.
     UnknownService(String),

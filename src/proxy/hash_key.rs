@@ -7,18 +7,19 @@ use crate::balance::hash;
 
 use super::config::HashOn;
 
+/// The hash by which `ring_hash` picks an instance for a request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct HashKey {
     /// None: any instance will do.
     pub hash: Option<u64>,
-    /// A value of `Set-Cookie` for a client that has no cookie yet. It keeps its instance from the
-    /// first request on.
+    /// A value of `Set-Cookie` for a client that has no cookie yet. The client then stays with the
+    /// instance of its first request.
     pub set_cookie: Option<String>,
 }
 
 impl HashOn {
-    /// `host`: the name of this host's listener. `fields`: returns the values of a header field.
-    /// `fresh`: a random number.
+    /// Returns the hash key of a request. `host`: the name of this host's listener. `fields`:
+    /// returns the values of a header field. `fresh`: a random number.
     pub(super) fn key<'h, F: Iterator<Item = &'h [u8]>>(
         &self,
         client: IpAddr,
@@ -43,8 +44,8 @@ impl HashOn {
     }
 }
 
-/// Returns the hash of a client's address. That of a local client is the same on every host, so
-/// `host` stands for it.
+/// Returns the hash of a client's address. A loopback address is the same on every host, so `host`
+/// is hashed instead.
 pub(super) fn source(client: IpAddr, host: &str) -> u64 {
     match client {
         _ if client.is_loopback() => hash(host.as_bytes()),

@@ -1,6 +1,6 @@
-//! Heads of HTTP/1 messages: hop-by-hop fields, framing (RFC 9110, section 7.6). What concerns a
-//! single connection is taken out, and what a proxy has to say is added. All else goes on as it
-//! came: targets, names of fields with their case, their order.
+//! Parses and rewrites the heads of HTTP/1 messages (RFC 9110, section 7.6). Hop-by-hop fields are
+//! removed, and forwarding fields are added. Everything else is forwarded unchanged: the target,
+//! and the case and order of the fields.
 
 mod fields;
 
@@ -20,7 +20,7 @@ use fields::{Field, Summary, field, fields, write};
 
 pub(super) use fields::lists;
 
-/// What the proxy adds to a request about itself and the client.
+/// Details of this proxy and the client, from which a request's forwarding fields are written.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Hop<'h> {
     /// The client's address.
@@ -50,7 +50,7 @@ pub(super) struct Request {
     /// The client asks for another protocol.
     pub upgrades: bool,
     pub key: HashKey,
-    /// Of the exchange with the instance, if it is traced.
+    /// The span of the exchange with the instance, if the request is traced.
     pub span: Option<Span>,
 }
 
@@ -101,7 +101,7 @@ pub(super) fn request(input: &[u8], hop: &Hop<'_>) -> Result<Option<(usize, Requ
     read.map_err(Failure::Malformed)?.transpose()
 }
 
-/// What a request to a listener for every service asks for.
+/// The destination of a request to a wildcard listener, which serves every service.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Destination {
     pub host: String,

@@ -26,9 +26,9 @@ use super::tcp;
 use super::traced;
 use super::upstream::{Picked, Preference, Upstream};
 
-/// How long a client that has just been answered may send another request once the listener
-/// closes. Its response says that the connection ends. If the connection ended at once, a request
-/// that is on its way would be lost.
+/// Grace period for one more request of a recently served client, once the listener closes. The
+/// response to that request announces the close. Closing at once would lose a request that is in
+/// flight.
 const LAST_REQUEST: Duration = Duration::from_millis(500);
 
 struct Client {
@@ -38,7 +38,7 @@ struct Client {
     timer: Timer,
 }
 
-/// What happens after a request.
+/// The next step of a connection after a request.
 enum Next {
     /// The client may send another one.
     Request,
@@ -112,7 +112,7 @@ impl Client {
             }
         };
         let ends = async {
-            // A busy client never gets past this, so it does not have to watch the listener.
+            // A busy client never gets past this line, so its task need not watch the listener.
             timer.past(|| activity.touched() + most.min(LAST_REQUEST)).await;
             listener.closing.or(timer.past(|| activity.touched() + most)).await;
         };
@@ -176,7 +176,7 @@ impl Client {
         self.read(upstream, |input| head::request(input, &hop)).await
     }
 
-    /// Reads until `parse` finds what it looks for in the head of a request.
+    /// Reads from the client until `parse` returns a result for the head of a request.
     async fn read<T>(
         &mut self,
         upstream: &Upstream,

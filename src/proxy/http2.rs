@@ -1,5 +1,5 @@
-//! Serves one client connection of HTTP/2. Each request, so each gRPC call, goes to an instance of
-//! its own.
+//! Serves one HTTP/2 client connection. Each request, and so each gRPC call, is balanced
+//! separately.
 
 mod forward;
 mod grpc;
@@ -34,17 +34,18 @@ use stream_body::{ReceivedBody, send_body};
 
 pub(super) use pool::Http2Pool;
 
-/// How a client begins that speaks HTTP/2 (RFC 9113, section 3.4). No method of HTTP/1 begins so.
+/// The start of an HTTP/2 client's preface (RFC 9113, section 3.4). No HTTP/1 method begins with
+/// it.
 pub(super) const PREFACE_BEGIN: &[u8] = b"PRI";
 
-/// How much of one body is on its way to a reader that has not taken it yet, in bytes.
+/// The flow-control window of one stream, in bytes.
 const STREAM_WINDOW: u32 = 256 * 1024;
-/// The same for all bodies of a connection: as much as a hundred readers leave.
+/// The flow-control window of a connection: enough for a hundred stalled streams.
 const CONNECTION_WINDOW: u32 = 100 * STREAM_WINDOW;
 
 type Accepted = Result<(Request<RecvStream>, SendResponse<Bytes>), h2::Error>;
 
-/// What all requests of a connection share.
+/// State shared by all requests of a connection.
 struct Session {
     listener: Listener,
     addr: ClientAddr,
@@ -83,7 +84,7 @@ pub(super) async fn serve(listener: &Listener, socket: Socket, addr: ClientAddr)
     let handshake = server::Builder::new()
         .max_header_list_size(u32::try_from(limits::HTTP_HEADERS).unwrap_or(u32::MAX))
         .max_concurrent_streams(limits::HTTP2_STREAMS)
-        // An upload that an instance does not read must not keep the others from going on.
+        // An upload that an instance does not read must not block the other streams.
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .handshake(stream);
@@ -114,7 +115,7 @@ pub(super) async fn serve(listener: &Listener, socket: Socket, addr: ClientAddr)
 }
 
 impl Session {
-    /// Begins to answer what the client has sent. Returns false if it sends nothing more.
+    /// Starts to serve an accepted request. Returns false if the client sends no more requests.
     fn begin(self: &Arc<Session>, accepted: Option<Accepted>) -> bool {
         match accepted {
             Some(Ok((request, client))) => {

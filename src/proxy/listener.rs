@@ -27,7 +27,7 @@ use super::{http1, tcp};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The time for requests to end when the agent stops, before all connections are closed.
 const ENDING: Duration = Duration::from_millis(1500);
-/// The time for their tasks to end then. The agent waits as long as both together.
+/// The time for connection tasks to end after that. The agent waits for the sum of both times.
 const CLOSING: Duration = Duration::from_millis(400);
 
 const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\n\

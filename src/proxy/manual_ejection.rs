@@ -1,4 +1,4 @@
-//! An operator takes an instance out of the upstreams of this agent, and brings it back.
+//! Lets an operator eject an instance from the upstreams of this agent, and readmit it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use super::upstream::Upstream;
 /// An instance, and the upstream that it belongs to.
 type Member = (Arc<Upstream>, Arc<EndpointTarget>);
 
+/// Why an operator's ejection or readmission was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EjectionError {
     #[error("no upstream of this agent has a healthy instance {id:?} of the service {service:?}")]
@@ -19,8 +20,8 @@ pub enum EjectionError {
 }
 
 impl Proxy {
-    /// Sends an instance no new requests for this long. Open ones may end. `service` is an
-    /// upstream's, or `tag.service`. `node`: none for any.
+    /// Ejects an instance: it gets no new requests for `period`, and open requests may finish.
+    /// `service` is an upstream's service, or `tag.service`. `node`: none for any.
     pub fn eject(
         &self,
         (service, id, node): (&str, &str, Option<&str>),
@@ -44,7 +45,7 @@ impl Proxy {
         Ok(())
     }
 
-    /// Sends an ejected instance requests again, whatever the reason of its ejection.
+    /// Ends the ejection of an instance, whatever its reason was.
     pub fn readmit(
         &self,
         (service, id, node): (&str, &str, Option<&str>),

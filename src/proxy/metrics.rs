@@ -20,7 +20,7 @@ pub(super) struct ProxyMetrics {
     endpoints: Family<Labels, Gauge>,
 }
 
-/// The metric families of single instances. An instance that leaves takes its metrics along.
+/// The metric families of single instances. An instance's metrics are removed when it leaves.
 #[derive(Clone)]
 struct InstanceFamilies {
     latency: Family<Labels, Histogram, fn() -> Histogram>,
@@ -33,7 +33,7 @@ pub(super) struct InstanceMetrics {
     latency: Histogram,
     pub errors: Counter,
     pub ejections: Counter,
-    /// What `status` shows of the last minute. Scrapers compute it from the others.
+    /// Statistics of the last minute, for `status`. Scrapers compute them from the other metrics.
     pub recent: RecentRequests,
 }
 

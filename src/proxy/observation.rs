@@ -1,4 +1,4 @@
-//! What a request shows of its instance: latency, errors, silence.
+//! Passive health checking: records the latency, errors and hangs of instances from their requests.
 
 use std::time::{Duration, Instant};
 
@@ -14,13 +14,14 @@ pub(super) struct Observation<'u> {
     has_ended: bool,
 }
 
-/// What a response says about its instance.
+/// The result of a request, as the passive health check counts it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Good,
     /// The instance failed, or takes no more requests now.
     Bad,
-    /// The response has begun, and its end will say. An instance on trial has passed.
+    /// The response has begun, and its end decides the result. An ejected instance has passed its
+    /// trial.
     Open,
 }
 
@@ -41,7 +42,7 @@ impl<'u> Observation<'u> {
         let (now, latency) = (self.upstream.now(), self.begun.elapsed());
         self.target.hear(now);
         self.target.meter.responded(now, latency);
-        // The responses that a hung instance makes up for say nothing about the service.
+        // Late responses of an instance that was hung do not show the service's usual latency.
         if !self.target.health.is_ejected() {
             self.upstream.slowest.record(now, latency);
         }
@@ -85,7 +86,8 @@ impl Drop for Observation<'_> {
 }
 
 impl Upstream {
-    /// Ejects an instance with too many errors in a row, and takes one back that works again.
+    /// Records a result. Ejects an instance after too many errors in a row, and readmits one that
+    /// works again.
     pub(super) fn judge(&self, target: &EndpointTarget, verdict: Verdict) {
         match verdict {
             Verdict::Open if !target.health.is_ejected() => {}

@@ -8,6 +8,7 @@ use crate::model::limits;
 
 use super::stream::Stream;
 
+/// Connection pool of one instance, for HTTP/1 clients.
 #[derive(Default)]
 pub(super) struct Pool {
     idle: Mutex<Idle>,

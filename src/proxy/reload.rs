@@ -34,7 +34,7 @@ pub struct Bound {
     shared: Shared,
 }
 
-/// What all listeners need to be opened.
+/// Resources shared by all listeners.
 #[derive(Clone, Default)]
 pub struct Shared {
     /// The agent's own certificate, for listeners with TLS.
@@ -73,7 +73,7 @@ pub struct Proxy {
 
 /// One upstream and its listener.
 struct Running {
-    /// Where it listens: with the port that the system has chosen, if the config says 0.
+    /// The local address, with the port that the system has chosen if the config says 0.
     listen: Listen,
     listener: Listener,
     /// Stops the watch of its instances.
@@ -158,18 +158,18 @@ impl Proxy {
         self.starter.leaving.has_begun()
     }
 
-    /// Where each upstream listens, in the order of the config.
+    /// Returns the address of each upstream's listener, in the order of the config.
     pub fn listeners(&self) -> Vec<Listen> {
         self.running().iter().map(|one| one.listen.clone()).collect()
     }
 
-    /// Returns what is known of each instance.
+    /// Returns the status of each instance.
     pub fn status(&self) -> Vec<InstanceStatus> {
         let upstreams = self.upstreams().into_iter();
         upstreams.flat_map(|(listen, upstream)| status::instances(&listen, &upstream)).collect()
     }
 
-    /// Returns what is known of each upstream as a whole.
+    /// Returns the totals of each upstream.
     pub fn totals(&self) -> Vec<UpstreamTotal> {
         let upstreams = self.upstreams().into_iter();
         upstreams.map(|(listen, upstream)| status::total(&listen, &upstream)).collect()
@@ -285,14 +285,15 @@ impl Proxy {
         running
     }
 
-    /// Keeps the instances of this agent's own node from now on, though it withdraws them.
+    /// Keeps the instances of this agent's own node in the sets from now on, even after the agent
+    /// deregisters them.
     pub fn keep_instances(&self) {
         self.starter.leaving.begin();
     }
 
-    /// Returns once no client uses the upstreams any more, or their `drain` times have passed. They
-    /// are served meanwhile. Instances that this agent withdraws from now on stay reachable through
-    /// them. A client that `is_expected` may still come.
+    /// Returns once no client uses the upstreams any more, or their `drain` times have passed. The
+    /// upstreams are served meanwhile, including the instances that this agent deregisters. While
+    /// `is_expected` returns true, the upstreams count as used.
     pub async fn drained(&self, is_expected: impl Fn() -> bool) {
         self.keep_instances();
         let begun = Instant::now();
@@ -321,7 +322,7 @@ impl Proxy {
 }
 
 impl Running {
-    /// Returns where the config says to listen.
+    /// Returns the listen address as configured.
     fn configured(&self) -> Listen {
         self.listener.upstream.load().config.listen.clone()
     }

@@ -1,4 +1,4 @@
-//! How long a request waits for an instance before it is sent to another one, or given up.
+//! Timeouts after which a request that waits for its response is retried or fails.
 
 use std::future::pending;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use super::observation::Observation;
 use super::retry::{Broken, Repeatable, Retries, Stage};
 use super::upstream::Upstream;
 
-/// Nearly all responses have begun by then. Only slower requests also wait for failing checks and
-/// for the end of the upstream.
+/// Nearly all responses have begun after this time. Only slower requests also watch for failing
+/// checks and for the end of the upstream.
 const USUAL: Duration = Duration::from_millis(250);
-/// How often a request to a failing instance checks whether there is another one.
+/// Interval at which a request to a failing instance checks for another instance.
 const LOOK: Duration = Duration::from_secs(1);
 /// Longer than any request takes.
 const NO_LIMIT: Duration = Duration::from_secs(86_400 * 365);
 
-/// How long a request waits for its response.
+/// The timeout of one request that waits for its response.
 pub(super) struct ResponseTimeout<'x> {
     pub upstream: &'x Upstream,
     pub target: &'x EndpointTarget,
@@ -27,15 +27,15 @@ pub(super) struct ResponseTimeout<'x> {
     pub observation: &'x Observation<'x>,
     /// There is an instance that was not tried yet.
     pub has_other: bool,
-    /// The response has to begin within the upstream's `timeout`, and silence means a hung
-    /// instance. A gRPC call has a deadline of its own, and a stream may be silent for as long as
-    /// it likes.
+    /// True if the response has to begin within the upstream's `timeout`, and silence means a hung
+    /// instance. False for gRPC: a call has its own deadline, and a stream may be silent
+    /// indefinitely.
     pub has_limit: bool,
 }
 
 impl ResponseTimeout<'_> {
-    /// Returns once waiting is no longer useful. If the request goes to another instance then, that
-    /// is paid for. Otherwise it goes on waiting.
+    /// Returns once the request should stop waiting. If the reason is a retry on another instance,
+    /// the retry is already charged. If no such retry is allowed, the request keeps waiting.
     pub(super) async fn expired(&self, timer: &mut Timer, retries: &mut Retries<'_>) -> Broken {
         let timeouts = &self.upstream.config.timeouts;
         let begun = Instant::now();
@@ -71,7 +71,7 @@ impl ResponseTimeout<'_> {
         }
     }
 
-    /// Returns once a check reports that the instance fails, and there is another one.
+    /// Returns once a check reports that the instance fails, and the set has another instance.
     async fn is_deserted(&self) {
         self.target.failing.begun().await;
         while self.upstream.len() == 0 {
@@ -79,7 +79,8 @@ impl ResponseTimeout<'_> {
         }
     }
 
-    /// Ejects the instance once it counts as hung. Returns if there is another one.
+    /// Ejects the instance once it counts as hung. Then returns, but only if there is another
+    /// instance.
     async fn is_hung(&self) {
         self.observation.hung().await;
         if !self.has_other {

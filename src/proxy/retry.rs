@@ -22,7 +22,7 @@ pub(super) enum Stage {
     SlowAttempt,
     /// No response came, and a check reports that the instance fails.
     Failing,
-    /// No response came, to no client of the instance.
+    /// The instance has responded neither to this request nor to any other for too long.
     Hung,
     /// The instance responded that it cannot serve now: 502, 503 or 504.
     Unavailable,
@@ -38,24 +38,25 @@ pub(super) struct Broken {
     pub reason: String,
 }
 
+/// The retry policy for a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decision {
     Never,
     /// The instance has not processed the request.
     Always,
-    /// Processing the request twice does no harm, but costs as much as two requests.
+    /// Processing the request twice does no harm, but adds load. The retry budget must allow it.
     IfAffordable,
 }
 
 impl Stage {
-    /// Returns whether the attempt was given up for a retry that is already paid for.
+    /// Returns whether the attempt was given up for a retry that is already charged.
     pub(super) fn is_paid(self) -> bool {
         matches!(self, Stage::SlowAttempt | Stage::Failing | Stage::Hung | Stage::Unavailable)
     }
 }
 
-/// `reused`: the connection had been used before. The instance may have closed it as idle at the
-/// moment of the request.
+/// Decides whether a failed attempt may be retried. `reused`: the connection had been used before,
+/// so the instance may have closed it as idle at the moment of the request.
 pub(super) fn decide(stage: Stage, repeatable: Repeatable, reused: bool) -> Decision {
     match stage {
         Stage::Unsent | Stage::Refused => Decision::Always,
@@ -74,19 +75,20 @@ pub(super) fn decide(stage: Stage, repeatable: Repeatable, reused: bool) -> Deci
     }
 }
 
-/// Whether a request may be sent twice.
+/// The idempotency of a request, which decides whether it may be sent twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Repeatable {
     #[default]
     No,
-    /// Sent twice, it has the same effect as once (RFC 9110, section 9.2.2).
+    /// Sending the request twice has the same effect as sending it once (RFC 9110, section 9.2.2).
     Idempotent,
-    /// It has no effect at all.
+    /// The request has no effect at all.
     Safe,
 }
 
 impl Repeatable {
-    /// A body could not be sent again.
+    /// Classifies a request by its method. A request with a body is not repeatable, because the
+    /// body could not be sent again.
     pub(super) fn of(method: &[u8], bodyless: bool) -> Repeatable {
         match method {
             _ if !bodyless => Repeatable::No,
@@ -114,7 +116,8 @@ impl<'b> Retries<'b> {
         self.repeatable
     }
 
-    /// Decides about a failed attempt, and pays for the retry.
+    /// Returns whether a failed attempt is retried. If so, uses up one retry, and charges the retry
+    /// budget where the policy requires it.
     pub(super) fn take(&mut self, stage: Stage, reused: bool, now: Duration) -> bool {
         let paid = self.left > 0
             && match decide(stage, self.repeatable, reused) {
@@ -126,8 +129,8 @@ impl<'b> Retries<'b> {
         paid
     }
 
-    /// Returns why a response is not passed on: the instance cannot serve now, and another one gets
-    /// the request.
+    /// Charges a retry for a 502, 503 or 504 if another instance can take the request. Returns the
+    /// failure that then replaces the response.
     pub(super) fn replace_response(
         &mut self,
         status: u16,

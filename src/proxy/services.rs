@@ -1,5 +1,5 @@
-//! The upstreams of a listener for every service. Each one starts with the first request that names
-//! its service.
+//! The upstreams of a wildcard listener, which serves every service. Each upstream starts with the
+//! first request that names its service.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,6 +15,7 @@ use super::upstream::Upstream;
 /// An upstream that no request has used for this long is stopped.
 const UNUSED: Duration = Duration::from_secs(600);
 
+/// The upstreams that a wildcard listener has started on demand.
 pub(super) struct ServiceUpstreams {
     starter: Starter,
     listen: Listen,

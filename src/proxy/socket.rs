@@ -18,9 +18,10 @@ use super::stream::Stream;
 
 /// The size of a read, in bytes.
 const PIECE: usize = 16 * 1024;
-/// The same while a large body streams through, which saves most of its system calls.
+/// The size of a read while a large body streams through, which saves most system calls.
 const LARGE_PIECE: usize = 128 * 1024;
 
+/// A stream with the bytes that were read from it and not consumed yet.
 pub(super) struct Socket {
     pub stream: Stream,
     pub input: BytesMut,
@@ -85,7 +86,7 @@ pub(super) async fn fill<R: AsyncRead + Unpin>(
     .await
 }
 
-/// Removes a piece of a body that was passed on. After a large one, makes room for a larger one.
+/// Removes a forwarded piece of a body from the buffer. After a large piece, grows the buffer.
 pub(super) fn consume(input: &mut BytesMut, used: usize) {
     input.advance(used);
     if used >= PIECE {

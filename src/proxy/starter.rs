@@ -13,7 +13,7 @@ use super::endpoint_watch::{self, EndpointWatch};
 use super::metrics::ProxyMetrics;
 use super::upstream::Upstream;
 
-/// What all upstreams of an agent share.
+/// Starts and stops upstreams, with the state that all upstreams of an agent share.
 #[derive(Clone)]
 pub(super) struct Starter {
     pub cluster: Cluster,

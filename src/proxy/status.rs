@@ -1,4 +1,4 @@
-//! What the balancer knows of each instance, for operators.
+//! The status of upstreams and their instances, for operators.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -23,27 +23,29 @@ pub struct InstanceStatus {
     pub instance: Option<Observed>,
 }
 
+/// An instance with the load and errors that the proxy has observed.
 #[derive(Debug, Clone, Serialize)]
 pub struct Observed {
     pub node: String,
     pub id: String,
     pub address: String,
     pub weight: u16,
-    /// Requests, or connections over TCP, that it handles now.
+    /// Requests, or connections over TCP, that the instance handles now.
     pub active: u32,
     /// Smoothed, in milliseconds.
     pub latency_ms: f64,
     pub errors: u64,
     pub ejections: u64,
-    /// Why it was ejected last; empty if it never was.
+    /// The reason of the last ejection; empty if there was none.
     pub reason: String,
-    /// When it gets requests again (RFC 3339, UTC). None: it gets them, or its trial is due.
+    /// The end of the ejection (RFC 3339, UTC). None: the instance is not ejected, or its trial is
+    /// due.
     pub ejected_until: Option<String>,
     #[serde(flatten)]
     pub recent: Recent,
 }
 
-/// The last minute.
+/// Statistics of the last minute.
 #[derive(Debug, Clone, Serialize)]
 pub struct Recent {
     /// Responses, or connections over TCP, per second.
@@ -133,7 +135,7 @@ pub(super) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<InstanceSta
     rows.collect()
 }
 
-/// Returns the time after this period, in seconds.
+/// Returns the timestamp at the end of this period, with a precision of seconds.
 fn date(period: Duration) -> String {
     humantime::format_rfc3339_seconds(SystemTime::now() + period).to_string()
 }

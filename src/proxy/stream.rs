@@ -8,19 +8,21 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpStream, UnixStream, tcp, unix};
 use tokio_rustls::TlsStream;
 
+/// A connection to a client or an instance.
 pub(super) enum Stream {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// The two directions of a [`Stream`], for two futures of one task.
+/// The receiving direction of a [`Stream`]. Two futures of one task use the two directions.
 pub(super) enum ReadHalf<'s> {
     Tcp(tcp::ReadHalf<'s>),
     Unix(unix::ReadHalf<'s>),
     Tls(tokio::io::ReadHalf<&'s mut TlsStream<TcpStream>>),
 }
 
+/// The sending direction of a [`Stream`].
 pub(super) enum WriteHalf<'s> {
     Tcp(tcp::WriteHalf<'s>),
     Unix(unix::WriteHalf<'s>),
@@ -51,8 +53,8 @@ impl Stream {
         self.flush().await
     }
 
-    /// Has the connection end with a reset, which no client takes for an orderly end. Over TLS an
-    /// end without a closing message says the same; a unix socket knows no reset.
+    /// Makes the connection end with a reset, which no client mistakes for an orderly close. Over
+    /// TLS, a missing `close_notify` has the same meaning. A unix socket has no reset.
     pub(super) fn reset_at_end(&self) {
         if let Stream::Tcp(stream) = self {
             // Without the option the client sees an orderly close.

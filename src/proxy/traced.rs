@@ -1,5 +1,5 @@
-//! A span for each HTTP request that goes to an instance, and the header that tells the instance of
-//! it. Without tracing, and for a trace that the collector does not get, the header stays as it is.
+//! Tracing of HTTP requests: a span for each forwarded request, and its `traceparent` header. The
+//! header stays unchanged without tracing, and for a trace that the collector does not get.
 
 use http::{HeaderValue, Request};
 
@@ -27,7 +27,7 @@ pub(super) fn begin(tracer: &Tracer, service: &str, head: &mut Vec<u8>) -> Optio
     Some(span)
 }
 
-/// The same for HTTP/2.
+/// Begins the span of an HTTP/2 request, and puts it into the request's headers.
 pub(super) fn begin_http2<B>(
     tracer: &Tracer,
     service: &str,
@@ -51,7 +51,7 @@ fn begin_span(tracer: &Tracer, service: &str, method: &str, parent: Option<&str>
     Some(span)
 }
 
-/// Returns where the value of the header is in a head, without the space before it.
+/// Returns the position of the `traceparent` value in a head, without the space before it.
 fn traceparent(head: &[u8]) -> Option<(usize, usize)> {
     let mut at = 0;
     for line in head.split_inclusive(|byte| *byte == b'\n') {

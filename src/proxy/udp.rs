@@ -22,7 +22,7 @@ use super::upstream::{Preference, Upstream};
 
 /// The largest datagram, in bytes.
 const LARGEST: usize = 65_535;
-/// The datagrams of a client that wait for its instance. More are dropped, as the network does.
+/// Maximum number of queued datagrams per client. More are dropped, as the network would do.
 const WAITING: usize = 64;
 
 /// A client, and the instance that its datagrams go to.
@@ -49,7 +49,7 @@ pub(super) async fn run(listener: Listener, socket: UdpSocket) {
             }
             received = socket.recv_from(&mut datagram) => received,
         };
-        // An error belongs to a response that a client did not want any more.
+        // An error concerns an earlier response whose client has closed its socket.
         let Ok((length, client)) = received else { continue };
         let mut datagram = datagram.get(..length).unwrap_or_default().to_vec();
         if let Some(session) = clients.get(&client) {
@@ -116,7 +116,7 @@ impl Session {
                 }
                 received = instance.recv(&mut response) => {
                     let response = response.get(..received?).unwrap_or_default();
-                    // The client may have closed its socket. The instance is well all the same.
+                    // The client may have closed its socket, which is no fault of the instance.
                     let _ = self.listener.send_to(response, self.client).await;
                 }
             }

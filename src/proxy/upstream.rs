@@ -20,12 +20,13 @@ use super::failure::Failure;
 use super::metrics::UpstreamMetrics;
 use super::retry::Repeatable;
 
-/// How often a client that came too early checks whether there is an instance.
+/// Interval at which a client that connects during the agent's start checks for an instance.
 const EARLY_LOOK: Duration = Duration::from_millis(20);
-/// How long after its start an agent may not know of healthy instances. Above all its own ones are
-/// critical until the cluster has heard from the agent again.
+/// Time after the start in which healthy instances may be missing. In particular, the agent's own
+/// instances are critical until the cluster has heard from the agent again.
 const SETTLING: Duration = Duration::from_secs(3);
 
+/// A running upstream: the set of its instances, and the state of the load balancer.
 pub(super) struct Upstream {
     pub config: config::UpstreamConfig,
     pub label: String,
@@ -44,7 +45,7 @@ pub(super) struct Upstream {
     epoch: Instant,
 }
 
-/// What an empty set means.
+/// Flags that explain an empty set.
 #[derive(Default)]
 struct SetFlags {
     /// The set has had an instance.
@@ -53,18 +54,18 @@ struct SetFlags {
     denied: AtomicBool,
 }
 
-/// The requests that wait until an instance handles fewer.
+/// The requests that wait because all instances are at their limit of concurrent requests.
 #[derive(Default)]
 struct Pending {
     count: AtomicUsize,
-    /// Wakes one of them.
+    /// Wakes one waiting request.
     freed: Arc<Notify>,
 }
 
-/// One of them, until it is dropped: clients cancel requests at any time.
+/// Counts a request as waiting until dropped: clients cancel requests at any time.
 struct WaitingRequest<'p> {
     pending: &'p Pending,
-    /// The number of those before it.
+    /// The number of requests that were already waiting.
     position: usize,
 }
 
@@ -87,14 +88,14 @@ pub(super) struct Instances {
     pub endpoints: Vec<(Distance, Endpoint)>,
     /// The number of instances at each distance, the unhealthy ones too.
     pub registered: [usize; 3],
-    /// There are none because this agent may not read the service.
+    /// True if the set is empty because this agent may not read the service.
     pub is_denied: bool,
 }
 
-/// What a request says about its instance.
+/// The properties of a request that influence which instance is picked.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Preference {
-    /// The hash that `ring_hash` follows.
+    /// The hash key for `ring_hash`.
     pub key: Option<u64>,
     pub repeatable: Repeatable,
 }
@@ -233,7 +234,7 @@ impl Upstream {
         };
         let (key, mut rng) = (preference.key, rand::rng());
         let picked = set.pick(now, key, &mut rng, is_sound);
-        // A doubtful instance is better than none.
+        // An ejected instance is better than none.
         let Some(choice) = picked.or_else(|| set.pick(now, key, &mut rng, is_free)) else {
             let all_tried = !set.members().any(is_fresh);
             return all_tried.then_some(Ok(None));
@@ -246,8 +247,8 @@ impl Upstream {
         })))
     }
 
-    /// Takes an instance out for a while because its requests fail, unless too many are out
-    /// already.
+    /// Ejects an instance for a while because its requests fail, unless too many instances are
+    /// ejected already.
     pub(super) fn eject(&self, target: &EndpointTarget, reason: &str) {
         let set = self.set.load();
         let Some(set) = set.as_ref() else { return };
@@ -289,7 +290,7 @@ impl Upstream {
                 target.failing.begin();
             }
         }
-        // Those that are there from the beginning need no slow start.
+        // The instances of the first set need no slow start.
         let joined = if old.is_empty() { Duration::ZERO } else { self.now() };
         let slow_start = self.config.slow_start;
         let choices = instances.endpoints.iter().zip(kept).map(|((distance, endpoint), kept)| {

@@ -1,4 +1,4 @@
-//! What a template has read, and so depends on.
+//! The dependencies of a template: the keys, services and nodes that it has read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,7 +25,8 @@ pub enum Dependency {
     Nodes,
 }
 
-/// What the functions of one rendering share: the data they may read, and what they have read.
+/// State shared by the functions of one rendering: the data they may read, and their recorded
+/// reads.
 pub(super) struct Session {
     pub(super) state: Arc<State>,
     pub(super) environment: Arc<BTreeMap<String, String>>,
@@ -33,6 +34,7 @@ pub(super) struct Session {
     seen: Mutex<Seen>,
 }
 
+/// The reads and the missing keys of one rendering.
 #[derive(Default)]
 pub(super) struct Seen {
     pub(super) reads: BTreeSet<Dependency>,
@@ -80,14 +82,14 @@ impl Session {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a read before it happens. An agent with policies gets keys only once something
-    /// follows them: the template waits until they have arrived.
+    /// Records a read before it happens. An agent with policies replicates keys only once something
+    /// subscribes to them, so the template waits until they have arrived.
     pub(super) fn read(&self, read: Dependency) -> Result<(), ReadRejected> {
         let held = match &read {
             Dependency::Key(key) => self.holds(key, KeyRange::one),
             Dependency::Prefix(prefix) => self.holds(prefix, |prefix| KeyRange::prefix(&prefix)),
             Dependency::Service(name) => self.state.require_service(name.as_str()),
-            // Lists have what the policies allow, as Consul's have what a token allows.
+            // Lists are filtered by the policies, as Consul filters them by the token.
             Dependency::Services | Dependency::Nodes => Ok(()),
         };
         let mut seen = self.seen();

@@ -19,7 +19,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// `source` is the template's whole text.
+    /// Returns the place of a line. `source` is the template's whole text.
     pub(super) fn of(name: &str, source: &str, line: Option<usize>) -> Place {
         let text = line.and_then(|line| source.lines().nth(line.saturating_sub(1)));
         let source = text.map(|text| text.trim().to_owned());
@@ -37,6 +37,7 @@ impl fmt::Display for Place {
     }
 }
 
+/// Why a template cannot be compiled or rendered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The template is invalid and can never be rendered.
@@ -52,7 +53,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// `source` is the template's whole text.
+    /// Converts an error of the Jinja engine. `source` is the template's whole text.
     pub(super) fn from_engine(name: &str, source: &str, error: &minijinja::Error) -> Error {
         // An error inside a macro or a block is wrapped by one for the caller. The innermost error
         // has the line that needs a fix.

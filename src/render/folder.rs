@@ -21,6 +21,7 @@ enum Entry {
     Folder(Arc<Folder>),
 }
 
+/// Why keys cannot be represented as nested maps.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NestingError {
     #[error(

@@ -201,7 +201,7 @@ fn explode(session: &Session, engine: &Engine, prefix: &str) -> Result<Value, Er
     Ok(Value::from_object(keys))
 }
 
-/// Lets the template wait if there are no keys, but `required=true`.
+/// Makes the template wait if there are no keys and `required=true`.
 fn required(
     session: &Session,
     prefix: &str,

@@ -1,4 +1,4 @@
-//! What a template may read of the machine that renders it.
+//! The interface through which templates read from the machine that renders them.
 
 use std::net::IpAddr;
 use std::time::Duration;

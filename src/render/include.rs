@@ -9,15 +9,15 @@ use minijinja::{Environment, Error, ErrorKind, Template, Value};
 use super::dependencies::Session;
 use super::whitespace;
 
-/// The start of the name of a template that is no file.
+/// The name prefix of an inline template, which has no file.
 pub const INLINE: &str = "contents for ";
 
 pub(super) fn install(engine: &mut Environment<'static>) {
     engine.set_path_join_callback(path);
 }
 
-/// Returns the path of a file that `parent` includes. It is relative to the directory of `parent`.
-/// For a template that is no file this is the working directory.
+/// Returns the path of a file that `parent` includes, relative to the directory of `parent`. For an
+/// inline template, that is the working directory.
 fn path<'a>(name: &'a str, parent: &str) -> Cow<'a, str> {
     match parent.rsplit_once('/') {
         Some((directory, _)) if !name.starts_with('/') && !parent.starts_with(INLINE) => {

@@ -9,21 +9,22 @@ pub enum Engine {
     Jinja,
     /// Go's `text/template` with consul-template's functions.
     ConsulTemplate,
-    /// Jinja if the text is Jinja's only: the first release read files of every name as Jinja.
+    /// Jinja if the text is valid Jinja, and has `{%` or is no valid Go template. The first release
+    /// read every file as Jinja, whatever its name.
     ConsulTemplateOrJinja,
-    /// Go's `text/template` with confd's functions. `prefix` stands before every key that a
+    /// Go's `text/template` with confd's functions. `prefix` is prepended to every key that a
     /// template names.
     Confd { prefix: String },
 }
 
-/// The signs around an action of Go's `text/template`.
+/// The delimiters around an action of Go's `text/template`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delimiters {
     pub left: String,
     pub right: String,
 }
 
-/// How a template is read.
+/// The language and the delimiters of a template.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Syntax {
     pub engine: Engine,
@@ -31,7 +32,7 @@ pub struct Syntax {
 }
 
 impl Engine {
-    /// Returns the engine that a file's name asks for.
+    /// Returns the engine that a file's name implies.
     pub fn of_file(path: &Path) -> Engine {
         match path.extension().and_then(|extension| extension.to_str()) {
             Some("ctmpl") => Engine::ConsulTemplate,

@@ -29,7 +29,7 @@ pub struct Template {
     source: String,
     syntax: Syntax,
     engine: Environment<'static>,
-    /// The template, if it isn't Jinja's: then `engine` has none.
+    /// The parsed template if it is a Go template. `engine` then has no template.
     go: Option<Arc<GoTemplate>>,
 }
 
@@ -41,6 +41,7 @@ pub struct Rendering {
     pub reads: BTreeSet<Dependency>,
 }
 
+/// The text of a rendering, or the reason why there is none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     Text(String),
@@ -147,8 +148,8 @@ impl Template {
         engine
     }
 
-    /// Renders the template. `env` reads from `environment`. What is read from `host` isn't among
-    /// the reads of the result: the host itself knows it.
+    /// Renders the template. `env` reads from `environment`. Reads from `host` aren't among the
+    /// reads of the result, because the host records them itself.
     pub fn render(
         &self,
         state: &Arc<State>,

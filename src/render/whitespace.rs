@@ -13,7 +13,7 @@ enum Piece<'a> {
     Text(&'a str),
 }
 
-/// The signs with which an author controls the white space beside a tag.
+/// The characters with which an author controls the white space beside a tag.
 const MARKS: [char; 2] = ['-', '+'];
 
 /// Prepares a template for an engine that drops the newline after every tag (`trim_blocks`). That
@@ -66,7 +66,7 @@ fn prepare_line(line: &[Piece<'_>], prepared: &mut String) {
 }
 
 impl Piece<'_> {
-    /// Returns whether the piece is blank, or a tag without signs of its author.
+    /// Returns whether the piece is blank, or a tag without explicit white space control.
     fn leaves_nothing(&self) -> bool {
         match self {
             Piece::Tag(tag) => {

@@ -1,4 +1,4 @@
-//! Guards keep a good file against a text that an outage has made.
+//! Guards keep a good file when an outage produces a bad text.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};

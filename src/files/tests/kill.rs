@@ -40,7 +40,7 @@ fn write(directory: &Path, n: usize) {
     reload.settle();
 }
 
-/// What the process does. Looking for a file that is not there marks the log.
+/// The work of the child process. A lookup of a missing file leaves a mark in strace's log.
 fn write_all(directory: &Path) {
     // The main thread makes a few system calls, too. strace counts the calls of each thread, and
     // those that count here come after more of them than the main thread ever makes.

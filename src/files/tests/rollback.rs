@@ -57,7 +57,7 @@ async fn a_restart_before_the_reload_does_not_lose_the_old_text() {
     world.put("k", "good").await;
     world.start(vec![template(&world)], vec![]);
     until("the first reload", || world.names_in(".") == ["log", "out"]).await;
-    // What a crash leaves between the write and the reload.
+    // The files that a crash between the write and the reload leaves.
     world.stop().await;
     world.write("out", "bad");
     world.write(".out.remora-reload", "");

@@ -1,11 +1,11 @@
-//! The header fields that a proxy has to know.
+//! The header fields that a proxy interprets.
 
 use httparse::{EMPTY_HEADER, Error, Header, Status};
 
 /// Most heads have fewer fields than this. Others need an allocation.
 const FEW: usize = 48;
 
-/// What a header field means to a proxy.
+/// The role of a header field for a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Field {
     Any,
@@ -52,7 +52,7 @@ fn is<const N: usize>(name: &str, lower_case: &[u8; N]) -> bool {
     name == *lower_case
 }
 
-/// What the header fields say about the connection and the body.
+/// A summary of the header fields that concern the connection and the body's framing.
 #[derive(Debug, Default)]
 pub(super) struct Summary<'h> {
     pub hosts: usize,

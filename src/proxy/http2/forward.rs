@@ -178,7 +178,7 @@ impl Session {
     }
 }
 
-/// One attempt to have a request answered.
+/// One attempt to forward a request to an instance.
 struct Call<'c> {
     upstream: &'c Upstream,
     picked: &'c Picked,
@@ -323,8 +323,8 @@ fn host<B>(request: &Request<B>) -> Option<String> {
     authority.or_else(header).map(str::to_owned)
 }
 
-/// Returns the target for the connection to the instance. HTTP/2 has scheme and host in it, and
-/// some servers refuse the scheme of another connection.
+/// Returns the request target for the instance. In HTTP/2 the target includes scheme and host, and
+/// some servers reject a scheme that does not match the connection.
 fn target(uri: &Uri, headers: &mut HeaderMap, upstream: &Upstream) -> Uri {
     let host = headers.remove(HOST);
     let host = host.as_ref().and_then(|host| host.to_str().ok());

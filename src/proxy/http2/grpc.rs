@@ -1,4 +1,4 @@
-//! What the proxy knows of gRPC: its status codes, and how a failure is told.
+//! Support for gRPC: status codes, and failures of the proxy as gRPC responses.
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
@@ -14,7 +14,7 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     kind.starts_with(b"application/grpc")
 }
 
-/// Returns what a status says about the instance.
+/// Classifies a gRPC status for the passive health check.
 pub(super) fn verdict(status: &str) -> Verdict {
     match status {
         "UNAVAILABLE" | "RESOURCE_EXHAUSTED" => Verdict::Bad,
@@ -40,7 +40,7 @@ pub(super) fn failure(failure: &Failure, text: &str) -> (Response<ResponseBody>,
     (response, GRPC_CODES.get(usize::from(code)).copied().unwrap_or_default())
 }
 
-/// Returns the text as `grpc-message` has it: percent-encoded.
+/// Percent-encodes a text for `grpc-message`.
 fn escape(text: &str) -> String {
     let mut escaped = String::new();
     for byte in text.bytes() {

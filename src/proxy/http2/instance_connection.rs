@@ -34,10 +34,10 @@ pub(super) type Http2Sender = client::SendRequest<Bytes>;
 const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The type of a SETTINGS frame, with which every server begins.
 const SETTINGS: u8 = 4;
-/// The time for an instance to respond to that. Every server does so at once.
+/// Time for an instance to respond to the preface. Every server does so at once.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What an instance speaks.
+/// The HTTP version of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Version {
     Http1,
@@ -60,19 +60,19 @@ impl Stream {
     }
 }
 
-/// Finds out what an instance speaks. The connection is of no use afterwards.
+/// Detects the HTTP version of an instance. The connection cannot be used afterwards.
 pub(super) async fn detect_version(mut stream: Stream) -> io::Result<Version> {
     let asking = async {
         stream.write_all(HELLO).await?;
         let mut frame = [0; 9];
-        // An instance that says nothing may not be up yet behind its port.
+        // A silent instance may still be starting behind its port.
         stream.read_exact(&mut frame).await?;
         Ok(if frame[3] == SETTINGS { Version::Http2 } else { Version::Http1 })
     };
     timeout(HELLO_TIMEOUT, asking).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Begins a connection. Its task ends when the last sender is dropped.
+/// Performs the HTTP handshake. The connection's task ends when the last sender is dropped.
 pub(super) async fn open(stream: Stream, version: Version) -> Result<Sender, String> {
     Ok(match version {
         Version::Http1 => {
@@ -172,7 +172,7 @@ async fn send_http2(
     Ok(Response::from_parts(head, body))
 }
 
-/// Returns how far a request had come whose stream has ended with this error.
+/// Returns the stage of a request whose stream has ended with this error.
 fn stage(error: &h2::Error) -> Stage {
     match error.reason() {
         // Streams that the server has processed outlive its GOAWAY (RFC 9113, section 6.8).

@@ -15,6 +15,7 @@ use super::instance_connection::{
 /// Most requests at a time on one connection. An instance may allow fewer.
 const STREAMS: usize = 100;
 
+/// Connection pool of one instance, for the requests of HTTP/2 clients.
 #[derive(Default)]
 pub(in crate::proxy) struct Http2Pool {
     state: Mutex<State>,
@@ -24,7 +25,7 @@ pub(in crate::proxy) struct Http2Pool {
 
 #[derive(Default)]
 struct State {
-    /// What the instance speaks, once that is known.
+    /// The instance's HTTP version, once it is known.
     version: Option<Version>,
     connections: Vec<Connection>,
     /// Idle connections to an instance that speaks HTTP/1 only.
@@ -134,14 +135,14 @@ impl Http2Pool {
         }
     }
 
-    /// Takes no more requests for a connection that the instance is about to close.
+    /// Removes a connection that the instance is about to close from the pool.
     pub(super) fn drop_connection(&self, sender: &Sender) {
         if let Sender::Http2(_, streams) = sender {
             self.state().connections.retain(|open| !Arc::ptr_eq(&open.streams, streams));
         }
     }
 
-    /// Forgets the connections, and what the instance speaks: a request had no response.
+    /// Forgets the connections and the instance's HTTP version, after a request without a response.
     pub(super) fn forget(&self) {
         let mut state = self.state();
         state.version = None;

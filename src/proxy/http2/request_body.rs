@@ -1,4 +1,4 @@
-//! The body of a request as it goes to an instance, and to another one if that refuses the request.
+//! The body of a request to an instance, buffered so that a retry can send it again.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -17,19 +17,19 @@ use crate::proxy::idle_timeout::IdleTimeout;
 
 use super::stream_body::{BoxError, ReceivedBody};
 
-/// How much of a body is kept until the response begins, in bytes. Few messages of gRPC are larger.
+/// Size limit of the buffer for retries, in bytes. Few gRPC messages are larger.
 const KEPT: usize = 64 * 1024;
-/// How long the rest of a body is read that no instance wants.
+/// Time limit for draining the rest of a body that no instance reads.
 const REST: Duration = Duration::from_secs(1);
 
-/// A client's body. What has been read of it is kept until the response begins.
+/// A client's request body. The part that was read is buffered until the response begins.
 #[derive(Clone)]
 pub(super) struct Upload(Arc<Mutex<State>>);
 
 struct State {
-    /// None only while this is dropped.
+    /// None only during the drop.
     client: Option<ReceivedBody>,
-    /// None: the body can only go on where it is.
+    /// The buffer for retries. None: the body cannot be sent again.
     kept: Option<Vec<Part>>,
     kept_bytes: usize,
     /// The number of the attempt that may read.
@@ -74,7 +74,7 @@ impl Upload {
         self.state().kept.is_some()
     }
 
-    /// Keeps nothing from now on: the response has begun.
+    /// Drops the buffer for retries, because the response has begun.
     pub(super) fn release(&self) {
         self.state().kept = None;
     }
@@ -98,8 +98,8 @@ impl State {
 }
 
 impl Drop for State {
-    /// Reads the rest of a body that no instance wants. Otherwise its stream would be reset, and
-    /// some clients lose the response then: curl 7.88 does.
+    /// Drains the rest of a body that no instance reads. Otherwise its stream would be reset, and
+    /// some clients, such as curl 7.88, would lose the response.
     fn drop(&mut self) {
         if let Some(mut client) = self.client.take().filter(|client| !client.is_end_stream())
             && let Ok(runtime) = Handle::try_current()
@@ -117,7 +117,7 @@ pub(super) struct RequestBody {
     /// None: the request has no body.
     upload: Option<Upload>,
     attempt: usize,
-    /// What earlier attempts have read.
+    /// The parts that earlier attempts have read, which are sent first.
     read: VecDeque<Part>,
     /// Its last frame counts as a sign of progress.
     activity: Arc<IdleTimeout>,

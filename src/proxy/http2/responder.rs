@@ -11,7 +11,7 @@ use http::{HeaderMap, Response, StatusCode};
 
 use super::remove_hop_by_hop;
 
-/// Clones respond to the same request.
+/// Sends the responses to one request. Clones respond to the same request.
 #[derive(Clone)]
 pub(super) struct Responder(Arc<Mutex<Option<SendResponse<Bytes>>>>);
 
@@ -20,7 +20,7 @@ impl Responder {
         Responder(Arc::new(Mutex::new(Some(client))))
     }
 
-    /// None: the final response has begun.
+    /// Locks the stream to the client, which is none once the final response has begun.
     fn client(&self) -> MutexGuard<'_, Option<SendResponse<Bytes>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

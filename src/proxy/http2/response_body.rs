@@ -22,7 +22,7 @@ use super::stream_body::{BoxError, ReceivedBody};
 pub(super) enum ResponseBody {
     #[default]
     Empty,
-    /// Of the proxy itself.
+    /// A text from the proxy itself.
     Text(Bytes),
     Forwarded(Box<Forwarded>),
 }
@@ -40,7 +40,7 @@ pub(super) struct Forwarded {
     pub connection: Option<Sender>,
     /// The body has been read to its end.
     pub is_complete: bool,
-    /// Of the request, until the body ends.
+    /// The span of the request, which ends with the body.
     pub span: Option<Span>,
 }
 

@@ -10,6 +10,7 @@ use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, header};
 use http_body::{Body, Frame, SizeHint};
 
+/// An error of a body from either HTTP version.
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The body that a peer sends.
@@ -21,7 +22,7 @@ pub(super) struct ReceivedBody {
 }
 
 impl ReceivedBody {
-    /// `headers`: those of the request or response that the body belongs to.
+    /// Wraps a stream. `headers`: those of the request or response that the body belongs to.
     pub(super) fn new(stream: RecvStream, headers: &HeaderMap) -> ReceivedBody {
         let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok());
         let left =
@@ -66,8 +67,8 @@ impl Body for ReceivedBody {
     }
 }
 
-/// Returns how the body ends whose stream was reset. A server that has responded early resets the
-/// rest of the request without an error (RFC 9113, section 8.1).
+/// Returns the last item of a body whose stream was reset. A server that has responded early resets
+/// the rest of the request without an error (RFC 9113, section 8.1).
 fn failed(error: h2::Error) -> Option<Result<Frame<Bytes>, h2::Error>> {
     (error.reason() != Some(Reason::NO_ERROR)).then_some(Err(error))
 }
@@ -128,7 +129,8 @@ async fn has_capacity(stream: &mut SendStream<Bytes>) -> bool {
     true
 }
 
-/// Returns why a stream ends whose body has failed: for the same reason as the stream behind it.
+/// Returns the reset code for a stream whose body has failed: the code of the stream that the body
+/// came from.
 fn reason(error: &BoxError) -> Reason {
     let cause = error.downcast_ref::<h2::Error>().and_then(h2::Error::reason);
     cause.unwrap_or(Reason::INTERNAL_ERROR)

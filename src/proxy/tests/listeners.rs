@@ -89,7 +89,7 @@ async fn one_listener_serves_every_service_by_name() {
     for (line, host, name) in [
         ("/", "web", "web"),
         ("/", "db.service.remora", "db"),
-        // As a client sends it that has `http_proxy` set.
+        // The request of a client that has `http_proxy` set.
         ("http://web.service.consul/a", "web.service.consul", "web"),
     ] {
         let request = format!("GET {line} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");

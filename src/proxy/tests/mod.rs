@@ -34,7 +34,7 @@ use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// The ends of a connection that nobody looks at.
+/// Client addresses for tests that ignore them.
 const NOBODY: connect::ClientAddr = {
     let addr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
     connect::ClientAddr { client: addr, listener: addr }

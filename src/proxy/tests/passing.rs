@@ -1,4 +1,4 @@
-//! What is passed on between clients and instances, byte by byte.
+//! Forwarding between clients and instances, compared byte by byte.
 
 use super::*;
 

@@ -73,7 +73,7 @@ async fn a_client_leaves_an_instance_that_is_gone() {
     harness.register("two", "127.0.0.1", apps[1].0.port(), 1).await;
     harness.remove("one").await;
     eventually("the other responds", async || soon(ask(&client, "!")).await == "two!").await;
-    // Its socket is closed, which the system tells whoever sends there.
+    // The instance's socket is closed, which the kernel reports to senders.
     harness.register("one", "127.0.0.1", apps[0].0.port(), 1).await;
     apps[1].1.abort();
     eventually("the first responds", async || soon(ask(&client, "!")).await == "one!").await;

@@ -7,6 +7,7 @@ use minijinja::{Error, ErrorKind, Value};
 
 use crate::model::limits;
 
+/// A format without nesting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Style {
     /// `DB_HOST=…`, as shells, systemd and Docker Compose read it.

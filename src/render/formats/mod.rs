@@ -67,8 +67,8 @@ fn to_toml(value: &Value) -> Result<String, Error> {
     Ok(without_last_newline(toml))
 }
 
-/// The line break after a value is the template's. Only one is removed: others belong to a text at
-/// the end of the value.
+/// Removes one trailing newline, since the template supplies its own. Further newlines belong to a
+/// text at the end of the value.
 fn without_last_newline(mut text: String) -> String {
     if text.ends_with('\n') {
         text.pop();

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-/// How a file holds the keys below a prefix.
+/// The format of a file that holds the keys below a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
@@ -16,7 +16,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Returns the format that a file's ending stands for.
+    /// Returns the format for a file's extension.
     pub fn of(file: &Path) -> Option<Format> {
         let name = file.file_name()?.to_str()?;
         let (_, ending) = name.rsplit_once('.')?;

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use super::machine::{Machine, Stop};
 use super::value::Value;
 
+/// The result of comparing two values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     Less,

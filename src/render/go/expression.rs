@@ -31,7 +31,7 @@ impl<'t> Machine<'t> {
         Ok(value)
     }
 
-    /// `last` is the result of the command before.
+    /// Evaluates one command of a pipeline. `last` is the result of the previous command.
     fn command(
         &mut self,
         frame: &mut Frame,
@@ -234,7 +234,7 @@ impl<'t> Machine<'t> {
     }
 }
 
-/// Returns a number where any type is allowed.
+/// Converts a number literal for a place that accepts any type.
 fn untyped(number: &Number) -> Result<Value, Stop> {
     match (number.is_float, number.float, number.int) {
         (true, Some(float), _) => Ok(Value::Float(float)),
@@ -243,7 +243,7 @@ fn untyped(number: &Number) -> Result<Value, Stop> {
     }
 }
 
-/// Returns a number as a parameter of type `kind` needs it.
+/// Converts a number literal for a parameter of type `kind`.
 fn typed(number: &Number, kind: Type) -> Result<Value, String> {
     let value = match kind {
         Type::Int => number.int.map(Value::Int),

@@ -9,6 +9,7 @@ use super::time::RFC3339_NANO;
 use super::types::ANY_MAP;
 use super::value::{Key, Value};
 
+/// Options of the JSON encoder.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Style {
     /// Writes each item on a line of its own.

@@ -1,4 +1,4 @@
-//! Splits a template into its text and the words of its actions.
+//! Lexer for Go templates: splits a template into text and actions, and actions into tokens.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use crate::render::syntax::Delimiters;
 use super::literal;
 use super::syntax::Number;
 
+/// The kind and value of a token.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Word {
     /// A keyword or a function.
@@ -28,19 +29,22 @@ pub(super) enum Word {
     Assign,
 }
 
+/// A token of an action.
 #[derive(Debug, Clone)]
 pub(super) struct Token {
     pub(super) line: usize,
-    /// Whether there is white space before it.
+    /// True if white space precedes the token.
     pub(super) is_spaced: bool,
     pub(super) word: Word,
 }
 
+/// A part of a template: literal text, or the tokens of one action.
 pub(super) enum Piece {
     Text(Box<str>),
     Action(Vec<Token>),
 }
 
+/// An error of the lexer or the parser, with its line.
 #[derive(Debug)]
 pub(super) struct SyntaxError {
     pub(super) line: usize,
@@ -142,7 +146,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Reads the words up to the closing delimiter.
+    /// Reads the tokens up to the closing delimiter.
     fn action(&mut self) -> Result<(Vec<Token>, bool), SyntaxError> {
         let opened = self.line;
         let mut tokens = Vec::new();
@@ -198,7 +202,8 @@ impl<'a> Lexer<'a> {
         Ok(word)
     }
 
-    /// Reads a name after `sign` bytes. Only white space or a sign of the language may follow it.
+    /// Reads a name after a prefix of `sign` bytes. Only white space or punctuation of the template
+    /// language may follow the name.
     fn name(&mut self, sign: usize) -> Result<Arc<str>, SyntaxError> {
         let rest = self.rest().get(sign..).unwrap_or_default();
         let name = rest.split(|c| !is_name_char(c)).next().unwrap_or_default();

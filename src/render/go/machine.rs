@@ -19,7 +19,7 @@ pub(super) struct Machine<'t> {
     pub(super) session: &'t Session,
     /// Prefix of the keys that confd's functions name.
     pub(super) prefix: &'t str,
-    /// What `scratch` keeps.
+    /// The values stored by `scratch`.
     pub(super) scratch: Rc<Map>,
     pub(super) tree: &'t Tree,
     out: String,
@@ -46,12 +46,12 @@ impl<T: fmt::Display> From<T> for Stop {
     }
 }
 
-/// A template that runs, with its variables.
+/// A stack frame: the variables of a running template.
 pub(super) struct Frame {
     variables: Vec<(Arc<str>, Value)>,
 }
 
-/// What follows a block.
+/// The control flow after a block.
 #[derive(PartialEq, Eq)]
 enum Flow {
     Next,
@@ -113,7 +113,7 @@ impl<'t> Machine<'t> {
         self.block(&mut frame, &data, body).map(|_| ())
     }
 
-    /// Pays for a step and for `bytes` of data.
+    /// Consumes fuel for one step and for `bytes` of data.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), Stop> {
         let cost = 1 + (bytes / BYTES_PER_FUEL) as u64;
         self.fuel = self.fuel.checked_sub(cost).ok_or(Stop::OutOfFuel)?;

@@ -37,12 +37,12 @@ pub use functions::OWN_DATACENTER;
 /// A parsed template.
 pub(super) struct GoTemplate {
     tree: Tree,
-    /// Stands before every key that a template of confd names.
+    /// Prefix of every key that a confd template names.
     prefix: String,
 }
 
 impl GoTemplate {
-    /// `name` is the template's file, as in errors.
+    /// Parses a template. `name` is the template's file, as in errors.
     pub(super) fn parse(name: &str, source: &str, syntax: &Syntax) -> Result<GoTemplate, Error> {
         let (dialect, prefix) = match &syntax.engine {
             Engine::Confd { prefix } => (Dialect::Confd, prefix.clone()),

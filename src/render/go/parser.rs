@@ -47,7 +47,7 @@ enum End {
     Else(usize, Tokens),
 }
 
-/// The words of an action that are still to be read.
+/// The remaining tokens of an action.
 struct Tokens {
     line: usize,
     rest: Peekable<IntoIter<Token>>,
@@ -80,7 +80,7 @@ impl Tokens {
     }
 }
 
-/// Writes a word as it stands in the template.
+/// Formats a token as it appears in the template.
 fn shown(word: &Word) -> String {
     match word {
         Word::Name(name) => format!("`{name}`"),
@@ -374,7 +374,8 @@ impl Parser {
         Ok(Command { first, arguments })
     }
 
-    /// Parses a value with the fields after it. Returns `None` before a sign that is no value.
+    /// Parses a value with the fields after it. Returns `None` if the next token does not begin a
+    /// value.
     fn operand(&mut self, tokens: &mut Tokens) -> Result<Option<Operand>, SyntaxError> {
         let sign = |word: &Word| {
             matches!(word, Word::Close | Word::Pipe | Word::Comma | Word::Declare | Word::Assign)

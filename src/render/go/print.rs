@@ -9,16 +9,16 @@ use super::value::Value;
 
 use super::machine::Stop;
 
-/// Where a value is written.
+/// The context in which a value is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Printed {
-    /// By an action: what has no value is `<no value>`.
+    /// By an action: a missing value is `<no value>`.
     Output,
-    /// By a function: what has no value is `<nil>`.
+    /// By a function: a missing value is `<nil>`.
     Argument,
 }
 
-/// Nested lists and maps that can be written.
+/// Maximum depth of nested lists and maps that can be written.
 pub(super) const NESTING: usize = 200;
 
 /// A verb of `printf` with its flags.
@@ -210,7 +210,7 @@ fn pad(out: &mut String, text: &str, verb: &Verb) {
     }
 }
 
-/// Writes a number with its sign. Zeros of the width stand between both.
+/// Writes a number with its sign. Zero padding goes between the sign and the digits.
 fn pad_number(out: &mut String, is_negative: bool, digits: &str, verb: &Verb) {
     let sign = match is_negative {
         true => "-",

@@ -50,11 +50,11 @@ fn extra(out: &mut String, arguments: &[Value]) -> Result<(), Stop> {
 }
 
 struct Format<'a> {
-    /// What follows the last `%`.
+    /// The format after the last `%` that was read.
     rest: &'a str,
     arguments: &'a [Value],
     next: usize,
-    /// Whether an index (`%[2]d`) was used: then no argument is left over.
+    /// True if an index (`%[2]d`) was used. Extra arguments are not reported then.
     is_reordered: bool,
     is_good: bool,
 }

@@ -1,4 +1,4 @@
-//! The parts of a parsed template.
+//! The syntax tree of a Go template.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +12,17 @@ pub(super) struct Tree {
     pub(super) dialect: Dialect,
 }
 
+/// A sequence of nodes.
 pub(super) type Block = Vec<Node>;
 
+/// An action or a piece of text, with its line.
 pub(super) struct Node {
     /// From 1.
     pub(super) line: usize,
     pub(super) action: Action,
 }
 
+/// The content of a node.
 pub(super) enum Action {
     Text(Box<str>),
     /// `{{ pipeline }}`
@@ -33,6 +36,7 @@ pub(super) enum Action {
     Continue,
 }
 
+/// The pipeline and the two blocks of an `if`, `with` or `range`.
 pub(super) struct Branch {
     pub(super) pipeline: Pipeline,
     pub(super) then: Block,
@@ -44,16 +48,18 @@ pub(super) struct Pipeline {
     pub(super) line: usize,
     /// The variables that get the result.
     pub(super) variables: Vec<Arc<str>>,
-    /// Whether the variables exist already (`=`), or are declared here (`:=`).
+    /// True for an assignment to existing variables (`=`), false for a declaration (`:=`).
     pub(super) assigns: bool,
     pub(super) commands: Vec<Command>,
 }
 
+/// One stage of a pipeline: a value, or a call with its arguments.
 pub(super) struct Command {
     pub(super) first: Operand,
     pub(super) arguments: Vec<Operand>,
 }
 
+/// A value or function within a command.
 pub(super) enum Operand {
     Dot,
     Nil,
@@ -70,13 +76,13 @@ pub(super) enum Operand {
     Pipeline(Box<Pipeline>),
 }
 
-/// A number, which takes the type that its place asks for.
+/// A number literal. Like an untyped constant in Go, it takes its type from the context.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Number {
     pub(super) text: Box<str>,
     pub(super) int: Option<i64>,
     pub(super) uint: Option<u64>,
     pub(super) float: Option<f64>,
-    /// Whether it is a float where any type is allowed.
+    /// True if the literal is a float where any type is allowed.
     pub(super) is_float: bool,
 }

@@ -310,7 +310,7 @@ impl Time {
     }
 }
 
-/// What was read of a time.
+/// The fields of a time that were parsed so far.
 #[derive(Default)]
 struct Parsed {
     year: i64,
@@ -326,7 +326,7 @@ struct Parsed {
 }
 
 impl Parsed {
-    /// Reads what stands for a part of the layout, and returns the rest.
+    /// Parses the text for one part of the layout, and returns the rest.
     fn part<'a>(&mut self, part: &str, text: &'a str) -> Option<&'a str> {
         let most = if part == "2006" {
             4

@@ -30,12 +30,12 @@ pub(super) enum Type {
 pub(super) const TEXTS: Type = Type::List(&Type::Text);
 /// Tags of a service, which have the method `Contains`.
 pub(super) const TAGS: Type = Type::Named("dependency.ServiceTags", &TEXTS);
-/// What `loop` returns: Go can iterate over it, but not write it.
+/// The result type of `loop`. Go can iterate over it, but not print it.
 pub(super) const CHANNEL: Type = Type::Named("<-chan int64", &Type::List(&Type::Int64));
 pub(super) const LIST: Type = Type::List(&Type::Any);
 pub(super) const DICT: Type = Type::Map(&Type::Text, &Type::Any);
 pub(super) const TEXT_MAP: Type = Type::Map(&Type::Text, &Type::Text);
-/// What a YAML document's maps are.
+/// The type of maps in a YAML document.
 pub(super) const ANY_MAP: Type = Type::Map(&Type::Any, &Type::Any);
 
 impl Type {

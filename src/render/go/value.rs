@@ -29,14 +29,16 @@ pub(super) enum Value {
     Record(Rc<dyn Record>),
 }
 
+/// A Go slice.
 pub(super) struct List {
     /// The type of the list, not of its items.
     pub(super) kind: Type,
     pub(super) items: Vec<Value>,
-    /// Whether this is Go's nil slice: JSON writes it as `null`.
+    /// True for Go's nil slice, which JSON writes as `null`.
     pub(super) is_nil: bool,
 }
 
+/// A Go map.
 pub(super) struct Map {
     pub(super) kind: Type,
     pub(super) entries: RefCell<BTreeMap<Key, Value>>,

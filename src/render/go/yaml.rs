@@ -23,7 +23,7 @@ pub(super) fn encode(value: &Value) -> Result<String, Stop> {
 
 #[derive(Clone, Copy)]
 struct Place {
-    /// Of the lines of this value.
+    /// The indentation of this value's lines.
     indent: usize,
     is_key: bool,
     depth: usize,
@@ -235,7 +235,7 @@ fn write_text(out: &mut String, text: &str, place: Place) {
     }
 }
 
-/// Returns whether a text has signs that mean something in YAML.
+/// Returns whether a text has indicator characters, which have a meaning in YAML.
 fn has_indicator(text: &str) -> bool {
     let second_is_blank = text.chars().nth(1).is_none_or(|c| c == ' ');
     text.starts_with("---")

@@ -1,4 +1,4 @@
-//! Go templates: what they read and wait for, their bounds, and their errors.
+//! Go templates: their dependencies, missing keys, limits and errors.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Replays what consul-template and confd made of templates, byte for byte.
+//! Compares renderings with the recorded output of consul-template and confd, byte for byte.
 #![allow(clippy::disallowed_methods, reason = "the recordings are files")]
 
 use std::fs;

@@ -1,4 +1,4 @@
-//! The functions that Go's templates have by themselves.
+//! The built-in functions of Go's templates.
 
 use crate::render::go::compare::{Order, compare, is_equal};
 use crate::render::go::expression::key_of;

@@ -59,7 +59,7 @@ fn joined(a: &Arguments, between: &str) -> String {
     texts.join(between)
 }
 
-/// What a status filter accepts.
+/// Parses a status filter into the statuses that it accepts.
 fn accepted(filter: Option<&str>) -> Result<Vec<&str>, Stop> {
     let words = filter.unwrap_or("passing").split(',').map(str::trim).filter(|w| !w.is_empty());
     let words: Vec<&str> = words.collect();

@@ -70,7 +70,7 @@ pub(super) fn join(m: &mut Machine<'_>, between: &str, items: &[Value]) -> Resul
     Ok(Value::text(texts.join(between)))
 }
 
-/// A pair below another key: the first part of its name is taken off.
+/// A key-value pair whose name has its first path segment removed.
 struct Below {
     pair: Rc<dyn Record>,
     key: Arc<str>,

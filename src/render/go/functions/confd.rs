@@ -28,7 +28,7 @@ const TWO: &[Type] = &[TEXT, TEXT];
 const INTS: &[Type] = &[INT, INT];
 const PAIR: Type = Type::Struct("memkv.KVPair");
 const PAIRS: Type = Type::List(&PAIR);
-/// What `gets` returns. `reverse` doesn't know it, and leaves it as it is.
+/// The result type of `gets`. `reverse` doesn't support this type, and returns the list unchanged.
 const FOUND: Type = Type::Named("memkv.KVPairs", &PAIRS);
 
 pub(super) static FUNCTIONS: &[Function] = &[
@@ -209,7 +209,7 @@ fn matching(m: &mut Machine<'_>, pattern: &str) -> Result<Vec<(String, Arc<str>)
     Ok(found)
 }
 
-/// Returns whether a pattern fits a part. Works backwards only to the last `*`.
+/// Returns whether a glob pattern matches one path segment. Backtracks only to the last `*`.
 fn fits(pattern: &[char], text: &[char]) -> bool {
     let (mut p, mut t, mut star) = (0, 0, None);
     while t < text.len() {

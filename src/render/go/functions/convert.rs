@@ -86,7 +86,7 @@ pub(super) fn to_json(
     written(m, json::encode(value, Style { is_pretty, is_escaped })?)
 }
 
-/// Takes off the last line break, which is the template's.
+/// Removes the trailing newline, since the template supplies its own.
 fn written(m: &mut Machine<'_>, text: String) -> Result<Value, Stop> {
     m.spend(text.len())?;
     Ok(Value::text(text.trim()))

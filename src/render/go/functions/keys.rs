@@ -16,7 +16,7 @@ use super::{Function, function};
 
 const TEXT: Type = Type::Text;
 const PAIR: Type = Type::Pointer("dependency.KeyPair");
-/// What `ls` and `tree` return.
+/// The result type of `ls` and `tree`.
 pub(super) const PAIRS: Type = Type::List(&PAIR);
 
 pub(super) static FUNCTIONS: &[Function] = &[
@@ -63,8 +63,8 @@ pub(super) fn text<'a>(key: &[u8], row: &'a KeyRow) -> Result<&'a str, Stop> {
     })
 }
 
-/// Returns the keys below a prefix that `is_shown`. Without any, the template waits unless
-/// `may_be_empty`.
+/// Returns the keys below a prefix that pass the filter. If there are none, the template waits
+/// unless `may_be_empty`.
 fn pairs(
     machine: &mut Machine<'_>,
     name: &str,
@@ -73,7 +73,7 @@ fn pairs(
 ) -> Result<Value, Stop> {
     let prefix = path(machine, name)?;
     let mut pairs = Vec::new();
-    // "/" stands for all keys.
+    // An empty name gives no keys. The name for all keys is "/".
     if name.is_empty() {
         return Ok(Value::list_of(PAIRS, pairs));
     }
@@ -99,8 +99,8 @@ fn pairs(
     Ok(Value::list_of(PAIRS, pairs))
 }
 
-/// A key and its value. It shares them with the state: what is below a prefix may not fit into
-/// memory twice. All are UTF-8.
+/// A key and its value, both UTF-8. They are shared with the state, because the keys below a prefix
+/// may not fit into memory twice.
 pub(super) struct Pair {
     pub(super) path: Bytes,
     /// The name relative to the prefix that was read.

@@ -1,4 +1,4 @@
-//! The functions of templates: what they take, and which languages have them.
+//! The functions of Go templates: their parameters, and the dialects that have them.
 
 mod builtin;
 mod catalog;
@@ -31,7 +31,7 @@ pub(super) struct Function {
     pub(super) parameters: &'static [Type],
     /// The type of any number of further arguments.
     pub(super) rest: Option<Type>,
-    /// For `and` and `or`: the truth of the argument that decides.
+    /// For `and` and `or`: the truth value at which evaluation stops.
     pub(super) short_circuit: Option<bool>,
     /// Why Remora doesn't have this function.
     pub(super) missing: Option<&'static str>,

@@ -1,4 +1,4 @@
-//! Paths as Go's package `path` takes them apart.
+//! Path functions, as in Go's package `path`.
 
 use crate::render::go::functions::{Function, function};
 use crate::render::go::types::Type;

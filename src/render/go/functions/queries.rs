@@ -1,11 +1,11 @@
-//! What the texts that name keys, services and nodes ask for: `tag.web@dc1~node|passing`.
+//! Parses consul-template's queries for keys, services and nodes: `tag.web@dc1~node|passing`.
 
 use crate::render::go::machine::{Machine, Stop};
 
 /// The datacenter of this cluster, as Consul's API names it.
 pub const OWN_DATACENTER: &str = "REMORA_DATACENTER";
 
-/// A name with what was written after it.
+/// A parsed query: a name and its filter.
 pub(super) struct Query<'a> {
     pub(super) name: &'a str,
     pub(super) filter: Option<&'a str>,

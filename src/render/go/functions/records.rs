@@ -52,7 +52,7 @@ impl Instance {
         Instance { status: status(&checks), row, node, checks }
     }
 
-    /// What instances are sorted by.
+    /// Returns the sort key of an instance.
     pub(super) fn place(&self) -> (&str, &str) {
         (&self.node.def.name, &self.row.def.id)
     }
@@ -180,7 +180,7 @@ impl Instance {
     }
 }
 
-/// How a check is run. The catalog doesn't tell: it is empty.
+/// Returns the definition of a check. The definition is empty, because the catalog doesn't have it.
 fn definition() -> Value {
     let names: &[&str] = &[
         "Interval",

@@ -9,7 +9,7 @@ use crate::render::go::value::{Key, Map, Record, Value};
 
 pub(in crate::render::go) const SCRATCH: Type = Type::Pointer("template.Scratch");
 
-/// What `scratch` returns. The values themselves are in the machine.
+/// The object that `scratch` returns. Its values are stored in the `Machine`.
 pub(super) struct Scratch;
 
 impl Record for Scratch {
@@ -84,7 +84,7 @@ fn run(machine: &mut Machine<'_>, method: &str, arguments: &[Value]) -> Result<V
     Ok(Value::text(""))
 }
 
-/// Puts an entry into a map that others may hold as well.
+/// Inserts an entry into a map that may be shared.
 pub(super) fn put(
     machine: &mut Machine<'_>,
     map: &Rc<Map>,

@@ -108,7 +108,7 @@ fn shown(addresses: &[HostAddress]) -> Value {
     Value::list_of(ADDRESSES, addresses.iter().map(value).collect())
 }
 
-/// Returns the address that `shown` has written.
+/// Converts a template value back into an address.
 fn address_of(value: &Value) -> Option<HostAddress> {
     let Value::Record(record) = value else { return None };
     Some(HostAddress {
@@ -128,7 +128,7 @@ fn joined(addresses: &[HostAddress]) -> Value {
     Value::text(texts.join(" "))
 }
 
-/// Returns whether others can reach the address.
+/// Returns whether other hosts can reach the address.
 fn is_forwardable(ip: IpAddr) -> bool {
     let is_of_link = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
@@ -236,7 +236,7 @@ fn is_within(ip: IpAddr, network: IpAddr, len: u32) -> bool {
     differing >= len
 }
 
-/// `sort "default,-size"`: by each name in turn, downwards after a `-`.
+/// Sorts addresses. `sort "default,-size"` compares by each name in turn, descending after a `-`.
 fn sort(_: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let clauses: Vec<&str> = a.text(0).split(',').map(str::trim).collect();
     let name = |clause: &str| clause.trim_start_matches(['+', '-']).to_lowercase();

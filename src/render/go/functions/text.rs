@@ -108,7 +108,7 @@ fn indented(text: &str, indent: &str) -> String {
     lines.collect()
 }
 
-/// Writes the first letter of each word large.
+/// Capitalizes the first letter of each word.
 fn titled(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();

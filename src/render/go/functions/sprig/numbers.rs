@@ -57,7 +57,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("seq", &[], seq).and(INT),
 ];
 
-/// Returns a number as an integer; 0 for what is none.
+/// Converts a value to an integer. Returns 0 if the value cannot be converted.
 pub(super) fn integer(value: &Value) -> i64 {
     match value {
         Value::Float(n) => *n as i64,
@@ -81,7 +81,7 @@ pub(super) fn float(value: &Value) -> f64 {
     }
 }
 
-/// Takes off the errors of binary fractions: Sprig calculates with decimal ones.
+/// Rounds away binary floating-point errors, because Sprig calculates with decimals.
 fn rounded(n: f64) -> f64 {
     format!("{n:.14e}").parse().unwrap_or(n)
 }

@@ -112,7 +112,7 @@ fn matches_all(conditions: &str, version: &Version) -> Result<bool, String> {
 
 fn matches_one(operator: &str, text: &str, version: &Version) -> Result<bool, String> {
     let (bound, given) = Version::partial(text)?;
-    // A version before a release only satisfies conditions that name one.
+    // A prerelease satisfies only conditions that name a prerelease.
     if !version.prerelease.is_empty() && bound.prerelease.is_empty() {
         return Ok(false);
     }

@@ -6,7 +6,7 @@ use crate::render::go::value::Value;
 
 use super::strings::cut;
 
-/// Writes the first letter of each word large, and leaves the others.
+/// Capitalizes the first letter of each word, and leaves the other letters unchanged.
 pub(super) fn titled(text: &str) -> String {
     let mut before = ' ';
     let mut out = String::with_capacity(text.len());
@@ -20,7 +20,7 @@ pub(super) fn titled(text: &str) -> String {
     out
 }
 
-/// Writes the first letter of each word small. Words are divided by white space.
+/// Lowercases the first letter of each word. Words are separated by white space.
 pub(super) fn untitled(text: &str) -> String {
     let mut before = ' ';
     let mut out = String::with_capacity(text.len());
@@ -71,20 +71,20 @@ impl Kind {
     }
 }
 
-/// Writes words small, with a sign between them: `HTTPServer` is `http_server`.
+/// Lowercases words and joins them with a separator: `HTTPServer` becomes `http_server`.
 pub(super) fn joined(text: &str, between: char) -> String {
     let chars: Vec<char> = text.chars().collect();
     let kind = |at: usize| chars.get(at).map(|c| Kind::of(*c));
     let mut out = String::with_capacity(text.len() + 8);
-    // A word that begins with a number keeps its small letters and further numbers.
+    // A word that begins with a number keeps its lowercase letters and further numbers.
     let mut is_number = false;
     for (at, c) in chars.iter().enumerate() {
         let before = at.checked_sub(1).and_then(kind);
         let begins = match (before, Kind::of(*c)) {
             (Some(Kind::Lower | Kind::Digit), Kind::Upper) => true,
-            // The last large letter of several begins the next word.
+            // The last of several uppercase letters begins the next word.
             (Some(Kind::Upper), Kind::Upper) => kind(at + 1) == Some(Kind::Lower),
-            // A number belongs to the word before it, unless small letters follow it.
+            // A number belongs to the word before it, unless lowercase letters follow it.
             (Some(Kind::Upper | Kind::Lower), Kind::Digit) if !is_number => {
                 let end = (at..).find(|at| kind(*at) != Some(Kind::Digit));
                 end.and_then(kind) == Some(Kind::Lower)
@@ -107,8 +107,7 @@ pub(super) fn joined(text: &str, between: char) -> String {
     out
 }
 
-/// Writes words without signs between them, each with a large first letter: `http_server` is
-/// `HttpServer`.
+/// Capitalizes words and joins them without separators: `http_server` becomes `HttpServer`.
 pub(super) fn camel(text: &str) -> String {
     let is_connector = |c: char| Kind::of(c) == Kind::Connector;
     let start = text.trim_start_matches(is_connector);
@@ -117,7 +116,7 @@ pub(super) fn camel(text: &str) -> String {
     let mut begins = true;
     while let Some(c) = chars.next() {
         if is_connector(c) {
-            // Of several signs only the last one is left out, and none at the end.
+            // Of several separators only the last one is removed, and none at the end.
             if chars.peek().is_none_or(|next| is_connector(*next)) {
                 out.push(c);
             }
