@@ -1,4 +1,4 @@
-//! The `remora` binary: everything is in the library, so that tests and tools can reach it.
+//! The `remora` binary. All logic is in the library, so that tests and tools can use it.
 
 use mimalloc::MiMalloc;
 use remora::lifecycle::WipingAllocator;

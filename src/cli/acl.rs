@@ -1,4 +1,4 @@
-//! `remora acl`: whether tokens count, the first of them, and what they may.
+//! `remora acl`: enables, disables and bootstraps ACLs, and manages tokens, policies and roles.
 
 mod entries;
 mod links;
@@ -29,7 +29,7 @@ pub(super) struct Args {
 enum Command {
     /// Require a token with permission for every request, at every agent
     Enable {
-        /// What applies where no rule matches
+        /// Policy that applies if no rule matches
         #[arg(long, value_name = "POLICY", value_parser = ["deny", "allow"], default_value = "deny")]
         default_policy: String,
         #[command(flatten)]
@@ -57,7 +57,7 @@ enum Command {
     Token(token::Args),
     /// List, read, create, update and delete policies: what a token may do
     Policy(policy::Args),
-    /// List, read, create, update and delete roles: policies under one name
+    /// List, read, create, update and delete roles: named sets of policies
     Role(role::Args),
 }
 
@@ -119,7 +119,8 @@ fn say(asked: &Asked, said: &Value) -> Result {
     }
 }
 
-/// The agent makes it for who knows the secret that lies in its directory.
+/// Writes a random secret into the server's data directory, and bootstraps with that secret.
+/// Knowing the secret proves access to the directory.
 fn reset(asked: &Asked, data_dir: &Path) -> Result {
     let secret = uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string();
     let wish = serde_json::to_vec(&json!({ "BootstrapSecret": secret }))?;

@@ -1,4 +1,4 @@
-//! `remora agent`: reads the config, runs the agent until it is told to stop.
+//! `remora agent`: reads the config and runs the agent until shutdown.
 
 use std::io;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub(super) struct Args {
     /// Config file (YAML); without one every setting has its default
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Name of this node [default: as before, else the host's name]
+    /// Name of this node [default: the name at the last start, else the host's name]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Directory of the Raft log and snapshots; without one the agent is an edge and stores nothing
@@ -52,9 +52,10 @@ pub(super) struct Args {
     log: LogArgs,
 }
 
+/// The logging flags.
 #[derive(clap::Args)]
 pub(super) struct LogArgs {
-    /// What to log, for example `warn` or `info,remora::raft=debug`
+    /// Log filter, for example `warn` or `info,remora::raft=debug`
     #[arg(long, value_name = "FILTER", env = "REMORA_LOG", default_value = "info")]
     log: String,
     /// Write the log as JSON lines
@@ -74,7 +75,7 @@ pub(super) fn run(args: Args) -> Result<Exit> {
     args.run(Flags::default())
 }
 
-/// Returns the failure of an agent that could not start or go on.
+/// Maps an error of the agent to an exit code: 2 if the error is permanent, else 1.
 fn of_agent(error: anyhow::Error) -> Failure {
     let lasts = |cause: &(dyn std::error::Error + 'static)| {
         cause.downcast_ref::<ClusterError>().is_some_and(ClusterError::is_permanent)
@@ -82,13 +83,13 @@ fn of_agent(error: anyhow::Error) -> Failure {
     if error.chain().any(lasts) { Failure::usage(error) } else { Failure::from(name_flag(error)) }
 }
 
-/// Whoever starts the agent again does so in vain after a 2: nothing is to make it one that may
-/// pass by itself.
+/// Maps a config error to an exit code. Code 2 tells a supervisor that a restart is useless, so a
+/// transient error gets 1.
 fn of_config(error: ConfigError) -> Failure {
     if error.may_pass() { Failure::from(error) } else { Failure::usage(error) }
 }
 
-/// Adds the flag that gives a listener another address, where its own is taken.
+/// Extends an "address in use" error with the flag that sets the listener's address.
 pub(super) fn name_flag(error: anyhow::Error) -> anyhow::Error {
     let of_cluster = || match error.downcast_ref() {
         Some(ClusterError::Bind(bind)) => Some(bind),
@@ -112,14 +113,14 @@ pub(super) fn name_flag(error: anyhow::Error) -> anyhow::Error {
 }
 
 impl Args {
-    /// Runs the agent with these and further flags, and the app beside it if there is one.
+    /// Runs the agent with these flags and `more`, and the app if one is configured.
     pub(super) fn run(self, more: Flags) -> Result<Exit> {
         let (resolved, source) = self.load(more)?;
         let code = agent::block_on(async move { agent::run(resolved, &source).await });
         code.map(Exit::Command).map_err(of_agent)
     }
 
-    /// Begins the log, and reads the config.
+    /// Initializes logging and reads the config.
     fn load(self, more: Flags) -> Result<(Resolved, ConfigSource)> {
         self.log.init()?;
         let file = match &self.config {

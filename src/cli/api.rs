@@ -1,4 +1,4 @@
-//! Asks an agent over its public HTTP API, and says what a person can do when that fails.
+//! Client of an agent's public HTTP API. Its errors tell the user what to do.
 
 mod line_stream;
 mod visibility;
@@ -25,15 +25,16 @@ pub(super) use visibility::Visibility;
 const DEFAULT: &str = "127.0.0.1:8500";
 const DEFAULT_PORT: u16 = 8500;
 const CONNECT: Duration = Duration::from_secs(5);
-/// How soon a stream notices that the agent's host is gone.
+/// TCP keepalive time, so that a stream detects that the agent's host is gone.
 const KEEPALIVE: Duration = Duration::from_secs(15);
-/// More than an agent waits for a leader.
+/// Timeout of a request. It is longer than an agent waits for a leader.
 const ANSWER: Duration = Duration::from_secs(30);
-/// How long a snapshot may take on its way.
+/// Timeout of a backup's upload or download.
 const TRANSFER: Duration = Duration::from_secs(3600);
-/// What of a file is read at once.
+/// Bytes that an upload reads from its file at once.
 const PIECE: u64 = 256 * 1024;
 
+/// The flags that select an agent and authenticate to it.
 #[derive(clap::Args, Clone)]
 pub(super) struct ApiArgs {
     /// Address of the agent: host:port, https://host:port or unix:/path [env: REMORA_HTTP_ADDR,
@@ -58,7 +59,7 @@ pub(super) struct ApiArgs {
     token_file: Option<PathBuf>,
 }
 
-/// One agent.
+/// HTTP client for one agent, with its own async runtime.
 pub(super) struct Api {
     place: Place,
     client: reqwest::Client,
@@ -66,31 +67,34 @@ pub(super) struct Api {
     shows_token: bool,
 }
 
+/// An HTTP response whose body has been read.
 #[derive(Debug)]
 pub(super) struct Reply {
     pub(super) status: StatusCode,
     pub(super) body: Vec<u8>,
-    /// Where a blocking query goes on.
+    /// The `X-Consul-Index` header: the index for the next blocking query.
     pub(super) index: Option<u64>,
-    /// Keys that were left out, because they are no text.
+    /// Number of keys that the agent omitted because they are not UTF-8.
     pub(super) omitted: u64,
     pub(super) visibility: Visibility,
     shown: String,
 }
 
-/// A setting of the environment; an empty one is none.
+/// Returns an environment variable without surrounding space and quotes. An empty one counts as
+/// unset.
 fn set(name: &str) -> Option<String> {
     let value = std::env::var(name).ok()?;
     Some(bare(&value).to_owned()).filter(|value| !value.is_empty())
 }
 
-/// A file that a flag names, else the first of the variables that is set; and which it was.
+/// Returns the file from the flag, or else from the first variable that is set.
 fn named_file(flag: &str, given: Option<&PathBuf>, variables: [&str; 2]) -> Option<NamedFile> {
     let from = |name: &str| set(name).map(|value| (name.to_owned(), PathBuf::from(value)));
     let given = given.map(|file| (flag.to_owned(), file.clone()));
     given.or_else(|| variables.into_iter().find_map(from))
 }
 
+/// The name of a flag or environment variable, and the path that it holds.
 type NamedFile = (String, PathBuf);
 
 impl ApiArgs {
@@ -106,7 +110,7 @@ impl ApiArgs {
         Api::open(&address, ssl, &files, self.shown_token()?.as_ref())
     }
 
-    /// The flags that were given, for another process that asks the same agent.
+    /// Returns the given flags as arguments, for a child process that connects to the same agent.
     pub(super) fn arguments(&self) -> Vec<OsString> {
         let texts = [("--http-addr", &self.http_addr), ("--token", &self.token)];
         let texts = texts.map(|(flag, value)| (flag, value.as_ref().map(OsString::from)));
@@ -121,7 +125,8 @@ impl ApiArgs {
         given.filter_map(|(flag, value)| Some([flag.into(), value?])).flatten().collect()
     }
 
-    /// A flag comes before the environment, and there a token before a file.
+    /// Returns the token. Flags take precedence over the environment, and a token over a token
+    /// file.
     fn shown_token(&self) -> Result<Option<Token>> {
         let token = |from: &str, text: &str| {
             let token = Token { from: from.to_owned(), secret: bare(text).to_owned() };
@@ -166,14 +171,14 @@ impl ApiArgs {
     }
 }
 
-/// As whom to ask.
+/// The ACL token or login token to authenticate with.
 struct Token {
-    /// The flag or the variable that it came from.
+    /// The flag or environment variable that the token came from.
     from: String,
     secret: String,
 }
 
-/// What goes with every request.
+/// Returns the headers of every request: `Authorization`, if there is a token.
 fn shown(token: Option<&Token>) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     if let Some(Token { from, secret }) = token {
@@ -186,13 +191,13 @@ fn shown(token: Option<&Token>) -> Result<HeaderMap> {
     Ok(headers)
 }
 
-/// What Consul's clients take for true.
+/// Returns whether Consul's clients parse the value as true.
 fn is_true(value: &str) -> bool {
     ["1", "t", "true"].iter().any(|word| value.eq_ignore_ascii_case(word))
 }
 
 impl Api {
-    /// `ssl`: an address without a scheme means https.
+    /// Creates the client. If `ssl` is true, an address without a scheme means https.
     fn open(address: &str, ssl: bool, files: &ClientFiles, token: Option<&Token>) -> Result<Api> {
         let place = place(address, ssl).map_err(|error| Failure::usage(anyhow!(error)))?;
         let mut builder = reqwest::Client::builder()
@@ -210,7 +215,7 @@ impl Api {
         Ok(Api { place, client, runtime, shows_token: token.is_some() })
     }
 
-    /// `path` with its query, encoded.
+    /// Sends a GET request. `path` includes the query and is already percent-encoded.
     pub(super) fn get(&self, path: &str) -> Result<Reply> {
         self.ask(Method::GET, path, Vec::new())
     }
@@ -227,8 +232,8 @@ impl Api {
         self.ask(Method::DELETE, path, Vec::new())
     }
 
-    /// Gives the answer's body to `take` piece by piece; an answer but success is an error. Whoever
-    /// is told to end meanwhile has one, too, and can clean up.
+    /// Streams the response body to a callback, chunk by chunk. An error status is an error. So is
+    /// a termination signal, which lets the caller clean up.
     pub(super) fn download(&self, path: &str, take: impl FnMut(&[u8]) -> Result) -> Result {
         self.runtime.block_on(async {
             let mut signals = Signals::listen()?;
@@ -255,7 +260,7 @@ impl Api {
         Reply::new(status, said, shown.clone()).success().map(|_| ())
     }
 
-    /// Puts a file's content, read as it is sent.
+    /// Streams a file as the body of a PUT request.
     pub(super) fn upload(
         &self,
         path: &str,
@@ -290,7 +295,7 @@ impl Api {
         })
     }
 
-    /// Runs what asks more than one thing at a time.
+    /// Runs a future on the client's runtime, for example to send concurrent requests.
     pub(super) fn block_on<T>(&self, requests: impl Future<Output = T>) -> T {
         self.runtime.block_on(requests)
     }
@@ -332,7 +337,7 @@ impl Reply {
         Reply { status, body, index, omitted, visibility, shown }
     }
 
-    /// Anything but success becomes an error with what the agent said.
+    /// Turns a status other than 2xx into an error with the agent's message.
     pub(super) fn success(self) -> Result<Reply> {
         if self.status.is_success() {
             return Ok(self);
@@ -356,7 +361,7 @@ impl Reply {
     }
 }
 
-/// What the agent said: a text, or as etcd's API has it the `message` of an object.
+/// Returns the message of an error response: plain text, or the `message` field in etcd's JSON.
 fn refusal(body: &[u8]) -> String {
     #[derive(serde::Deserialize)]
     struct Refusal {
@@ -368,6 +373,7 @@ fn refusal(body: &[u8]) -> String {
     }
 }
 
+/// Explains a request that failed in transport: TLS, connecting, a timeout or a lost connection.
 fn unanswered(base: &str, error: &reqwest::Error) -> Failure {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
@@ -395,7 +401,7 @@ fn unanswered(base: &str, error: &reqwest::Error) -> Failure {
     anyhow!("the connection to the agent at {base} broke off before it had answered").into()
 }
 
-/// What a person can do about what TLS said.
+/// Returns a hint to append to a TLS error, or an empty string.
 fn advice(trouble: &str) -> &'static str {
     if trouble.contains("unknown authority") {
         "; --ca-file names the authority that the agent's certificate comes from"
@@ -406,17 +412,18 @@ fn advice(trouble: &str) -> &'static str {
     }
 }
 
-/// Where an agent is.
+/// The parsed address of an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
-    /// The beginning of its URLs, without a slash at the end.
+    /// The base URL, without a trailing slash.
     base: String,
-    /// How a person knows it.
+    /// The address as error messages show it.
     shown: String,
     socket: Option<PathBuf>,
 }
 
-/// `host:port`, with or without a scheme, or a unix socket. `ssl`: no scheme means https.
+/// Parses `host:port`, with or without a scheme, or `unix:/path`. If `ssl` is true, the default
+/// scheme is https.
 fn place(address: &str, ssl: bool) -> std::result::Result<Place, String> {
     let Some(path) = address.trim().strip_prefix("unix:") else {
         let base = base(address, if ssl { "https" } else { "http" })?;
@@ -430,7 +437,7 @@ fn place(address: &str, ssl: bool) -> std::result::Result<Place, String> {
     Ok(Place { base, shown, socket: Some(PathBuf::from(path)) })
 }
 
-/// `host:port`, with or without its scheme, into the beginning of a URL.
+/// Converts `host:port`, with or without a scheme, into a base URL.
 fn base(address: &str, scheme: &str) -> std::result::Result<String, String> {
     let address = address.trim().trim_end_matches('/');
     let with_scheme = match address.split_once("://") {
@@ -449,7 +456,7 @@ fn base(address: &str, scheme: &str) -> std::result::Result<String, String> {
         return Err(format!("{address:?}: an address of an agent has no path"));
     }
     let bare = address.split_once("://").is_none();
-    // The scheme's own port is not kept in a URL.
+    // `Url::port` is none for the scheme's default port, even if the address names that port.
     let own = format!(":{}", url.port_or_known_default().unwrap_or_default());
     if bare && url.port().is_none() && !with_scheme.ends_with(&own) {
         return Ok(format!("{with_scheme}:{DEFAULT_PORT}"));
@@ -457,18 +464,18 @@ fn base(address: &str, scheme: &str) -> std::result::Result<String, String> {
     Ok(with_scheme)
 }
 
-/// A part of a path, or a value of a query, with everything escaped that is not plainly itself.
+/// Percent-encodes a path segment or a query value.
 pub(super) fn escape(text: &str) -> String {
     escape_but(text, "-._~")
 }
 
-/// The same for a key, whose slashes are the path's.
+/// Percent-encodes a key for use as a path. Slashes are kept.
 pub(super) fn escape_path(text: &str) -> String {
     escape_but(text, "-._~/")
 }
 
-/// Whether a path can name it. A URL has no way to say a part . or ..: whoever reads it takes such
-/// parts away.
+/// Returns whether the path has no segment `.` or `..`. A URL cannot carry such segments, because
+/// parsers remove them.
 pub(super) fn is_plain(path: &str) -> bool {
     path.split('/').all(|part| part != "." && part != "..")
 }

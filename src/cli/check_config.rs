@@ -1,4 +1,4 @@
-//! `remora check-config FILE`: are this config and its TLS files valid, without starting anything.
+//! `remora check-config FILE`: validates a config and its TLS files without starting an agent.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `remora checks [SERVICE]`: the checks that fail, with what they say.
+//! `remora checks [SERVICE]`: lists the failing checks with their output.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ struct Check {
     status: Health,
     notes: String,
     output: String,
-    /// Empty if the check is one of the node.
+    /// Empty for a node check.
     service_name: String,
     #[serde(rename = "ServiceID")]
     service_id: String,
@@ -52,7 +52,8 @@ pub(super) fn run(args: &Args) -> Result {
     output::print(&page(checks))
 }
 
-/// Returns the failing checks of the whole cluster. None is an error if the caller may not see all.
+/// Returns the failing checks of the whole cluster. Fails if the list is empty and ACLs may have
+/// filtered it.
 fn of_all(api: &Api) -> Result<Vec<Value>> {
     let filter = escape("Status != passing");
     let reply = api.get(&format!("/v1/health/state/any?filter={filter}"))?.success()?;
@@ -79,7 +80,7 @@ fn of_service(api: &Api, service: &str) -> Result<Vec<Value>> {
     Ok(checks.filter(|check| check["Status"] != Health::Passing.as_str()).filter(is_new).collect())
 }
 
-/// Returns a paragraph for each check, worst first: what it is about, then its output.
+/// Formats a paragraph for each check, worst first: its node or service, then its output.
 fn page(mut checks: Vec<Check>) -> String {
     if checks.is_empty() {
         return "no check fails".to_owned();

@@ -1,4 +1,4 @@
-//! Acquires a lock or leadership: first its place in etcd's queue, then the guard lease.
+//! Acquires a lock or leadership: first waits in etcd's lock queue, then takes the guard lease.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -22,27 +22,29 @@ use super::lease_lock::LockRequest;
 use super::turn::HeldLock;
 use super::{Failure, Result, output};
 
-/// How long one question about the queue waits for a change.
+/// Wait time of one blocking query on the queue.
 const WAIT: &str = "20s";
-/// How long giving the leases back may take; they end anyway.
+/// Timeout for revoking the leases, which expire anyway.
 const LEAVE: Duration = Duration::from_secs(5);
 const UNFINISHED: &str = "the command of the previous holder is still running";
 
 type Granting<'a> = Pin<Box<dyn Future<Output = Result<Option<Lease<'a>>>> + 'a>>;
 
-/// What somebody who wants a lock has of it.
+/// One attempt to acquire a lock, with the leases that it holds so far.
 pub(super) struct LockAttempt<'a> {
     api: &'a Api,
     request: &'a LockRequest<'a>,
-    /// On this hangs its key in the queue, which anybody may delete.
+    /// The lease of this process's key in the queue. Any client may delete that key.
     place: Option<Rc<Lease<'a>>>,
-    /// A lease whose id follows from the lock's name: no two have it, whatever becomes of keys.
+    /// The guard lease, whose id is derived from the lock's name and slot. Only one process can
+    /// have it, even if keys are deleted.
     guard: Option<Lease<'a>>,
-    /// A guard that was asked for, so that it is given back whenever the wait ends.
+    /// The in-flight grant of a guard lease. It is kept so that the lease is revoked even if the
+    /// wait is cancelled.
     asked: Option<Granting<'a>>,
-    /// What it waits for.
+    /// The last reported reason for waiting.
     blocker: Option<String>,
-    /// An agent has answered: from then on it is waited for.
+    /// True once the agent has responded. From then on, connection errors are retried.
     reached: bool,
 }
 
@@ -52,8 +54,8 @@ impl<'a> LockAttempt<'a> {
         LockAttempt { api, request, place, guard, asked, blocker, reached: false }
     }
 
-    /// Returns the turn once it has come and no earlier holder's command runs any more. Who loses
-    /// the place in the queue takes another.
+    /// Waits until the lock is acquired and no previous holder's command is running. Queues again
+    /// if the queue key is lost.
     pub(super) async fn acquire(&mut self) -> Result<HeldLock<'_>> {
         let request = self.request;
         let fence = loop {
@@ -70,7 +72,7 @@ impl<'a> LockAttempt<'a> {
                 break fence;
             }
             eprintln!("remora: lost the place in the queue; queueing again");
-            // Its turn may have come at that moment.
+            // The guard lease may have been granted at that very moment.
             self.give_up().await;
         };
         let (Some(place), Some(guard)) = (&self.place, &self.guard) else {
@@ -79,12 +81,13 @@ impl<'a> LockAttempt<'a> {
         Ok(HeldLock { api: self.api, request, fence, place, guard })
     }
 
-    /// Why the turn did not come in time.
+    /// Returns the reason why the lock has not been acquired.
     pub(super) fn blocker(&self) -> &str {
         self.blocker.as_deref().unwrap_or("an agent that does not answer")
     }
 
-    /// The next one finds the guard free when it hears that the place is.
+    /// Revokes the leases. The guard goes first, so that it is free when the next waiter sees the
+    /// queue key disappear.
     pub(super) async fn give_up(&mut self) {
         let (asked, guard, place) = (self.asked.take(), self.guard.take(), self.place.take());
         let back = async {
@@ -100,7 +103,8 @@ impl<'a> LockAttempt<'a> {
         let _ = timeout(LEAVE, back).await;
     }
 
-    /// Takes a place in the queue and waits. None: the place is gone.
+    /// Puts the queue key and waits for the lock. Returns the fencing token, or none if the key or
+    /// its lease is gone.
     async fn queue(&mut self, place: &Lease<'a>) -> Result<Option<u64>> {
         let name = self.request.name;
         let put = json!({
@@ -118,7 +122,7 @@ impl<'a> LockAttempt<'a> {
         loop {
             let folder = format!("/v1/kv/{}/?keys&index={index}&wait={WAIT}", escape_path(name));
             let (_, changed) = self.ask(Method::GET, &folder, Vec::new()).await?;
-            // Known before the queue is looked at, so that no change after that is missed.
+            // The index is taken before the queue is read, so that no later change is missed.
             index = changed.index.unwrap_or(0);
             if changed.status != StatusCode::NOT_FOUND {
                 changed.success()?;
@@ -144,7 +148,7 @@ impl<'a> LockAttempt<'a> {
         }
     }
 
-    /// Takes one of the guards, of which there is one for each slot, if any is free.
+    /// Tries to take a free guard lease, of which each slot has one. Returns true on success.
     async fn take_guard(&mut self, at: usize) -> Result<bool> {
         let (api, slots) = (self.api, self.request.slots);
         let first = u32::try_from(at).unwrap_or_default();
@@ -165,7 +169,7 @@ impl<'a> LockAttempt<'a> {
         Ok(false)
     }
 
-    /// Says what it waits for, unless it has said so. Who does not want to wait has an error.
+    /// Prints the reason for waiting if it has changed. Fails if the user chose not to wait.
     fn wait_for(&mut self, blocker: String) -> Result {
         if self.request.max_wait() == Some(Duration::ZERO) {
             return Err(self.request.not_acquired(&blocker));
@@ -177,7 +181,8 @@ impl<'a> LockAttempt<'a> {
         Ok(())
     }
 
-    /// What went wrong may pass.
+    /// Treats a failure as transient and reports it as the reason for waiting. Returns the failure
+    /// if the user chose not to wait.
     fn tolerate(&mut self, failure: Failure) -> Result {
         if self.request.max_wait() == Some(Duration::ZERO) {
             return Err(failure);
@@ -185,13 +190,13 @@ impl<'a> LockAttempt<'a> {
         self.wait_for(format!("{:#}", failure.error))
     }
 
-    /// Asks until an agent answers that has a leader: a place in the queue is kept for as long as
-    /// its lease lives. Says when the question was sent that was answered.
+    /// Sends a request, and retries while the agent is unreachable or has no leader. The queue key
+    /// stays for as long as its lease lives. Also returns when the answered request was sent.
     async fn ask(&mut self, method: Method, path: &str, body: Vec<u8>) -> Result<(Uptime, Reply)> {
         loop {
             let sent = Uptime::now();
             let answered = self.api.send(method.clone(), path, body.clone()).await;
-            // Whoever has never been reached may have another address.
+            // Fails at once if the agent has never responded: the address may be wrong.
             let answered = if self.reached { answered } else { Ok(answered?) };
             self.reached = true;
             let answered = match answered {
@@ -207,23 +212,24 @@ impl<'a> LockAttempt<'a> {
     }
 }
 
-/// The key of a lease's place in the queue of that name.
+/// Returns the key of a lease in the queue of the lock `name`.
 pub(super) fn place_key(name: &str, lease: i64) -> String {
     String::from_utf8_lossy(&lock_key(name.as_bytes(), LeaseId(lease))).into_owned()
 }
 
-/// The lease that guards a slot of that lock: the same for whoever asks, on every machine.
+/// Returns the id of the guard lease for a slot of a lock. Every process on every machine computes
+/// the same id.
 fn guard_id(name: &str, slot: u32) -> i64 {
     let mut sum = Sha256::default();
     sum.update(b"remora lock");
     sum.update(&slot.to_be_bytes());
     sum.update(name.as_bytes());
     let id = sum.finish().iter().take(8).fold(0, |all, byte| (all << 8) | i64::from(*byte));
-    // 0 stands for any lease, and those of others are positive, too.
+    // The id must be positive, like other lease ids. 0 would let the server choose one.
     (id & i64::MAX).max(1)
 }
 
-/// What etcd's API lists below the name.
+/// The response to an etcd range request for the keys below the lock's name.
 #[derive(Deserialize)]
 struct Listed {
     #[serde(default)]
@@ -240,7 +246,7 @@ struct Row {
     lease: String,
 }
 
-/// Somebody in the queue.
+/// A holder or waiter in the queue.
 #[derive(Debug, PartialEq, Eq)]
 struct QueueEntry {
     created: u64,
@@ -248,7 +254,7 @@ struct QueueEntry {
     value: String,
 }
 
-/// Those who stand in the queue, the first one first. Other keys below the name are nobody's place.
+/// Returns the queue's entries, oldest first. Other keys below the lock's name are ignored.
 fn places(name: &str, listed: Listed) -> Vec<QueueEntry> {
     let place = |row: Row| {
         let (key, lease) = (STANDARD.decode(row.key).ok()?, row.lease.parse().ok()?);
@@ -263,7 +269,7 @@ fn places(name: &str, listed: Listed) -> Vec<QueueEntry> {
     places
 }
 
-/// Who has what is waited for, as far as their keys say.
+/// Describes the holder, by its key's value or lease, and counts the other entries ahead.
 fn holders(ahead: &[QueueEntry]) -> String {
     let Some(first) = ahead.first() else { return String::new() };
     let who = match &*first.value {

@@ -11,13 +11,13 @@ use super::{Cli, Result, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Shell to print them for
+    /// Shell to print the completions for
     shell: Shell,
 }
 
 #[derive(clap::Args)]
 pub(super) struct ManArgs {
-    /// Where the pages are written, one file per command
+    /// Directory for the man pages, one file per command
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
@@ -35,7 +35,7 @@ pub(super) fn write_man_pages(args: &ManArgs) -> Result {
     Ok(written.with_context(|| format!("cannot write to {}", directory.display()))?)
 }
 
-/// The command line without its hidden commands, which `clap_complete` would offer.
+/// Returns the command line without its hidden commands, which `clap_complete` would offer.
 fn public_commands() -> Command {
     let all = Cli::command();
     let public = all.get_subcommands().filter(|command| !command.is_hide_set()).cloned();

@@ -1,4 +1,4 @@
-//! `remora deregister ID`: takes a service of this agent out of the catalog.
+//! `remora deregister ID`: deregisters a service instance of the agent.
 
 use serde_json::json;
 

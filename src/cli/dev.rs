@@ -1,4 +1,4 @@
-//! `remora dev`: one throw-away server on loopback, with a tour to paste.
+//! `remora dev`: runs one temporary server on loopback, and prints example commands.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -23,12 +23,12 @@ pub(super) struct Args {
     log: LogArgs,
 }
 
-/// Consul's port, where the commands look for an agent.
+/// Consul's HTTP port, to which the other commands connect by default.
 const HTTP: u16 = 8500;
 const ETCD: u16 = 2379;
 const DNS: u16 = 8600;
 const PEER: u16 = 8300;
-/// How many ports after a usual one are tried where that is taken.
+/// Number of following ports to try if a default port is in use.
 const TRIED: u16 = 100;
 
 pub(super) fn run(args: Args) -> Result {
@@ -56,7 +56,8 @@ pub(super) fn run(args: Args) -> Result {
 }
 
 impl Args {
-    /// Where it listens: as the flags say, else on the usual ports, or the next free ones.
+    /// Chooses the listeners' addresses: from the flags, else the default ports or the next free
+    /// ones.
     fn ports(&self) -> (Ports, Flags) {
         let mut ports = Ports::default();
         let http = match &*self.http {
@@ -71,12 +72,12 @@ impl Args {
     }
 }
 
-/// Ports of 127.0.0.1 that are chosen one after the other.
+/// Allocator of free ports on 127.0.0.1.
 #[derive(Default)]
 struct Ports {
-    /// Keeps what was chosen from being chosen again.
+    /// Sockets that stay bound, so that no port is chosen twice.
     held: Vec<(TcpListener, UdpSocket)>,
-    /// Usual ports that other programs have, each with the one in its place.
+    /// Default ports that were in use, each with its replacement.
     moved: Vec<(u16, u16)>,
 }
 
@@ -88,7 +89,7 @@ impl Ports {
         };
         let tried = usual..=usual.saturating_add(TRIED);
         let found = tried.into_iter().find_map(|port| Some((port, open(&port)?)));
-        // Where none is free, the agent says which it could not have.
+        // If no port is free, the agent reports the bind error for the default port.
         let Some((port, held)) = found else { return Listen(at(usual)) };
         self.held.push(held);
         if port != usual {
@@ -98,7 +99,7 @@ impl Ports {
     }
 }
 
-/// What to try, each line on its own. A test pastes them.
+/// Returns the example commands, one per line. A test runs them.
 fn tour(http: SocketAddr, dns: SocketAddr) -> [String; 5] {
     let is_usual = http == SocketAddr::from((Ipv4Addr::LOCALHOST, HTTP));
     let to = if is_usual { String::new() } else { format!(" --http-addr {http}") };

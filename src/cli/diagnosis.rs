@@ -1,4 +1,4 @@
-//! Says in one sentence whether all is well in a cluster, or what is not and what to do.
+//! Summarizes a cluster's health: one sentence if it is healthy, else each problem with advice.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use super::members::Member;
 use super::output::printable;
 use super::service_health::{ServiceHealth, ServiceState};
 
-/// Share of the quota above which it is a problem, in percent.
+/// Usage of the quota, in percent, above which a warning is reported.
 const QUOTA: u64 = 80;
-/// Names that a problem lists. More are counted.
+/// Maximum number of names in one problem. The rest are only counted.
 const NAMED: usize = 5;
-/// Problems that are listed after the worst one. More are counted.
+/// Maximum number of problems listed after the worst one. The rest are only counted.
 const LISTED: usize = 20;
 
-/// The part of `/status` that tells whether all is well.
+/// The fields of `/status` that the diagnosis needs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct AgentStatus {
@@ -38,7 +38,7 @@ struct BoardEntry {
     text: String,
 }
 
-/// What is wrong, with what to do about it.
+/// A problem, with advice on how to fix it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Problem {
     /// Failures come first.
@@ -52,7 +52,8 @@ enum Severity {
     Warning,
 }
 
-/// Returns the sentence that `status` begins with, and the problems that it leaves out, one a line.
+/// Returns the report that `remora status` starts with: a summary, then one line for each further
+/// problem.
 pub(super) fn report(status: &AgentStatus, services: &[ServiceHealth]) -> String {
     let found = problems(status, services);
     let mut lines = match found.split_first() {
@@ -94,12 +95,12 @@ fn problems(status: &AgentStatus, services: &[ServiceHealth]) -> Vec<Problem> {
         )));
     }
     found.extend(of_board(status, services));
-    // The order among problems of one severity stays.
+    // The sort is stable, so problems of equal severity keep their order.
     found.sort_by_key(|problem| problem.severity);
     found
 }
 
-/// Compares the voters that respond with those that are needed.
+/// Returns the problems of members: no leader, or voters and other agents that don't respond.
 fn of_servers(status: &AgentStatus) -> Vec<Problem> {
     if status.id == 0 {
         return vec![Problem::failed("this agent has not joined its cluster yet".to_owned())];
@@ -160,8 +161,8 @@ fn of_service(service: &ServiceHealth) -> Option<Problem> {
     }
 }
 
-/// Returns what the agent's own parts report, unless the services have told it already. An open
-/// listener is no problem: its section of the config allows it.
+/// Returns the problems on the agent's status board, except for upstreams whose service is already
+/// reported. An insecure listener is not a problem, because the config explicitly allows it.
 fn of_board(status: &AgentStatus, services: &[ServiceHealth]) -> Vec<Problem> {
     let is_told = |entry: &&BoardEntry| {
         let mut bad = services.iter().filter(|service| service.state() != ServiceState::Passing);
@@ -170,7 +171,7 @@ fn of_board(status: &AgentStatus, services: &[ServiceHealth]) -> Vec<Problem> {
     };
     let bad = status.board.iter().flatten().filter(|entry| entry.level != "ok");
     let bad = bad.filter(|entry| !entry.subject.contains("/insecure/") && !is_told(entry));
-    // One text may concern many files.
+    // Groups the subjects by text, because many files may have the same problem.
     let mut subjects: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for entry in bad {
         subjects.entry((&entry.level, &entry.text)).or_default().push(&entry.subject);
@@ -183,7 +184,7 @@ fn of_board(status: &AgentStatus, services: &[ServiceHealth]) -> Vec<Problem> {
     subjects.into_iter().map(problem).collect()
 }
 
-/// Returns what to do about subjects of the board whose text does not say it.
+/// Returns advice for the status board's subjects whose own text gives none.
 fn advice(subjects: &[&str]) -> String {
     match subjects {
         ["config"] => "; restart the agent".to_owned(),

@@ -1,4 +1,4 @@
-//! `remora elect`: a command that runs while it leads.
+//! `remora elect`: runs a command while this process is the elected leader.
 
 use super::Result;
 use super::lease_lock::{self, HoldArgs, LockRequest};

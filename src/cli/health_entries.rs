@@ -18,6 +18,7 @@ pub(super) struct Entry {
     pub(super) checks: Vec<Check>,
 }
 
+/// The node of an instance.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Node {
@@ -26,6 +27,7 @@ pub(super) struct Node {
     address: String,
 }
 
+/// The registration of an instance.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Service {
@@ -36,6 +38,7 @@ pub(super) struct Service {
     port: i32,
 }
 
+/// A health check of an instance or of its node.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Check {
@@ -45,12 +48,12 @@ pub(super) struct Check {
 }
 
 impl Entry {
-    /// The worst of its checks.
+    /// Returns the worst status of the instance's checks.
     pub(super) fn health(&self) -> Health {
         Health::worst(self.checks.iter().map(|check| check.status))
     }
 
-    /// Where to connect to: `host:port`, an IPv6 address in brackets.
+    /// Returns the instance's `host:port`, with an IPv6 address in brackets.
     pub(super) fn endpoint(&self) -> String {
         let own = &self.service.address;
         let host = if own.is_empty() { &self.node.address } else { own };
@@ -58,7 +61,7 @@ impl Entry {
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
-    /// What the checks that do not pass say, in one line.
+    /// Returns the names and first output lines of the checks that don't pass, on one line.
     pub(super) fn complaint(&self) -> String {
         let bad = self.checks.iter().filter(|check| check.status != Health::Passing);
         let said: Vec<String> = bad
@@ -71,8 +74,8 @@ impl Entry {
     }
 }
 
-/// All instances of a service, whatever their health: as JSON, and understood. An error if none is
-/// shown, and there may be some.
+/// Fetches all instances of a service, healthy or not, both as raw JSON and parsed. Fails if the
+/// list is empty and ACLs may have filtered it.
 pub(super) fn of_service(
     api: &Api,
     name: &str,

@@ -1,4 +1,4 @@
-//! Reads what a command is given: a file, standard input, or the argument itself.
+//! Reads a command's input from a file, from standard input, or from the argument itself.
 
 use std::fs::File;
 use std::io::Read;

@@ -1,4 +1,4 @@
-//! `remora join-token`: makes, lists and retires the tokens with which agents join.
+//! `remora join-token`: creates, lists and retires join tokens.
 
 use std::time::Duration;
 
@@ -17,17 +17,17 @@ use crate::model::TokenId;
 pub(super) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Role of the agents that can join with it
+    /// Role of the agents that can join with the token
     #[arg(long, default_value = "edge", value_parser = ["edge", "relay", "server"])]
     role: String,
-    /// How long it is valid, such as 24h [default: 24h for servers, for ever for others]
+    /// How long the token is valid, such as 24h [default: 24h for servers, for ever for others]
     #[arg(long, value_name = "TIME", conflicts_with = "offline")]
     ttl: Option<String>,
-    /// How many agents can join with it [default: 1 for servers, any number for others]
+    /// How many agents can join with the token [default: 1 for servers, any number for others]
     #[arg(long, value_name = "N", conflicts_with = "offline")]
     uses: Option<u64>,
-    /// ACL policy of the edges or relays that join with it: they hold only the keys and services
-    /// that their policies let them read. Repeat it for more policies
+    /// ACL policy of the edges or relays that join with the token: they replicate only the keys and
+    /// services that their policies let them read; may be repeated
     #[arg(long = "policy", value_name = "NAME", conflicts_with = "offline")]
     policies: Vec<String>,
     /// Create the first tokens before there is a cluster: one for servers and one for edges, with
@@ -78,7 +78,7 @@ pub(super) fn run(args: &Args) -> Result {
 fn make(args: &Args) -> Result {
     let mut wish = json!({ "role": args.role, "ttl": args.ttl, "uses": args.uses });
     if !args.policies.is_empty() {
-        // An earlier release refuses a request that names policies, instead of ignoring them.
+        // Sent only if needed: an older release rejects this field instead of ignoring it.
         wish["policies"] = json!(args.policies);
     }
     let api = args.asked.api.open()?;
@@ -130,7 +130,7 @@ fn row(row: Row) -> [String; 6] {
 }
 
 fn retire(asked: &Asked, text: &str) -> Result {
-    // A whole token is taken for its id, so that nobody sends the secret anywhere.
+    // A whole token is reduced to its id, so that its secret is never sent.
     let id = TokenId::parse(text.trim())
         .or_else(|| JoinToken::parse(text).ok().map(|token| token.id()))
         .ok_or_else(|| {

@@ -12,12 +12,13 @@ use tokio::time::{sleep, timeout};
 use super::api::{Api, Reply};
 use super::{Failure, Result};
 
-/// Between two tries to reach the agent.
+/// Delay between attempts to reach the agent.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
-/// An agent that has not answered by then may have lost the connection: it is asked on another.
+/// Timeout of a renewal. The connection may be dead by then, so the retry uses a new one.
 const ANSWER: Duration = Duration::from_secs(3);
 
-/// Time since the machine was started, its sleep included: leases end while it sleeps.
+/// Time since boot, including suspend (`CLOCK_BOOTTIME`). Leases also expire while the machine
+/// sleeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Uptime(pub(super) Duration);
 
@@ -28,30 +29,32 @@ impl Uptime {
         Uptime(Duration::new(seconds.unwrap_or_default(), nanos.unwrap_or_default()))
     }
 
-    /// How long it is until then; zero once it has passed.
+    /// Returns the time remaining until this instant, or zero if it has passed.
     pub(super) fn left(self) -> Duration {
         self.0.saturating_sub(Uptime::now().0)
     }
 }
 
+/// A granted etcd lease, with the time of its last renewal.
 pub(super) struct Lease<'a> {
     api: &'a Api,
     pub(super) id: i64,
     ttl: Duration,
-    /// Its id is none that a server drew.
+    /// True if this client chose the id, not the server.
     is_chosen: bool,
-    /// When the last request was sent that kept it; none: it has ended.
+    /// When the last successful grant or renewal was sent. None if the lease is gone.
     renewed_at: Cell<Option<Uptime>>,
 }
 
-/// Asks for a lease of that id; 0 is any.
+/// Returns the body of a grant request. With id 0, the server chooses the id.
 pub(super) fn grant_request(id: i64, ttl: Duration) -> Vec<u8> {
     let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
     json!({ "ID": id, "TTL": seconds }).to_string().into_bytes()
 }
 
 impl<'a> Lease<'a> {
-    /// What the answer to a request of that time says. None: the id is another lease's.
+    /// Parses the response to a grant request that was sent at `sent`. Returns none if a lease with
+    /// that id already exists.
     pub(super) fn granted(
         api: &'a Api,
         is_chosen: bool,
@@ -73,13 +76,15 @@ impl<'a> Lease<'a> {
         Ok(Some(Lease { api, id, ttl, is_chosen, renewed_at: Cell::new(Some(sent)) }))
     }
 
-    /// No server ends it before that. None: it has ended.
+    /// Returns the earliest time at which a server may expire the lease, or none if the lease is
+    /// gone.
     pub(super) fn expires_at(&self) -> Option<Uptime> {
         Some(Uptime(self.renewed_at.get()?.0 + self.ttl))
     }
 
-    /// Renews it that often, until it has ended or may have. One that ended early, as by a restored
-    /// backup, is asked for again if its id was chosen: nobody else has it then.
+    /// Renews the lease at the given interval, until it is gone or may have expired. A lease with a
+    /// chosen id is granted again if it vanished early, as after a restore. That succeeds only if
+    /// no other process has the id.
     pub(super) async fn keep_alive(&self, every: Duration) {
         while let Some(left) = self.expires_at().map(Uptime::left).filter(|left| !left.is_zero()) {
             let sent = Uptime::now();
@@ -103,7 +108,7 @@ impl<'a> Lease<'a> {
         Ok(reply.status.is_success())
     }
 
-    /// Whether it still lives.
+    /// Renews the lease once, and returns whether it still exists.
     async fn renew(&self) -> Result<bool> {
         let body = json!({ "ID": self.id }).to_string().into_bytes();
         let reply = self.api.send(Method::POST, "/v3/lease/keepalive", body).await?;

@@ -1,5 +1,5 @@
-//! Runs a command while it holds a lock or leads. The keys are `NAME/LEASE` on leases, as etcd's
-//! clients have them, so these keep out whoever asks by `etcdctl lock NAME`, too.
+//! Runs a command while holding a lock or leadership. The keys are `NAME/LEASE` on leases, as with
+//! etcd's clients, so the lock also excludes `etcdctl lock NAME`.
 
 use std::fmt;
 use std::os::unix::process::ExitStatusExt as _;
@@ -18,13 +18,14 @@ use super::signals::{Signals, interrupted};
 use super::turn::HeldLock;
 use super::{Exit, Failure, Result, ended_with};
 
-/// The shortest time for which servers keep a lease.
+/// Minimum TTL of a lease at the servers.
 const LEAST: Duration = Duration::from_secs(2);
-/// Leases are renewed at least that often, and keys looked after.
+/// Maximum interval between lease renewals, and between checks of the queue key.
 const RENEWAL: Duration = Duration::from_secs(5);
-/// So much earlier than somebody else may have the lock, whatever is left of a command is killed.
+/// Safety margin: the command is killed this long before another process can get the lock.
 pub(super) const MARGIN: Duration = Duration::from_secs(1);
 
+/// The flags that `remora lock` and `remora elect` share.
 #[derive(clap::Args)]
 pub(super) struct HoldArgs {
     /// Do not wait: give up if another process holds it
@@ -36,12 +37,12 @@ pub(super) struct HoldArgs {
     /// Exit code after giving up
     #[arg(long, value_name = "CODE", default_value_t = 1)]
     conflict_exit_code: u8,
-    /// How long the command may run on while the lease cannot be renewed, before it gets SIGTERM;
-    /// at least 2s. Another process can get the lock after --ttl and --grace
+    /// How long the command may keep running while the lease cannot be renewed, before it gets
+    /// SIGTERM; at least 2s. Another process can get the lock after --ttl and --grace
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = parse_ttl)]
     ttl: Duration,
-    /// How long the command may take to end after SIGTERM before it is killed, and its child
-    /// processes after it
+    /// How long the command and its child processes may take to exit after SIGTERM before they are
+    /// killed
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_time)]
     pub(super) grace: Duration,
     #[command(flatten)]
@@ -60,14 +61,14 @@ fn parse_ttl(text: &str) -> std::result::Result<Duration, String> {
     if ttl < LEAST { Err("it is less than 2s".to_owned()) } else { Ok(ttl) }
 }
 
-/// What is asked for.
+/// The lock or election that the user wants to acquire.
 pub(super) struct LockRequest<'a> {
-    /// A lock or an election.
+    /// `lock` or `election`, for messages.
     pub(super) what: &'static str,
     pub(super) name: &'a str,
-    /// What the key says to whoever reads it.
+    /// The value of the queue key.
     pub(super) value: String,
-    /// How many hold at the same time.
+    /// Number of processes that may hold the lock at once.
     pub(super) slots: u32,
     pub(super) args: &'a HoldArgs,
 }
@@ -79,23 +80,23 @@ impl fmt::Display for LockRequest<'_> {
 }
 
 impl LockRequest<'_> {
-    /// The TTL of its leases. From the last renewal on, the command goes on for `--ttl` and ends
-    /// within `--grace`: others must not get the lock before.
+    /// Returns the TTL of the leases. After the last renewal, the command may run for `--ttl` and
+    /// then exit within `--grace`. No other process may get the lock before that.
     pub(super) fn lease(&self) -> Duration {
         self.args.ttl.saturating_add(self.args.grace).saturating_add(MARGIN)
     }
 
-    /// How often leases are renewed.
+    /// Returns the interval between lease renewals.
     pub(super) fn renewal(&self) -> Duration {
         RENEWAL.min(self.args.ttl / 3)
     }
 
-    /// How long to wait. None: for as long as it takes.
+    /// Returns how long to wait for the lock, or none to wait indefinitely.
     pub(super) fn max_wait(&self) -> Option<Duration> {
         if self.args.at_once { Some(Duration::ZERO) } else { self.args.timeout }
     }
 
-    /// The turn did not come in time.
+    /// Returns the failure for a lock that was not acquired in time.
     pub(super) fn not_acquired(&self, blocker: &str) -> Failure {
         let within = match self.args.timeout {
             Some(time) => format!(" within {}", humantime::format_duration(time)),
@@ -106,7 +107,7 @@ impl LockRequest<'_> {
     }
 }
 
-/// Waits for its turn, runs the command, gives the turn up.
+/// Acquires the lock, runs the command, and releases the lock.
 pub(super) fn run(request: &LockRequest<'_>) -> Result {
     if request.name.is_empty() {
         return Err(Failure::usage(anyhow!("a name must not be empty")));
@@ -145,7 +146,7 @@ async fn wait_timeout(time: Option<Duration>) {
     }
 }
 
-/// Runs the command. It is over before anybody else gets the turn.
+/// Runs the command, and ensures that it has exited before another process can get the lock.
 async fn run_command(lock: &HeldLock<'_>, args: &HoldArgs, mut ended: Signals) -> Result {
     let (mut child, group) = start(&args.command, lock.fence, lock.key())?;
     let watchdog =
@@ -176,7 +177,7 @@ async fn run_command(lock: &HeldLock<'_>, args: &HoldArgs, mut ended: Signals) -
         group.tell(Signal::TERM);
     }
     if signalled {
-        // A shell ends at once, and what it has started may take its time.
+        // A shell exits at once, but its children may need the grace period.
         tokio::select! {
             () = group.end(args.grace) => {}
             _ = &mut lost => group.end(grace()).await,
@@ -185,7 +186,8 @@ async fn run_command(lock: &HeldLock<'_>, args: &HoldArgs, mut ended: Signals) -
     ended_with(status)
 }
 
-/// Whether the command was killed because this process, or the machine, stood still.
+/// Returns whether the command was killed at the deadline, because this process or the machine was
+/// suspended.
 fn was_killed_late(status: ExitStatus, lock: &HeldLock<'_>) -> bool {
     status.signal() == Some(Signal::KILL.as_raw()) && lock.deadline().left().is_zero()
 }

@@ -1,4 +1,4 @@
-//! `remora leave`: has the agent leave its cluster and end, as a job does with its sidecar.
+//! `remora leave`: makes the agent leave its cluster and exit, e.g. the sidecar of a finished job.
 
 use super::Result;
 use super::api::ApiArgs;

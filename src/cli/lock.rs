@@ -1,4 +1,4 @@
-//! `remora lock`: a command that runs while it holds a lock, or one of a semaphore's slots.
+//! `remora lock`: runs a command while holding a lock or a slot of a semaphore.
 
 use super::Result;
 use super::lease_lock::{self, HoldArgs, LockRequest};
@@ -19,7 +19,7 @@ pub(super) fn run(args: &Args) -> Result {
     lease_lock::run(&LockRequest { what: "lock", name, value: holder(), slots: *slots, args: hold })
 }
 
-/// Who waits for the lock is told this of who has it.
+/// Returns the host name and process id, which waiters print as the lock's holder.
 fn holder() -> String {
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     format!("{machine}, process {}", std::process::id())

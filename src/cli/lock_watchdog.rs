@@ -1,5 +1,5 @@
-//! `remora tied`: kills the command of a lock when the process that holds the lock is gone or
-//! frozen.
+//! `remora tied`: a watchdog process that kills a lock's command if the lock's holder dies or
+//! hangs.
 
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -20,21 +20,21 @@ use super::lease::{Uptime, revoke};
 use super::process_group::{self, ProcessGroup};
 use super::turn::HeldLock;
 
-/// How long giving the lock back may take; its leases end anyway.
+/// Timeout for revoking the leases, which expire anyway.
 const LEAVE: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
     group: ProcessGroup,
-    /// What is given back once the command is over
+    /// Leases to revoke once the command has exited
     #[arg(long, value_delimiter = ',', allow_hyphen_values = true)]
     leases: Vec<i64>,
     #[command(flatten)]
     api: ApiArgs,
 }
 
-/// Ties a command to this process until it is dropped.
+/// Handle of the watchdog process. Dropping the handle kills the watchdog, but not the command.
 pub(super) struct Watchdog(Child);
 
 impl Watchdog {
@@ -43,12 +43,12 @@ impl Watchdog {
         api: &ApiArgs,
         lock: &HeldLock<'_>,
     ) -> io::Result<Watchdog> {
-        // This program, even if its file has been replaced since.
+        // Runs this same binary, even if its file has been replaced since.
         let mut command = Command::new("/proc/self/exe");
         command.arg("tied").args(group.arguments()).args(api.arguments());
         command.arg(format!("--leases={},{}", lock.guard.id, lock.place.id));
-        // Apart, so that it outlives this process, and no part of another command whose lock this
-        // process runs under.
+        // The watchdog gets its own process group, so that it outlives this process. Without the
+        // key variable, an outer `remora lock` doesn't count it as part of its own command.
         command.env_remove(process_group::KEY);
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let watchdog = Watchdog(command.spawn()?);
@@ -56,11 +56,11 @@ impl Watchdog {
         Ok(watchdog)
     }
 
-    /// Then the command is killed, unless a later time has been told by then.
+    /// Sets the time at which the watchdog kills the command, unless a later call moves it.
     pub(super) fn set_deadline(&self, deadline: Uptime) {
         let deadline = u64::try_from(deadline.0.as_millis()).unwrap_or(u64::MAX);
         if let Some(mut input) = self.0.stdin.as_ref() {
-            // One that has ended has nothing left to watch over.
+            // Errors are ignored: a watchdog that has exited needs no deadline.
             let _ = input.write_all(&deadline.to_le_bytes());
         }
     }
@@ -68,7 +68,8 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        // Before its input ends, which it would take for our death.
+        // Kills the watchdog before its input is closed, which it would take for the holder's
+        // death.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -84,13 +85,13 @@ pub(super) fn run(args: &Args) -> Result {
             let _ = revoke(&api, *lease).await;
         }
     };
-    // Their time begins within the runtime.
+    // The timeout must be created inside the runtime.
     let _ = api.block_on(async { timeout(LEAVE, back).await });
     Ok(())
 }
 
-/// Returns when the other end of the input is closed, by its holder's death at the latest, or when
-/// the last time that came from there has passed. A machine that slept has that noticed at once.
+/// Blocks until standard input is closed, at the latest by the holder's death, or the last deadline
+/// read from it has passed. After a suspend, a missed deadline fires at once.
 fn wait() -> io::Result<()> {
     let (input, timer) =
         (io::stdin(), timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?);
@@ -107,7 +108,7 @@ fn wait() -> io::Result<()> {
             Err(error) => return Err(error.into()),
         }
         let deadline = Duration::from_millis(u64::from_le_bytes(deadline));
-        // A time of zero would stop the timer.
+        // A time of zero would disarm the timer.
         let at =
             Timespec::try_from(deadline.max(Duration::from_millis(1))).map_err(io::Error::other)?;
         let once = Timespec { tv_sec: 0, tv_nsec: 0 };

@@ -1,4 +1,4 @@
-//! `remora lookup NAME`: where to connect to, as DNS would answer.
+//! `remora lookup NAME`: prints the addresses of a service's usable instances, as DNS would.
 
 use anyhow::anyhow;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! `remora maint`: takes the node or one of its instances out of service, and back.
+//! `remora maint`: enables or disables maintenance mode for the node or one of its instances.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,27 +10,27 @@ use super::output::{self, Asked};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Take the node out of DNS, lookups and balancing, with all that runs on it
+    /// Enable maintenance: take the node and all its instances out of DNS, lookups and balancing
     #[arg(long)]
     enable: bool,
-    /// Put it back
+    /// Disable maintenance
     #[arg(long, conflicts_with = "enable")]
     disable: bool,
     /// Only this instance: its ID, as `remora services NAME` shows it
     #[arg(long, value_name = "ID")]
     service: Option<String>,
-    /// Why, for others to read
+    /// Reason for the maintenance, for others to read
     #[arg(long, value_name = "TEXT", requires = "enable", default_value = "")]
     reason: String,
     #[command(flatten)]
     asked: Asked,
 }
 
-/// What is in maintenance on the agent.
+/// A node or instance that is in maintenance.
 #[derive(Serialize)]
 struct Maintained {
     node: String,
-    /// Empty if it is the node itself.
+    /// Empty if the node itself is in maintenance.
     service_id: String,
     reason: String,
 }
@@ -69,7 +69,8 @@ pub(super) fn run(args: &Args) -> Result {
     output::print(&output::table(["NODE", "INSTANCE", "REASON"], rows))
 }
 
-/// Returns what is in maintenance on the agent, or whether one of its instances is.
+/// Returns the agent's node and instances that are in maintenance. With `service`, returns at most
+/// that instance.
 fn maintained(api: &Api, service: Option<&str>) -> Result<Vec<Maintained>> {
     let reply = api.get("/v1/agent/checks")?.success()?;
     let checks: std::collections::BTreeMap<String, Check> = reply.json()?;

@@ -15,7 +15,7 @@ pub(super) struct Args {
     output: OutputArgs,
 }
 
-/// As `/status` lists it.
+/// A member as `/status` lists it.
 #[derive(Debug, Clone, Deserialize, Serialize)]
 pub(super) struct Member {
     pub(super) id: u64,
@@ -56,7 +56,7 @@ pub(super) fn row(member: Member) -> [String; 6] {
     [member.name, id, member.address, role, status.to_owned(), member.version]
 }
 
-/// Whether an agent answers now, as tables say it.
+/// Returns the word that tables show for an agent's liveness.
 pub(super) fn status(alive: bool) -> &'static str {
     if alive { "alive" } else { "silent" }
 }

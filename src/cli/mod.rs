@@ -1,4 +1,4 @@
-//! The command line: one file per command, exit codes decided here.
+//! The command line: parses the arguments, dispatches to one file per command, sets the exit code.
 
 mod acl;
 mod agent;
@@ -54,8 +54,9 @@ use clap::{Parser, Subcommand};
 
 use crate::lifecycle::process;
 
-/// 0 done, 1 failed, 2 usage or config; of a command that was run, its own; of who was told to end
-/// while it waited, 128 and the signal.
+/// The exit code: 0 for success, 1 for a failure, 2 for a usage or config error. `Command` holds
+/// any other code, such as that of a child process, or 128 plus the number of an interrupting
+/// signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Exit {
     Done,
@@ -84,23 +85,23 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a throw-away server on loopback and print what to try
+    /// Start a temporary server on loopback and print commands to try
     Dev(dev::Args),
     /// Start an agent
     Agent(agent::Args),
-    /// Run a command beside an agent: start it once it has its files, end both in order
+    /// Run a command beside an agent: start it once its files are written, stop both in order
     Run(run::Args),
     /// Exit with 0 once the agent is ready, for health checks and scripts
     Ready(ready::Args),
-    /// Have the agent leave its cluster and end, as after a job
+    /// Make the agent leave its cluster and exit, for example after a job
     Leave(leave::Args),
     /// List the agents of the cluster
     Members(members::Args),
-    /// Say whether all is well, and show the agent's cluster, listeners and problems
+    /// Show the cluster's health, and the agent's cluster, listeners and problems
     Status(status::Args),
     /// Watch the services, upstreams and servers live, worst first
     Top(top::Args),
-    /// List the servers, set how many vote, transfer leadership, remove one
+    /// List the servers, set the number of voters, transfer leadership, remove a server
     Servers(servers::Args),
     /// Create, list and retire join tokens
     JoinToken(join_token::Args),
@@ -116,15 +117,15 @@ enum Command {
     Lookup(lookup::Args),
     /// Show the instances behind the agent's upstreams: load, latency, errors, ejections
     Upstreams(upstreams::Args),
-    /// Print how a service changes, or run a command for each change
+    /// Print the changes of a service, or run a command for each change
     Watch(watch::Args),
     /// Register a service with the agent
     Register(register::Args),
     /// Deregister a service of the agent
     Deregister(deregister::Args),
-    /// Take the agent's node or one of its instances out of service, and back
+    /// Enable or disable maintenance mode for the agent's node or one of its instances
     Maint(maint::Args),
-    /// Have the agent read its config file again
+    /// Make the agent reload its config file
     Reload(reload::Args),
     /// Print the agent's log as it is written
     Monitor(monitor::Args),
@@ -136,9 +137,9 @@ enum Command {
     Elect(elect::Args),
     /// Save, restore and inspect a backup of the whole cluster
     Snapshot(snapshot::Args),
-    /// Let the last server that is left continue alone
+    /// Recover from a lost quorum: make one surviving server the only server
     Recover(recover::Args),
-    /// Show what a template gives, with the keys of the cluster or of a file
+    /// Render a template with the keys of the cluster or of a file
     Render(render::Args),
     /// Translate the settings of consul-template, confd or envconsul into a config
     Migrate(migrate::Args),
@@ -153,7 +154,7 @@ enum Command {
     Tied(lock_watchdog::Args),
 }
 
-/// An error with the exit code it deserves.
+/// An error with its exit code.
 struct Failure {
     exit: Exit,
     error: anyhow::Error,
@@ -173,7 +174,7 @@ impl Failure {
 
 type Result<T = ()> = std::result::Result<T, Failure>;
 
-/// The error with its causes, without those that it names itself.
+/// Formats an error with its causes. Skips a cause that the message already ends with.
 fn said(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
@@ -181,7 +182,7 @@ fn said(error: &anyhow::Error) -> String {
             text = format!("{text}: {cause}");
         }
     }
-    // The kernel's number of an error follows its words.
+    // Removes the errno that the standard library appends to the text of an OS error.
     while let Some(at) = text.find(" (os error ") {
         let end =
             text.get(at..).and_then(|rest| rest.find(')')).map_or(text.len(), |end| at + end + 1);
@@ -190,7 +191,7 @@ fn said(error: &anyhow::Error) -> String {
     text
 }
 
-/// The exit code of a command that was run is this one's.
+/// Converts a child's exit status into a result, so that this process exits with the same code.
 fn ended_with(status: ExitStatus) -> Result {
     if status.success() {
         return Ok(());

@@ -10,7 +10,7 @@ use super::output::Asked;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Least level of the lines, whatever the agent itself logs
+    /// Minimum level of the lines, independent of the agent's own log level
     #[arg(long, value_name = "LEVEL", default_value = "info")]
     #[arg(value_parser = ["trace", "debug", "info", "warn", "error"])]
     log_level: String,
@@ -27,7 +27,7 @@ pub(super) fn run(args: &Args) -> Result {
         let mut out = io::stdout();
         while let Some(line) = lines.next().await? {
             match out.write_all(&line).and_then(|()| out.flush()) {
-                // `remora monitor | head` has what it wanted.
+                // The reader has closed the pipe, as in `remora monitor | head`.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 written => written?,
             }

@@ -1,4 +1,4 @@
-//! Writes tables for people and JSON for machines; a reader that has gone away is no error.
+//! Prints tables and JSON. A closed pipe on standard output is not an error.
 
 use std::io::{self, Write};
 
@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::Result;
 use super::api::ApiArgs;
 
+/// The flag that selects the output format.
 #[derive(clap::Args, Clone, Copy)]
 pub(super) struct OutputArgs {
     /// Print JSON instead of a table
@@ -15,7 +16,7 @@ pub(super) struct OutputArgs {
     pub(super) json: bool,
 }
 
-/// Of a subcommand: whom it asks, and how it shows the answer.
+/// The flags that most subcommands share: the agent to connect to, and the output format.
 #[derive(clap::Args)]
 pub(super) struct Asked {
     #[command(flatten)]
@@ -24,13 +25,13 @@ pub(super) struct Asked {
     pub(super) output: OutputArgs,
 }
 
-/// Rows under a line of titles. What a terminal would take for a command is shown escaped.
+/// Formats rows under a header line. Control characters in cells are escaped.
 pub(super) fn table<const N: usize>(titles: [&str; N], cells: Vec<[String; N]>) -> String {
     let titles = titles.map(str::to_owned).to_vec();
     rows(titles, cells.into_iter().map(|row| row.to_vec()).collect())
 }
 
-/// The same where the columns are not known beforehand.
+/// Like [`table`], for a number of columns that is known only at run time.
 pub(super) fn rows(titles: Vec<String>, cells: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -43,7 +44,7 @@ pub(super) fn rows(titles: Vec<String>, cells: Vec<Vec<String>>) -> String {
     lines.join("\n")
 }
 
-/// One line, without control characters.
+/// Escapes control characters, so that the text is one line and safe for a terminal.
 pub(super) fn printable(text: &str) -> String {
     let escaped = |c: char| {
         if c.is_control() { c.escape_default().to_string() } else { c.to_string() }
@@ -55,7 +56,7 @@ pub(super) fn print_json(value: &impl Serialize) -> Result {
     print(&serde_json::to_string_pretty(value)?)
 }
 
-/// A text and a line's end.
+/// Prints the text and a newline.
 pub(super) fn print(text: &str) -> Result {
     print_bytes(format!("{text}\n").as_bytes())
 }
@@ -63,7 +64,7 @@ pub(super) fn print(text: &str) -> Result {
 pub(super) fn print_bytes(bytes: &[u8]) -> Result {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
-        // `remora kv tree | head` has what it wanted.
+        // The reader has closed the pipe, as in `remora kv tree | head`.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         done => Ok(done?),
     }

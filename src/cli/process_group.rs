@@ -8,24 +8,26 @@ use rustix::process::{Pid, RawPid, Signal, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-/// Between two looks at who is left.
+/// Interval between checks for remaining processes.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// The variable by which a command knows the key of its place, and we what it has started.
+/// The environment variable that tells the command its queue key. It also marks the command's
+/// descendants.
 pub(super) const KEY: &str = "REMORA_KEY";
 
-/// Away from terminals it is a process group. At one it stays in the group that the shell has made,
-/// as only that can read from the terminal and hears of Ctrl-C and Ctrl-Z: there, it is the
-/// command and who has its key in the environment. Daemons, which leave either, are on their own.
+/// A command and its descendants. Without a terminal, they get their own process group. With a
+/// terminal, they stay in the shell's group, because only that group can read input and gets Ctrl-C
+/// and Ctrl-Z. The descendants are then found by the queue key in their environment. Daemons that
+/// leave the group or the session are not tracked.
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct ProcessGroup {
     /// The process id of the command
     #[arg(long)]
     leader: RawPid,
-    /// Of the place that the command holds
+    /// Queue key of the lock that the command holds
     #[arg(long)]
     key: String,
-    /// It shares the group of whoever started it
+    /// The command shares the process group of its parent
     #[arg(long)]
     shared: bool,
 }
@@ -41,14 +43,14 @@ impl ProcessGroup {
         Ok((child, ProcessGroup { leader, key, shared }))
     }
 
-    /// With these arguments another process knows it.
+    /// Returns the command-line arguments that describe this group to the watchdog.
     pub(super) fn arguments(&self) -> Vec<String> {
         let mut all = vec![format!("--leader={}", self.leader), format!("--key={}", self.key)];
         all.extend(self.shared.then(|| "--shared".to_owned()));
         all
     }
 
-    /// Tells it what we were told, unless it has heard that itself: from its terminal.
+    /// Forwards a signal to the processes, unless the terminal has already sent it to them.
     pub(super) fn pass_on(&self, signal: Signal) {
         let own = Process::look("self").filter(|_| self.shared && signal != Signal::TERM);
         if own.is_none_or(|own| own.group != own.foreground) {
@@ -57,7 +59,7 @@ impl ProcessGroup {
     }
 
     pub(super) fn tell(&self, signal: Signal) {
-        // Whoever it is may have ended just now.
+        // Errors are ignored: a process may have just exited.
         if self.shared {
             for pid in self.processes().into_iter().filter_map(Pid::from_raw) {
                 let _ = kill_process(pid, signal);
@@ -67,7 +69,7 @@ impl ProcessGroup {
         }
     }
 
-    /// Returns once nobody is left. Who is there after `grace` is killed.
+    /// Waits until all processes have exited. Kills those that remain after `grace`.
     pub(super) async fn end(&self, grace: Duration) {
         let begun = Instant::now();
         while !self.processes().is_empty() {
@@ -99,13 +101,13 @@ impl ProcessGroup {
     }
 }
 
-/// What the kernel tells of a process that has not ended.
+/// Fields of `/proc/PID/stat` for a running process.
 struct Process {
     group: RawPid,
     session: RawPid,
-    /// That it may read from; 0 is none.
+    /// The controlling terminal, or 0 if there is none.
     terminal: i32,
-    /// The group to which that terminal listens.
+    /// The foreground process group of that terminal.
     foreground: RawPid,
 }
 
@@ -113,9 +115,9 @@ impl Process {
     fn look(pid: impl Display) -> Option<Process> {
         let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
         let stat = String::from_utf8_lossy(&stat);
-        // The program's name, which may hold anything, ends with the last parenthesis.
+        // The program's name may contain any character, and ends at the last parenthesis.
         let (state, numbers) = stat.rsplit_once(") ")?.1.split_once(' ')?;
-        // A zombie has ended, and somebody has yet to take note.
+        // A zombie has exited and only waits to be reaped.
         if state == "Z" {
             return None;
         }

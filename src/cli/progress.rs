@@ -1,4 +1,4 @@
-//! Shows on a terminal how far long work has come: one line on standard error, gone at the end.
+//! Progress indicator for terminals: one line on standard error, cleared at the end.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 
 /// Shortest time between two updates of the line.
 const PACE: Duration = Duration::from_millis(200);
-/// Puts the cursor at the line's begin, and clears the line.
+/// Moves the cursor to the start of the line, and clears the line.
 const CLEAR: &str = "\r\u{1b}[K";
 
-/// What is counted.
+/// The unit in which progress is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     Bytes,
     Keys,
 }
 
-/// Counts what is done. Clones share the line, and the last one removes it.
+/// A progress counter. Clones share the line, which is cleared when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Progress(Option<Arc<Line>>);
 
@@ -24,7 +24,7 @@ struct Line {
     /// A verb such as `saving`.
     what: &'static str,
     unit: Unit,
-    /// None if nobody knows how much there is.
+    /// None if the total is unknown.
     total: Option<u64>,
     begun: Instant,
     done: Mutex<Done>,
@@ -36,7 +36,7 @@ struct Done {
 }
 
 impl Progress {
-    /// Shows nothing if standard error is no terminal.
+    /// Creates a counter, which prints nothing unless standard error is a terminal.
     pub(super) fn new(what: &'static str, unit: Unit, total: Option<u64>) -> Progress {
         let begun = Instant::now();
         let done = Mutex::new(Done { amount: 0, shown: begun });
@@ -59,7 +59,7 @@ impl Progress {
 impl Line {
     fn show(&self, amount: u64, elapsed: Duration) {
         let text = text(self.what, self.unit, amount, self.total, elapsed);
-        // Work does not fail for want of a place to tell of it.
+        // A failure to print progress must not fail the work.
         let _ = write!(io::stderr(), "{CLEAR}{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! `remora ready`: says by its exit code whether the agent is ready.
+//! `remora ready`: reports through its exit code whether the agent is ready.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use super::Result;
 use super::api::ApiArgs;
 use super::lease_lock::parse_time;
 
-/// How often an agent that is not ready is asked again.
+/// Interval between polls of an agent that is not ready.
 const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
@@ -38,9 +38,9 @@ pub(super) fn run(args: &Args) -> Result {
     }
 }
 
-/// Returns an error that names what the agent waits for.
+/// Polls `/readyz` once. The error lists the readiness checks that fail.
 fn check(args: &Args) -> Result {
-    // A cluster without a leader does not make this agent less ready to serve its app.
+    // The agent can serve its app even while the cluster has no leader.
     let reply = args.api.open()?.get("/readyz?exclude=linearizable_read")?;
     if reply.status.is_success() {
         return Ok(());

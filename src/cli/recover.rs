@@ -1,4 +1,4 @@
-//! `remora recover`: the last server that is left goes on alone.
+//! `remora recover`: makes a surviving server the only server, after the quorum was lost.
 
 use std::fs;
 use std::io::{self, BufRead as _, Write as _};
@@ -12,7 +12,7 @@ use crate::cluster::ForceRecovery;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Data directory of the server that is left; its agent must be stopped
+    /// Data directory of the surviving server; its agent must be stopped
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Do not ask for confirmation
@@ -36,7 +36,8 @@ pub(super) fn run(args: &Args) -> Result {
     ))
 }
 
-/// Root may have done it for an agent that is another user's, who could not read what is new.
+/// Gives all files to the directory's owner. If root ran the recovery, an agent of another user
+/// could not read the new files otherwise.
 fn give_to_owner(dir: &Path) -> io::Result<()> {
     let owner = fs::metadata(dir)?;
     for entry in fs::read_dir(dir)? {

@@ -1,4 +1,4 @@
-//! `remora register -f FILE`: puts services of this agent into the catalog, and checks.
+//! `remora register -f FILE`: registers services and checks with the agent.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -66,7 +66,7 @@ fn done(definition: &Definition) -> String {
     }
 }
 
-/// The body of Consul's `agent/service/register`.
+/// Returns the request body for Consul's `agent/service/register`.
 fn service(def: &ServiceDef, checks: &[CheckDef]) -> Value {
     let port = |port: &NamedPort| {
         let NamedPort { name, port, default } = port;
@@ -131,7 +131,7 @@ fn check(def: &CheckDef) -> Value {
     body
 }
 
-/// What a probe asks, in the members of Consul's API.
+/// Returns the fields of Consul's check definition that describe a probe's target.
 fn asked(target: &Target) -> Value {
     let over = |mut probe: Value, uses: &str, tls: Option<&TlsTarget>| {
         probe[uses] = json!(tls.is_some());
@@ -167,7 +167,7 @@ fn asked(target: &Target) -> Value {
     }
 }
 
-/// As Go writes it; milliseconds are as fine as checks are.
+/// Formats a duration in Go's syntax. Checks need no finer unit than milliseconds.
 fn duration(duration: std::time::Duration) -> String {
     format!("{}ms", duration.as_millis())
 }

@@ -1,4 +1,4 @@
-//! `remora reload`: has the agent read its config file again.
+//! `remora reload`: makes the agent reload its config file.
 
 use serde::Deserialize;
 
@@ -14,7 +14,7 @@ pub(super) struct Args {
 
 #[derive(Deserialize)]
 struct Status {
-    /// None if the caller may not read the agent.
+    /// Empty if the caller may not read the agent.
     #[serde(default)]
     board: Vec<Entry>,
 }
@@ -29,7 +29,7 @@ pub(super) fn run(args: &Args) -> Result {
     let api = args.api.open()?;
     api.put("/v1/agent/reload", Vec::new())?.success()?;
     let status: Status = api.get("/status")?.success()?.json()?;
-    // The agent reports there which keys need a restart.
+    // The status board lists the config keys that need a restart.
     match status.board.iter().find(|entry| entry.subject == "config") {
         Some(entry) => output::print(&format!("reloaded, but for {}", printable(&entry.text))),
         None => output::print("reloaded"),

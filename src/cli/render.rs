@@ -1,4 +1,4 @@
-//! `remora render`: shows what a template gives, without an agent that writes it.
+//! `remora render`: renders a template to standard output, without writing its file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,9 +18,9 @@ use super::{Exit, Failure, Result, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// The template
+    /// Template file
     file: PathBuf,
-    /// Language: jinja, consul-template or confd, instead of that of the file's name
+    /// Template language: jinja, consul-template or confd [default: derived from the file's name]
     #[arg(long, value_name = "NAME", value_parser = engine)]
     engine: Option<Engine>,
     /// JSON object with the keys and their values, instead of those of the cluster
@@ -67,7 +67,7 @@ pub(super) fn run(args: &Args) -> Result {
     Err(Failure { exit: Exit::Failed, error: anyhow!("{old} would change") })
 }
 
-/// Reads the name of an engine. `confd:/app` has a prefix for its keys.
+/// Parses the name of an engine. In `confd:/app`, `/app` is the prefix of the keys.
 fn engine(name: &str) -> std::result::Result<Engine, String> {
     match name.split_once(':').unwrap_or((name, "")) {
         ("jinja", "") => Ok(Engine::Jinja),
@@ -81,21 +81,21 @@ fn read(file: &Path) -> Result<String> {
     Ok(fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?)
 }
 
-/// Returns the state of the cluster, as a backup has it.
+/// Returns the state of the cluster, read from a backup.
 fn of_cluster(api: &ApiArgs) -> Result<State> {
     let mut reader = BackupReader::default();
     api.open()?.download("/admin/snapshot", |piece| Ok(reader.push(piece)?))?;
     Ok(reader.finish()?.1)
 }
 
-/// Returns a state with these keys and nothing else.
+/// Returns a state that holds only the keys of a JSON file.
 fn of_keys(file: &Path) -> Result<State> {
     let keys: BTreeMap<String, String> = serde_json::from_str(&read(file)?)
         .map_err(|error| Failure::usage(anyhow!("{}: {error}", file.display())))?;
     let set = |(key, value): (String, String)| {
         Command::Kv(KvCommand::Set { key: key.into(), value: value.into(), flags: 0, cas: None })
     };
-    // Nothing can be written before a cluster is founded.
+    // The state accepts no writes before the bootstrap command.
     let bootstrap = Command::Bootstrap(Founding::unshared(NodeName::new("render")?));
     let commands = std::iter::once(bootstrap).chain(keys.into_iter().map(set));
     let mut state = State::new(SnapshotScope::Server);

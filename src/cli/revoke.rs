@@ -1,4 +1,4 @@
-//! `remora revoke`: puts an agent out of the cluster.
+//! `remora revoke`: removes an agent from the cluster.
 
 use serde::Deserialize;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! `remora run`: an agent and the app beside it, as one process tree.
+//! `remora run`: runs an agent and an app together, as one process tree.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use super::lease_lock::parse_time;
 use super::{Exit, Failure, Result};
 
 #[derive(clap::Args)]
-// The agent's arguments are a group of this name already.
+// The agent's flattened `Args` already form a clap group of this name.
 #[group(skip)]
 pub(super) struct Args {
     #[command(flatten)]
@@ -34,21 +34,21 @@ pub(super) struct Args {
     command: Vec<String>,
 }
 
-/// What the command needs first.
+/// The flags for the steps before the command starts.
 #[derive(clap::Args)]
 struct StartArgs {
     /// Write a file from a template before the command starts, and keep it up to date; may be
     /// repeated
     #[arg(long, value_name = "SOURCE:FILE")]
     template: Vec<String>,
-    /// Register the command as a service, found once it accepts connections or, with a path,
-    /// answers there: web:8080, web:8080/healthz; may be repeated
+    /// Register the command as a service that is healthy once it accepts connections or, with a
+    /// path, responds there: web:8080, web:8080/healthz; may be repeated
     #[arg(long, value_name = "NAME:PORT[/PATH]")]
     service: Vec<String>,
     /// Set the keys below this prefix as environment variables of the command; may be repeated
     #[arg(long, value_name = "PREFIX")]
     env: Vec<String>,
-    /// Hide the agent's own environment variables from the command, but for PATH
+    /// Hide the agent's own environment variables from the command, except PATH
     #[arg(long)]
     clean_env: bool,
     /// Start the command once this service has a healthy instance, or host:port accepts
@@ -66,35 +66,35 @@ struct StartArgs {
     lock: Option<String>,
 }
 
-/// What happens while it runs.
+/// The flags for changes while the command runs.
 #[derive(clap::Args)]
 struct ChangeArgs {
-    /// What the command gets when its files or variables have changed: nothing, restart, or a
-    /// signal such as hup [default: nothing]
+    /// Action when the command's files or variables have changed: nothing, restart, or a signal
+    /// such as hup [default: nothing]
     #[arg(long, value_name = "ACTION")]
     on_change: Option<ChangeAction>,
-    /// Wait for a random part of this time before that, so that not all hosts act at once [default:
+    /// Delay that action by a random time up to this, so that not all hosts act at once [default:
     /// 0s]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     splay: Option<Span>,
 }
 
-/// How it ends.
+/// The flags for the command's shutdown.
 #[derive(clap::Args)]
 struct EndArgs {
-    /// Run this shell command after the app has ended; may be repeated
+    /// Run this shell command after the app has exited; may be repeated
     #[arg(long, value_name = "COMMAND")]
     after: Vec<String>,
-    /// How long the command still serves once all agents know that it ends [default: 1s]
+    /// How long the command keeps serving after all agents know of its shutdown [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     drain: Option<Span>,
-    /// The signal that ends the command: term, quit, int, ... [default: term]
+    /// Signal that stops the command: term, quit, int, ... [default: term]
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<Signal>,
     /// Send signals to all processes that the command has started, too
     #[arg(long)]
     signal_group: bool,
-    /// How long the command may take to end after that signal, before it is killed [default: 8s]
+    /// How long the command may take to exit after that signal, before it is killed [default: 8s]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     grace: Option<Span>,
 }
@@ -137,7 +137,7 @@ fn steps(commands: &[String], lock: Option<String>) -> Vec<StepSection> {
     steps.map(|(command, lock)| StepSection { command: shell(command), lock }).collect()
 }
 
-/// Returns the service `web:8080` or `web:8080/healthz`, with a check.
+/// Parses `web:8080` or `web:8080/healthz` into a service with a TCP or HTTP check.
 fn service(text: &str) -> Result<Service> {
     let parts = text.split_once(':').and_then(|(name, rest)| {
         let (port, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -153,7 +153,7 @@ fn service(text: &str) -> Result<Service> {
     parsed("--service", &json!({ "name": name, "port": port, "checks": [check] }))
 }
 
-/// Returns the template `app.conf.j2:app.conf`.
+/// Parses `SOURCE:FILE`, such as `app.conf.j2:app.conf`, into a template section.
 fn template(text: &str) -> Result<TemplateSection> {
     match text.split_once(':') {
         Some((source, file)) if !source.is_empty() && !file.is_empty() => {
@@ -163,7 +163,7 @@ fn template(text: &str) -> Result<TemplateSection> {
     }
 }
 
-/// Returns a section of the config, with all its defaults.
+/// Parses JSON as a section of the config, which fills in the defaults.
 fn parsed<T: DeserializeOwned>(flag: &str, section: &Value) -> Result<T> {
     config::parse_as(Path::new(flag), &section.to_string()).map_err(Failure::usage)
 }

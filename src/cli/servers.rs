@@ -1,4 +1,4 @@
-//! `remora servers`: who they are, how many are wanted, who leads, who leaves.
+//! `remora servers`: lists and removes servers, changes cluster settings, transfers leadership.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -41,14 +41,14 @@ enum Command {
     },
 }
 
-/// What is left out stays as it is.
+/// The cluster settings to change. An omitted setting keeps its value.
 #[derive(clap::Args, Serialize)]
 #[group(required = true, multiple = true)]
 struct Wanted {
     /// Number of servers that vote
     #[arg(long, value_name = "N")]
     voters: Option<u32>,
-    /// Number of servers that stand by without a vote
+    /// Number of standby servers, which don't vote
     #[arg(long, value_name = "N")]
     standbys: Option<u32>,
     /// Bytes that keys and leases may take before writes are rejected
@@ -79,7 +79,7 @@ struct Server {
     address: String,
     raft: Option<String>,
     version: String,
-    /// Agents of former releases do not say it.
+    /// None if the agent is of an older release.
     alive: Option<bool>,
 }
 

@@ -21,7 +21,8 @@ pub(super) struct ServiceHealth {
     pub(super) maintenance: usize,
     pub(super) nodes: usize,
     pub(super) tags: Vec<String>,
-    /// When the health of an instance last changed (RFC 3339). None: not since the agent's start.
+    /// When the health of an instance last changed (RFC 3339). None if it has not changed since the
+    /// agent started.
     pub(super) changed: Option<String>,
 }
 
@@ -31,7 +32,7 @@ pub(super) enum ServiceState {
     Passing,
     /// Every instance is in maintenance.
     Maintenance,
-    /// Some instances are not well, others are.
+    /// Some instances warn or fail, but at least one is usable.
     Warning,
     /// No instance is healthy.
     Critical,
@@ -79,8 +80,8 @@ pub(super) fn age(duration: Duration) -> String {
     }
 }
 
-/// Returns the services that the caller may see, worst first. An agent of an older release does not
-/// know their health, and has none to show.
+/// Returns the services that the caller may see, worst first. The list is empty if the agent is too
+/// old to have this endpoint.
 pub(super) async fn fetch(api: &Api) -> Result<Vec<ServiceHealth>> {
     let reply = api.send(http::Method::GET, "/status/services", Vec::new()).await?;
     if reply.status == StatusCode::NOT_FOUND {

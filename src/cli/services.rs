@@ -1,4 +1,4 @@
-//! `remora services [NAME]`: what is registered, and how healthy it is.
+//! `remora services [NAME]`: lists the services, or the instances of one, with their health.
 
 use std::time::SystemTime;
 
@@ -29,7 +29,7 @@ pub(super) fn run(args: &Args) -> Result {
     }
 }
 
-/// The JSON is Consul's: names with their tags.
+/// Lists all services. The JSON output is Consul's: names with their tags.
 fn all(api: &Api, form: OutputArgs) -> Result {
     if form.json {
         let services: Map<String, Value> = api.get("/v1/catalog/services")?.success()?.json()?;
@@ -46,7 +46,7 @@ fn all(api: &Api, form: OutputArgs) -> Result {
     output::print(&table(&services, SystemTime::now()))
 }
 
-/// Returns the services as a table, worst first.
+/// Formats the services as a table, in the given order.
 pub(super) fn table(services: &[ServiceHealth], now: SystemTime) -> String {
     let row = |service: &ServiceHealth| {
         let numbers = [

@@ -1,4 +1,4 @@
-//! Signals that end a command, for commands that have to clean up first.
+//! Handles termination signals, for commands that have to clean up before they exit.
 
 use anyhow::anyhow;
 use rustix::process::Signal;
@@ -8,6 +8,7 @@ use crate::lifecycle::process;
 
 use super::{Exit, Failure, Result};
 
+/// Listeners for SIGINT, SIGTERM and SIGHUP.
 pub(super) struct Signals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
@@ -32,7 +33,8 @@ impl Signals {
     }
 }
 
-/// Ends with the code that shells give to who was ended by that signal.
+/// Returns the failure of an interrupted command. Its exit code is 128 plus the signal, as in
+/// shells.
 pub(super) fn interrupted(signal: Signal, during: &str) -> Failure {
     let exit = Exit::Command(process::exit_code_of(signal));
     Failure { exit, error: anyhow!("interrupted while {during}") }

@@ -1,4 +1,4 @@
-//! `remora snapshot`: saves everything to a file, restores it, and checks one without an agent.
+//! `remora snapshot`: saves a backup, restores one, or verifies one without an agent.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -55,8 +55,8 @@ pub(super) fn run(args: Args) -> Result {
     }
 }
 
-/// A file is there whole and checked, or not at all. Who reads a pipe is told of a backup that
-/// broke off by the exit code alone.
+/// Saves a backup. A file is written only if the backup is complete and verified. With a pipe, only
+/// the exit code reveals a truncated backup.
 fn save(file: &Path, api: &ApiArgs) -> Result {
     let api = api.open()?;
     let mut target = Target::open(file)?;
@@ -91,9 +91,9 @@ struct Restored {
 }
 
 fn restore(file: &Path, api: &ApiArgs) -> Result {
-    // Looked through first: a damaged file is not worth the cluster's time.
+    // Verifies the backup first, so that a damaged file never reaches the cluster.
     let mut source = Source::open(file)?;
-    // What comes through a pipe comes once.
+    // A pipe can be read only once, so its content is buffered in memory.
     let mut kept = if source.is_stream { Some(in_memory()?) } else { None };
     source.read(kept.as_mut())?;
     let mut checked = kept.unwrap_or(source.file);
@@ -155,11 +155,11 @@ fn inspect(file: &Path, output: OutputArgs) -> Result {
     output::print(&output::table(["FIELD", "VALUE"], rows.collect()))
 }
 
-/// Where a backup is read from.
+/// The file or stream that a backup is read from.
 struct Source {
     file: File,
     name: String,
-    /// It can be read once.
+    /// True if the source can be read only once, like a pipe.
     is_stream: bool,
 }
 
@@ -176,7 +176,7 @@ impl Source {
         Ok(Source { file, name, is_stream })
     }
 
-    /// Reads all of it, and so checks all of it.
+    /// Reads and verifies the whole backup. Also copies it into the given file, if any.
     fn read(&mut self, mut kept: Option<&mut File>) -> Result<BackupHead> {
         let progress = Progress::new("checking", Unit::Bytes, None);
         let (mut unwrapping, mut reader) = (TrailerStripper::default(), BackupReader::default());

@@ -1,4 +1,4 @@
-//! `remora status`: whether all is well, and what the agent says of itself.
+//! `remora status`: prints a health summary and the agent's `/status`.
 
 use serde_json::{Map, Value};
 
@@ -27,8 +27,8 @@ pub(super) fn run(args: &Args) -> Result {
     output::print(&format!("{report}\n\n{}", page(&status)))
 }
 
-/// Single values first, one to a line; then a table for each list of things. What an agent of
-/// another release says more is shown all the same.
+/// Formats the status: scalars first, one per line, then a table for each list of objects. Unknown
+/// fields, as from an agent of another release, are shown too.
 fn page(status: &Value) -> String {
     let mut lines = Vec::new();
     let mut lists = Vec::new();
@@ -63,10 +63,10 @@ fn gather<'a>(name: &str, value: &'a Value, lines: &mut Lines, lists: &mut Lists
     }
 }
 
-/// Fields that say what a row is about stand first.
+/// Fields that identify a row. Their columns come first.
 const NAMES: [&str; 2] = ["name", "subject"];
 
-/// A table with a column for every field that any row has.
+/// Formats a table with a column for every field that any row has.
 fn list(rows: &[&Map<String, Value>]) -> String {
     let mut titles: Vec<&String> = Vec::new();
     for field in rows.iter().flat_map(|row| row.keys()) {

@@ -12,16 +12,17 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{Failure, Result};
 
-/// So many links are followed to a file that is not there yet, as the kernel does.
+/// Maximum number of symlinks that are followed, as in the kernel.
 const LINKS: usize = 40;
 
-/// Whether a name stands for standard input or output.
+/// Returns whether the path is `-`, which stands for standard input or output.
 pub(super) fn is_standard(file: &Path) -> bool {
     file == Path::new("-")
 }
 
+/// The destination that a backup is written to.
 pub(super) enum Target {
-    /// What was written cannot be taken back.
+    /// A pipe or device. Writes to it cannot be undone.
     Stream(File),
     File(Box<Partial>),
 }
@@ -58,7 +59,7 @@ impl Target {
         }
     }
 
-    /// The backup is whole.
+    /// Completes the backup: flushes a stream, or moves a file into place.
     pub(super) fn finish(self) -> Result {
         match self {
             Target::Stream(mut stream) => Ok(stream.flush()?),
@@ -67,7 +68,7 @@ impl Target {
     }
 }
 
-/// Where links lead to that end at a file which is not there yet.
+/// Follows symlinks to their final path, which need not exist yet.
 fn destination(file: &Path) -> PathBuf {
     let mut file = file.to_owned();
     for _ in 0..LINKS {
@@ -77,18 +78,18 @@ fn destination(file: &Path) -> PathBuf {
     file
 }
 
-/// A file in the making. It is removed unless it is finished.
+/// A temporary file that replaces the target when finished. Dropping it deletes the temporary file.
 pub(super) struct Partial {
     file: File,
-    /// None: it is in memory.
+    /// None if the file is in memory.
     path: Option<PathBuf>,
     target: PathBuf,
-    /// What has the name so far.
+    /// Metadata of the existing file that is replaced.
     old: Option<Metadata>,
 }
 
 impl Partial {
-    /// It holds every key: nobody else may read it.
+    /// Creates the temporary file beside `target`, with mode 0600 because a backup holds every key.
     fn create(target: &Path) -> io::Result<Partial> {
         let mut name = target.file_name().unwrap_or_default().to_owned();
         name.push(format!(".partial-{:08x}", rand::random::<u32>()));
@@ -99,11 +100,11 @@ impl Partial {
 
     fn replace(file: &Path, old: Metadata) -> Result<Partial> {
         let cannot = || format!("cannot write {}", file.display());
-        // Whoever may not write to it must not replace it either.
+        // A user who may not write to the file must not replace it either.
         OpenOptions::new().write(true).open(file).with_context(cannot)?;
         let target = fs::canonicalize(file).with_context(cannot)?;
         let beside = Partial::create(&target).or_else(|error| match error.kind() {
-            // Only the file itself may be written, as one that is mounted into a container.
+            // The file is writable but its directory isn't, as with a container's bind mount.
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
                 Ok(Partial { file: in_memory()?, path: None, target, old: None })
             }
@@ -124,14 +125,14 @@ impl Partial {
             let kept = self.path.take().map(|path| format!("; it is in {}", path.display()));
             return Err(anyhow!("{cannot}: {error}{}", kept.unwrap_or_default()).into());
         }
-        // The name is to outlive a power cut, where directories can be synced.
+        // Syncs the directory where possible, so that the new name survives a power cut.
         let directory = self.target.parent().map(File::open);
         let _ = directory.and_then(io::Result::ok).map(|directory| directory.sync_all());
         Ok(())
     }
 
-    /// Gives it the owner and the mode of the file that it replaces. False: that cannot be done, or
-    /// the file has other names, which are to lead to the new content as well.
+    /// Copies the owner and mode of the old file. Returns false if that fails, or if the old file
+    /// has other hard links, which must get the new content too.
     fn is_like_the_old(&self) -> bool {
         let Some(old) = &self.old else { return true };
         let Ok(new) = self.file.metadata() else { return false };
@@ -149,14 +150,14 @@ impl Partial {
     }
 }
 
-/// A file without a name, for what has no other place.
+/// Creates an anonymous in-memory file, for data that cannot be kept on disk.
 pub(super) fn in_memory() -> io::Result<File> {
     Ok(memfd_create("backup", MemfdFlags::CLOEXEC)?.into())
 }
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        // One that was finished may have the other name by now.
+        // A finished file may already have been renamed.
         let _ = self.path.as_ref().map(fs::remove_file);
     }
 }

@@ -1,4 +1,4 @@
-//! The terminal of a live view: its size, a screen of its own, and keys without Enter.
+//! Terminal control for a live view: size, alternate screen, and unbuffered key presses.
 
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::thread;
@@ -8,13 +8,13 @@ use rustix::termios::{
 };
 use tokio::sync::mpsc::{Receiver, channel};
 
-/// The size that a terminal has if it does not tell.
+/// Columns and lines to assume if the terminal reports no size.
 const USUAL: (usize, usize) = (80, 24);
-/// Switches to a screen of its own, and hides the cursor.
+/// Switches to the alternate screen, and hides the cursor.
 const ENTER: &str = "\u{1b}[?1049h\u{1b}[?25l";
 const LEAVE: &str = "\u{1b}[?25h\u{1b}[?1049l";
 
-/// A live view. Dropping it brings back what the terminal showed before.
+/// The alternate screen of a live view. Dropping it restores the terminal's content and settings.
 pub(super) struct Screen {
     keys: Option<Keys>,
 }
@@ -22,7 +22,7 @@ pub(super) struct Screen {
 /// Standard input, if it is a terminal.
 struct Keys {
     typed: Receiver<u8>,
-    /// The terminal's settings as they were.
+    /// The terminal's original settings.
     before: Termios,
 }
 
@@ -44,7 +44,7 @@ impl Screen {
         }
     }
 
-    /// Replaces what the screen shows. Lines that are too long are cut.
+    /// Redraws the screen. Lines that are too long are truncated.
     pub(super) fn show(&self, text: &str) -> io::Result<()> {
         let (columns, lines) = self.size();
         let mut frame = "\u{1b}[H".to_owned();
@@ -59,7 +59,7 @@ impl Screen {
         out.flush()
     }
 
-    /// Returns the next key. Without a keyboard it never returns.
+    /// Returns the next key press. Never returns if standard input is not a terminal.
     pub(super) async fn key(&mut self) -> u8 {
         let key = match &mut self.keys {
             Some(keys) => keys.typed.recv().await,
@@ -80,7 +80,7 @@ impl Keys {
         // A read returns with each key.
         settings.special_codes[SpecialCodeIndex::VMIN] = 1;
         settings.special_codes[SpecialCodeIndex::VTIME] = 0;
-        // A suspended view would leave the terminal to the shell with these settings.
+        // Disables Ctrl-Z: a suspended view would leave these settings to the shell.
         settings.special_codes[SpecialCodeIndex::VSUSP] = 0;
         tcsetattr(io::stdin(), OptionalActions::Now, &settings)?;
         let (sender, typed) = channel(1);
@@ -95,7 +95,7 @@ impl Keys {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // A terminal that is gone needs nothing back.
+        // Errors are ignored: a closed terminal needs no restoring.
         let _ = write!(io::stdout(), "{LEAVE}").and_then(|()| io::stdout().flush());
         if let Some(Keys { before, .. }) = &self.keys {
             let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);

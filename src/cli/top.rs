@@ -23,14 +23,14 @@ use traffic::{Counts, UpstreamTraffic};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Time between two looks, over which rates are measured
+    /// Refresh interval, over which rates are measured
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "1s")]
     interval: Duration,
     #[command(flatten)]
     asked: Asked,
 }
 
-/// What the agent shows at one moment.
+/// The agent's status and metrics at one moment.
 struct Look {
     at: Instant,
     status: AgentStatus,
@@ -69,7 +69,7 @@ pub(super) fn run(args: &Args) -> Result {
     })
 }
 
-/// Shows a new view in each interval until the user ends it. An agent that is gone may come back.
+/// Redraws the view at each interval until the user quits. Keeps polling while the agent is down.
 async fn live(api: &Api, first: Look, interval: Duration) -> Result {
     let (mut signals, mut screen) = (Signals::listen()?, Screen::open()?);
     let (mut shown, mut last) = view(&first, look(api).await?);
@@ -112,7 +112,7 @@ async fn look(api: &Api) -> Result<Look> {
     })
 }
 
-/// Compares two looks, and returns the newer one for the next comparison.
+/// Builds the view from two polls, and returns the newer poll for the next comparison.
 fn view(before: &Look, now: Look) -> (View, Look) {
     let elapsed = now.at.duration_since(before.at);
     let mut upstreams: Vec<UpstreamTraffic> = Vec::new();

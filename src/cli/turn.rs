@@ -1,4 +1,4 @@
-//! Keeps a held lock while its command runs, and computes the deadline of the command.
+//! Renews a held lock while its command runs, and computes the command's deadline.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,13 +18,14 @@ use super::claim::place_key;
 use super::lease::{Lease, Uptime};
 use super::lease_lock::{LockRequest, MARGIN};
 
-/// A lock that is held. It takes the loss of both leases for somebody else to get it.
+/// A held lock. Another process can get it only after both leases are lost.
 pub(super) struct HeldLock<'a> {
     pub(super) api: &'a Api,
     pub(super) request: &'a LockRequest<'a>,
-    /// The create revision of its key: higher than that of all who had the lock before.
+    /// The fencing token: the create revision of the queue key, higher than that of all previous
+    /// holders.
     pub(super) fence: u64,
-    /// Its key in the queue hangs on this one.
+    /// The lease of the queue key.
     pub(super) place: &'a Rc<Lease<'a>>,
     pub(super) guard: &'a Lease<'a>,
 }
@@ -34,14 +35,15 @@ impl HeldLock<'_> {
         place_key(self.request.name, self.place.id)
     }
 
-    /// Nobody else gets the lock before that.
+    /// Returns the time by which the command must have exited. No other process gets the lock
+    /// earlier.
     pub(super) fn deadline(&self) -> Uptime {
         let until = self.place.expires_at().max(self.guard.expires_at());
         Uptime(until.map_or(Duration::ZERO, |until| until.0.saturating_sub(MARGIN)))
     }
 
-    /// Renews the leases until the command has to be told to end, and says why. Whoever is to know
-    /// by when the command has to be over hears it again and again.
+    /// Renews the leases until the command has to be stopped, and returns the reason. Calls
+    /// `set_deadline` with the current deadline after each check.
     pub(super) async fn lost(&self, mut set_deadline: impl FnMut(Uptime)) -> anyhow::Error {
         let every = self.request.renewal();
         let renewing = join(self.place.keep_alive(every), self.guard.keep_alive(every));
@@ -73,6 +75,7 @@ impl HeldLock<'_> {
         }
     }
 
+    /// Returns whether the queue key still exists, with the same create revision and lease.
     async fn has_key(&self) -> Result<bool> {
         #[derive(Deserialize)]
         struct Row {

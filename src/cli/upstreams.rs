@@ -11,13 +11,13 @@ use super::output::{self, OutputArgs};
 pub(super) struct Args {
     /// Show only the instances of this service
     service: Option<String>,
-    /// Send this instance of the service no new requests for a while
+    /// Eject this instance of the service: send it no new requests for a while
     #[arg(long, value_name = "ID", requires = "service", conflicts_with = "readmit")]
     eject: Option<String>,
-    /// How long, up to 24h [default: 10m]
+    /// Duration of the ejection, up to 24h [default: 10m]
     #[arg(long = "for", value_name = "TIME", requires = "eject")]
     period: Option<String>,
-    /// Send an ejected instance of the service requests again
+    /// Readmit an ejected instance of the service: send it requests again
     #[arg(long, value_name = "ID", requires = "service")]
     readmit: Option<String>,
     #[command(flatten)]
@@ -32,7 +32,8 @@ struct Status {
     upstreams: Option<Vec<Value>>,
 }
 
-/// An instance as `/status` lists it. An upstream without any has a row with its service alone.
+/// An instance as `/status` lists it. An upstream without instances has one row, with only its
+/// service and state.
 #[derive(Deserialize)]
 struct Instance {
     service: String,

@@ -1,4 +1,4 @@
-//! `remora watch`: tells how the instances of a service change, or runs a command for each change.
+//! `remora watch`: prints a service's instances on each change, or runs a command for it.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -16,9 +16,9 @@ use super::health_entries::Entry;
 use super::output::{self, Asked};
 use super::{Result, ended_with};
 
-/// How long one request waits for a change.
+/// Wait time of one blocking query.
 const WAIT: &str = "20s";
-/// Least and longest wait before an agent that is gone is asked again.
+/// Minimum and maximum backoff before reconnecting to the agent.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 #[derive(clap::Args)]
@@ -57,7 +57,7 @@ pub(super) fn run(args: &Args) -> Result {
     loop {
         let instances = match instances(&api, args, &mut index) {
             Ok(instances) => instances,
-            // Whoever cannot begin is told at once.
+            // A failure of the first request is not retried.
             Err(failure) if told.is_none() => return Err(failure),
             Err(failure) => {
                 eprintln!("the watch broke off and goes on: {:#}", failure.error);
@@ -67,7 +67,7 @@ pub(super) fn run(args: &Args) -> Result {
             }
         };
         backoff.reset();
-        // The agent also answers when only the output of a check has changed.
+        // The query also returns when only the output of a check has changed.
         if told.as_ref() != Some(&instances) {
             tell(args, &instances)?;
             told = Some(instances);
@@ -111,7 +111,7 @@ fn tell(args: &ServiceArgs, instances: &[Value]) -> Result {
         .spawn()
         .with_context(|| format!("cannot start {program:?}"))?;
     if let Some(mut input) = child.stdin.take() {
-        // A command need not read all of it, or any.
+        // Errors are ignored: the command need not read its input.
         let _ = input.write_all(json.as_bytes());
     }
     ended_with(child.wait()?)

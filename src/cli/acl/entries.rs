@@ -1,4 +1,4 @@
-//! What tokens, policies and roles have in common: they are listed, found, written and shown alike.
+//! Operations that tokens, policies and roles share: list, find, create, update, delete and print.
 
 use anyhow::anyhow;
 use http::StatusCode;
@@ -8,15 +8,15 @@ use crate::cli::api::{Api, escape};
 use crate::cli::output::{self, Asked, printable};
 use crate::cli::{Failure, Result};
 
-/// Characters of a whole ID.
+/// Length of a full ID.
 const ID: usize = 36;
-/// Fields of the API that tell a person nothing.
+/// Fields that are left out of an entry's field list. `Rules` is printed separately.
 const HIDDEN: [&str; 4] = ["Hash", "CreateIndex", "ModifyIndex", "Rules"];
 
-/// Tokens, policies or roles, as the API names them.
+/// A kind of ACL entry (token, policy or role), with its names in the API.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kind {
-    /// In paths and errors.
+    /// The singular name, used in paths and errors.
     pub(super) name: &'static str,
     /// The path of the list.
     pub(super) list: &'static str,
@@ -26,11 +26,12 @@ pub(super) struct Kind {
     pub(super) columns: &'static [&'static str],
 }
 
+/// A token, policy or role as a JSON object.
 pub(super) type Entry = Map<String, Value>;
 
-/// How the command line names one entry.
+/// The way in which the command line identifies an entry.
 pub(super) enum Name<'a> {
-    /// An ID or its beginning.
+    /// An ID or a prefix of one.
     Id(&'a str),
     Name(&'a str),
 }
@@ -51,7 +52,7 @@ impl Kind {
         api.get(&format!("/v1/acl/{}", self.list))?.success()?.json()
     }
 
-    /// Returns the entry as the API has it.
+    /// Fetches an entry by name, ID or ID prefix.
     pub(super) fn find(self, api: &Api, name: &Name<'_>) -> Result<Entry> {
         let (path, given) = match name {
             Name::Name(name) => (format!("name/{}", escape(name)), *name),
@@ -60,8 +61,8 @@ impl Kind {
         };
         let reply = api.get(&format!("/v1/acl/{}/{path}", self.name))?;
         if [StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&reply.status) {
-            // Consul's words for an entry that is missing are those for a caller without a valid
-            // token, who may not see the list either.
+            // Consul responds alike to a missing entry and to an invalid token. Fetching the list
+            // fails only for the invalid token.
             self.entries(api)?;
             return Err(anyhow!("there is no {} {given:?}", self.name).into());
         }
@@ -125,7 +126,7 @@ pub(super) fn show(asked: &Asked, entry: &Entry) -> Result {
     if asked.output.json { output::print_json(entry) } else { output::print(&page(entry)) }
 }
 
-/// Returns the fields, one to a line. Rules follow as they were written.
+/// Formats an entry with one field per line, followed by its rules.
 fn page(entry: &Entry) -> String {
     let fields = entry.iter().filter(|(name, _)| !HIDDEN.contains(&name.as_str()));
     let fields: Vec<_> = fields.map(|(name, value)| (name, text(value))).collect();
@@ -141,7 +142,7 @@ fn page(entry: &Entry) -> String {
     lines.join("\n")
 }
 
-/// Returns a value in one line. A link is its name.
+/// Formats a value on one line. A link to another entry is shown by its name.
 fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),

@@ -8,7 +8,7 @@ use crate::cli::api::Api;
 
 use super::entries::Entry;
 
-/// A list that is given replaces the list that is there.
+/// The flags that link policies and identities. A given list replaces the existing one.
 #[derive(clap::Args)]
 pub(super) struct LinkArgs {
     /// Name of a policy; may be repeated
@@ -69,7 +69,7 @@ pub(super) fn add_list(entry: &mut Entry, field: &str, items: Vec<Value>) {
     }
 }
 
-/// Adds a text if it was given.
+/// Adds a string field if its flag was given.
 pub(super) fn add_text(entry: &mut Entry, field: &str, text: Option<&String>) {
     if let Some(text) = text {
         entry.insert(field.to_owned(), text.clone().into());

@@ -48,7 +48,7 @@ enum Command {
         #[command(flatten)]
         fields: PolicyArgs,
     },
-    /// Delete a policy; its tokens lose what it allowed
+    /// Delete a policy; tokens that have it lose its permissions
     Delete {
         #[command(flatten)]
         name: NameArgs,
@@ -57,14 +57,14 @@ enum Command {
     },
 }
 
-/// Names a policy or role. On an update, a name beside the ID is the new one.
+/// The flags that identify a policy or role. In an update with `--id`, `--name` is the new name.
 #[derive(clap::Args)]
 #[group(required = true, multiple = true)]
 pub(super) struct NameArgs {
-    /// ID, or its beginning
+    /// ID, or a prefix of it
     #[arg(long)]
     id: Option<String>,
-    /// Name; beside --id of an update the new name
+    /// Name; in an update with --id, the new name
     #[arg(long)]
     name: Option<String>,
 }
@@ -84,7 +84,7 @@ impl NameArgs {
 
 #[derive(clap::Args)]
 struct PolicyArgs {
-    /// What the policy is for
+    /// Description of the policy
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// Rules in HCL or JSON; `-` reads them from standard input, `@FILE` from a file

@@ -1,4 +1,4 @@
-//! `remora acl role`: policies and identities under one name.
+//! `remora acl role`: manages roles, which are named sets of policies and identities.
 
 use crate::cli::Result;
 use crate::cli::output::Asked;
@@ -49,7 +49,7 @@ enum Command {
         #[command(flatten)]
         fields: RoleArgs,
     },
-    /// Delete a role; its tokens lose what it allowed
+    /// Delete a role; tokens that have it lose its permissions
     Delete {
         #[command(flatten)]
         name: NameArgs,
@@ -60,7 +60,7 @@ enum Command {
 
 #[derive(clap::Args)]
 struct RoleArgs {
-    /// What the role is for
+    /// Description of the role
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     #[command(flatten)]

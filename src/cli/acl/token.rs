@@ -50,18 +50,18 @@ enum Command {
     },
     /// Change a token; a list that is given replaces the old one
     Update {
-        /// Accessor ID of the token, or its beginning
+        /// Accessor ID of the token, or a prefix of it
         #[arg(long, value_name = "ID")]
         accessor_id: String,
         #[command(flatten)]
         fields: TokenArgs,
     },
-    /// Create a token that may do the same as another
+    /// Create a token with the same permissions as another
     Clone {
-        /// Accessor ID of the other token, or its beginning
+        /// Accessor ID of the other token, or a prefix of it
         #[arg(long, value_name = "ID")]
         accessor_id: String,
-        /// What the new token is for [default: as the other]
+        /// Description of the new token [default: that of the other token]
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
         #[command(flatten)]
@@ -69,7 +69,7 @@ enum Command {
     },
     /// Delete a token; requests with its secret fail from then on
     Delete {
-        /// Accessor ID of the token, or its beginning
+        /// Accessor ID of the token, or a prefix of it
         #[arg(long, value_name = "ID")]
         accessor_id: String,
         #[command(flatten)]
@@ -80,7 +80,7 @@ enum Command {
 #[derive(clap::Args)]
 #[group(required = true, multiple = false)]
 struct TokenName {
-    /// Accessor ID of the token, or its beginning
+    /// Accessor ID of the token, or a prefix of it
     #[arg(long, value_name = "ID")]
     accessor_id: Option<String>,
     /// The token that this command itself uses
@@ -90,7 +90,7 @@ struct TokenName {
 
 #[derive(clap::Args)]
 struct TokenArgs {
-    /// What the token is for
+    /// Description of the token
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// Name of a role; may be repeated
@@ -109,7 +109,7 @@ pub(super) fn run(args: &Args) -> Result {
     match &args.command {
         Command::List { asked } => TOKEN.list(asked),
         Command::Read { token, asked } => {
-            // The API has the caller's own token under this name.
+            // Without an ID, `--self` was given.
             let id = token.accessor_id.as_deref();
             match id {
                 Some(id) => TOKEN.read(asked, &Name::Id(id)),

@@ -10,10 +10,10 @@ use crate::model::limits;
 
 use super::{Api, Reply, unanswered};
 
-/// A stream ends when its reader goes.
+/// Effectively no timeout: a stream lasts until its reader drops it.
 const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// An answer that comes line by line.
+/// A streaming response that is read line by line.
 pub(in crate::cli) struct Lines<'a> {
     api: &'a Api,
     answer: reqwest::Response,
@@ -21,7 +21,7 @@ pub(in crate::cli) struct Lines<'a> {
 }
 
 impl Api {
-    /// Sends a request, and takes the answer as it comes, for as long as it takes.
+    /// Sends a request without a timeout, and returns the response as a stream of lines.
     pub(in crate::cli) async fn lines(
         &self,
         method: Method,
@@ -43,7 +43,7 @@ impl Api {
 }
 
 impl Lines<'_> {
-    /// The next line; none at the end.
+    /// Returns the next line with its newline, or none at the end of the stream.
     pub(in crate::cli) async fn next(&mut self) -> Result<Option<Vec<u8>>> {
         let shown = &self.api.place.shown;
         loop {

@@ -1,4 +1,4 @@
-//! Detects lists that are short because of the caller's token.
+//! Detects lists that ACLs have filtered, so that commands can tell the user.
 
 use anyhow::anyhow;
 use http::{HeaderMap, StatusCode};
@@ -6,13 +6,14 @@ use http::{HeaderMap, StatusCode};
 use super::{Api, escape_path};
 use crate::cli::Result;
 
-/// What an agent that asks for tokens says of what it left out.
+/// The effect of ACLs on a response, according to its headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli) enum Visibility {
     Whole,
-    /// The token that was shown may not see all of it.
+    /// The agent left out results that the token may not read.
     Filtered,
-    /// No token was shown. Agents do not tell strangers whether there is more.
+    /// No token was sent, and the default policy is deny. Agents don't tell anonymous callers
+    /// whether results were filtered.
     Unknown,
 }
 
@@ -28,7 +29,7 @@ impl Visibility {
         }
     }
 
-    /// Why there may be more than is shown.
+    /// Returns the reason why results may be missing, or none if the response is complete.
     pub(in crate::cli) fn why(self) -> Option<&'static str> {
         match self {
             Visibility::Whole => None,
@@ -41,7 +42,8 @@ impl Visibility {
 }
 
 impl Api {
-    /// For a list of keys. An empty one is an error if the caller may not see what would be there.
+    /// Warns if ACLs may have filtered a list of keys. If such a list is empty, returns an error
+    /// instead.
     pub(in crate::cli) fn sees_keys(
         &self,
         visibility: Visibility,
@@ -66,7 +68,8 @@ impl Api {
         }
     }
 
-    /// For a list that is never empty, of services or members.
+    /// Returns an error that explains an empty list of services or members, which normally has
+    /// entries.
     pub(in crate::cli) fn sees_nothing(&self) -> Result {
         let reply = self.get("/v1/catalog/services")?.success()?;
         let why = reply.visibility.why().unwrap_or("the agent has nothing to show yet");

@@ -1,4 +1,4 @@
-//! `remora kv export` and `import`: keys to a file and back, in the form of `consul kv export`.
+//! `remora kv export` and `import`: copy keys to and from a file in `consul kv export` format.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::model::{decode_text, limits};
 
 use super::{all_below, over_limit, prefix_path};
 
-/// Keys that are on their way at the same time.
+/// Maximum number of concurrent writes of an import.
 const AT_ONCE: usize = 32;
 
 #[derive(clap::Args)]
@@ -48,7 +48,7 @@ pub(super) struct ImportArgs {
 struct Entry {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
-    /// Base64, of a key that is no text.
+    /// The key in base64, if it is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     key64: Option<String>,
     flags: u64,
@@ -87,7 +87,7 @@ pub(super) fn export(args: &ExportArgs) -> Result {
     output::print_json(&entries)
 }
 
-/// The keys that Consul's JSON has no words for.
+/// Fetches the keys that are not UTF-8 through etcd's API. Consul's JSON cannot represent them.
 fn not_text(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
     #[derive(Deserialize)]
     struct Answer {
@@ -112,7 +112,7 @@ fn not_text(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Nothing is written before all of it has been understood.
+/// Imports a file. The whole file is validated before the first key is written.
 pub(super) fn import(args: &ImportArgs) -> Result {
     let pairs = parse(&read_file(Path::new(&args.file), limits::CLI_ANSWER)?, &args.prefix)
         .map_err(|why| Failure::usage(anyhow!("{}: {why}", args.file)))?;
@@ -186,7 +186,7 @@ fn understood(mut entry: Map<String, Value>) -> std::result::Result<Entry, Strin
         Some(other) => Err(format!("{name} is no text: {other}")),
     };
     let (key, key64, value) = (text("key")?, text("key64")?, text("value")?.unwrap_or_default());
-    // Of Consul's newest exports; an open-source one knows no others than these.
+    // Recent Consul versions export these fields. The open-source edition has only the defaults.
     for (name, value) in [("namespace", text("namespace")?), ("partition", text("partition")?)] {
         if let Some(value) = value.filter(|value| !["", "default"].contains(&&**value)) {
             return Err(format!("there is no {name} {value:?} here, only \"default\""));
@@ -202,8 +202,9 @@ fn understood(mut entry: Map<String, Value>) -> std::result::Result<Entry, Strin
     }
 }
 
-/// By Consul's API where a URL can name the key, for the sake of the flags. A value that is too
-/// long for it may still be one that etcd's takes.
+/// Writes one key, preferably through Consul's API, which keeps the flags. Falls back to etcd's API
+/// for a key without flags that doesn't fit in a URL, or whose value Consul's API rejects as too
+/// large.
 async fn put(api: &Api, pair: Pair) -> Result {
     let Pair { key, flags, value } = pair;
     let named = std::str::from_utf8(&key).ok().and_then(|key| prefix_path(key).ok());

@@ -97,7 +97,7 @@ pub(super) fn run(args: &Args) -> Result {
     match &args.command {
         Command::Get { key, asked } => get(&asked.api.open()?, key, asked.output),
         Command::Put { key, value, cas, asked } => {
-            // One byte more than anyone accepts, so that the agent says what its limit is.
+            // Reads one byte more than any agent accepts, so that the agent reports its own limit.
             let value = read_value(value, limits::CONFIGURABLE_MAX + 1)?;
             put(&asked.api.open()?, key, value, *cas, asked.output)
         }
@@ -125,9 +125,9 @@ fn get(api: &Api, key: &str, form: OutputArgs) -> Result {
     output::print_bytes(&reply.body)
 }
 
-/// The key that is meant by one that begins with a slash, or has two in a row. etcd's clients have
-/// such keys, Consul's write them for the key without. So it is the one that is there, as the agent
-/// finds it for `get`; where there is neither, the one that was written.
+/// Resolves a key with a leading or doubled slash. etcd's clients store such keys literally, while
+/// Consul's clients mean the key without the extra slashes. Returns the existing key that the agent
+/// finds for `get`, or else the key as given.
 fn meant(api: &Api, key: &str) -> Result<String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
@@ -146,7 +146,8 @@ fn meant(api: &Api, key: &str) -> Result<String> {
     Ok(found.into_iter().next().map_or_else(|| key.to_owned(), |found| found.key))
 }
 
-/// The same for what many keys begin with.
+/// Resolves a prefix with a leading or doubled slash. Returns the cleaned prefix if the agent finds
+/// keys only there, or else the prefix as given.
 fn prefix_meant(api: &Api, prefix: &str) -> Result<String> {
     let place = prefix_path(prefix)?;
     let Some(other) = without_slashes(prefix) else { return Ok(prefix.to_owned()) };
@@ -156,7 +157,7 @@ fn prefix_meant(api: &Api, prefix: &str) -> Result<String> {
     Ok(if is_other { other } else { prefix.to_owned() })
 }
 
-/// The key without slashes that say nothing in a path; none if it has no such.
+/// Returns the key without leading and doubled slashes, or none if it has no such slashes.
 fn without_slashes(key: &str) -> Option<String> {
     let cleaned = clean(format!("/{key}").as_bytes())?;
     Some(String::from_utf8_lossy(cleaned.strip_prefix(b"/")?).into_owned())
@@ -187,7 +188,7 @@ fn del(api: &Api, key: &str, cas: Option<u64>, recurse: bool, form: OutputArgs) 
     done(reply.json()?, key, cas, "deleted", form)
 }
 
-/// A write whose condition did not hold has failed.
+/// Prints the result of a write or delete. A failed check-and-set is an error.
 fn done(held: bool, key: &str, cas: Option<u64>, verb: &str, form: OutputArgs) -> Result {
     match (held, cas) {
         (true, _) if form.json => output::print_json(&held),
@@ -235,14 +236,14 @@ fn tree(api: &Api, folder: &str, form: OutputArgs) -> Result {
     output::print(&output::table(["KEY", "REVISION", "VALUE"], rows))
 }
 
-/// Says that there are keys which Consul's JSON has no words for.
+/// Warns of keys that Consul's JSON cannot represent because they are not UTF-8.
 fn mention(omitted: u64) {
     if omitted > 0 {
         eprintln!("not listed: {omitted} keys that are not text; `remora kv export` has them");
     }
 }
 
-/// How much of a value a table shows.
+/// Maximum number of characters of a value in a table.
 const SHOWN: usize = 60;
 
 fn shown(row: Row) -> Result<[String; 3]> {
@@ -252,7 +253,7 @@ fn shown(row: Row) -> Result<[String; 3]> {
     Ok([row.key, row.modify_index.to_string(), shown_value(value)])
 }
 
-/// As much of a value as fits into a line.
+/// Formats a value for one line: truncated, escaped, or only its size if it is not UTF-8.
 fn shown_value(value: Vec<u8>) -> String {
     match String::from_utf8(value) {
         Ok(text) if text.chars().count() > SHOWN => {
@@ -279,13 +280,13 @@ fn path(key: &str) -> Result<String> {
     prefix_path(key)
 }
 
-/// The range of all keys that start with `prefix`, as etcd's gateway takes it.
+/// Returns the range of all keys that start with `prefix`, for etcd's JSON gateway.
 pub(super) fn all_below(prefix: &str) -> Value {
     let mut end = prefix.as_bytes().to_vec();
-    // The bytes of UTF-8 are all below 0xff.
+    // The increment cannot overflow: UTF-8 has no byte 0xff.
     match end.last_mut() {
         Some(last) => *last += 1,
-        // What starts with nothing is everything.
+        // The empty prefix matches all keys.
         None => return json!({"key": STANDARD.encode([0]), "range_end": STANDARD.encode([0])}),
     }
     json!({"key": STANDARD.encode(prefix), "range_end": STANDARD.encode(end)})

@@ -1,4 +1,4 @@
-//! `remora kv watch`: tells what happens to keys, or runs a command for each event.
+//! `remora kv watch`: prints the changes of keys, or runs a command for each event.
 
 mod known;
 
@@ -22,7 +22,7 @@ use crate::lifecycle::Backoff;
 
 use known::{Known, list, value};
 
-/// Least and longest wait before an agent that is gone is asked again.
+/// Minimum and maximum backoff before reconnecting to the agent.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 #[derive(clap::Args)]
@@ -71,7 +71,7 @@ struct Header {
 
 #[derive(Deserialize)]
 struct Event {
-    /// A put where nothing is said.
+    /// `PUT` or `DELETE`. The gateway omits the field for a put.
     #[serde(rename = "type", default = "put")]
     kind: String,
     kv: Row,
@@ -83,7 +83,7 @@ fn put() -> String {
 
 #[derive(Deserialize)]
 struct Row {
-    /// Base64, as the value.
+    /// Base64, like the value.
     key: String,
     #[serde(default)]
     value: String,
@@ -96,17 +96,17 @@ impl Event {
     }
 }
 
-/// The gateway writes numbers of 64 bits as texts.
+/// Parses a 64-bit integer, which the gateway encodes as a string.
 fn number(text: &str) -> Result<i64> {
     Ok(text.parse().with_context(|| format!("{text:?} is no number"))?)
 }
 
-/// Why a stream is not read on.
+/// The reason why a watch stream ended.
 enum Broken {
-    /// Nothing more comes of it: another may do better.
+    /// The stream failed or was closed. A new stream may succeed.
     Off(Failure),
-    /// What comes next has been compacted away, up to this revision; or a backup took the place of
-    /// everything with it.
+    /// The next events were compacted up to this revision, or a backup was restored at this
+    /// revision.
     Compacted(i64),
 }
 
@@ -123,19 +123,19 @@ pub(super) fn run(args: &Args) -> Result {
     api.block_on(follower.follow())
 }
 
-/// A watch that outlives its connections.
+/// A watch that resumes after a lost connection.
 struct KeyWatch<'a> {
     api: &'a Api,
     args: &'a Args,
     range: Value,
-    /// The first revision that has yet to be told. `None`: what happens from now on.
+    /// The next revision to report. `None` means from now on.
     next: Option<i64>,
-    /// `None`: the keys from before the first event are not known.
+    /// The keys as last reported. `None` if the keys before the first event are unknown.
     known: Option<Known>,
 }
 
 impl<'a> KeyWatch<'a> {
-    /// Goes on where it was whenever the agent comes back.
+    /// Runs the watch. After a lost connection, reconnects and resumes at the next revision.
     async fn follow(&mut self) -> Result {
         let mut backoff = Backoff::new(AGAIN.0, AGAIN.1);
         let mut begun = false;
@@ -146,7 +146,7 @@ impl<'a> KeyWatch<'a> {
                     backoff.reset();
                     self.read(lines).await?
                 }
-                // Whoever cannot begin is told at once.
+                // A failure of the first connection is not retried.
                 Err(failure) if !begun => return Err(failure),
                 Err(failure) => Broken::Off(failure),
             };
@@ -198,11 +198,11 @@ impl<'a> KeyWatch<'a> {
             }
             if told.created && self.known.is_none() {
                 let begun = number(&told.header.revision)?;
-                // Who asked for what comes from now on has missed nothing before this answer.
+                // Without `--rev`, the watch starts after the revision of this response.
                 let before = self.next.get_or_insert(begun + 1).saturating_sub(1);
                 match list(self.api, &self.range, Some(before)).await {
                     Ok(listing) => self.known = Some(Known::from(listing)),
-                    // It lies before the oldest revision, or ahead of the newest.
+                    // The requested revision is compacted, or still in the future.
                     Err(_) if self.args.rev.is_some() => {}
                     Err(failure) => return Ok(Broken::Off(failure)),
                 }
@@ -221,8 +221,8 @@ impl<'a> KeyWatch<'a> {
         tell(event, self.args)
     }
 
-    /// Tells what has changed while events were lost, and goes on behind it. Hands back why that
-    /// has to be tried again.
+    /// Reports the changes that were missed, by comparing with a new listing, and resumes after
+    /// that listing. Returns a failure inside `Ok` if the caller should retry.
     async fn catch_up(&mut self, to: i64) -> Result<Option<Failure>> {
         let from = self.next.unwrap_or(0);
         let listing = match list(self.api, &self.range, None).await {
@@ -283,7 +283,7 @@ fn react(program: &str, arguments: &[String], event: &Event, key: &[u8], value: 
         .spawn()
         .with_context(|| format!("cannot start {program:?}"))?;
     if let Some(mut input) = child.stdin.take() {
-        // A command need not read all of it, or any.
+        // Errors are ignored: the command need not read its input.
         let _ = input.write_all(value);
     }
     ended_with(child.wait()?)

@@ -4,8 +4,8 @@ use super::consul_template::{mode, reload, shell};
 use super::output::{Map, Migrated, Yaml};
 use super::settings::Block;
 
-/// Settings of `confd.toml` without a counterpart. Nothing is lost without those that have no
-/// reason here.
+/// Settings of `confd.toml` without a counterpart, each with the reason. An empty reason means that
+/// nothing is lost.
 const GLOBAL: [(&str, &str); 17] = [
     ("backend", STORE),
     ("nodes", STORE),
@@ -28,7 +28,7 @@ const GLOBAL: [(&str, &str); 17] = [
 
 const STORE: &str = "Remora holds the keys itself";
 
-/// Translates `confd.toml`, and the template resources with the directory of their templates.
+/// Translates `confd.toml` and the template resources. `dir` is the directory of the templates.
 pub(super) fn translate(settings: Option<Block>, resources: Vec<Block>, dir: &str) -> Migrated {
     let mut migrated = Migrated::default();
     let mut prefix = None;
@@ -75,13 +75,13 @@ fn template(mut block: Block, prefix: Option<&str>, dir: &str, migrated: &mut Mi
     if let Some(command) = block.text("reload_cmd") {
         template.extend(shell(&command).map(|command| ("reload", reload(command, None))));
     }
-    // Remora knows the keys from the template.
+    // Remora finds the keys in the template itself.
     let _ = block.value("keys");
     block.rest(&[], &mut migrated.notes);
     migrated.templates.push(template);
 }
 
-/// Replaces `{{.src}}` and `{{ .src }}`, which stand for the new file.
+/// Replaces confd's `{{.src}}`, the path of the staged file, with `{staged}`.
 fn staged(command: &str) -> String {
     let mut rest = command;
     let mut staged = String::new();

@@ -5,7 +5,8 @@ use crate::access::hcl::Value;
 use super::output::{Map, Migrated, Yaml};
 use super::settings::{Block, texts};
 
-/// Settings without a counterpart. Nothing is lost without those that have no reason here.
+/// Settings without a counterpart, each with the reason. An empty reason means that nothing is
+/// lost.
 const GLOBAL: [(&str, &str); 24] = [
     ("consul", "Remora holds keys and services itself"),
     ("token", "Remora's templates need no token"),
@@ -51,7 +52,7 @@ const MISSING: &str =
     "a missing key keeps the old file; a missing field is written as `<no value>`";
 const DENYLIST: &str = "all functions are available";
 
-/// What all templates share.
+/// Global defaults for all templates.
 #[derive(Default)]
 struct Defaults {
     wait: Option<Map>,
@@ -59,7 +60,7 @@ struct Defaults {
     right_delimiter: Option<String>,
 }
 
-/// `files` are all files of one consul-template, in the order in which it reads them.
+/// Translates the config files of one consul-template, given in the order in which it reads them.
 pub(super) fn translate(mut files: Vec<Block>) -> Migrated {
     let mut migrated = Migrated::default();
     let mut defaults = Defaults::default();
@@ -152,7 +153,7 @@ pub(super) fn reload(command: Vec<String>, timeout: Option<String>) -> Yaml {
     }
 }
 
-/// Returns the program and arguments of a command. A single text is for a shell.
+/// Returns the program and arguments of a command. A single string is a shell command line.
 fn argv(command: Value) -> Option<Vec<String>> {
     let mut command = texts(command);
     match command.len() {
@@ -162,12 +163,12 @@ fn argv(command: Value) -> Option<Vec<String>> {
     }
 }
 
-/// Returns how to run a shell's command line. A shell is only started where one is needed.
+/// Converts a shell command line into a program and arguments. Uses `sh -c` only if necessary.
 pub(super) fn shell(line: &str) -> Option<Vec<String>> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || " /._-:@%+,{}".contains(c);
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     let first = words.first()?;
-    // These are no programs, or the shell has its own.
+    // Shell builtins and keywords.
     let is_builtin = ["cd", "exec", "export", "if", "kill", "source", ".", "test", "true"];
     if line.chars().all(is_plain) && !is_builtin.contains(&first.as_str()) {
         return Some(words);
@@ -175,7 +176,8 @@ pub(super) fn shell(line: &str) -> Option<Vec<String>> {
     Some(["sh", "-c", line].map(str::to_owned).to_vec())
 }
 
-/// Returns `0644` for a text, or for a number as HCL (octal) and JSON (decimal) write it.
+/// Normalizes a file mode to the form `0644`. Accepts a string, or a number from HCL (octal) or
+/// JSON (decimal).
 pub(super) fn mode(value: &Value) -> Option<String> {
     let (Value::Text(text) | Value::Other(text)) = value else { return None };
     let is_decimal = matches!(value, Value::Other(_)) && !text.starts_with('0');
@@ -202,7 +204,7 @@ fn wait(block: &mut Block, migrated: &mut Migrated) -> Option<Map> {
     let min = min?;
     let max = match max {
         Some(max) => max,
-        // As consul-template has it.
+        // consul-template's default is four times the minimum.
         None => humantime::format_duration(humantime::parse_duration(&min).ok()? * 4).to_string(),
     };
     Some(vec![("min", Yaml::Text(min)), ("max", Yaml::Text(max))])
@@ -229,7 +231,7 @@ pub(super) fn exec(mut block: Block, migrated: &mut Migrated) {
     run.insert(0, ("command", Yaml::List(command)));
     let on_change = block.text("reload_signal").unwrap_or_else(|| "restart".to_owned());
     run.push(("on_change", Yaml::Text(on_change)));
-    // The defaults of consul-template are not those of Remora.
+    // consul-template's defaults differ from Remora's, so they are written explicitly.
     for (key, name, default) in [
         ("splay", "splay", None),
         ("stop_signal", "kill_signal", Some("SIGINT")),

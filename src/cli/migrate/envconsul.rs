@@ -24,7 +24,8 @@ const GLOBAL: [(&str, &str); 14] = [
     ("once", "use `on_change: nothing`"),
 ];
 
-/// Returns whether the settings are envconsul's. Many are consul-template's too.
+/// Returns whether the file has a setting that only envconsul has. It shares many others with
+/// consul-template.
 pub(super) fn is_envconsul(file: &Block) -> bool {
     ["prefix", "secret", "upcase", "sanitize", "pristine"].iter().any(|name| file.has(name))
 }

@@ -24,7 +24,7 @@ pub(super) struct Args {
     path: Vec<PathBuf>,
 }
 
-/// Prints the config. What could not be taken over is in its comments, and on standard error.
+/// Prints the config. Untranslated settings are listed in its comments and on standard error.
 pub(super) fn run(args: &Args) -> Result {
     let migrated = translate(&args.path).map_err(Failure::usage)?;
     for note in &migrated.notes {
@@ -34,7 +34,7 @@ pub(super) fn run(args: &Args) -> Result {
     Ok(())
 }
 
-/// Consul-template reads all files of a directory. These are the endings that people give them.
+/// The usual extensions of config files. consul-template itself reads all files of a directory.
 const ENDINGS: [&str; 5] = ["hcl", "json", "conf", "cfg", "config"];
 
 fn translate(paths: &[PathBuf]) -> anyhow::Result<Migrated> {
@@ -75,7 +75,7 @@ fn of_confd(path: &Path, dir: &Path) -> anyhow::Result<Migrated> {
     let mut dir = dir.to_owned();
     let settings = if settings.is_file() {
         let mut settings = Block::of_toml(&settings.display().to_string(), &read(&settings)?)?;
-        // The directory may be another one on the machine where confd runs.
+        // `confdir` may exist only on the machine where confd runs.
         let named = settings.text("confdir").map(PathBuf::from);
         dir = named.filter(|named| named.join("conf.d").is_dir()).unwrap_or(dir);
         Some(settings)
@@ -99,7 +99,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
     fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
-/// Returns the files with one of the endings, also in directories below, in order.
+/// Returns the files with one of the extensions, recursively and sorted.
 fn files_below(dir: &Path, endings: &[&str]) -> anyhow::Result<Vec<PathBuf>> {
     let listed = || format!("cannot list {}", dir.display());
     let entries = fs::read_dir(dir).with_context(listed)?;
@@ -111,7 +111,7 @@ fn files_below(dir: &Path, endings: &[&str]) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for path in paths {
         let is_wanted = |ending: &str| endings.contains(&ending);
-        // A link to a directory could lead back up.
+        // A symlink to a directory could form a cycle.
         if path.is_dir() && !path.is_symlink() {
             files.append(&mut files_below(&path, endings)?);
         } else if path.extension().and_then(|ending| ending.to_str()).is_some_and(is_wanted) {

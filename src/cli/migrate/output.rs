@@ -1,10 +1,10 @@
-//! Writes the config that a migration gives.
+//! Formats the result of a migration as a YAML config.
 
 use std::fmt::Write as _;
 
 use super::settings::Note;
 
-/// An agent needs to know its cluster, which the other programs' settings don't name.
+/// The start of every config. An agent needs cluster settings, which the other programs don't have.
 const HEAD: &str = "\
 # A first server. Beside others, name them: cluster: { join: [\"s1.example:8300\"] }
 data_dir: /var/lib/remora
@@ -33,14 +33,14 @@ pub(super) struct Migrated {
 }
 
 impl Migrated {
-    /// Returns the config. What could not be taken over is a comment.
+    /// Returns the config as YAML. Untranslated settings become comments.
     pub(super) fn to_yaml(&self) -> String {
         let mut yaml = HEAD.to_owned();
         if !self.notes.is_empty() {
             yaml.push_str("# Not taken over:\n");
         }
         for Note { place, reason } in &self.notes {
-            // A name may be any text.
+            // A setting's name may contain control characters.
             let comment = format!("{place}: {reason}").replace(char::is_control, " ");
             let _ = writeln!(yaml, "# * {comment}");
         }
@@ -68,7 +68,7 @@ impl Yaml {
         Yaml::Text(text.into())
     }
 
-    /// `indent` is that of the lines of a text with several.
+    /// Formats the value. `indent` applies to the lines of a multi-line string.
     fn written(&self, indent: usize) -> String {
         match self {
             Yaml::Text(text) if is_block(text) => {
@@ -102,8 +102,8 @@ impl Yaml {
     }
 }
 
-/// Returns whether a text can be written as lines. Others need quotes: their spaces would be lost,
-/// or taken for the indentation.
+/// Returns whether a string can be a block scalar. Other strings need quotes, or their spaces would
+/// be lost or read as indentation.
 fn is_block(text: &str) -> bool {
     let is_clean = |line: &str| !line.ends_with([' ', '\t']) && !line.contains(is_unprintable);
     text.trim_end().contains('\n')
@@ -117,7 +117,7 @@ fn is_unprintable(c: char) -> bool {
 }
 
 fn scalar(text: &str) -> String {
-    // What begins with a letter or slash can only be mistaken for a word with a meaning.
+    // A plain scalar that starts with a letter or slash can only be mistaken for a YAML keyword.
     let starts = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/');
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
     let has_meaning = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"]
@@ -131,7 +131,7 @@ fn scalar(text: &str) -> String {
 /// Quotes a text as JSON does, which YAML reads too.
 fn quoted(text: &str) -> String {
     let escaped = serde_json::Value::from(text).to_string();
-    // YAML takes these for line breaks, or refuses them.
+    // YAML reads these characters as line breaks, or rejects them.
     let escape = |c: char| match c {
         '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' => {
             format!("\\u{:04x}", u32::from(c))

@@ -1,18 +1,18 @@
-//! The settings of other programs: HCL, JSON and TOML as the same tree.
+//! Parses the settings of other programs from HCL, JSON or TOML into one kind of tree.
 
 use anyhow::{Context as _, anyhow};
 
 use crate::access::hcl::{self, Item, Value};
 
-/// A block of settings. Each is taken out once it was translated, so that the rest can be listed.
+/// A block of settings. Reading a setting removes it, so that the untranslated rest can be listed.
 pub(super) struct Block {
     file: String,
-    /// The names of the blocks around it, each with a dot behind.
+    /// The names of the enclosing blocks, each followed by a dot.
     path: String,
     items: Vec<Item>,
 }
 
-/// A setting that the new config has no place for.
+/// A note about a setting that could not be translated.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Note {
     /// The file, its line if known, and the name of the setting.
@@ -42,12 +42,13 @@ impl Block {
         self.items.extract_if(.., is_it).collect()
     }
 
-    /// Returns a value, the last one if there are several.
+    /// Removes a setting and returns its value, the last one if the setting is repeated.
     pub(super) fn value(&mut self, name: &str) -> Option<Value> {
         self.take_all(name).pop().map(|item| item.value)
     }
 
-    /// Returns a text, number or boolean as text. An empty one counts as missing.
+    /// Removes a string, number or boolean and returns it as a string. An empty one counts as
+    /// missing.
     pub(super) fn text(&mut self, name: &str) -> Option<String> {
         self.value(name).and_then(plain).filter(|text| !text.is_empty())
     }
@@ -56,7 +57,7 @@ impl Block {
         self.text(name).is_some_and(|text| text == expected.to_string())
     }
 
-    /// Returns the blocks of this name: repeated ones, and lists of them as JSON has it.
+    /// Removes and returns the blocks of this name, whether repeated or in a JSON list.
     pub(super) fn blocks(&mut self, name: &str) -> Vec<Block> {
         let mut blocks = Vec::new();
         for item in self.take_all(name) {
@@ -70,7 +71,7 @@ impl Block {
                     let path = format!("{}{name}.", self.path);
                     blocks.push(Block { file: self.file.clone(), path, items });
                 } else {
-                    // What is no block stays, and is listed.
+                    // A value that is not a block is put back, to be listed as untranslated.
                     self.items.push(Item { names: vec![name.to_owned()], value, line });
                 }
             }
@@ -78,13 +79,13 @@ impl Block {
         blocks
     }
 
-    /// Notes a setting that was taken out, or is missing.
+    /// Returns a note about a setting that was already removed, or is missing.
     pub(super) fn note(&self, name: &str, reason: impl Into<String>) -> Note {
         Note { place: format!("{}: {}{name}", self.file, self.path), reason: reason.into() }
     }
 
-    /// Notes all settings that are left, with the reasons of those in `known`. An empty reason
-    /// means that nothing is lost.
+    /// Adds a note for each remaining setting, with its reason from `known`. A setting with an
+    /// empty reason gets no note, because dropping it loses nothing.
     pub(super) fn rest(self, known: &[(&str, &str)], notes: &mut Vec<Note>) {
         for item in self.items {
             let name = item.names.join(".");
@@ -100,7 +101,7 @@ impl Block {
     }
 }
 
-/// Returns a single value as text.
+/// Returns a scalar as a string.
 fn plain(value: Value) -> Option<String> {
     match value {
         Value::Text(text) | Value::Other(text) => Some(text),
@@ -108,7 +109,7 @@ fn plain(value: Value) -> Option<String> {
     }
 }
 
-/// Returns a list of texts. A single text is a list of one.
+/// Returns a list of strings. A scalar counts as a list of one.
 pub(super) fn texts(value: Value) -> Vec<String> {
     match value {
         Value::List(values) => values.into_iter().filter_map(plain).collect(),

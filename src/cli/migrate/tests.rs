@@ -1,4 +1,4 @@
-//! Configs in the shapes that people have, and what becomes of them.
+//! Tests of `remora migrate` with typical configs.
 
 use std::fs;
 use std::path::Path;

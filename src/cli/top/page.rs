@@ -1,4 +1,4 @@
-//! The view as text: what is wrong, then services, upstreams and servers, worst first.
+//! Formats the view of `remora top`: problems, then services, upstreams and servers, worst first.
 
 use std::time::SystemTime;
 
@@ -12,10 +12,10 @@ use crate::cli::services;
 
 use super::traffic::UpstreamTraffic;
 
-/// Lines that each table gets at least, its titles included.
+/// Minimum number of lines of each table, including its header.
 const LEAST: usize = 3;
 
-/// One view. Its fields are those of `--json`.
+/// The data of one refresh. The fields are those of `--json`.
 #[derive(Serialize)]
 pub(super) struct View {
     node: String,
@@ -84,7 +84,7 @@ pub(super) fn text(view: &View, now: SystemTime, lines: Option<usize>) -> String
     page.join("\n")
 }
 
-/// Returns the first lines, and how many are left out.
+/// Truncates the lines to fit. The last line then says how many were left out.
 fn cut(lines: &[&str], room: Option<usize>) -> Vec<String> {
     let room = room.unwrap_or(lines.len());
     if lines.len() <= room {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::telemetry::{Kind, Sample, samples};
 
-/// What the agent has counted for each upstream since its start.
+/// The agent's counters for each upstream, cumulative since its start.
 #[derive(Debug, Default)]
 pub(super) struct Counts(BTreeMap<String, Counted>);
 
@@ -18,7 +18,7 @@ struct Counted {
     connections: f64,
     failed_connections: f64,
     open: f64,
-    /// Responses up to each bound in seconds, over all instances.
+    /// Latency histogram over all instances: upper bound in seconds, and cumulative count.
     responses: Vec<(f64, f64)>,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct UpstreamTraffic {
     pub usable: usize,
     /// Open connections.
     pub open: f64,
-    /// Requests a second, or connections over TCP.
+    /// Requests per second, or connections per second for a TCP upstream.
     pub calls_per_s: f64,
     pub errors_per_s: f64,
     /// None if no instance has responded.
@@ -115,8 +115,7 @@ impl UpstreamTraffic {
     }
 }
 
-/// Returns the duration in milliseconds that a share of the responses stayed below, interpolated
-/// within its bucket as Prometheus does.
+/// Returns a latency quantile in milliseconds, interpolated within its bucket as in Prometheus.
 fn quantile(buckets: &[(f64, f64)], share: f64) -> Option<f64> {
     let all = buckets.last().map(|(_, count)| *count).filter(|count| *count > 0.0)?;
     let rank = share * all;

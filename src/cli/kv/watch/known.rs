@@ -1,5 +1,5 @@
-//! The keys of a watch as the user last saw them, to find what changed while events were lost.
-//! Where events are lost, a listing of the keys as they are tells what has changed.
+//! Tracks the keys of a watch as last reported. If events are lost, a comparison with a new listing
+//! shows what has changed.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use super::{Event, Header, Row, number};
 use crate::cli::Result;
 use crate::cli::api::Api;
 
-/// Keys in one answer.
+/// Maximum number of keys in one range response.
 const PAGE: usize = 1000;
 
-/// Each key, in base64, with the revision that last wrote it.
+/// The mod revision of each key. Keys are in base64.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Known(BTreeMap<String, i64>);
 
@@ -48,8 +48,8 @@ impl Known {
         Ok(())
     }
 
-    /// The events that lead from what is known to a listing, but for the values of keys that were
-    /// put. A restored key may have an older revision than the one it replaces.
+    /// Returns the events that turn these keys into those of `listing`, without the values of puts.
+    /// A restored key may have an older revision than the key it replaces.
     pub fn changes(&self, listing: &Listing) -> Vec<Event> {
         let event = |kind: &str, key: &String, revision: i64| Event {
             kind: kind.to_owned(),
@@ -62,11 +62,11 @@ impl Known {
     }
 }
 
-/// Lists a range at a revision, or as it is for `None`.
+/// Lists a range at a revision, or at the latest revision for `None`.
 pub(super) async fn list(api: &Api, range: &Value, revision: Option<i64>) -> Result<Listing> {
     let mut listing = Listing { revision: revision.unwrap_or(0), keys: BTreeMap::new() };
     if revision == Some(0) {
-        // Before the first one. etcd takes 0 for the newest.
+        // No keys exist before the first revision. etcd would read 0 as the latest revision.
         return Ok(listing);
     }
     let mut ask = range.clone();
@@ -78,7 +78,7 @@ pub(super) async fn list(api: &Api, range: &Value, revision: Option<i64>) -> Res
         if listing.revision == 0 {
             listing.revision = number(&answer.header.revision)?;
         }
-        // The first key behind this page.
+        // The next page starts right after this page's last key.
         let last = answer.kvs.last().map(|row| STANDARD.decode(&row.key));
         for row in answer.kvs {
             listing.keys.insert(row.key, number(&row.mod_revision)?);
@@ -89,7 +89,7 @@ pub(super) async fn list(api: &Api, range: &Value, revision: Option<i64>) -> Res
     }
 }
 
-/// A key's value, in base64, at a revision.
+/// Fetches a key's value at a revision, in base64.
 pub(super) async fn value(api: &Api, key: &str, revision: i64) -> Result<String> {
     let ask = serde_json::json!({"key": key, "revision": revision});
     let row = read(api, &ask).await?.kvs.pop();
