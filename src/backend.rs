@@ -1,5 +1,5 @@
-//! What all frontends share: the cluster, and what it stands on. `lib.rs` shows the modules as its
-//! own.
+//! Root of the backend package, which all frontends share: the cluster and the modules below it.
+//! `lib.rs` re-exports the modules.
 
 pub mod auth_method;
 pub mod cluster;

@@ -1,4 +1,4 @@
-//! Remora: a service-discovery agent that travels beside an app. ARCHITECTURE.md is the map.
+//! Remora: a service-discovery agent that runs beside an app. See ARCHITECTURE.md for an overview.
 
 pub mod admin;
 pub mod agent;

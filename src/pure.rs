@@ -1,5 +1,5 @@
-//! The modules that decide, and touch neither clock, files nor network. `lib.rs` shows them as its
-//! own.
+//! Root of the pure package: logic that touches no clock, file or network. `lib.rs` re-exports the
+//! modules.
 
 pub mod access;
 pub mod balance;

@@ -40,7 +40,7 @@ impl DefaultPolicy {
     }
 }
 
-/// Whether ACLs are enabled.
+/// The cluster-wide ACL settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct AclSwitch {
     pub enabled: bool,
@@ -51,6 +51,7 @@ pub struct AclSwitch {
     pub index: Index,
 }
 
+/// A named set of ACL rules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AclPolicy {
     pub id: AclId,
@@ -86,7 +87,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Returns roughly how many bytes of memory they take.
+    /// Returns roughly how many bytes of memory the links take.
     pub fn weight(&self) -> usize {
         let services = self.services.iter().map(|identity| 64 + identity.name.len());
         let nodes = self.nodes.iter().map(|identity| 64 + identity.name.len());
@@ -94,6 +95,7 @@ impl Links {
     }
 }
 
+/// A named set of policies and identities that tokens can link to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AclRole {
     pub id: AclId,
@@ -197,8 +199,8 @@ impl Acl {
         &self.auth_methods
     }
 
-    /// Returns the token with that secret, unless it had expired by `now`. The anonymous token is
-    /// never returned.
+    /// Returns the token whose secret has that digest, unless the token has expired by `now`. The
+    /// anonymous token is never returned.
     pub fn held(&self, digest: &Digest, now: ClusterTime) -> Option<&Arc<AclToken>> {
         let accessor = self.digests.get(digest).filter(|accessor| **accessor != ANONYMOUS)?;
         self.tokens.get(accessor).filter(|token| token.ends.is_none_or(|ends| ends > now))

@@ -105,6 +105,7 @@ impl AclTokenPut {
     }
 }
 
+/// A change of the ACL tables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AclCommand {
     Enable {
@@ -113,7 +114,7 @@ pub enum AclCommand {
         created: u64,
     },
     Disable,
-    /// Makes the first token, which may do everything. Any client may send it, once.
+    /// Creates the initial management token. Any client may send the command, once.
     Bootstrap(AclTokenPut),
     PolicyPut(PolicyPut),
     PolicyDelete(AclId),
@@ -123,7 +124,7 @@ pub enum AclCommand {
     TokenDelete(AclId),
     /// Deletes the tokens that have expired.
     Expire,
-    /// Makes another token like the first one. It takes access to a server's machine.
+    /// Creates another management token. This requires access to a server's machine.
     Reset(AclTokenPut),
     /// Sent from feature level 2 on.
     AuthMethod(AuthMethodCommand),
@@ -199,6 +200,7 @@ pub enum AclError {
     FixedMethod,
 }
 
+/// The kind of an ACL object, for error texts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     Policy,
@@ -248,7 +250,8 @@ const MANAGEMENT_NAME: &str = "global-management";
 const READ_ONLY_NAME: &str = "builtin/global-read-only";
 
 impl Acl {
-    /// Returns what a command changes, and changes nothing itself. The caller has authorized it.
+    /// Computes the changes of a command without applying them. The command must already be
+    /// authorized.
     pub fn decide(&self, command: &AclCommand, when: When) -> Result<AclDecision, AclError> {
         let mut decided = self.changed(command, when)?;
         if decided.changes.is_empty() {

@@ -33,7 +33,7 @@ pub struct AuthMethod {
     pub modified: Index,
 }
 
-/// What a binding rule grants: the thing of this kind with the rule's name.
+/// The kind of object that a binding rule grants. The rule's `bind_name` names the object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BindType {
     Service,
@@ -60,6 +60,7 @@ impl BindType {
     }
 }
 
+/// A rule that grants an identity, a role or a policy to logins whose claims match.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BindingRule {
     pub id: AclId,
@@ -85,6 +86,7 @@ pub struct BindingRulePut {
     pub rule: BindingRule,
 }
 
+/// A change of auth methods or binding rules, a login, or a logout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthMethodCommand {
     Put(Box<AuthMethodPut>),
@@ -110,6 +112,7 @@ pub enum AuthMethodChange {
     Token(AclId, Arc<str>),
 }
 
+/// The tables of auth methods, binding rules, and the tokens that logins created.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AuthMethods {
     methods: OrdMap<Arc<str>, Arc<AuthMethod>>,

@@ -139,8 +139,9 @@ impl<'a> Scope<'a> {
         !self.accounts.enabled() && !self.acl.enabled()
     }
 
-    /// Returns what a caller may do. The caller need not be a known user, because some operations
-    /// may be open to all. Returns an error if its credentials are invalid: then it may do nothing.
+    /// Returns the caller's authorizer. The caller need not be a known user, because some
+    /// operations may be open to all. Returns an error if the credentials are invalid: the caller
+    /// may then do nothing.
     pub fn authorizer_or_anonymous(&self, caller: &'a Caller) -> Result<Authorizer<'a>, Denied> {
         if self.is_open() {
             return Ok(Authorizer(CallerState::All));
@@ -206,6 +207,7 @@ impl<'a> Scope<'a> {
 }
 
 impl Authorizer<'_> {
+    /// Checks one permission.
     pub fn may(&self, need: RequiredPermission<'_>) -> Result<(), Denied> {
         let (grants, why) = match (&self.0, need) {
             (CallerState::All, _) => return Ok(()),

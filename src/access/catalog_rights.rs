@@ -8,8 +8,8 @@ use super::acl::Acl;
 use super::effective_rules::EffectiveRules;
 use super::rule::{Level, Resource, Rules};
 
-/// The rights of an edge or a relay to the catalog. Where no rule of its policies matches, it has
-/// those of a client without a token: it could ask a server for that much anyway.
+/// The permissions of an edge or a relay for the catalog. Where no rule of its policies matches,
+/// the anonymous token's permissions apply. The agent could read that much from a server anyway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CatalogRights {
     /// A name is allowed if one of these sets of rules allows it. An edge has a single set.
@@ -19,8 +19,9 @@ pub struct CatalogRights {
 }
 
 impl Acl {
-    /// Returns the rights of an agent with these policies. Those of a relay include the rights of
-    /// every edge that has some of the policies, so one policy does not deny what another allows.
+    /// Returns the permissions of an agent with these policies. A relay's permissions include those
+    /// of every edge with a subset of the policies. So for a relay, one policy does not deny what
+    /// another allows.
     pub fn catalog_rights(&self, policies: &[AclId], role: Role) -> CatalogRights {
         let alternatives = match role {
             Role::Relay => {

@@ -11,9 +11,9 @@ use super::rule::{Level, Resource, Rules, closer};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EffectiveRules {
     pub(super) rules: Vec<Arc<Rules>>,
-    /// Whether access without a matching rule is allowed.
+    /// True if access without a matching rule is allowed.
     pub(super) default_allow: bool,
-    /// Whether users are enabled too. The default then allows nothing that users and roles
+    /// True if etcd users are enabled too. The default then allows nothing that users and roles
     /// restrict.
     pub(super) users_enabled: bool,
     /// The caller's token; none: the anonymous token.
@@ -21,6 +21,7 @@ pub struct EffectiveRules {
 }
 
 impl EffectiveRules {
+    /// Returns whether the rules, or else the default, grant `level` on the named resource.
     pub fn allows(&self, resource: Resource, name: &[u8], level: Level) -> bool {
         match self.level(resource, name) {
             Some(known) => known != Level::Deny && known >= level,

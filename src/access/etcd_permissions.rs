@@ -3,11 +3,11 @@
 /// The permission that a call requires while users are enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallPermission {
-    /// Nothing.
+    /// No permission is required.
     Open,
-    /// To be a user.
+    /// The caller must be an authenticated user.
     User,
-    /// The role root.
+    /// The caller must have the role root.
     Root,
     /// Depends on the message: on the keys, the user or the role in it.
     Message,
@@ -25,6 +25,7 @@ macro_rules! calls {
         impl Call {
             pub const ALL: &[Call] = &[$(Call::$call,)*];
 
+            /// Returns the permission that the call requires.
             pub fn right(self) -> CallPermission {
                 match self {
                     $(Call::$call => CallPermission::$right,)*

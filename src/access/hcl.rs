@@ -16,6 +16,7 @@ pub struct SyntaxError {
 /// The maximum depth of nested objects and lists.
 pub(super) const DEPTH: usize = 16;
 
+/// A parsed HCL value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     Text(String),

@@ -46,12 +46,13 @@ pub enum NameSource {
 /// The permission that a path requires for one method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RoutePermission {
-    /// None, and a token is ignored.
+    /// No permission is required, and a token is ignored.
     Open,
-    /// None, but a token must be valid if there is one.
+    /// No permission is required, but a token must be valid if there is one.
     Known,
     /// Like `Known`, and the response contains only the rows that the caller may read.
     Rows(Resource),
+    /// That level of access to the named resource.
     Takes(Resource, Level, NameSource),
     /// The role root, or a token that may write ACLs.
     Management,

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a rule can apply to.
+/// The kind of resource that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Resource {
     Acl,
@@ -57,7 +57,7 @@ impl Resource {
         }
     }
 
-    /// Returns whether there is only one such thing, which has no name.
+    /// Returns whether the resource is a singleton without names, such as `operator`.
     pub fn is_whole(self) -> bool {
         matches!(self, R::Acl | R::Keyring | R::Mesh | R::Operator | R::Peering)
     }
@@ -77,7 +77,7 @@ impl Resource {
     }
 }
 
-/// What a rule allows. Each level after `Deny` includes the ones before it.
+/// The access level that a rule grants. Each level after `Deny` includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Level {
     Deny,

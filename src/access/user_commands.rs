@@ -94,7 +94,8 @@ pub enum UserError {
 use UserError as E;
 
 impl UserTable {
-    /// Returns what a command changes, and changes nothing itself. The caller has authorized it.
+    /// Computes the changes of a command without applying them. The command must already be
+    /// authorized.
     pub fn decide(&self, command: &UserCommand) -> Result<UserDecision, UserError> {
         let next = self.revision() + 1;
         let (changes, password) = match command {

@@ -14,7 +14,7 @@ use super::table_diff::changes;
 /// The user, and the role, that may do everything.
 pub const ROOT: &str = "root";
 
-/// What a permission allows.
+/// The type of access that a permission grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     Read,
@@ -32,18 +32,20 @@ impl Kind {
     }
 }
 
+/// Access to a range of keys, granted to a role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permission {
     pub kind: Kind,
     pub range: KeyRange,
 }
 
-/// Permissions in the order of their keys, then of their ends.
+/// An etcd role. Its permissions are sorted by key, then by range end.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Role {
     pub permissions: Vec<Permission>,
 }
 
+/// An etcd user. The password hash is stored separately.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct User {
     pub roles: BTreeSet<Arc<str>>,
@@ -60,7 +62,7 @@ impl User {
     }
 }
 
-/// Whether users are enabled, and the revision of the last change.
+/// The cluster-wide settings of etcd's authentication, and the revision of the last change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthSwitch {
     pub enabled: bool,

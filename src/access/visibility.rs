@@ -8,7 +8,7 @@ use super::authorizer::{Caller, Scope};
 use super::effective_rules::EffectiveRules;
 use super::rule::{Level, Resource};
 
-/// What a [`Visibility`] was derived from. It stays valid while this is the same.
+/// The cache key of a [`Visibility`], which stays valid while the key is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Basis {
     /// ACLs are disabled, and users and roles do not restrict the catalog.
@@ -61,7 +61,8 @@ impl Visibility {
 }
 
 impl Scope<'_> {
-    /// Returns what a caller may see of the catalog; none if `known` is still valid.
+    /// Returns the caller's visibility of the catalog, or `None` if the cached value `known` is
+    /// still valid.
     pub fn visibility(&self, caller: &Caller, known: &Visibility) -> Option<Visibility> {
         let token = match caller {
             Caller::TokenHash(digest) => self.acl.held(digest, self.now),

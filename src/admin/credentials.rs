@@ -1,4 +1,4 @@
-//! Reads the credentials that a request for an agent's page carries.
+//! Extracts the credentials from a request to the agent's own endpoints.
 
 use http::HeaderMap;
 use serde::Deserialize;
@@ -13,6 +13,7 @@ pub struct TokenParam {
 }
 
 impl TokenParam {
+    /// Returns the token from the parameter, or else from the headers.
     pub fn credential(&self, headers: &HeaderMap) -> Credential {
         let asked = self.token.as_deref().filter(|token| !token.is_empty());
         let shown = asked.or_else(|| token(headers));

@@ -1,4 +1,4 @@
-//! `/status/locks`: who holds which lock, and how many wait for it.
+//! `/status/locks`: the holder and the number of waiters of each lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::{AdminParts, json};
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct LockSummary {
     name: String,
-    /// Grows with every new holder.
+    /// The fencing token, which grows with every new holder.
     fence: u64,
     /// The name of the session, or the value of the holder's key. Empty if the caller may not read
     /// the session. Then there is no `node` either.
@@ -31,7 +31,7 @@ struct LockSummary {
     /// Decimal, as etcd's JSON API takes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<String>,
-    /// The length of the queue. None: sessions that wait are not known.
+    /// The number of waiters. `None` for a session's lock, whose waiters are unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     waiting: Option<usize>,
 }
@@ -82,7 +82,8 @@ fn of_sessions(state: &state::State, caller: &Caller) -> Vec<LockSummary> {
     held.collect()
 }
 
-/// Returns the queues of etcd's locks and elections: keys `NAME/LEASE`, of which the oldest holds.
+/// Returns the queues of etcd's locks and elections. Their keys are `NAME/LEASE`, and the oldest
+/// key holds the lock.
 fn of_leases(state: &state::State, caller: &Caller) -> Vec<LockSummary> {
     let mut queues: BTreeMap<&[u8], BTreeMap<Revision, &Arc<KeyRow>>> = BTreeMap::new();
     for lease in state.leases() {

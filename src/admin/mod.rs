@@ -1,4 +1,4 @@
-//! The agent's own pages: `/livez`, `/readyz`, `/metrics`, `/status`, and `/admin/`.
+//! The agent's own endpoints: `/livez`, `/readyz`, `/metrics`, `/status`, and `/admin/`.
 
 mod agent;
 mod cluster;
@@ -36,7 +36,7 @@ pub use probes::closed_reason;
 /// The name of the listener for other agents.
 pub const CLUSTER: &str = "cluster";
 
-/// What the handlers of the pages use.
+/// State shared by the handlers of the agent's own endpoints.
 pub struct AdminParts {
     pub datacenter: String,
     pub cluster: Cluster,
@@ -46,12 +46,12 @@ pub struct AdminParts {
     /// The listeners that are open at the moment.
     pub listeners: watch::Receiver<Vec<ListenerInfo>>,
     pub frontends: Box<dyn Frontends>,
-    /// The agent serves the operator's page, to which browsers are sent from `/`.
+    /// True if the agent serves the web UI. Browsers are then redirected to it from `/`.
     pub has_ui: bool,
 }
 
 impl AdminParts {
-    /// Returns who a credential belongs to. One that is invalid counts as none.
+    /// Authenticates a credential. An invalid credential counts as none.
     async fn caller(&self, credential: &Credential) -> Caller {
         let requester = self.cluster.authenticate(credential).await;
         requester.map_or(Caller::Nobody, |requester| requester.caller)
@@ -61,11 +61,11 @@ impl AdminParts {
 /// A listener, as `status` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ListenerInfo {
-    /// The section of the config that it belongs to: `http`, `dns`, `cluster`, `upstreams[0]`.
+    /// The listener's config section: `http`, `dns`, `cluster`, `upstreams[0]`.
     pub name: String,
     /// An address and port, with `https://` for TLS, or `unix:` and a path.
     pub address: String,
-    /// Other hosts can reach it without TLS.
+    /// True if other hosts can reach the listener without TLS.
     pub insecure: bool,
 }
 
@@ -75,7 +75,7 @@ impl ListenerInfo {
     }
 }
 
-/// Returns the pages as a router without a fallback, and records changes of health from now on.
+/// Returns the endpoints as a router without a fallback, and starts to record health changes.
 pub fn router(parts: AdminParts) -> Router {
     let parts = Arc::new(parts);
     Router::new()

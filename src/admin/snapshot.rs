@@ -86,8 +86,8 @@ fn say(parts: &AdminParts, status: StatusCode, what: &dyn std::fmt::Display) -> 
     answer(parts, status, TEXT, format!("{what}\n"))
 }
 
-/// Admits a request on a server, which has the whole state, while few enough snapshots are in
-/// flight.
+/// Acquires a permit for a snapshot transfer. Fails if too many are in flight, or if this agent is
+/// not a server: only servers have the whole state.
 fn admit(
     parts: &AdminParts,
     limiter: Arc<Semaphore>,

@@ -20,6 +20,7 @@ use crate::state;
 use super::credentials::TokenParam;
 use super::{AdminParts, CLUSTER, ListenerInfo, answer};
 
+/// The response of `/status`.
 #[derive(Serialize)]
 pub(super) struct Page<'a> {
     #[serde(flatten)]
@@ -61,9 +62,9 @@ struct Agent<'a> {
     last_contact_ms: u64,
     /// The upstream that an edge replicates from.
     upstream: Option<SocketAddr>,
-    /// Whether any listener is insecure.
+    /// True if any listener is insecure.
     insecure: bool,
-    /// When the certificate that it presents to other agents expires (RFC 3339, UTC).
+    /// When this agent's peer certificate expires (RFC 3339, UTC).
     certificate_ends: Option<String>,
 }
 
@@ -89,9 +90,9 @@ struct Cluster {
 struct Held {
     /// False on an edge whose join token names policies.
     holds_all_keys: bool,
-    /// False if these policies do not allow every service and node.
+    /// False if the join token's policies do not allow every service and node.
     holds_whole_catalog: bool,
-    /// The names of these policies. One that was deleted has none, and allows nothing.
+    /// The names of the join token's policies. A deleted policy is not listed, and allows nothing.
     key_policies: Vec<String>,
 }
 
@@ -104,7 +105,7 @@ struct Member<'a> {
     raft: Option<&'static str>,
     address: SocketAddr,
     version: &'a str,
-    /// The member responds now, as seen by this agent or by its upstream.
+    /// True if the member currently responds, as seen by this agent or by its upstream.
     alive: bool,
 }
 
@@ -127,7 +128,7 @@ pub async fn show(
     answer(&parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
 }
 
-/// Passes the page of the current moment to `write`.
+/// Builds the current status, and passes it to `write`.
 pub(super) async fn write_page<T>(
     parts: &AdminParts,
     credential: &Credential,

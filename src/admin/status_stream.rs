@@ -26,7 +26,7 @@ struct StatusStream {
     parts: Arc<AdminParts>,
     credential: Credential,
     ticks: Interval,
-    /// What the client knows.
+    /// The status as last sent to the client.
     sent: Map<String, Value>,
 }
 

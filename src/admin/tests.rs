@@ -1,4 +1,4 @@
-//! The agent's own endpoints against a cluster of one.
+//! Tests of the agent's own endpoints against a single-node cluster.
 
 use std::time::Duration;
 

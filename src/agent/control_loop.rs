@@ -162,7 +162,7 @@ async fn failed(core: &TaskContext) -> String {
     failed.map_or("the agent's tasks have stopped".to_owned(), |(_, entry)| entry.text)
 }
 
-/// Returns the changed keys, of those that are only read at the start.
+/// Returns the changed keys among those that are only read at startup.
 fn keys_changed(old: &File, new: &File) -> Vec<&'static str> {
     macro_rules! compare {
         ($($key:ident),+) => {

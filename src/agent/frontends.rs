@@ -1,4 +1,4 @@
-//! Lets the operators' pages ask the other frontends of this agent, which they do not know.
+//! Connects the admin endpoints to this agent's other frontends, which `admin` does not depend on.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use crate::files::{Files, Renders};
 use crate::proxy::Proxy;
 use crate::registration::Registration;
 
+/// Handles of the frontends that the admin endpoints call.
 pub(super) struct Frontends {
     upstreams: Proxy,
     renders: Renders,

@@ -4,6 +4,7 @@ use crate::admin::ListenerInfo;
 use crate::lifecycle::{Level, StatusBoard};
 use crate::telemetry::{Family, Gauge, Labels, Metrics};
 
+/// Reporter of the listeners that other hosts reach without TLS.
 pub(super) struct InsecureListeners {
     gauges: Family<Labels, Gauge>,
     status_board: StatusBoard,
@@ -18,8 +19,8 @@ impl InsecureListeners {
         InsecureListeners { gauges, status_board: status_board.clone(), listeners: Vec::new() }
     }
 
-    /// Reports the insecure listeners. The metric has a line for each listener. Those of the last
-    /// call that are missing now are removed.
+    /// Reports the insecure listeners. The metric has a series for each listener. Listeners that
+    /// have gone since the last call are removed.
     pub(super) fn announce(&mut self, listeners: &[ListenerInfo]) {
         let before = std::mem::replace(&mut self.listeners, listeners.to_vec());
         for gone in before.iter().filter(|listener| !listeners.contains(listener)) {

@@ -19,20 +19,21 @@ use super::config::{HttpConfig, HttpListen};
 
 const SETTING: &str = "http.listen";
 
+/// The bound HTTP listeners, with their shared settings.
 pub(super) struct Listeners {
     bound: Vec<Bound>,
     tls: Option<ServerTls>,
     hosts: Vec<String>,
     audit: Option<AuditLog>,
-    /// They serve the operator's page.
+    /// True if the listeners serve the web UI.
     pub(super) has_ui: bool,
 }
 
 struct Bound {
     socket: HttpListener,
-    /// As the status shows it.
+    /// The listener's entry in the status.
     listener: ListenerInfo,
-    /// Only this host reaches it, which includes web pages in a local browser.
+    /// True if only this host reaches the listener, which includes web pages in a local browser.
     loopback: bool,
 }
 

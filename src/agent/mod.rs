@@ -51,8 +51,9 @@ pub use temp_data_dir::TempDataDir;
 const DRAIN: Duration = Duration::from_secs(10);
 const DRAIN_LEAST: Duration = Duration::from_secs(1);
 const CLOSE: Duration = Duration::from_secs(5);
-/// How long a sidecar without upstreams stays for its app, and how often it looks.
+/// How long a sidecar without upstreams waits for its app to exit.
 const APP_END: Duration = Duration::from_secs(8);
+/// Interval at which a sidecar checks whether its app has exited.
 const APP_LOOK: Duration = Duration::from_millis(100);
 
 /// A running agent. [`Agent::stop`] shuts it down in order. Dropping it is like a crash.
@@ -86,7 +87,7 @@ pub async fn run(mut resolved: Resolved, source: &ConfigSource) -> Result<u8> {
     }
     let over = agent.run(source, &mut signals).await;
     agent.stop().await;
-    // Whoever watches over the process starts one again that could not go on.
+    // A failed agent exits with an error, so that its supervisor restarts it.
     over.map(|()| 0)
 }
 
@@ -208,7 +209,7 @@ impl Agent {
         self.stop_once(true).await;
     }
 
-    /// Stops the agent once the app beside it has ended, so nobody is left who calls upstreams.
+    /// Stops the agent after its app has exited, so no client of the upstreams is left to wait for.
     async fn stop_after_app(self) {
         self.stop_once(false).await;
     }
@@ -250,9 +251,9 @@ impl Agent {
         tracing::info!("stopped");
     }
 
-    /// Returns the ports of the apps for which a sidecar stays until they have ended: containers of
-    /// one pod are stopped together. Empty if the agent is not the first process of a container. It
-    /// may be restarted alone then, and its apps go on.
+    /// Returns the ports of the apps that a sidecar waits for at shutdown, because a pod's
+    /// containers are stopped together. Empty if the agent is not PID 1 of a container. Such an
+    /// agent may be restarted alone, while its apps keep running.
     fn app_ports(&self) -> BTreeSet<u16> {
         if std::process::id() != 1 {
             return BTreeSet::new();
@@ -282,7 +283,7 @@ impl Agent {
 
 /// The agent's listeners, published for the status.
 struct ListenerStatus {
-    /// The address at which other agents reach it.
+    /// The address at which peers reach this agent.
     peer: SocketAddr,
     /// The listeners that stay as long as the agent runs.
     fixed: Vec<ListenerInfo>,
@@ -318,7 +319,7 @@ impl ListenerStatus {
     }
 }
 
-/// Adds where this agent listens, which Consul's clients can ask for.
+/// Adds this agent's listen addresses to the config, because Consul clients can query them.
 fn with_addresses(config: consul::Config, http: &Listeners, dns: &dns::Handle) -> consul::Config {
     let mut config = config;
     config.agent_settings.http = http.shown().map(|listener| listener.address).collect();
@@ -326,7 +327,7 @@ fn with_addresses(config: consul::Config, http: &Listeners, dns: &dns::Handle) -
     config
 }
 
-/// Returns the agent's own endpoints, and the operator's page unless it is switched off.
+/// Returns the agent's own endpoints, and the web UI unless it is disabled.
 fn for_operators(parts: admin::AdminParts) -> Router {
     let page = if parts.has_ui { ui::router(&parts.requests) } else { Router::new() };
     page.merge(admin::router(parts))

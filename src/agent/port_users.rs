@@ -18,7 +18,7 @@ fn names_user(table: &str, ports: &BTreeSet<u16>) -> bool {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let (Some(local), Some(state)) = (fields.next(), fields.nth(1)) else { return false };
         let port = local.rsplit_once(':').map(|(_, port)| u16::from_str_radix(port, 16));
-        // Established, closed by the client alone, listening. The others have no program any more.
+        // ESTABLISHED, CLOSE_WAIT, LISTEN. No program holds a socket in any other state.
         let in_use = matches!(state, "01" | "08" | "0A");
         in_use && matches!(port, Some(Ok(port)) if ports.contains(&port))
     })

@@ -12,6 +12,7 @@ pub enum Event {
     Reload,
 }
 
+/// Listener for SIGTERM, SIGINT and SIGHUP.
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,

@@ -1,4 +1,4 @@
-//! Sends the spans of this agent to a collector of OpenTelemetry.
+//! Exports this agent's spans to an OpenTelemetry collector.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -27,20 +27,21 @@ use crate::telemetry::{Counter, Metrics, Tracer};
 
 /// How long one request to the collector may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an agent that stops waits for the collector to take the last spans.
+/// Timeout for flushing the remaining spans at shutdown.
 const LAST_SPANS: Duration = Duration::from_secs(2);
 
+/// The config of the trace export.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TracesConfig {
     /// The URL to which spans are sent, with its path.
     pub endpoint: String,
-    /// The part of the traces that begin here which the collector gets, from 0 to 1.
+    /// The fraction of the traces that begin on this agent and are sampled, from 0 to 1.
     pub sample_ratio: f64,
     /// The name of this agent.
     pub node: String,
 }
 
-/// Sends what the agent's tracer records. Empty if nothing is traced.
+/// Exporter of the spans that the agent's tracer records. Empty if tracing is off.
 pub(super) struct TraceExporter(Option<SdkTracerProvider>);
 
 impl TraceExporter {
@@ -81,7 +82,7 @@ impl TraceExporter {
         Ok((TraceExporter(Some(provider)), tracer))
     }
 
-    /// Sends the spans that are waiting, and ends.
+    /// Flushes the queued spans, and shuts the exporter down.
     pub(super) async fn stop(self) {
         let Some(provider) = self.0 else { return };
         let stopped = run_blocking(move || provider.shutdown_with_timeout(LAST_SPANS)).await;
@@ -91,8 +92,8 @@ impl TraceExporter {
     }
 }
 
-/// The spans on their way to the exporter. What does not fit is dropped and counted, which the SDK
-/// does not report.
+/// The bounded queue in front of the exporter. Spans that do not fit are dropped and counted,
+/// because the SDK does not report its own drops.
 #[derive(Debug)]
 struct Queue {
     batches: BatchSpanProcessor,
@@ -126,7 +127,7 @@ impl SpanProcessor for Queue {
     }
 }
 
-/// Counts the spans that the collector does not take.
+/// An exporter that counts the spans whose export fails.
 #[derive(Debug)]
 struct Counted {
     exporter: SpanExporter,
@@ -154,8 +155,8 @@ impl Exporter for Counted {
     }
 }
 
-/// The connection to the collector. It logs once that the collector takes no spans, and once that
-/// it takes them again.
+/// The HTTP client for the collector. It logs once when exports begin to fail, and once when they
+/// recover.
 #[derive(Debug)]
 struct Collector {
     endpoint: String,

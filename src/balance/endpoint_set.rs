@@ -45,10 +45,12 @@ pub trait SetMember {
     fn load(&self) -> &PeakEwma;
     /// Identifies the member among those of its service, on every agent.
     fn identity(&self) -> &[u8];
-    /// The part of its share that a new member gets already, from 0 to 1.
+    /// The slow-start factor: the fraction of its share that a new member already gets, from 0 to
+    /// 1.
     fn warmth(&self, now: Duration) -> f64;
 }
 
+/// An immutable set of endpoints, from which a policy picks one for each request.
 #[derive(Debug)]
 pub struct EndpointSet<T> {
     members: Box<[T]>,

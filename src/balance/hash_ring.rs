@@ -13,8 +13,8 @@ const MOST: f64 = 8.0 * POINTS;
 pub(super) struct HashRing(Box<[(u64, u32)]>);
 
 impl HashRing {
-    /// `members`: of each endpoint its identity, which keeps its place, and its share of the
-    /// traffic, of which 1 is the mean.
+    /// Builds the ring. Each member has an identity, which determines its points, and a share of
+    /// the traffic, where 1 is the mean.
     pub(super) fn new<'i>(members: impl Iterator<Item = (&'i [u8], f64)>) -> HashRing {
         let mut points = Vec::new();
         for ((identity, share), position) in members.zip(0_u32..) {

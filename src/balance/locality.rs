@@ -1,4 +1,5 @@
-//! Traffic stays in the own zone as long as enough of its endpoints are healthy.
+//! Locality-aware balancing: traffic stays in the local zone while enough of its endpoints are
+//! healthy.
 
 use std::time::Duration;
 
@@ -6,8 +7,8 @@ use rand::{Rng, RngExt};
 
 use super::{EndpointSet, Policy, SetMember, hash};
 
-/// How much more traffic a healthy endpoint takes for those of its zone that are not: 40 %. With 7
-/// of 10 healthy, a zone still gets all of its own traffic.
+/// Overprovisioning factor: a healthy endpoint takes up to 40 % more traffic for the unhealthy ones
+/// of its zone. With 7 of 10 healthy, a zone still keeps almost all of its traffic.
 const OVERPROVISIONING: f64 = 1.4;
 
 /// How far an endpoint is away.
@@ -29,13 +30,14 @@ impl Distance {
 #[derive(Debug)]
 pub struct LocalitySet<T> {
     policy: Policy,
-    /// Not empty. Of each distance the share of the traffic that goes no farther.
+    /// One non-empty set for each distance, with the cumulative share of the traffic that goes no
+    /// farther.
     tiers: Vec<(f64, EndpointSet<T>)>,
 }
 
 impl<T: SetMember> LocalitySet<T> {
-    /// `registered` counts the endpoints of each distance, the unhealthy ones too. `turn`: see
-    /// [`EndpointSet::new`].
+    /// Creates a set. `registered` counts the endpoints of each distance, the unhealthy ones too.
+    /// `turn`: see [`EndpointSet::new`].
     pub fn new(
         policy: Policy,
         members: Vec<(Distance, T)>,
@@ -85,7 +87,8 @@ impl<T: SetMember> LocalitySet<T> {
             [] => return None,
             [_] => 0,
             tiers => {
-                // What no tier keeps goes to the nearest one. A key always has the same distance.
+                // Traffic that no tier takes goes to the nearest tier. A key always maps to the
+                // same tier.
                 let point: f64 = match key {
                     Some(key) if self.policy == Policy::RingHash => {
                         hash(&key.to_ne_bytes()) as f64 / u64::MAX as f64

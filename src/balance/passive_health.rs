@@ -6,16 +6,17 @@ use std::time::Duration;
 
 /// Error responses in a row after which an endpoint is ejected.
 const ERRORS: u32 = 5;
-/// The time of the first ejection. Each one after it takes twice as long.
+/// The duration of the first ejection. Each further ejection lasts twice as long.
 const FIRST: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(60);
 /// An endpoint that has worked for this long begins with the shortest ejection again.
 const FORGIVEN: Duration = Duration::from_secs(60);
-/// How much longer an endpoint is spared requests that cannot be repeated if the trial fails.
+/// Extra delay before a request that cannot be retried may serve as the trial of an ejected
+/// endpoint.
 const SPARED: Duration = Duration::from_secs(10);
 
-/// What the requests to one endpoint have shown. Every method takes `&self` and never blocks. `now`
-/// is from any monotonic clock, always the same one.
+/// The ejection state of one endpoint, derived from the results of its requests. Every method takes
+/// `&self` and never blocks. `now` is from any monotonic clock, always the same one.
 #[derive(Debug, Default)]
 pub struct PassiveHealth {
     /// Error responses since the last success.
@@ -26,9 +27,9 @@ pub struct PassiveHealth {
     trial_at: AtomicU64,
     /// When the last ejection ended, in nanoseconds.
     restored_at: AtomicU64,
-    /// The ejected endpoint has got a request.
+    /// True if the ejected endpoint has been sent a trial request.
     is_on_trial: AtomicBool,
-    /// Until when an operator keeps the endpoint out, in nanoseconds; 0 if nobody does.
+    /// The end of an ejection by an operator, in nanoseconds; 0 if there is none.
     held_until: AtomicU64,
 }
 
@@ -43,7 +44,7 @@ impl PassiveHealth {
         Some(Duration::from_nanos(held.max(trial))).filter(|until| *until > now)
     }
 
-    /// Keeps the endpoint out until then, however its requests go.
+    /// Ejects the endpoint until `until`, regardless of the results of its requests.
     pub fn hold(&self, until: Duration) {
         self.held_until.store(nanos(until), Ordering::Relaxed);
     }
@@ -64,8 +65,8 @@ impl PassiveHealth {
         trial_at.is_zero() || now >= trial_at + if is_repeatable { Duration::ZERO } else { SPARED }
     }
 
-    /// Records that a request goes to the endpoint. If that is the trial, the next one is due as
-    /// much later as the ejection took.
+    /// Records that a request is sent to the endpoint. If the request is a trial, the next trial is
+    /// due one ejection period later.
     pub fn begin(&self, now: Duration) {
         if self.is_ejected() {
             self.is_on_trial.store(true, Ordering::Relaxed);
@@ -113,13 +114,13 @@ impl PassiveHealth {
 }
 
 /// Returns how many of `all` endpoints may be ejected at the same time: half of them, but never the
-/// last one. If more seem to fail, the reason is probably not theirs, and a doubtful endpoint is
+/// last one. If more seem to fail, the cause is probably elsewhere, and a doubtful endpoint is
 /// better than none.
 pub fn most_ejected(all: usize) -> usize {
     all.div_ceil(2).min(all.saturating_sub(1))
 }
 
-/// Returns the time of the nth ejection in a row.
+/// Returns the duration of the nth consecutive ejection.
 fn ejection(nth: u32) -> Duration {
     (FIRST * 2_u32.saturating_pow(nth.saturating_sub(1).min(16))).min(LONGEST)
 }

@@ -16,9 +16,9 @@ const FLOOR: f64 = 1_000_000.0;
 /// The latency that a failure counts as.
 const FAILURE: Duration = Duration::from_secs(1);
 
-/// The load of an endpoint, shared by all who use it. Every method takes `&self` and never blocks.
-/// If two threads observe at the same moment, one observation may be lost, which the next one
-/// corrects.
+/// The load of an endpoint, shared by all requests to it. Every method takes `&self` and never
+/// blocks. If two threads observe at the same moment, one observation may be lost, which the next
+/// one corrects.
 #[derive(Debug, Default)]
 pub struct PeakEwma {
     outstanding: AtomicU32,

@@ -4,20 +4,21 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Requests are forgotten half a minute at a time.
+/// The length of one window. Requests expire a window at a time.
 const HALF: Duration = Duration::from_secs(30);
 /// Four buckets for each power of two of microseconds, so that a quantile is off by an eighth at
 /// most. The last one begins at 56 s.
 const BUCKETS: usize = 104;
 
-/// Every method takes `&self` and never blocks. `now` is from any monotonic clock, always the same
-/// one. While a new half minute begins, a few requests may be missing.
+/// Request statistics of one endpoint for the last minute. Every method takes `&self` and never
+/// blocks. `now` is from any monotonic clock, always the same one. While a new window begins, a few
+/// requests may be lost.
 #[derive(Debug, Default)]
 pub struct RecentRequests([HalfMinute; 2]);
 
 #[derive(Debug)]
 struct HalfMinute {
-    /// Which one since the clock's start.
+    /// The number of the window, counted from the clock's start.
     number: AtomicU64,
     failed: AtomicU32,
     latencies: [AtomicU32; BUCKETS],
@@ -30,7 +31,7 @@ impl Default for HalfMinute {
     }
 }
 
-/// What several endpoints have done within the last minute.
+/// Request statistics of several endpoints for the last minute.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct RecentSummary {
     /// Requests per second.
@@ -91,7 +92,7 @@ impl RecentSummary {
     }
 }
 
-/// Numbers begin at 1: 0 is for a half minute without requests.
+/// Returns the number of the current window. Numbers begin at 1, because 0 marks an unused window.
 fn number(now: Duration) -> u64 {
     now.as_secs() / HALF.as_secs() + 1
 }

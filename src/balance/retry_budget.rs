@@ -1,23 +1,23 @@
-//! A budget for retries. Without one, an outage multiplies the load of what is left.
+//! A retry budget. Without one, an outage multiplies the load on the remaining endpoints.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What a retry costs.
+/// The cost of one retry.
 const RETRY: u64 = 100;
-/// What a request adds: one retry for five requests.
+/// The credit for each request: one retry for five requests.
 const REQUEST: u64 = 20;
-/// What a second adds: ten retries, for services with few requests.
+/// The credit for each second: ten retries, for services with few requests.
 const SECOND: u64 = 10 * RETRY;
-/// The most that can be saved: a hundred retries.
+/// The maximum balance: a hundred retries.
 const FULL: u64 = 100 * RETRY;
 
-/// Shared by all requests to a service. It never blocks. `now` is from any monotonic clock, always
-/// the same one.
+/// A token bucket for retries, shared by all requests to a service. It never blocks. `now` is from
+/// any monotonic clock, always the same one.
 #[derive(Debug)]
 pub struct RetryBudget {
     saved: AtomicU64,
-    /// Until when the seconds have been added, in milliseconds.
+    /// The time up to which the credit for each second has been added, in milliseconds.
     added_until: AtomicU64,
 }
 

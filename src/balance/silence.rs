@@ -1,13 +1,13 @@
-//! Decides when an endpoint that says nothing counts as hung.
+//! Decides when an unresponsive endpoint counts as hung.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A service may always take this long to respond.
+/// Minimum time without a response before an endpoint counts as hung.
 const LEAST: Duration = Duration::from_secs(1);
-/// How much longer than the slowest response an endpoint may be silent.
+/// An endpoint may be silent for this multiple of the slowest response time.
 const SLACK: u64 = 3;
-/// The memory of the slowest response fades by half in this time.
+/// Half-life of the recorded slowest response time.
 const HALF: Duration = Duration::from_secs(600);
 
 /// The slowest recent response of a service. All its endpoints do the same work, so one of them

@@ -15,7 +15,7 @@ struct Fake {
     name: String,
     weight: u16,
     load: Arc<PeakEwma>,
-    /// When it has all of its share.
+    /// The time at which slow start ends.
     warm_at: Duration,
 }
 

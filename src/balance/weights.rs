@@ -5,6 +5,7 @@ use rand::{Rng, RngExt};
 /// The golden ratio's fraction times 2^64: multiples of it spread evenly over 0..2^64.
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
+/// Cumulative weights of the positions in an endpoint set.
 #[derive(Debug)]
 pub(super) struct Weights {
     /// The sum of all weights up to and including each position.

@@ -1,4 +1,4 @@
-//! Serves the requests that edges pass on, on a server.
+//! The server's side of forwarding: serves the requests that edges forward.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-
 #[derive(Clone)]
 struct EdgeRequests<S>(S);
 
-/// Serves the requests that edges pass on with the router for this agent's own clients. They
-/// are in this audit log, too: an edge that was taken over keeps none.
+/// Serves forwarded requests with the router for this agent's own clients. The requests go into
+/// this agent's audit log too, because a compromised edge would keep no log.
 pub fn serve_edges<S>(cluster: &Cluster, router: S, audit: Option<AuditLog>, context: &TaskContext)
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
@@ -55,7 +55,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        // Other requests are about the agent that answers them.
+        // Any other request concerns the agent that handles it, and is never forwarded.
         if routes::Subject::of(request.uri()).is_none() {
             let why = "an agent passes on only requests about keys, sessions and the catalog";
             let mut refused = Response::new(Body::from(why));
@@ -66,7 +66,7 @@ where
         let is_anonymous = routes::is_consul(request.uri())
             && routes::consul_token(request.uri(), request.headers()).is_none();
         if is_anonymous {
-            // Otherwise it would get the rights of this server's own default token.
+            // Otherwise the request would get the permissions of this server's default token.
             let anonymous = HeaderValue::from_static(ANONYMOUS_SECRET);
             request.headers_mut().insert(CONSUL_TOKEN, anonymous);
         }

@@ -1,4 +1,4 @@
-//! Errors of requests that no server has answered, as each protocol has them.
+//! Error responses, in each protocol's form, for requests that no server has answered.
 
 use axum::body::Body;
 use http::header::CONTENT_TYPE;
@@ -12,13 +12,14 @@ const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// The status `UNAVAILABLE` of gRPC: clients try again.
 const UNAVAILABLE: HeaderValue = HeaderValue::from_static("14");
-/// What Consul's clients look for in the error of a cluster that cannot answer.
+/// The text by which Consul clients recognize an unavailable cluster.
 const NO_CLUSTER_LEADER: &str = "No cluster leader";
-/// etcd's errors for a cluster that cannot answer, for a member without the cluster's state, and
-/// for a request whose outcome is unknown.
+/// etcd's error for an unavailable cluster.
 const NO_LEADER: &str = "etcdserver: no leader";
+/// etcd's error for a member that lacks the cluster's state.
 const NOT_SYNCED: &str =
     "etcdserver: request timed out, waiting for the applied index took too long";
+/// etcd's error for a request whose outcome is unknown.
 const LOST: &str = "etcdserver: request timed out, possibly due to connection lost";
 
 /// The protocol of a request, in which its error is written.
@@ -26,7 +27,7 @@ const LOST: &str = "etcdserver: request timed out, possibly due to connection lo
 pub enum Protocol {
     Consul,
     Grpc,
-    /// etcd's JSON gateway, and the agent's own pages.
+    /// etcd's JSON gateway, and the agent's own endpoints.
     Json,
 }
 
@@ -92,7 +93,7 @@ fn status(why: &'static str) -> HeaderMap {
     HeaderMap::from_iter([(GRPC_STATUS, UNAVAILABLE), (GRPC_MESSAGE, why)])
 }
 
-/// Returns the end of a stream that has broken off.
+/// Returns the trailers for a gRPC stream that has broken off.
 pub fn lost_trailers() -> HeaderMap {
     status(LOST)
 }

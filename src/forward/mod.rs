@@ -1,7 +1,7 @@
-//! Passes requests on to a server if this agent has policies, and does not hold what they read.
+//! Forwards requests to a server if this agent has policies, and does not hold the requested data.
 //!
-//! The server answers as it answers its own clients, with the rights of the token in the request.
-//! Its own permissions and those of the edge add nothing.
+//! The server responds as it does to its own clients, with the permissions of the request's token.
+//! The permissions of the server and of the edge add nothing.
 
 mod edge_requests;
 mod error;
@@ -34,11 +34,11 @@ use tunnel::Tunnel;
 
 pub use edge_requests::serve_edges;
 
-/// Attempts of a request that changes nothing. A server that stops or fails ends its requests.
+/// Maximum attempts of a read-only request. A server that stops or fails aborts its requests.
 const ATTEMPTS: usize = 3;
 /// The header with which Consul's clients send their token.
 const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
-/// Headers that are about one connection, and that HTTP/2 does not have.
+/// Hop-by-hop headers, which HTTP/2 does not have.
 const HOP_BY_HOP: [HeaderName; 5] =
     [CONNECTION, EXPECT, TRANSFER_ENCODING, UPGRADE, HeaderName::from_static("keep-alive")];
 
@@ -71,12 +71,13 @@ impl Forwarder {
         Forwarder { cluster: cluster.clone(), tunnel, is_serializable }
     }
 
-    /// Returns the service for all requests of a listener: `router` answers those that stay here.
+    /// Wraps a listener's router, which handles the requests that are not forwarded.
     pub fn before<S>(&self, router: S) -> ForwardingRouter<S> {
         ForwardingRouter { forwarder: self.clone(), router }
     }
 
-    /// Returns the response of a server, or the request if there is no server.
+    /// Forwards a request to a server. Returns the request instead if no server is reachable and
+    /// the client accepts stale data.
     async fn forward(
         &self,
         mut request: Request<Body>,
@@ -159,7 +160,8 @@ impl Forwarder {
         HOP_BY_HOP.iter().for_each(|name| {
             headers.remove(name);
         });
-        // The agent's own token is for requests without one, whoever answers them.
+        // The agent's default token applies to requests without a token, also when they are
+        // forwarded.
         if protocol == Protocol::Consul
             && routes::consul_token(&uri, headers).is_none()
             && let Some(own) = self.cluster.own_token(OwnToken::Default)
@@ -170,14 +172,14 @@ impl Forwarder {
     }
 }
 
-/// Returns whether a read of a key accepts what an agent has without asking a server.
+/// Returns whether a Consul read accepts stale data from this agent.
 fn accepts_stale(request: &Request<Body>) -> bool {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     request.method() == Method::GET && parameters.any(|parameter| parameter == "stale")
 }
 
-/// Returns a server's response as this agent sends it. A stream of gRPC that breaks off ends with a
-/// status after which clients begin again.
+/// Converts a server's response for the client. A gRPC stream that breaks off ends with a status
+/// that makes clients retry.
 fn received(
     response: Response<impl HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static>,
     protocol: Protocol,
@@ -222,10 +224,10 @@ where
         let ForwardingRouter { forwarder, mut router } = self.clone();
         let request = request.map(Body::new);
         let answer = async move {
-            // Before its first state, the agent does not know whether it has policies.
+            // Until its state is synced, the agent does not know whether it has policies.
             match forwarder.cluster.synced().await {
                 Ok(state) if !subject.is_held(&state) => {}
-                // The router would wait as long again.
+                // The router would only wait for the same timeout again.
                 Err(ReadError::NotSynced) => return Ok(Protocol::of(&request).not_synced()),
                 _ => return router.call(request).await,
             }

@@ -1,4 +1,4 @@
-//! Which requests an agent with policies passes on to a server. Pure.
+//! Decides which requests an agent with policies forwards to a server. Pure.
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use http::{HeaderMap, Uri};
 use crate::net::http::{token, url};
 use crate::state::{State, is_near_agent};
 
-/// Consul's path of a key. What follows it is taken as it is.
+/// The path prefix of Consul's keys. The rest of the path is not normalized.
 const KV: &str = "/v1/kv/";
-/// The other paths whose answers depend on keys.
+/// The other paths whose responses depend on keys.
 const PATHS: [&str; 16] = [
     "/v1/txn",
     "/v1/session/renew/",
@@ -31,12 +31,12 @@ const PATHS: [&str; 16] = [
 ];
 /// The paths that read a range of keys with etcd's API.
 const RANGES: [&str; 3] = ["/etcdserverpb.KV/Range", "/v3/kv/range", "/v3beta/kv/range"];
-/// An event stream is about the keys and services that it names.
+/// The path of the event stream, which depends on the keys and services in its query.
 const STREAM: &str = "/v1/watch";
 const SESSION_READS: [&str; 3] = ["/v1/session/info/", "/v1/session/list", "/v1/session/node/"];
-/// The paths that the name of a service follows.
+/// The path prefixes that are followed by a service name.
 const OF_SERVICE: [&str; 3] = ["/v1/health/service/", "/v1/health/checks/", "/v1/catalog/service/"];
-/// The paths whose answers may depend on any service, node or member.
+/// The paths whose responses may depend on any service, node or member.
 const OF_CATALOG: [&str; 8] = [
     "/v1/catalog/services",
     "/v1/catalog/node",
@@ -48,7 +48,7 @@ const OF_CATALOG: [&str; 8] = [
     "/v1/operator/usage",
 ];
 
-/// What the answer to a request depends on, of the things that not every agent holds.
+/// The data that a request depends on, and that not every agent holds.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Subject {
     Keys,
@@ -104,15 +104,15 @@ impl Subject {
         }
     }
 
-    /// Returns what a request is sorted by unless it says so itself: the `Near` of a query.
+    /// Returns the default of the `near` parameter: the `Near` of a prepared query, or else empty.
     pub fn default_near(&self, state: &State) -> String {
         let Subject::Query(name) = self else { return String::new() };
         state.find_query(name).map(|row| row.def.target.near.to_string()).unwrap_or_default()
     }
 }
 
-/// Returns the target of a request with the name of this agent's node in `near`, if that parameter,
-/// or else `default`, means the agent. A server would take it for its own node.
+/// Returns the request target with `near` set to this agent's node, if `near` (or else `default`)
+/// refers to the agent. A server would otherwise resolve it to its own node.
 pub fn near_node(uri: &Uri, default: &str, node: &str) -> Option<PathAndQuery> {
     let parameters = || uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty());
     let asked = parameters().find_map(|it| it.strip_prefix("near=")).filter(|it| !it.is_empty());

@@ -1,4 +1,4 @@
-//! The connection to a server on which requests are passed on. It is opened when it is needed.
+//! The connection over which requests are forwarded to a server. It is opened on demand.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,10 +11,11 @@ use crate::cluster::Cluster;
 use crate::lifecycle::TaskContext;
 use crate::net::http::TunnelSender;
 
-/// How long requests under way may take once the connection is given up, or the agent stops.
+/// Grace period for requests in flight once the connection is abandoned, or the agent stops.
 /// Watches never end by themselves.
 const DRAIN: Duration = Duration::from_millis(500);
 
+/// An HTTP/2 connection to a server, shared by all forwarded requests.
 pub struct Tunnel {
     cluster: Cluster,
     context: TaskContext,

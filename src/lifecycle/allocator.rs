@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 static WIPES: AtomicBool = AtomicBool::new(false);
 
-/// Has [`WipingAllocator`] overwrite every block that this process frees from now on.
+/// Makes [`WipingAllocator`] overwrite every block that this process frees from now on.
 pub fn wipe_freed_memory() {
     WIPES.store(true, Ordering::Relaxed);
 }

@@ -1,7 +1,8 @@
-//! What every long-running part gets: tasks, shutdown, readiness, status board.
+//! The context of long-running components: tasks, shutdown, readiness, status board.
 
 use super::{ReadinessGates, Shutdown, StatusBoard, Tasks};
 
+/// The handles that every long-running component gets. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct TaskContext {
     pub status_board: StatusBoard,

@@ -1,9 +1,10 @@
-//! Requests to the running agent: reload, leave, stop.
+//! Control requests to the running agent: reload and leave.
 
 use tokio::sync::{mpsc, oneshot};
 
 use crate::model::limits;
 
+/// An operator's request to the running agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ControlRequest {
     /// Leave the cluster for good, then stop.

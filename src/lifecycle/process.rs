@@ -29,7 +29,7 @@ static FILE_LIMIT: OnceLock<Rlimit> = OnceLock::new();
 /// open.
 const OUTPUT_GRACE: Duration = Duration::from_millis(100);
 
-/// Limits the pipes that are read for longer than that.
+/// Limits the pipes that are still drained after `OUTPUT_GRACE`.
 static LEFT_RUNNING: Semaphore = Semaphore::const_new(limits::LEFT_RUNNING);
 
 /// The result of a program. `status` is none if it was killed at the time limit.
@@ -89,7 +89,7 @@ async fn run_reading(
     }
 }
 
-/// Returns the exit code that a shell reports for a program that ended so.
+/// Returns the exit code that a shell reports for this exit status.
 pub fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or(status.signal().map(code_of_signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+/// A stage of the agent's startup or shutdown that tasks can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Gate {
     /// All listeners are bound and served.
@@ -38,6 +39,7 @@ impl Gate {
     }
 }
 
+/// The set of open gates. Clones share it.
 #[derive(Debug, Clone)]
 pub struct ReadinessGates {
     open: Arc<watch::Sender<u8>>,

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::model::limits;
 
+/// The severity of a status entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
@@ -18,14 +19,16 @@ pub enum Level {
     Failed,
 }
 
+/// The state that a component reports for one subject.
 #[derive(Debug, Clone)]
 pub struct StatusEntry {
     pub level: Level,
     pub text: String,
-    /// When it got this level and text.
+    /// When the entry got this level and text.
     pub since: Instant,
 }
 
+/// The status entries of an agent, by subject. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct StatusBoard {
     entries: Arc<Mutex<BTreeMap<String, StatusEntry>>>,

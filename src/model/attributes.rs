@@ -1,5 +1,5 @@
-//! Attributes of instances and nodes that came after their stored forms: named ports, a locality, a
-//! unix socket.
+//! Attributes of instances and nodes that were added after the storage format was fixed: named
+//! ports, a locality, a unix socket.
 //!
 //! Agents of all releases replicate the same log, so a stored form never changes. These attributes
 //! are stored in the metadata, under keys that Consul reserves for itself. An older agent keeps
@@ -14,6 +14,7 @@ const REGION: &str = "consul-locality-region";
 const ZONE: &str = "consul-locality-zone";
 const SOCKET_PATH: &str = "consul-socket-path";
 
+/// The metadata of an instance or a node.
 pub type Meta = BTreeMap<String, String>;
 
 /// One of several ports of an instance.
@@ -34,12 +35,14 @@ pub struct Locality<'a> {
 }
 
 impl<'a> Locality<'a> {
+    /// Reads the locality from metadata. Returns `None` if no region is set.
     pub fn of(meta: &'a Meta) -> Option<Locality<'a>> {
         let text = |key| meta.get(key).map_or("", String::as_str);
         let locality = Locality { region: text(REGION), zone: text(ZONE) };
         (!locality.region.is_empty()).then_some(locality)
     }
 
+    /// Stores the locality in metadata.
     pub fn put(self, meta: &mut Meta) {
         put(meta, REGION, self.region.to_owned());
         put(meta, ZONE, self.zone.to_owned());
@@ -86,7 +89,7 @@ impl ServiceDef {
         put(&mut self.meta, PORTS, ports.iter().map(line).collect::<Vec<_>>().join("\n"));
     }
 
-    /// Returns the unix socket on its node that the instance listens on; empty: none.
+    /// Returns the path of the unix socket that the instance listens on, or an empty string.
     pub fn socket_path(&self) -> &str {
         self.meta.get(SOCKET_PATH).map_or("", String::as_str)
     }

@@ -17,7 +17,7 @@ pub struct CheckDef {
     pub id: Arc<str>,
     pub name: Arc<str>,
     pub notes: String,
-    /// The instance that it checks; none: the whole node.
+    /// The checked instance. `None` for a check of the whole node.
     pub service_id: Option<Arc<str>>,
     pub kind: CheckKind,
     /// The status before the first result.
@@ -62,7 +62,7 @@ pub enum CheckKind {
     Maintenance,
 }
 
-/// What a probe checks. Addresses are `host:port`.
+/// The target of a probe. Addresses are `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
     Http(HttpTarget),
@@ -93,13 +93,14 @@ pub enum Target {
     },
 }
 
+/// The request of an HTTP probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpTarget {
     pub url: String,
     pub method: String,
     pub headers: BTreeMap<String, Vec<String>>,
     pub body: String,
-    /// Whether redirects are followed.
+    /// True if redirects are followed.
     pub redirects: bool,
     pub tls: TlsTarget,
 }
@@ -177,11 +178,12 @@ impl CheckKind {
 impl CheckDef {
     /// The id of the check that puts a node into maintenance.
     pub const NODE_MAINTENANCE: &str = "_node_maintenance";
-    /// The same for an instance, whose id follows.
+    /// The id prefix of the check that puts an instance into maintenance. The instance's id
+    /// follows.
     pub const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 
-    /// Returns whether the check is there for maintenance. Other agents than its own register it
-    /// through the catalog, which has no kinds of checks, but the same ids.
+    /// Returns whether this is a maintenance check. An agent other than the node's own registers
+    /// such a check through the catalog. The catalog has no check kinds, so the id is tested too.
     pub fn is_maintenance(&self) -> bool {
         self.kind == CheckKind::Maintenance
             || self.id.starts_with(CheckDef::SERVICE_MAINTENANCE)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds of cluster time since the cluster was founded. The clock stops without a leader.
+/// Milliseconds of cluster time since the cluster's bootstrap. The clock stops without a leader.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]

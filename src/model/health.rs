@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Ordered from best to worst, so that the health of a group is its maximum.
+/// A health status. Ordered from best to worst, so that the health of a group is its maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
@@ -15,7 +15,7 @@ pub enum Health {
 }
 
 impl Health {
-    /// Returns Consul's word for it.
+    /// Returns Consul's name for the status.
     pub fn as_str(self) -> &'static str {
         match self {
             Health::Passing => "passing",
@@ -36,7 +36,7 @@ impl fmt::Display for Health {
     }
 }
 
-/// The text is none of `passing`, `warning`, `critical`.
+/// Error for a text that is not `passing`, `warning` or `critical`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a health status: use passing, warning or critical")]
 pub struct UnknownHealth(pub String);

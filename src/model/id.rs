@@ -1,4 +1,4 @@
-//! Numbers that name things: nodes, leases, revisions, positions in the log.
+//! Ids and counters: nodes, leases, sessions, revisions, log positions.
 
 use std::fmt;
 
@@ -33,7 +33,7 @@ impl LeaseId {
     /// etcd's value for "no lease".
     pub const NONE: LeaseId = LeaseId(0);
 
-    /// Returns whether it means no lease.
+    /// Returns whether this id means no lease.
     pub fn is_none(self) -> bool {
         self == Self::NONE
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Health;
 
-/// What registered an instance or a check. It decides who may deregister it.
+/// The origin of an instance or a check. The origin decides who may deregister the entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Source {
     /// The agent's config file. The entry exists while the agent runs with that file.
@@ -85,7 +85,7 @@ impl ServiceDef {
         }
     }
 
-    /// Returns whether it has the tag. Tags are compared without case.
+    /// Returns whether the instance has the tag. The comparison is case-insensitive.
     pub fn has_tag(&self, tag: &str) -> bool {
         self.tags.iter().any(|t| t.eq_ignore_ascii_case(tag))
     }

@@ -1,400 +1,436 @@
-//! All limits. Units are bytes unless the name says otherwise.
+//! All limits. Sizes and lengths are in bytes unless the comment says otherwise.
 
 use std::time::Duration;
 
-/// Longest node name, so that `<node>.node.<domain>` fits into a DNS name.
+/// Maximum length of a node name, so that `<node>.node.<domain>` fits into a DNS name.
 pub const NODE_NAME: usize = 128;
-/// Longest service name.
+/// Maximum length of a service name.
 pub const SERVICE_NAME: usize = 512;
-/// Longest key.
+/// Maximum length of a key.
 pub const KEY: usize = 32 * 1024;
-/// Largest value through `/v1/kv` (Consul's limit).
+/// Default size limit of a value in `/v1/kv` (Consul's limit).
 pub const KV_VALUE: usize = 512 * 1024;
-/// Body of a `/v1/txn` (Consul's limit).
+/// Default size limit of a `/v1/txn` body (Consul's limit).
 pub const KV_TXN: usize = 512 * 1024;
-/// Largest etcd request (etcd's limit).
+/// Default size limit of an etcd request (etcd's limit).
 pub const ETCD_REQUEST: usize = 1536 * 1024;
-/// What a gRPC message may have beside the largest request (etcd's limit).
+/// Overhead by which a gRPC message may exceed the request size limit (as in etcd).
 pub const ETCD_MESSAGE_ROOM: usize = 512 * 1024;
-/// Operations in one transaction (etcd's limit and Consul's).
+/// Default limit of operations in one transaction (as in etcd and Consul).
 pub const TXN_OPS: usize = 128;
-/// What that may be configured to at most.
+/// Highest allowed value of `limits.txn_ops` in the config.
 pub const TXN_OPS_MAX: usize = 16 * 1024;
-/// Keys with their values that one transaction shows, counted as the quota counts them: so that
-/// they fit into a frame between agents.
+/// Maximum size of the keys and values in a transaction's response, counted as for the quota. The
+/// response has to fit into a [`PEER_FRAME`].
 pub const TXN_ANSWER: u64 = (PEER_FRAME - 1024 * 1024) as u64;
-/// Logical size of the key space: present keys with their values, and leases (etcd's limit).
+/// Default quota for the logical size of the current keys, values, leases and sessions (etcd's
+/// default).
 pub const QUOTA: u64 = 2 * 1024 * 1024 * 1024;
-/// What that may be set to: more would not fit into a snapshot.
+/// Allowed range of the quota. A larger state would not fit into a snapshot.
 pub const QUOTA_RANGE: (u64, u64) = (1024 * 1024, 3 * 1024 * 1024 * 1024);
-/// Checksums and snapshots that one agent makes for etcd's clients at a time.
+/// Maximum concurrent scans of the state on one agent: checksums and snapshots for etcd clients.
 pub const SCANS: usize = 2;
-/// How long a server may take to begin one for another agent; others may be before it.
+/// Timeout for a server to begin a checksum or snapshot for another agent. The request may be
+/// queued behind others.
 pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long it may take to get as far in the log as who asks for one.
+/// Timeout for an exporting server to reach the log index that the requesting agent has seen.
 pub const EXPORT_CATCH_UP: Duration = Duration::from_secs(1);
-/// A piece of a backup on its way to a client (etcd's).
+/// Chunk size of a backup that is streamed to a client (as in etcd).
 pub const BACKUP_CHUNK: usize = 32 * 1024;
-/// How long the next piece may take on its way from a server.
+/// Timeout for the next chunk of a backup that an agent receives from a server.
 pub const BACKUP_PAUSE: Duration = Duration::from_secs(10);
-/// Alarms that may be raised at a time.
+/// Maximum number of active alarms.
 pub const ALARMS: usize = 1024;
-/// A lease lives for at least this long, so that a change of leader does not outlast it (etcd's).
+/// Minimum TTL of a lease, so that the lease survives a leader election (as in etcd).
 pub const LEASE_TTL_MIN: Duration = Duration::from_secs(2);
-/// Longest TTL of a lease (etcd's).
+/// Maximum TTL of a lease (etcd's limit).
 pub const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
-/// How long an agent that has stopped in good order may be away before the sessions that live by
-/// its node end.
+/// Grace period for an agent to return after a clean shutdown. The sessions that depend on its node
+/// end afterwards.
 pub const AGENT_RETURN: Duration = Duration::from_secs(15);
-/// How long a session may ask to live without being renewed (Consul's).
+/// Allowed range of a session's TTL (Consul's limits). The config can change the minimum.
 pub const SESSION_TTL: (Duration, Duration) =
     (Duration::from_secs(10), Duration::from_secs(24 * 3600));
-/// How many times its TTL a session may live without being renewed.
+/// Allowed range of `sessions.ttl_factor`. A session without renewal lives for that multiple of its
+/// TTL.
 pub const SESSION_FACTOR: (u32, u32) = (1, 10);
-/// Shortest time for which nobody may take a key that a session lost; what is less is none.
+/// Minimum lock delay, during which no session can acquire the keys of an ended session. A shorter
+/// delay counts as none.
 pub const LOCK_DELAY_MIN: Duration = Duration::from_millis(10);
-/// Longest time for which nobody may take a key that a session lost (Consul's).
+/// Maximum lock delay (Consul's limit).
 pub const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
-/// How deep transactions may lie in each other where they are read: more than etcd's clients can
-/// ask for in either of its encodings, and few enough for any stack.
+/// Maximum nesting of transactions during decoding. It is deeper than etcd clients can send in
+/// protobuf or JSON, and shallow enough for any stack.
 pub const TXN_DEPTH: usize = 64;
-/// The same of commands, of which none that lies deeper than one is ever obeyed.
+/// Maximum nesting of commands during decoding. A command that is nested deeper than one level is
+/// never executed.
 pub const COMMAND_DEPTH: usize = 4;
-/// What a limit may be configured to at most.
+/// Highest allowed value of `limits.value`, `limits.request` and `limits.txn` in the config.
 pub const CONFIGURABLE_MAX: usize = 16 * 1024 * 1024;
-/// Body of any other HTTP request.
+/// Maximum size of an HTTP request body, where no other limit applies.
 pub const HTTP_BODY: usize = 2 * 1024 * 1024;
-/// Request line and headers of an HTTP request.
+/// Maximum size of the request line and headers of an HTTP request.
 pub const HTTP_HEADERS: usize = 64 * 1024;
-/// Requests under way on one connection of HTTP/2: each watch, keep-alive and waiting lock of
-/// etcd's clients is one, and etcd has no limit.
+/// Maximum concurrent streams on an HTTP/2 connection. Each watch, keep-alive and waiting lock of
+/// an etcd client is one stream, and etcd has no limit.
 pub const HTTP2_STREAMS: u32 = 16 * 1024;
-/// A frame of HTTP/2 from a client (the least that the protocol allows).
+/// Maximum size of an HTTP/2 frame from a client (the lowest limit that the protocol allows).
 pub const HTTP2_FRAME: usize = 16 * 1024;
-/// How long an answer may take to a client that has closed its side of the connection: it may wait
-/// for it, or be gone, and must not win an election then.
+/// Timeout for the response after a client has half-closed its connection. The client may still be
+/// reading. It may also be gone, and then must not win an election.
 pub const HTTP_LISTENER: Duration = Duration::from_secs(1);
-/// How long a client may take to send its request's headers.
+/// Timeout for a client to send the request headers.
 pub const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client's connection may be kept without a request.
+/// Idle timeout of a client's HTTP connection.
 pub const HTTP_IDLE: Duration = Duration::from_secs(300);
-/// How long a client may take to send its request's body.
+/// Timeout for a client to send the request body.
 pub const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the rest of a request that nobody reads may take to arrive before the answer goes out,
-/// and how long it may pause after an upstream's answer.
+/// Timeout for draining an unread request body before the response is sent. In the proxy, it is the
+/// longest pause in such a body after the upstream has responded.
 pub const REJECTED_BODY_DRAIN: Duration = Duration::from_millis(250);
-/// How long requests under way may take once the agent stops.
+/// Grace period for HTTP requests in flight when the agent shuts down.
 pub const HTTP_DRAIN: Duration = Duration::from_secs(5);
-/// Open client connections of one listener.
+/// Maximum open client connections of one listener.
 pub const CONNECTIONS: usize = 32 * 1024;
-/// A file of certificates or a key.
+/// Maximum size of a file with certificates or a key.
 pub const PEM_FILE: usize = 1024 * 1024;
-/// A list of revoked certificates: those of large authorities have some ten megabytes.
+/// Maximum size of a certificate revocation list. Lists of large CAs have tens of megabytes.
 pub const CRL_FILE: usize = 64 * 1024 * 1024;
-/// How often the files of `http.tls` are looked at.
+/// Interval at which the files of `http.tls` are checked for changes.
 pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a client may take to agree on TLS.
+/// Timeout of a client's TLS handshake.
 pub const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
-/// How long a client that is refused may take to read why.
+/// Time for a client whose handshake was rejected to read the reason.
 pub const TLS_SHUTDOWN: Duration = Duration::from_secs(1);
-/// Clients that agree on TLS at once; more wait, within the same time.
+/// Maximum concurrent TLS handshakes. Further clients wait, within [`TLS_HANDSHAKE`].
 pub const TLS_HANDSHAKES: usize = 1024;
-/// Who watches the log of one agent from afar, the lines that wait for each of them, and the text
-/// of a message or a field in one.
+/// Maximum clients that stream the log of one agent (`/v1/agent/monitor`).
 pub const MONITORS: usize = 16;
+/// Maximum log lines queued for each client of the log stream.
 pub const MONITOR_LINES: usize = 512;
+/// Maximum length of a message or a field in a streamed log line. Longer text is truncated.
 pub const MONITOR_TEXT: usize = 4 * 1024;
-/// Orders to one agent that wait.
+/// Capacity of an agent's queue of control requests (leave, reload).
 pub const CONTROL_REQUESTS: usize = 8;
-/// Bodies of answers to Consul's clients that are worth being compressed (Consul's), and those that
-/// are compressed on a thread of their own.
+/// Minimum size of a Consul API response that is compressed (as in Consul).
 pub const GZIP_LEAST: usize = 1400;
+/// Response size above which compression runs on a blocking thread.
 pub const GZIP_BLOCKING: usize = 64 * 1024;
-/// Waiting blocking queries of one agent.
+/// Maximum blocking queries and stream subscriptions that wait on one agent.
 pub const WAITERS: usize = 100_000;
-/// Longest wait of a blocking query (Consul's `max_query_time`).
+/// Maximum `wait` of a blocking query (Consul's `max_query_time`).
 pub const WAIT_MAX: Duration = Duration::from_secs(600);
-/// Services, keys and prefixes that one stream of events is about.
+/// Maximum services, keys and prefixes that one `/v1/watch` stream subscribes to.
 pub const STREAM_SUBJECTS: usize = 256;
-/// A stream that is to end by itself does so within this time.
+/// Maximum `wait` of a `/v1/watch` stream, after which the stream ends.
 pub const STREAM_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
-/// How often who reads a stream hears that it is alive.
+/// Interval of heartbeats in an idle `/v1/watch` stream.
 pub const STREAM_HEARTBEAT: Duration = Duration::from_secs(15);
-/// Bytes of encoded answers that are kept for who asks the same; of each of the shelves that they
-/// stand on, the newest stays whatever its size.
+/// Size of the cache of encoded responses, which identical Consul queries share.
 pub const RESPONSE_CACHE: usize = 16 * 1024 * 1024;
+/// Number of shards of the response cache. Each shard keeps its newest response, however large.
 pub const RESPONSE_CACHE_SHARDS: usize = 16;
-/// A frame between agents; larger things are cut into several.
+/// Maximum size of a frame between agents. Larger data is split into several frames.
 pub const PEER_FRAME: usize = 32 * 1024 * 1024;
-/// Requests under way on one connection between agents.
+/// Maximum requests in flight on one connection between agents.
 pub const PEER_IN_FLIGHT: usize = 8 * 1024;
-/// How long the name of another agent may take to be resolved.
+/// Timeout for resolving the host name of a peer.
 pub const RESOLVE: Duration = Duration::from_secs(3);
-/// Open connections from other agents.
+/// Maximum open connections from peers.
 pub const PEER_CONNECTIONS: usize = 32 * 1024;
-/// Connections of other agents that have not said hello yet: in all, and from one address. Those
-/// that stay without a certificate are counted apart, and there may be as many.
+/// Maximum peer connections that have not completed the handshake. Established connections without
+/// a certificate are counted separately, with the same limit.
 pub const PEER_HANDSHAKES: usize = 1024;
+/// Per-address limit within [`PEER_HANDSHAKES`].
 pub const PEER_HANDSHAKES_FROM_ONE: usize = 256;
-/// Addresses from which joins were denied that are remembered.
+/// Maximum addresses with rejected joins that the join rate limit tracks.
 pub const REJECTED_JOINS: usize = 4096;
-/// A frame from an agent without a certificate, which asks who is there and to be let in.
+/// Maximum size of a frame from a peer without a certificate. Such a peer only discovers the
+/// cluster and asks to join.
 pub const PEER_UNAUTHENTICATED_FRAME: usize = 64 * 1024;
-/// How long such an agent may stay connected: one that waits to be let in gives up before.
+/// Maximum lifetime of a connection from a peer without a certificate. A joining agent times out
+/// earlier.
 pub const PEER_UNAUTHENTICATED_TIMEOUT: Duration = ADMISSION.saturating_add(PEER_HELLO);
-/// How long an agent may take to be connected to.
+/// Timeout for connecting to a peer.
 pub const PEER_CONNECT: Duration = Duration::from_secs(1);
-/// How long who connects to the agents' port may take to say hello.
+/// Timeout for a connecting peer to send its hello message.
 pub const PEER_HELLO: Duration = Duration::from_secs(5);
-/// What callers have to hear the answers they wait for, once an agent stops.
+/// Grace period for peers to receive pending responses when the agent shuts down.
 pub const PEER_SHUTDOWN: Duration = Duration::from_millis(500);
-/// How long to wait when no connection can be accepted.
+/// Delay after a failed `accept` on the listener for peers.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Relays between a server and an agent that follows, at most.
+/// Maximum number of relays between a server and an edge.
 pub const RELAY_DEPTH: usize = 3;
-/// Connections to servers that pass through one relay: in all, and for one edge.
+/// Maximum connections to servers that pass through one relay.
 pub const PASSED_CONNECTIONS: usize = 16 * 1024;
+/// Per-edge limit within [`PASSED_CONNECTIONS`].
 pub const PASSED_CONNECTIONS_OF_ONE: usize = 16;
-/// Servers of one cluster.
+/// Maximum servers of a cluster.
 pub const SERVERS: usize = 64;
-/// Keep-alives of one stream that wait for the leader together.
+/// Maximum lease keep-alives of one stream that wait for the leader concurrently.
 pub const KEEP_ALIVES: usize = 1024;
-/// Reads of one agent's clients that wait for the same word of the leader.
+/// Maximum reads of one agent's clients that share one read-index request.
 pub const READS: usize = 4096;
-/// Reads and heartbeats gathered into one message to the leader.
+/// Maximum read-index requests and heartbeats batched into one message to the leader.
 pub const READ_INDEX_REQUESTS: usize = 4096;
-/// How long a read or a proposal waits for a leader to be there.
+/// Time for which a read or a proposal waits for a leader.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(7);
-/// How long a server may take to let an agent in: it waits for a leader, looks whether another
-/// bears the name, and waits for the leader again.
+/// Timeout of a join request. The server waits for a leader, checks whether another agent has the
+/// name, and waits for the leader again.
 pub const ADMISSION: Duration =
     LEADER_TIMEOUT.saturating_mul(3).saturating_add(Duration::from_secs(5));
-/// Proposals waiting for the log on one server.
+/// Maximum proposals on one server that wait for the log.
 pub const PROPOSALS_IN_FLIGHT: usize = 16 * 1024;
-/// What the log says of who lives, until a server has looked at it.
+/// Capacity of a server's queue of unprocessed signals from the log, such as lease renewals.
 pub const STATUS_SIGNALS: usize = 16 * 1024;
-/// Commands in one batch of the log.
+/// Maximum commands that are appended to the log in one batch.
 pub const BATCH_COMMANDS: usize = 4096;
-/// A command in the log.
+/// Maximum size of a command in the log.
 pub const LOG_COMMAND: usize = CONFIGURABLE_MAX;
-/// The state that an agent without a log takes from whom it follows, and what a server may hold
-/// together with a backup that comes in. What servers write for themselves and each other has no
-/// bound but their disks: each must be able to read it again.
+/// Maximum size of the snapshot that an edge or a relay accepts from its upstream. It also limits a
+/// server's state plus a backup that is being restored. Raft's snapshots are limited only by the
+/// disk, because a server must be able to read any snapshot that a server wrote.
 pub const SNAPSHOT: usize = 4 * 1024 * 1024 * 1024;
-/// A section of a snapshot: one row more than the few kilobytes it is closed at.
+/// Maximum size of a snapshot section. A section is closed after a few kilobytes, but its last row
+/// may be large.
 pub const SNAPSHOT_SECTION: usize = 4 * CONFIGURABLE_MAX;
-/// A backup that can be restored, as it lies in its file: servers hold it while it comes in, beside
-/// what they have, and both are in a snapshot then.
+/// Maximum file size of a backup that can be restored. Servers stage the backup beside their state,
+/// so a snapshot may contain both.
 pub const BACKUP: usize = 2 * 1024 * 1024 * 1024;
-/// Backups that one agent takes in from Consul's clients at a time.
+/// Maximum concurrent restores through Consul's `/v1/snapshot` on one agent.
 pub const RESTORES: usize = 2;
-/// A piece of a backup in one command of the log.
+/// Chunk size of a backup that is being restored. Each chunk is one command in the log.
 pub const BACKUP_PIECE: usize = 1024 * 1024;
-/// How long a restore may pause before another one, or housekeeping, clears away what it staged.
+/// Idle timeout of a restore. Another restore or the leader then discards the staged data.
 pub const STAGING_IDLE: Duration = Duration::from_secs(60);
-/// A piece of a snapshot on its way to another server.
+/// Chunk size of a snapshot that is sent to another server.
 pub const SNAPSHOT_CHUNK: usize = 4 * 1024 * 1024;
-/// Entries that a server keeps for followers that lag.
+/// Maximum entries in the ring of recent changes, from which lagging edges and relays catch up.
 pub const RING_ENTRIES: usize = 16 * 1024;
-/// Bytes of changes that a server keeps for followers that lag.
+/// Maximum size of the ring of recent changes.
 pub const RING_BYTES: usize = 32 * 1024 * 1024;
-/// Keys whose deletion is remembered for blocking queries.
+/// Maximum tombstones of deleted keys that are kept for blocking queries.
 pub const TOMBSTONES: usize = 100_000;
-/// How long a deletion is remembered for blocking queries.
+/// Time for which the tombstone of a deleted key is kept for blocking queries.
 pub const TOMBSTONE_AGE: Duration = Duration::from_secs(15 * 60);
-/// How much history of the key space is kept, unless it has to make room.
+/// Default retention of the keys' history. The quota can force an earlier compaction.
 pub const HISTORY_AGE: Duration = Duration::from_secs(3600);
-/// What that may be set to: it is looked for once a minute, and ten years are as good as for ever.
+/// Allowed range of the history's retention. Old history is looked for once a minute, and ten years
+/// are effectively unlimited.
 pub const HISTORY_AGE_RANGE: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(10 * 365 * 24 * 3600));
-/// Bytes of events in the forms in which watches are told of them, which are made once.
+/// Size of the cache of encoded events, which etcd watches share.
 pub const EVENT_CACHE: usize = 8 * 1024 * 1024;
-/// Newest revisions that an agent without a history keeps for its own watches, and their bytes.
+/// Maximum recent revisions that an agent without a history keeps for its own watches.
 pub const RECENT_REVISIONS: usize = 1024;
+/// Maximum total size of the [`RECENT_REVISIONS`].
 pub const RECENT_BYTES: usize = 1024 * 1024;
-/// Meta pairs of an instance or a node.
+/// Maximum metadata pairs of an instance or a node.
 pub const META_PAIRS: usize = 64;
+/// Maximum length of a metadata key.
 pub const META_KEY: usize = 128;
+/// Maximum length of a metadata value.
 pub const META_VALUE: usize = 512;
-/// Tags of one instance.
+/// Maximum tags of one instance.
 pub const TAGS: usize = 256;
-/// Named ports of one instance.
+/// Maximum named ports of one instance.
 pub const SERVICE_PORTS: usize = 64;
-/// A check's output; longer ones are cut.
+/// Maximum length of a health check's output. Longer output is truncated.
 pub const CHECK_OUTPUT: usize = 4 * 1024;
-/// Checks that one call registers with a node of the catalog.
+/// Maximum checks in one `/v1/catalog/register` request.
 pub const CATALOG_CHECKS: usize = 256;
-/// Instances that one agent runs.
+/// Maximum instances registered with one agent.
 pub const INSTANCES_PER_AGENT: usize = 4096;
-/// Instances of which an agent remembers that it ran them once.
+/// Maximum ids of its former instances that an agent remembers.
 pub const FORMER_INSTANCES: usize = 1024;
-/// Shortest interval of a probe.
+/// Minimum interval of a health probe.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Probes of one agent under way.
+/// Maximum concurrent health probes of one agent.
 pub const PROBES_IN_FLIGHT: usize = 1024;
-/// Results of probes that wait to be taken in.
+/// Capacity of the queue of probe results.
 pub const PROBE_RESULTS: usize = 1024;
-/// Wishes and reports of clients that wait for one agent's presence.
+/// Capacity of an agent's queue of registrations and check reports from clients.
 pub const PRESENCE_QUEUE: usize = 1024;
-/// Bytes of one change of the catalog that an agent proposes, unless one wish alone has more.
+/// Size at which an agent closes a batch of catalog changes and proposes it. A single registration
+/// may be larger.
 pub const PRESENCE_COMMAND: usize = 512 * 1024;
-/// Checks that one agent runs.
+/// Maximum checks that one agent runs.
 pub const CHECKS_PER_AGENT: usize = 8192;
-/// A query to DNS: a name, and options far longer than any in use.
+/// Maximum size of a DNS query. It fits a name, and options far longer than any in use.
 pub const DNS_QUERY: usize = 4096;
-/// Open TCP connections of the DNS listener.
+/// Maximum open TCP connections of the DNS listener.
 pub const DNS_CONNECTIONS: usize = 1024;
-/// Least and longest wait after an accept that failed (out of file descriptors, for example).
+/// Minimum and maximum backoff after a failed `accept` on the DNS listener, such as for lack of
+/// file descriptors.
 pub const ACCEPT_RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
-/// How long a TCP connection to DNS may be silent, or take no answer.
+/// Read and write timeout of a DNS connection over TCP.
 pub const DNS_IDLE: Duration = Duration::from_secs(10);
-/// The same from one source, beyond loopback.
+/// Per-source limit within [`DNS_CONNECTIONS`]. Loopback is exempt.
 pub const DNS_CONNECTIONS_OF_ONE: usize = 128;
-/// Queries of one TCP connection to DNS that wait for an answer from elsewhere.
+/// Maximum forwarded DNS queries in flight for one TCP connection.
 pub const DNS_PIPELINE: usize = 32;
-/// Newest changes of which it is kept which services they moved, and services in one of them: two
-/// megabytes at most, however large the nodes are that change.
+/// Maximum recent catalog changes whose affected services are recorded. With [`CHANGED_SERVICES`],
+/// the record takes at most two megabytes, however large the changed nodes are.
 pub const RECENT_CHANGES: usize = 1024;
+/// Maximum services recorded for one of the [`RECENT_CHANGES`]. A larger change resets the record.
 pub const CHANGED_SERVICES: usize = 128;
-/// Datagrams that a DNS worker answers from one state.
+/// Maximum datagrams that a DNS worker answers from one snapshot of the state.
 pub const DNS_BATCH: usize = 64;
-/// Encoded answers that one DNS worker keeps.
+/// Size of one DNS worker's cache of encoded answers.
 pub const DNS_ANSWER_CACHE: usize = 64 * 1024 * 1024;
-/// Host names that are followed for one DNS answer.
+/// Maximum host names (CNAME targets) that are resolved for one DNS answer.
 pub const DNS_ALIASES: usize = 32;
-/// Sources beyond loopback whose DNS queries a worker counts.
+/// Number of sources that a DNS worker's rate limiter tracks. Loopback is exempt.
 pub const DNS_SOURCES: usize = 4096;
-/// Without contact to the cluster for so long, DNS answers say that they may be out of date.
+/// Time without contact to the cluster after which DNS answers are marked as stale.
 pub const DNS_STALE: Duration = Duration::from_secs(10);
-/// DNS queries that wait for an answer from elsewhere.
+/// Maximum forwarded DNS queries in flight.
 pub const DNS_FORWARDS: usize = 1024;
-/// The same from one source, beyond loopback.
+/// Per-source limit within [`DNS_FORWARDS`]. Loopback is exempt.
 pub const DNS_FORWARDS_OF_ONE: usize = 256;
-/// How long one server is waited for when a DNS query is forwarded, and all of them together.
+/// Timeout of a forwarded DNS query at one name server.
 pub const DNS_FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Total timeout of a forwarded DNS query across all name servers.
 pub const DNS_FORWARD: Duration = Duration::from_secs(6);
-/// How long an answer of ours waits for what it need not have, such as addresses of SRV targets.
+/// Time for which a DNS answer waits for optional records, such as addresses of SRV targets.
 pub const DNS_EXTRAS: Duration = Duration::from_millis(250);
-/// How long a server that was silent is asked after all others.
+/// Time for which an unresponsive name server is tried last.
 pub const DNS_SILENT: Duration = Duration::from_secs(10);
-/// Answers from elsewhere that are remembered.
+/// Maximum entries in the cache of forwarded DNS answers.
 pub const DNS_FORWARD_CACHE: usize = 1024;
-/// How long the name of an instance may take to be resolved: two silent name servers, and a third
-/// that answers.
+/// Timeout for resolving an instance's host name. It allows for two unresponsive name servers and a
+/// third that answers.
 pub const PROXY_RESOLVE: Duration = Duration::from_secs(12);
-/// Connections kept idle to one instance by an HTTP upstream.
+/// Maximum idle connections of an HTTP upstream to one instance.
 pub const POOL_IDLE: usize = 128;
-/// Clients beyond the connections of an HTTP upstream that are given time to read so.
+/// Maximum clients over an HTTP upstream's connection limit that are given time to read the error
+/// response.
 pub const PROXY_REFUSED: usize = 128;
-/// Requests of one upstream that wait for an instance with fewer requests.
+/// Default limit of an upstream's requests that are queued until an instance has capacity.
 pub const PROXY_PENDING: usize = 1024;
-/// Services that requests to one listener may name.
+/// Maximum services behind one listener that routes to every service.
 pub const PROXY_SERVICES: usize = 4096;
-/// How often a failed request may be sent again.
+/// Highest allowed value of an upstream's `retries` in the config.
 pub const PROXY_RETRIES: usize = 10;
-/// Instances that are tried for one request or connection, if the config does not say more.
+/// Number of instances that are tried for one request or connection, unless `retries` allows more.
 pub const PROXY_TRIES: usize = 3;
-/// A rendered file.
+/// Maximum size of a rendered file.
 pub const RENDERED_FILE: usize = 16 * 1024 * 1024;
-/// Steps of a template before it is stopped. A step also pays for 64 bytes of data, so this bounds
-/// its memory too.
+/// Maximum steps of one template rendering. Every 64 bytes of data cost a step too, so the limit
+/// also bounds memory.
 pub const TEMPLATE_FUEL: u64 = 8_000_000;
-/// Nested blocks and macro calls of a template, in the engine's count.
+/// Maximum nesting of blocks and macro calls in a template, as the engine counts it.
 pub const TEMPLATE_DEPTH: usize = 200;
-/// Different keys, prefixes and services that a template may ask for.
+/// Maximum distinct keys, prefixes and services that a template reads.
 pub const TEMPLATE_READS: usize = 16 * 1024;
-/// Nested folders of the keys that a template gets as nested maps.
+/// Maximum folder depth of keys that a template gets as nested maps.
 pub const NESTED_KEYS: usize = 64;
-/// Files written from one prefix.
+/// Maximum files written from one prefix.
 pub const PREFIX_FILES: usize = 16 * 1024;
-/// Output of a check or reload command that is kept; the end of longer ones.
+/// Maximum output that is kept of a file's `check` or `reload` command. Of longer output, the end
+/// is kept.
 pub const COMMAND_OUTPUT: usize = 8 * 1024;
-/// Files beside a staged one that its check can include, where their directory cannot be written.
+/// Maximum sibling files that are linked beside a staged file, so that its `check` command can
+/// include them. Applies if the destination directory is not writable.
 pub const NEIGHBOURS: usize = 4096;
-/// How long a check of a staged file may take.
+/// Timeout of the `check` command for a staged file, and of a program that a template runs.
 pub const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a reload command may take.
+/// Default timeout of a `reload` command.
 pub const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Programs that commands and checks left running, and whose output is taken in.
+/// Maximum background processes, left by commands and checks, whose output is still drained.
 pub const LEFT_RUNNING: usize = 256;
-/// Characters of a check's output that the log shows when it turns.
+/// Maximum characters of a check's output that are logged when its status changes.
 pub const LOGGED_OUTPUT: usize = 200;
-/// Lines of the log that one part remembers, so as not to repeat them while their cause lasts.
+/// Maximum messages that one component tracks to suppress repeated log lines.
 pub const REPEATS: usize = 256;
-/// Spans that wait for the collector of traces.
+/// Maximum spans queued for the trace collector.
 pub const SPANS: usize = 4096;
-/// Entries of the status board.
+/// Maximum entries of the status board.
 pub const STATUS_ENTRIES: usize = 4096;
-/// The last changes of health that an agent remembers for operators.
+/// Number of recent health changes that an agent keeps for `/status/changes`.
 pub const HEALTH_CHANGES: usize = 50;
-/// The answer of an agent that a command of the CLI takes.
+/// Maximum size of an agent's response that the CLI reads.
 pub const CLI_ANSWER: usize = 256 * 1024 * 1024;
-/// Certificates that an agent may show.
+/// Maximum certificates in the chain that an agent presents.
 pub const CHAIN: usize = 8;
-/// A certificate, or the request for one.
+/// Maximum size of a certificate or a certificate signing request.
 pub const CERTIFICATE: usize = 4 * 1024;
-/// A cluster's authority as servers keep it and hand it to new ones.
+/// Maximum size of the cluster's encoded CA, which servers store and send to new servers.
 pub const AUTHORITY: usize = 32 * 1024;
-/// Edges and relays that were silent for too long and whose certificates still count.
+/// Maximum edges and relays that have timed out, but whose certificates are still accepted.
 pub const LOST_MEMBERS: usize = 4096;
-/// Join tokens that a cluster keeps.
+/// Maximum join tokens of a cluster.
 pub const JOIN_TOKENS: usize = 4096;
-/// Ranges of keys that an edge with policies follows.
+/// Maximum key ranges that an edge with policies replicates.
 pub const HELD_RANGES: usize = 4096;
-/// The keys that an edge with policies holds, counted as the quota counts them: so that they fit
-/// into a frame between agents.
+/// Maximum size of the keys that an edge with policies holds, counted as for the quota. The keys
+/// have to fit into a [`PEER_FRAME`].
 pub const HELD_KEYS: u64 = (PEER_FRAME - 4 * 1024 * 1024) as u64;
-/// Users that a cluster keeps, and roles.
+/// Maximum etcd users of a cluster.
 pub const USERS: usize = 10_000;
+/// Maximum etcd roles of a cluster.
 pub const ROLES: usize = 10_000;
-/// Roles that one user has, and permissions of one role.
+/// Maximum roles of one etcd user.
 pub const ROLES_OF_USER: usize = 256;
+/// Maximum permissions of one etcd role.
 pub const PERMISSIONS: usize = 1024;
-/// The name of a user or a role.
+/// Maximum length of the name of an etcd user or role.
 pub const ACCOUNT_NAME: usize = 256;
-/// A password.
+/// Maximum length of a password.
 pub const PASSWORD: usize = 1024;
-/// How long a token of a user is good after it was given out or last shown.
+/// Lifetime of a login token since it was issued or last used.
 pub const ACCESS_TOKEN_TTL: Duration = Duration::from_secs(300);
-/// A token of a user, as it is shown.
+/// Maximum length of a login token or an ACL token that a client presents.
 pub const ACCESS_TOKEN: usize = 1024;
-/// Tokens of users that an agent remembers.
+/// Maximum login tokens in an agent's cache.
 pub const TOKENS_KNOWN: usize = 4096;
-/// Passwords that one agent hashes or compares at the same time, and those that wait for it.
+/// Maximum passwords that one agent hashes or verifies concurrently.
 pub const HASHES_AT_ONCE: usize = 2;
+/// Maximum passwords that are queued for hashing on one agent.
 pub const HASHES_WAITING: usize = 64;
-/// A regular expression of a filter, an event or a query, and what it compiles to.
+/// Maximum length of a regular expression in a filter, an event or a prepared query.
 pub const PATTERN: usize = 4 * 1024;
+/// Maximum size of a compiled regular expression.
 pub const PATTERN_PROGRAM: usize = 1024 * 1024;
-/// How deep its groups may nest.
+/// Maximum nesting of groups in a regular expression.
 pub const PATTERN_DEPTH: u32 = 100;
-/// A filter of `?filter=`.
+/// Maximum length of a `?filter=` expression, or of a binding rule's selector.
 pub const FILTER: usize = 16 * 1024;
-/// How deep its parentheses and `not`s may nest.
+/// Maximum nesting of parentheses and `not` in a filter expression.
 pub const FILTER_DEPTH: usize = 100;
-/// Prepared queries of a cluster, those of them that have a Regexp, and the text of one.
+/// Maximum prepared queries of a cluster.
 pub const QUERIES: usize = 4096;
+/// Maximum prepared queries that have a `Regexp`.
 pub const QUERY_PATTERNS: usize = 256;
+/// Maximum total length of the strings in one prepared query.
 pub const QUERY: usize = 16 * 1024;
-/// The newest events that are kept (Consul's), and the bytes of one as it would be sent (Consul's).
+/// Number of recent user events that are kept (as in Consul).
 pub const EVENTS: usize = 256;
+/// Maximum size of a user event, counted as Consul's message for it (Consul's limit).
 pub const EVENT: usize = 512;
-/// A text among an autopilot's settings.
+/// Maximum length of a string in the autopilot configuration.
 pub const AUTOPILOT_TAG: usize = 256;
-/// Policies that a cluster keeps, roles of tokens, and tokens.
+/// Maximum ACL policies of a cluster.
 pub const ACL_POLICIES: usize = 10_000;
+/// Maximum ACL roles of a cluster.
 pub const ACL_ROLES: usize = 10_000;
+/// Maximum ACL tokens of a cluster.
 pub const ACL_TOKENS: usize = 100_000;
+/// Maximum auth methods of a cluster.
 pub const ACL_AUTH_METHODS: usize = 1_000;
+/// Maximum binding rules of a cluster.
 pub const ACL_BINDING_RULES: usize = 10_000;
-/// Policies, roles or identities that one token or role is given, of each kind.
+/// Maximum policies, roles or identities linked to one ACL token or role. Each kind is counted
+/// separately.
 pub const ACL_LINKS: usize = 256;
-/// Rules of one policy, as they are written.
+/// Maximum length of an ACL policy's rules text, or of an auth method's config.
 pub const ACL_RULES: usize = 64 * 1024;
-/// What people say of a policy, a role or a token.
+/// Maximum length of the description of an ACL policy, role, token, auth method or binding rule. It
+/// also limits display names and bind names.
 pub const ACL_DESCRIPTION: usize = 4 * 1024;
-/// The name of a policy (Consul's limit), and of a role or an identity (Consul's).
+/// Maximum length of an ACL policy's name (Consul's limit).
 pub const ACL_POLICY_NAME: usize = 128;
+/// Maximum length of the name of an ACL role or an identity (Consul's limit), or of an auth method.
 pub const ACL_ROLE_NAME: usize = 256;
-/// How long a token may be asked to live (Consul's).
+/// Allowed range of an ACL token's TTL (Consul's limits).
 pub const ACL_TTL: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(24 * 3600));

@@ -8,7 +8,7 @@ pub fn lock_key(name: &[u8], lease: LeaseId) -> Vec<u8> {
     [name, format!("/{sign}{:x}", lease.0.unsigned_abs()).as_bytes()].concat()
 }
 
-/// Returns the lease in a lock's key; none: it is an ordinary key.
+/// Returns the lease in a lock's key, or `None` for an ordinary key.
 pub fn lease_of_lock_key(key: &[u8]) -> Option<LeaseId> {
     let slash = key.iter().rposition(|byte| *byte == b'/')?;
     let (name, number) = (key.get(..slash)?, key.get(slash + 1..)?);

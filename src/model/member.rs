@@ -19,12 +19,12 @@ pub enum Role {
 }
 
 impl Role {
-    /// Returns whether it receives the changes from another agent, and keeps no log.
+    /// Returns whether an agent with this role replicates from an upstream, and keeps no log.
     pub fn follows(self) -> bool {
         self != Role::Server
     }
 
-    /// Returns the word for it in config files and tables.
+    /// Returns the role's name in config files and tables.
     pub fn as_str(self) -> &'static str {
         match self {
             Role::Server => "server",
@@ -40,14 +40,14 @@ pub struct Member {
     pub id: NodeId,
     pub name: NodeName,
     pub role: Role,
-    /// The address at which other agents reach it.
+    /// The address at which peers reach the member.
     pub peer_addr: SocketAddr,
     /// The URLs that clients get (etcd's `clientURLs`).
     pub client_urls: Vec<String>,
     /// Made from a random number that only the joining agent knows. Makes `AddMember` idempotent.
     pub nonce: u128,
-    /// The release that it runs.
+    /// The Remora version that the member runs.
     pub version: String,
-    /// The highest feature level that its release supports.
+    /// The highest feature level that the member's version supports.
     pub level: u32,
 }

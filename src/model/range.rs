@@ -1,4 +1,4 @@
-//! Ranges of keys as etcd writes them.
+//! Key ranges in etcd's representation.
 
 use std::ops::Bound;
 
@@ -29,7 +29,8 @@ impl KeyRange {
         KeyRange { key: prefix.clone(), end }
     }
 
-    /// Returns the bounds for a lookup in a map. Those of an empty range are invalid there.
+    /// Returns the bounds for a lookup in a map. The bounds of an empty range are invalid for a
+    /// map.
     pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         let start = Bound::Included(self.key.as_ref());
         match self.end.as_ref() {

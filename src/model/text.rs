@@ -1,4 +1,4 @@
-//! Reads text as people's editors save it: UTF-8 with or without a byte order mark, and UTF-16.
+//! Decodes text files: UTF-8 with or without a byte order mark, and UTF-16.
 
 use std::borrow::Cow;
 

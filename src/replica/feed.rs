@@ -46,7 +46,7 @@ fn encode(changes: &Changes) -> Bytes {
     }
 }
 
-/// What the feed has after a position.
+/// The result of reading the feed from a position.
 #[derive(Debug)]
 pub enum Fetch {
     /// The changes after the position, oldest first. Empty if there are none yet.
@@ -63,7 +63,8 @@ struct Ring {
     weight: usize,
 }
 
-/// How far one receiver has been sent the changes. It counts until this is dropped.
+/// The position up to which one receiver has been sent the changes. Dropping it removes the
+/// receiver.
 #[derive(Debug)]
 pub struct SentPosition(Arc<AtomicU64>);
 
@@ -73,6 +74,7 @@ impl SentPosition {
     }
 }
 
+/// The recent changes that are replicated to edges and relays.
 #[derive(Debug, Default)]
 pub struct Feed {
     ring: Mutex<Ring>,

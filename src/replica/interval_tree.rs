@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::state::KeyRange;
 
+/// A treap of key ranges, which finds all ranges that contain a key.
 #[derive(Debug)]
 pub(super) struct IntervalTree<V> {
     root: Link<V>,

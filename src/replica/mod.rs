@@ -202,7 +202,7 @@ impl Writer {
         self.pending.push(Arc::new(entry));
     }
 
-    /// Has the checksum of the current state computed.
+    /// Hands the current state to the task that computes its checksum.
     pub fn checkpoint(&self) {
         // Without a receiver the checkpoint would only keep a whole state in memory.
         if self.shared.checkpoint.receiver_count() > 0 {

@@ -49,6 +49,7 @@ struct Table {
     keys: watch::Sender<()>,
 }
 
+/// All subscriptions of a replica.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     waiting: Arc<Waiting>,

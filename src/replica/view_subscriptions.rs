@@ -1,7 +1,8 @@
-//! Subscriptions to the views of agents with policies. A change wakes only those that it concerns.
+//! Subscriptions to the views of agents with policies. A change wakes only the affected
+//! subscribers.
 //!
-//! Agents with equal policies form a group. A change of the catalog costs one look at the rights of
-//! each group, however many agents it has. A change of a key or a lease costs none.
+//! Agents with equal policies form a group. A catalog change costs one permission check for each
+//! group, however many agents the group has. A change of a key or a lease costs no check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,11 +13,12 @@ use crate::access::CatalogRights;
 use crate::model::{AclId, NodeId, Role};
 use crate::state::{State, StateDiff, View};
 
-/// An agent, and a number: its old stream may still be open when it connects again.
+/// An agent's id and a sequence number. The agent's old stream may still be open when it
+/// reconnects.
 type SubscriberId = (NodeId, u64);
 
-/// What has happened to a view since its subscriber last looked. Nothing is queued, so a slow
-/// subscriber only keeps one old state in memory.
+/// The change of a view since its subscriber's last `take`. Nothing is queued, so a slow subscriber
+/// only keeps one old state in memory.
 #[derive(Default)]
 pub enum ViewUpdate {
     #[default]

@@ -10,6 +10,7 @@ pub struct Sample {
     pub kind: Kind,
 }
 
+/// The type and the value of a sample.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Kind {
     Gauge(f64),

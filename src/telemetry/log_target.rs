@@ -1,4 +1,4 @@
-//! Modules have the same names in the log, whichever package of the workspace they are compiled in.
+//! Maps log targets, so that a module has one name in the log, whichever package it is compiled in.
 
 use std::borrow::Cow;
 
@@ -23,7 +23,7 @@ const PACKAGES: [(&str, &[&str]); 3] = [
     ("remora_etcd", &["etcd"]),
 ];
 
-/// Replaces the compiler's names in a text of the log: `remora::net`.
+/// Replaces the packages' names in a log text: `remora_backend::net` becomes `remora::net`.
 pub fn shown(text: &str) -> Cow<'_, str> {
     let mut text = Cow::Borrowed(text);
     for (package, _) in PACKAGES {
@@ -35,7 +35,8 @@ pub fn shown(text: &str) -> Cow<'_, str> {
     text
 }
 
-/// Replaces the names in a filter by the compiler's.
+/// Replaces the module names in a log filter by the compiler's: `remora::net` becomes
+/// `remora_backend::net`.
 pub fn compiled(filter: &str) -> String {
     let mut filter = filter.to_owned();
     for (package, modules) in PACKAGES {

@@ -8,6 +8,7 @@ use tracing_subscriber::{EnvFilter, Registry};
 
 use super::{log_stream, log_target};
 
+/// The format of log lines on standard error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
     #[default]
@@ -15,6 +16,7 @@ pub enum LogFormat {
     Json,
 }
 
+/// The config of logging.
 #[derive(Debug, Clone, Default)]
 pub struct LogConfig {
     pub format: LogFormat,
@@ -22,9 +24,9 @@ pub struct LogConfig {
     pub filter: String,
 }
 
-/// openraft and hyper log internals at info, and openraft warns with every heartbeat while a peer
-/// is unreachable. Errors of openraft's handle are also returned to its caller: that Raft has
-/// stopped, to every call that the shutdown interrupts.
+/// Filter directives that silence noisy libraries. openraft and hyper log internals at info, and
+/// openraft warns with every heartbeat while a peer is unreachable. openraft's handle also logs
+/// errors that it returns, such as "Raft has stopped" for every call that the shutdown interrupts.
 pub(super) const QUIET: &str = concat!(
     "openraft=error,openraft::raft::raft_inner=off,",
     "hyper=warn,h2=warn,hickory_proto=warn"
@@ -56,7 +58,7 @@ pub fn init_logging(config: &LogConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Gets each line of the log in one call.
+/// A writer to standard error that rewrites module names. It gets each log line in one call.
 struct StandardError;
 
 impl Write for StandardError {

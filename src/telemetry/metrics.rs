@@ -34,6 +34,7 @@ pub struct Reading {
     pub value: Value,
 }
 
+/// The type and the value of a [`Reading`].
 pub enum Value {
     Gauge(i64),
     /// Exposed as `<name>_total`.
@@ -74,7 +75,7 @@ impl Metrics {
         metric
     }
 
-    /// Adds metrics with such names, whose values are read at every scrape.
+    /// Adds metrics without a prefix, whose values are read at every scrape.
     pub fn read_known(&self, readings: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.register_collector(Box::new(Readings(readings)));

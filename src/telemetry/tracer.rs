@@ -15,7 +15,7 @@ pub use opentelemetry::trace::SpanKind;
 /// The header that joins the spans of one trace (W3C Trace Context).
 pub const TRACEPARENT: &str = "traceparent";
 
-/// Begins spans. Clones share the exporter. The default one begins none.
+/// A factory of spans. Clones share the exporter. The default tracer creates no spans.
 #[derive(Clone, Default)]
 pub struct Tracer(Option<Arc<Parts>>);
 
@@ -25,8 +25,7 @@ struct Parts {
     propagator: Box<dyn TextMapPropagator + Send + Sync>,
 }
 
-/// A span that the collector gets. It ends when it is dropped, so a request that is cancelled has
-/// one, too.
+/// A sampled span. It ends when it is dropped, so a cancelled request has a span too.
 pub struct Span {
     tracer: Arc<Parts>,
     context: Context,
@@ -57,8 +56,8 @@ impl Tracer {
         self.0.is_some()
     }
 
-    /// Begins a span below the one that a `traceparent` names, or else a new trace. Returns none if
-    /// the collector does not get this trace.
+    /// Starts a child of the span that `traceparent` names, or else a new trace. Returns `None` if
+    /// the trace is not sampled.
     pub fn begin(
         &self,
         kind: SpanKind,
@@ -89,8 +88,7 @@ impl Parts {
 }
 
 impl Span {
-    /// Begins a span below the one that the running future works for. Returns none if there is
-    /// none.
+    /// Starts a child of the current span. Returns `None` if there is no current span.
     pub fn below_current(kind: SpanKind, name: impl FnOnce() -> String) -> Option<Span> {
         let (tracer, parent) = Context::map_current(|context| {
             Some((context.get::<Arc<Parts>>()?.clone(), context.clone()))
@@ -110,7 +108,7 @@ impl Span {
         self.context.span().set_attribute(KeyValue::new(name, value));
     }
 
-    /// Marks the span as failed. `kind` is one of few values, such as a status.
+    /// Marks the span as failed. `kind` has a low cardinality, such as a status code.
     pub fn fail(&self, kind: impl Into<Value>) {
         self.set("error.type", kind);
         self.context.span().set_status(Status::error(""));
@@ -122,7 +120,8 @@ impl Span {
     }
 }
 
-/// The span that a future works for, if there is one. Another task that works for it takes it over.
+/// The tracing context of a future, with its current span if there is one. It carries the span to
+/// another task.
 #[derive(Clone, Default)]
 pub struct Scope(Context);
 
@@ -131,12 +130,12 @@ impl Scope {
         Scope(Context::current())
     }
 
-    /// Returns the first one with a span, for work that is done once for all of them.
+    /// Returns the first scope that has a span, for work that is batched for all the scopes.
     pub fn first<'s>(mut scopes: impl Iterator<Item = &'s Scope>) -> Scope {
         scopes.find(|scope| scope.0.has_active_span()).cloned().unwrap_or_default()
     }
 
-    /// Runs a future that works for the span.
+    /// Runs a future within this scope.
     pub fn run<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
         future.with_context(self.0)
     }

@@ -1,4 +1,4 @@
-//! `/ui/`: the operator's page. It reads and changes everything through the public API.
+//! `/ui/`: the web UI for operators. It reads and changes everything through the public API.
 
 use std::io::Write as _;
 use std::sync::LazyLock;
@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
 use crate::net::http::HttpMetrics;
 
-/// Nothing from elsewhere, no inline code, and no page of another site around this one.
+/// The content security policy: no resources of other origins, no inline code, and no framing.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -27,7 +27,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// A file of the page.
+/// A static file of the web UI.
 struct Asset {
     /// Its path below `/ui/`.
     name: &'static str,
@@ -60,7 +60,7 @@ static ASSETS: [Asset; 12] = assets! {
 static COMPRESSED: LazyLock<Vec<Bytes>> =
     LazyLock::new(|| ASSETS.iter().map(|asset| gzip(asset.text)).collect());
 
-/// Returns the page as a router without a fallback.
+/// Returns the web UI as a router without a fallback.
 pub fn router(requests: &HttpMetrics) -> Router {
     let counted = |requests: &HttpMetrics, response: Response<Body>| {
         requests.count("web", response.status());
@@ -94,7 +94,7 @@ fn file(at: usize, headers: &HeaderMap) -> Response<Body> {
     headers.insert(CONTENT_SECURITY_POLICY, POLICY);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
-    // An agent of another version may be at this address tomorrow.
+    // The agent may be upgraded, so browsers must revalidate the files.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(VARY, HeaderValue::from_static("accept-encoding"));
     if compressed.is_some() {

@@ -1,4 +1,5 @@
-//! Tokens and policies: what they permit, alone and beside users, and how they change.
+//! Tests of ACL tokens and policies: their permissions, alone and with etcd users, and their
+//! changes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The authorizer and the changes of accounts, by tables.
+//! Table-driven tests of the authorizer, and of changes to users and roles.
 
 mod acl;
 

@@ -1,5 +1,5 @@
-//! What the other frontends of this agent show to operators, and do for them: `/status/files`,
-//! `/status/checks`, `/status/dns/` and `/admin/agent/`.
+//! Endpoints through which operators inspect and control this agent's other frontends:
+//! `/status/files`, `/status/checks`, `/status/dns/` and `/admin/agent/`.
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -23,10 +23,11 @@ use super::cluster::{Denial, parse, respond};
 use super::credentials::TokenParam;
 use super::{AdminParts, json};
 
-/// How long an instance is ejected unless the operator says how long.
+/// Default duration of an ejection.
 const EJECTION: Duration = Duration::from_secs(600);
 const MOMENT: Duration = Duration::from_secs(1);
-/// A forgotten ejection must not last. Maintenance is for more.
+/// Maximum duration of an ejection, in case the operator forgets it. Maintenance mode is for longer
+/// periods.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
 
 /// An instance as an operator names it.
@@ -41,27 +42,29 @@ pub struct InstanceName {
     pub node: Option<String>,
 }
 
-/// The other frontends of this agent. The lists are JSON: their own modules define them.
+/// The interface to this agent's other frontends. Lists are JSON, because each frontend defines its
+/// own rows.
 pub trait Frontends: Send + Sync {
-    /// What the balancer knows of each instance.
+    /// Returns the balancer's status of each instance.
     fn upstreams(&self) -> Value;
-    /// What it knows of each upstream as a whole.
+    /// Returns the balancer's totals of each upstream.
     fn upstream_totals(&self) -> Value;
     /// Takes an instance out of the upstreams of this agent.
     fn eject(&self, instance: &InstanceName, period: Duration) -> Result<(), String>;
+    /// Ends the ejection of an instance.
     fn readmit(&self, instance: &InstanceName) -> Result<(), String>;
-    /// What each written file depends on.
+    /// Returns the dependencies of each written file.
     fn files(&self) -> Value;
     /// Renders a file now. Returns false if this agent does not write it.
     fn render(&self, file: &str) -> bool;
-    /// When each check of this agent ran last, and runs next.
+    /// Returns the times of the last and the next run of each of this agent's checks.
     fn checks(&self) -> Value;
-    /// The SRV records that DNS answers for a service.
+    /// Returns the SRV records with which DNS answers for a service.
     fn dns(&self, service: &str) -> Vec<String>;
 }
 
-/// Returns the routes: those that anyone may ask behind no layer, all others behind one that
-/// authorizes them.
+/// Returns the routes. All are behind the authorization layer, except `/status/dns/`, which filters
+/// its own response.
 pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     Router::new()
         .route("/status/files", get(files))
@@ -73,7 +76,7 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
         .route("/status/dns/{service}", get(dns))
 }
 
-/// Passes a request on if its caller may read or write this agent, as the method wants.
+/// Authorizes a request: safe methods need `agent:read` on this agent, the others `agent:write`.
 async fn gate(
     State(parts): State<Arc<AdminParts>>,
     Query(shown): Query<TokenParam>,
@@ -97,7 +100,7 @@ async fn checks(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
     json(&parts, &parts.frontends.checks())
 }
 
-/// Responds with what DNS tells everyone who may ask it, if the caller may see the service.
+/// Responds with the service's SRV records, if the caller may see the service.
 async fn dns(
     State(parts): State<Arc<AdminParts>>,
     Path(service): Path<String>,

@@ -1,4 +1,4 @@
-//! What operators ask of the other frontends, with a recorder in their place.
+//! Tests of the endpoints that call other frontends, against a mock of these frontends.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tower::ServiceExt as _;
 use super::{Frontends, InstanceName};
 use crate::admin::tests::{get, pages_with, solo};
 
-/// Remembers what it was asked to do. Only `web-1` and the file `/f` exist.
+/// A mock of the frontends that records its calls. Only `web-1` and the file `/f` exist.
 #[derive(Debug, Clone, Default)]
 pub(in crate::admin) struct Recorder(Arc<Mutex<Vec<String>>>);
 

@@ -1,5 +1,4 @@
-//! Access to every operators' endpoint, by every kind of caller: with users, tokens, or both
-//! enabled.
+//! Tests of every admin endpoint with every kind of caller: with users, ACLs, or both enabled.
 
 use zeroize::Zeroizing;
 
@@ -12,7 +11,7 @@ use crate::state::{Command, Outcome};
 use super::pages;
 use super::tests::{Harness, harness};
 
-/// Each page with its methods and a request body.
+/// Each endpoint with its methods and a request body.
 const PAGES: [(&str, &str, &str); 12] = [
     ("/admin/snapshot", "GET PUT", ""),
     ("/admin/join-token", "POST", "{}"),
@@ -75,7 +74,7 @@ impl Harness {
         self.tell(put_token(72, WEAK, AclId(70))).await;
     }
 
-    /// Checks on every page that the `refused` tokens get a 403, and that the `masters` tokens do
+    /// Checks on every endpoint that the first list of tokens gets a 403, and that the second does
     /// not.
     async fn walk(&self, refused: &[(&str, &str)], masters: &[&str]) {
         let mut walked: Vec<&str> = PAGES.iter().map(|(path, ..)| *path).collect();

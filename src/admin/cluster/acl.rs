@@ -21,7 +21,7 @@ struct AclSettings {
     enabled: bool,
     /// The policy where no rule matches: `deny` or `allow`.
     default_policy: &'static str,
-    /// Whether the initial management token has been created.
+    /// True if the initial management token has been created.
     bootstrapped: bool,
     tokens: usize,
     policies: usize,
@@ -46,6 +46,7 @@ async fn shown(parts: &AdminParts) -> Result<AclSettings, Denial> {
     })
 }
 
+/// The body of a request to enable or disable ACLs.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AclRequest {

@@ -1,4 +1,4 @@
-//! `/admin/` pages that create, list and revoke join tokens.
+//! `/admin/` endpoints that create, list and revoke join tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +20,11 @@ use super::{Denial, parse, respond};
 /// Default TTL of a server's join token, which is meant to be used soon.
 const SERVER_TTL: Duration = Duration::from_secs(24 * 3600);
 const SERVER_USES: u64 = 1;
-/// How many spent tokens the error names at most once no more can be created.
+/// Maximum number of spent tokens that the error lists when the token limit is reached.
 const NAMED: usize = 20;
 const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
+/// The body of a request to create a join token.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CreateRequest {
@@ -32,8 +33,8 @@ pub(super) struct CreateRequest {
     /// Such as `24h`. None: the default of the role.
     ttl: Option<String>,
     uses: Option<u64>,
-    /// Names of policies. The edges and relays that join with the token hold only keys that these
-    /// let them read.
+    /// Names of ACL policies. Edges and relays that join with the token hold only keys that the
+    /// policies let them read.
     #[serde(default)]
     policies: Vec<String>,
 }
@@ -57,12 +58,12 @@ struct CreateResponse {
 struct Listed {
     id: String,
     role: &'static str,
-    /// In cluster time, which does not advance without a leader. 0: it has expired.
+    /// In cluster time, which does not advance without a leader. 0: the token has expired.
     expires_in_s: Option<u128>,
     uses_left: Option<u64>,
     /// Created offline, before the cluster was bootstrapped.
     offline: bool,
-    /// The cluster was bootstrapped with it.
+    /// True if the cluster was bootstrapped with this token.
     founding: bool,
     /// Ids or names of its policies.
     policies: Vec<String>,

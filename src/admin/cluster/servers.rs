@@ -1,4 +1,4 @@
-//! `/admin/` pages for servers: list, number of voters, leadership transfer, removal.
+//! `/admin/` endpoints for servers: list, number of voters, leadership transfer, removal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ struct Server {
     /// `leader`, `voter` or `standby`.
     raft: Option<&'static str>,
     version: String,
-    /// The server responds now.
+    /// True if the server currently responds.
     alive: bool,
 }
 
@@ -95,6 +95,7 @@ fn server(parts: &AdminParts, text: &str) -> Result<NodeId, Denial> {
     }
 }
 
+/// The body of a request to change the cluster's settings. Omitted fields keep their values.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SettingsRequest {

@@ -1,4 +1,4 @@
-//! The operators' endpoints against a cluster of one.
+//! Tests of the admin endpoints against a single-node cluster.
 
 use axum::Router;
 use axum::body::Body;
@@ -18,6 +18,7 @@ use crate::telemetry::Metrics;
 
 const ROOT: Digest = Digest([9; 32]);
 
+/// The admin router on a single-node cluster.
 pub(super) struct Harness {
     pages: Router,
     pub cluster: Cluster,

@@ -12,7 +12,7 @@ use crate::model::{Folded, Health, limits};
 use crate::replica::Topic;
 use crate::state::{CheckRow, InstanceView, State};
 
-/// Changes that come together are compared at once.
+/// Minimum interval between two comparisons of the catalog, so that a burst of changes is batched.
 const PACE: Duration = Duration::from_secs(1);
 /// Characters of a check's output that a change shows.
 const OUTPUT: usize = 200;
@@ -25,12 +25,12 @@ pub struct HealthChange {
     /// RFC 3339, UTC.
     pub at: Arc<str>,
     pub node: Arc<str>,
-    /// Empty for a change of the node itself. The same holds for `id`.
+    /// The service's name. Empty for a change of the node itself, as is `id`.
     pub service: Arc<str>,
     pub id: Arc<str>,
-    /// `passing`, `warning`, `critical` or `maintenance`. None: it was not registered.
+    /// `passing`, `warning`, `critical` or `maintenance`. None: the instance was not registered.
     pub from: Option<&'static str>,
-    /// None: it was deregistered.
+    /// None: the instance was deregistered.
     pub to: Option<&'static str>,
     /// The output of the failing check.
     pub output: String,

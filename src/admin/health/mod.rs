@@ -23,13 +23,13 @@ use super::{AdminParts, json};
 
 use changes::HealthChanges;
 
-/// What the handlers of these pages use.
+/// State shared by the handlers of the health endpoints.
 struct HealthPages {
     parts: Arc<AdminParts>,
     changes: HealthChanges,
 }
 
-/// Returns the pages, and records changes of health from now on.
+/// Returns the routes, and starts to record health changes.
 pub fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     let changes = HealthChanges::default();
     let (recording, stop) =

@@ -1,4 +1,4 @@
-//! The health of services and its changes, as a cluster of one shows them.
+//! Tests of `/status/services` and `/status/changes` against a single-node cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Tells when the app's files or variables have changed.
+//! Detects changes of the app's files and environment variables.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,9 +13,10 @@ use crate::replica::Watch;
 use super::AppSpec;
 use super::environment::{holds, topics, variables};
 
-/// Changes that come together are one.
+/// Debounce time: changes within it count as one.
 const QUIET: Duration = Duration::from_secs(1);
 
+/// Watcher of the app's files, and of the keys behind its environment variables.
 pub(super) struct Changes {
     cluster: Cluster,
     prefixes: Vec<String>,
@@ -23,7 +24,8 @@ pub(super) struct Changes {
     splay: Duration,
     keys: Watch,
     files: watch::Receiver<u64>,
-    /// What has changed since the last call of `next`, which may be cancelled.
+    /// The change that `next` has seen but not reported yet. Stored here because `next` may be
+    /// cancelled.
     seen: Option<Change>,
 }
 
@@ -42,7 +44,7 @@ impl Changes {
         Changes { cluster, prefixes, variables, splay, keys, files, seen: None }
     }
 
-    /// Returns the variables as they are now. They stay if this agent may no longer have the keys.
+    /// Returns the current variables. The old ones stay if this agent may no longer hold the keys.
     fn current(&self) -> BTreeMap<String, String> {
         let state = self.cluster.snapshot();
         match holds(&state, &self.prefixes) {

@@ -1,4 +1,4 @@
-//! A command beside the agent: started, signalled, ended.
+//! A child process of `remora run`: starts, signals and stops it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -49,12 +49,13 @@ impl Running {
         Ok(Running { child, ending: spec.ending, _claim: claim })
     }
 
+    /// Sets the signal that stops the command.
     pub(super) fn ended_by(mut self, signal: Signal) -> Running {
         self.ending.signal = signal;
         self
     }
 
-    /// Returns how the command has ended, also if it is asked again. Cancel safe.
+    /// Waits for the command's exit status. Later calls return the same status. Cancel safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         self.child.wait().await
     }

@@ -1,4 +1,5 @@
-//! The end in order: out of service everywhere, then the app, then the agent.
+//! Runs the app, and shuts down in order: drains the app cluster-wide, stops the app, then the
+//! agent.
 
 use std::time::Duration;
 
@@ -33,8 +34,8 @@ impl Agent {
             over = self.run(source, signals) => over.map(|()| Over::Told),
             () = follow_services(spec, &gates) => Ok(Over::Told),
         };
-        // The steps after the app run neither after a failed one before it, nor if it was stopped
-        // that early.
+        // The `after` steps are skipped if a `before` step failed, or if a stop came before the app
+        // had started.
         let has_run = life.serves || matches!(over, Ok(Over::Ended(0)));
         let ended = match over {
             Ok(Over::Ended(code)) => {
@@ -70,8 +71,8 @@ impl Agent {
         }
     }
 
-    /// Takes the app out of service, then ends it. Until it has ended, it still reaches others. A
-    /// second signal skips the wait, a third one kills the app.
+    /// Drains the app, then stops it. The app can use its upstreams until it has exited. A second
+    /// signal skips the drain, a third one kills the app.
     async fn end_app(&mut self, life: &mut Life<'_>, signals: &mut Signals) -> u8 {
         let (spec, serves) = (life.spec, life.serves);
         let Some(running) = &mut life.running else {
@@ -97,8 +98,8 @@ impl Agent {
         status.map_or(1, process::exit_code)
     }
 
-    /// Returns once no agent sends new clients to the app, and those have come that were on their
-    /// way.
+    /// Waits until no agent sends new clients to the app, then for `pause`, so that clients in
+    /// transit arrive.
     async fn drain(&self, pause: Duration) {
         let node = self.cluster.name().folded();
         let state = self.cluster.snapshot();

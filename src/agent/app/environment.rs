@@ -27,8 +27,8 @@ pub(super) fn variables(state: &State, prefixes: &[String]) -> BTreeMap<String, 
     variables
 }
 
-/// Waits until this agent has the keys below the prefixes. One with policies gets them once `keys`
-/// follows them. Returns an error if it may not have them.
+/// Waits until this agent holds the keys below the prefixes. An agent with policies receives the
+/// keys once `keys` subscribes to them. Returns an error if the agent may not hold the keys.
 pub(super) async fn arrived(
     cluster: &Cluster,
     keys: &mut Watch,

@@ -1,4 +1,4 @@
-//! The app from its first wait to its last step. The agent runs beside it.
+//! Supervises the app: waits for its dependencies, runs its steps, starts and restarts it.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -20,26 +20,28 @@ use super::{AppSpec, OnChange, SUBJECT, Step, needs};
 
 const NOT_STARTED: &str = "the command was not started";
 
-/// Why the app is over, or has to be.
+/// Why supervision of the app has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Over {
-    /// It has ended by itself, with this exit code.
+    /// The app has exited by itself, with this exit code.
     Ended(u8),
-    /// A signal or a request stops it.
+    /// A signal or a control request asks the app to stop.
     Told,
 }
 
+/// The supervisor of the app and its steps.
 pub(super) struct Life<'s> {
     pub(super) spec: &'s AppSpec,
     cluster: Cluster,
     core: TaskContext,
     files: watch::Receiver<u64>,
     relayed: Relayed,
-    /// The subscription to the keys of the variables, which an agent with policies has to follow.
+    /// The subscription to the keys behind the variables. It makes an agent with policies replicate
+    /// these keys.
     keys: Option<Watch>,
     /// The step or the command that runs now.
     pub(super) running: Option<Running>,
-    /// The command itself has been started, so it may have clients.
+    /// True once the app itself has been started, so that it may have clients.
     pub(super) serves: bool,
 }
 
@@ -57,8 +59,8 @@ impl<'s> Life<'s> {
         })
     }
 
-    /// Runs the app until it ends, or until it has to be ended. If this is cancelled, `running` may
-    /// still run.
+    /// Runs the app until it exits, or until it has to be stopped. If the future is cancelled, the
+    /// process in `running` may still be alive.
     pub(super) async fn run(&mut self) -> Result<Over> {
         let AppSpec { wait_for, wait_timeout, env, before, command, once, .. } = self.spec;
         if command.is_empty() && !once {
@@ -159,7 +161,7 @@ impl<'s> Life<'s> {
     }
 }
 
-/// Returns once a signal comes that ends the app. Others are lost on an app that does not run.
+/// Waits for the app's stop signal. Other signals are dropped, because the app is not running.
 async fn asked_to_stop(relayed: &mut Relayed, spec: &AppSpec) {
     while relayed.next().await != spec.ending.signal {}
 }

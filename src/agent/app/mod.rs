@@ -1,4 +1,5 @@
-//! The app beside the agent: started once it has what it needs, ended in order.
+//! The app that `remora run` supervises: started once its dependencies are ready, and stopped
+//! gracefully.
 
 mod changes;
 mod command;
@@ -18,17 +19,17 @@ pub use needs::Need;
 /// Entry on the status board.
 const SUBJECT: &str = "run";
 
-/// What to run beside the agent, and when.
+/// The app that runs beside the agent, with its start and stop settings.
 #[derive(Debug, Clone)]
 pub struct AppSpec {
     /// The program and its arguments. Empty: nothing is run.
     pub command: Vec<String>,
     /// Without a command, the agent stops once its files are written.
     pub once: bool,
-    /// The keys below these prefixes become environment variables. Of two equal names the one of
-    /// the later prefix counts.
+    /// The keys below these prefixes become environment variables. If two names are equal, the
+    /// later prefix wins.
     pub env: Vec<String>,
-    /// Of the agent's own variables, the command gets `PATH` alone.
+    /// True if the command inherits only `PATH` from the agent's environment.
     pub clean_env: bool,
     pub wait_for: Vec<Need>,
     /// How long the app may have to wait for its files and for `wait_for`.
@@ -43,11 +44,11 @@ pub struct AppSpec {
     pub after: Vec<Step>,
     /// Commands that run whenever a service changes, for as long as the agent runs.
     pub watch: Vec<ServiceWatch>,
-    /// The agent's own HTTP listener, for the commands that ask it.
+    /// The address of the agent's own HTTP listener, for commands that call its API.
     pub api: Option<String>,
 }
 
-/// What happens to the app when its files or variables have changed.
+/// The action when the app's files or variables have changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnChange {
     #[default]
@@ -56,11 +57,11 @@ pub enum OnChange {
     Signal(Signal),
 }
 
-/// How the app is ended.
+/// Settings for stopping the app.
 #[derive(Debug, Clone, Copy)]
 pub struct Ending {
-    /// How long the app still serves once all agents know that it ends: some clients remember its
-    /// address.
+    /// How long the app still serves after all agents know that it is draining. Some clients cache
+    /// its address.
     pub drain: Duration,
     pub signal: Signal,
     /// Signals go to all processes that the command has started.

@@ -1,4 +1,4 @@
-//! What the app waits for before it starts.
+//! Waits for the app's dependencies before it starts.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -12,11 +12,12 @@ use crate::model::{Folded, validate_service_name};
 use crate::net;
 use crate::replica::Topic;
 
-/// How long one attempt to connect may take, and the pause after it.
+/// Timeout of one attempt to connect.
 const CONNECT: Duration = Duration::from_secs(2);
+/// Delay between two attempts to connect.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// Something that has to be there first.
+/// A dependency that has to be available before the app starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
     /// A service with a healthy instance.
@@ -42,7 +43,8 @@ impl FromStr for Need {
     }
 }
 
-/// Waits until the agent is ready, and all needs are met. An error names what was missing.
+/// Waits until the agent is ready, and all dependencies are available. An error names the missing
+/// one.
 pub(super) async fn wait(
     core: &TaskContext,
     cluster: &Cluster,

@@ -1,12 +1,13 @@
-//! Signals that the agent hands on to the app.
+//! Signals that the agent forwards to the app.
 
 use anyhow::{Context as _, Result};
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The signals that mean nothing to the agent, and are for the app. SIGHUP is for both.
+/// The signals that are forwarded to the app. Of these, the agent itself handles only SIGHUP.
 const RELAYED: [Signal; 5] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::QUIT, Signal::WINCH];
 
+/// Listener for the signals that are forwarded to the app.
 pub(super) struct Relayed(Vec<(tokio::signal::unix::Signal, Signal)>);
 
 impl Relayed {

@@ -1,5 +1,5 @@
-//! Commands beside the app: before it, after it, and whenever a service changes. Those that need
-//! the cluster run below `remora lock` and `remora watch`, which ask this agent.
+//! Commands that run before the app, after it, and whenever a service changes. Commands that need
+//! the cluster are wrapped in `remora lock` or `remora watch`, which call this agent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use super::{AppSpec, ServiceWatch, Step};
 
 /// This program, even if its file has been replaced since.
 const SELF: &str = "/proc/self/exe";
+/// Minimum and maximum backoff before a watch command is restarted.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 impl Step {
@@ -31,7 +32,7 @@ fn below_remora(arguments: &[&str], command: &[String]) -> Vec<String> {
     own.into_iter().map(str::to_owned).chain(command.iter().cloned()).collect()
 }
 
-/// Runs the commands that follow services. Never returns.
+/// Runs the commands that watch services. Never returns.
 pub(super) async fn follow_services(spec: &AppSpec, gates: &ReadinessGates) {
     gates.wait(Gate::Synced).await;
     join_all(spec.watch.iter().map(|watch| follow(spec, watch))).await;

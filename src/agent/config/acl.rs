@@ -13,6 +13,7 @@ use super::load::ConfigError;
 use super::schema::{AclSection, File};
 use super::token::{TokenSource, read};
 
+/// The value of `acl.default_policy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DefaultSetting {
@@ -21,8 +22,8 @@ pub enum DefaultSetting {
     Allow,
 }
 
-/// Returns the command that enables ACLs in a cluster that this agent founds; none: they stay
-/// disabled.
+/// Returns the command that enables ACLs in a cluster that this agent bootstraps. Returns `None` if
+/// ACLs stay disabled.
 pub(super) fn enable_command(section: &AclSection) -> Option<AclCommand> {
     let default = match section.default_policy {
         DefaultSetting::Deny => DefaultPolicy::Deny,

@@ -1,4 +1,4 @@
-//! The shape of a health check under `services[].checks`.
+//! The schema of a health check under `services[].checks`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

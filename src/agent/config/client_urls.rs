@@ -1,4 +1,4 @@
-//! The client URLs that etcd's clients are told by default. Pure.
+//! The default client URLs that are advertised to etcd clients. Pure.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -43,8 +43,8 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<Vec<Definition>, Con
     consuls.map_err(|error| if is_closer(&own, &error) { own } else { error })
 }
 
-/// Returns whether the error of Remora's own form is the one to show. If a file is valid in neither
-/// form, the author meant the one in which all keys are known.
+/// Returns whether to report the error of Remora's own format. If a file is valid in neither
+/// format, the author meant the format in which all keys are known.
 fn is_closer(own: &ConfigError, consuls: &ConfigError) -> bool {
     let lacks_key = |error: &ConfigError| error.to_string().contains(UNKNOWN_KEY);
     !lacks_key(own) && lacks_key(consuls)

@@ -1,5 +1,5 @@
-//! The entries of `templates`, `files` and `reloads`: their shape, and what the files frontend
-//! makes of them.
+//! The config sections `templates`, `files` and `reloads`: their schema, and their conversion into
+//! the files frontend's config.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,9 +22,10 @@ use super::template_syntax::{self, TemplateEngine};
 use super::value_types::{Argv, Mode, Span, given};
 use super::whole_file;
 
-/// The beginning of the names of the locks behind `slots`.
+/// The name prefix of the locks that implement `slots`.
 const LOCKS: &str = "remora/reload/";
 
+/// An entry of `templates`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TemplateSection {
@@ -50,6 +51,7 @@ pub struct TemplateSection {
     pub wait: Option<WaitSection>,
 }
 
+/// The `wait` block: how long changes are debounced before a file is written.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WaitSection {
@@ -57,6 +59,7 @@ pub struct WaitSection {
     pub max: Span,
 }
 
+/// An entry of `files`: keys that are written to a directory or to one file.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FilesSection {
@@ -73,6 +76,7 @@ pub struct FilesSection {
     pub wait: Option<WaitSection>,
 }
 
+/// An entry of `reloads`, or an inline `reload` block: the action after a file has changed.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ReloadSection {
@@ -87,7 +91,7 @@ pub struct ReloadSection {
     pub rollback: bool,
 }
 
-/// The value of `reload`: a command, the name of an entry of `reloads`, or what such an entry has.
+/// The value of `reload`: a command, the name of an entry of `reloads`, or such an entry inline.
 #[derive(Debug, Clone)]
 pub enum ReloadSetting {
     Own(ReloadSection),
@@ -151,7 +155,7 @@ impl<'de> Deserialize<'de> for AccountSetting {
     }
 }
 
-/// `50%`
+/// A percentage such as `50%`.
 #[derive(Debug, Clone, Copy)]
 pub struct Percent(u8);
 
@@ -302,7 +306,7 @@ fn reload(
     }
 }
 
-/// Checks what runs after a change. `name` is that of an entry of `reloads`.
+/// Validates a reload action. `name` is set for an entry of `reloads`.
 fn reload_spec(
     key: &str,
     name: Option<&str>,

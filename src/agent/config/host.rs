@@ -10,8 +10,8 @@ use crate::model::{CheckKind, Target};
 use super::load::ConfigError;
 use super::resolve::Resolved;
 
-/// Reports what is missing, for `check-config`. An agent starts all the same, because a program may
-/// be installed later.
+/// Reports missing programs and unusable paths, for `check-config`. An agent starts regardless,
+/// because a program may be installed later.
 pub fn check_host(config: &Resolved) -> Result<(), ConfigError> {
     let templates = config.files.templates.iter().enumerate();
     for (i, template) in templates {

@@ -13,9 +13,11 @@ use super::definitions::services_in;
 use super::schema::File;
 use super::yaml_error::explain;
 
-/// Far more than any real config has. It keeps a wrong path from filling the memory.
+/// Maximum size of a config file, far more than any real one has. It keeps a wrong path from
+/// filling the memory.
 const LARGEST: u64 = 4 * 1024 * 1024;
 
+/// Why a config cannot be loaded or resolved.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("{}: cannot read the config: {source}", file.display())]

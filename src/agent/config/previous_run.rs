@@ -1,4 +1,4 @@
-//! What the data directory says about the previous run.
+//! Reads the agent's identity from the previous run in the data directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use crate::model::{NodeName, Role};
 use crate::net;
 use crate::raft::RealDisk;
 
+/// The identity that a previous run left in the data directory.
 pub(super) struct PreviousRun {
     files: DataDir,
     identity: Identity,

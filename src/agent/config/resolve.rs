@@ -69,22 +69,24 @@ pub struct Resolved {
     pub dns: dns::Config,
     pub proxy: proxy::Config,
     pub files: files::Config,
-    /// Where spans go; none: nothing is traced.
+    /// The trace export. `None` if tracing is off.
     pub traces: Option<TracesConfig>,
     pub app: Option<AppSpec>,
 }
 
+/// The resolved config of the HTTP listeners.
 #[derive(Debug)]
 pub struct HttpConfig {
     pub listen: Vec<HttpListen>,
     /// Set if any of `listen` uses TLS.
     pub tls: Option<TlsFiles>,
     pub hosts: Vec<String>,
-    /// Whether to serve the operator's page.
+    /// True if the web UI is served.
     pub ui: bool,
     pub audit_log: Option<PathBuf>,
 }
 
+/// Merges the flags into the config file's settings, fills in defaults, and validates the result.
 pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     if !flags.http.is_empty() {
         file.http.listen = Some(flags.http.clone());
@@ -164,7 +166,7 @@ fn session_ttl_min(file: &File) -> Result<Duration, ConfigError> {
     Ok(least)
 }
 
-/// Returns the initial settings of a cluster that this agent founds.
+/// Returns the initial settings of a cluster that this agent bootstraps.
 fn settings(file: &File) -> Result<Settings, ConfigError> {
     let default = Settings::default();
     let voters = file.cluster.voters.unwrap_or(default.voters);
@@ -273,7 +275,8 @@ fn members(
     let section = &file.cluster;
     let join = if flags.join.is_empty() { &section.join } else { &flags.join };
     join_names(join)?;
-    // A founder names no agent to join. It is not alone once other agents have joined it.
+    // The agent that bootstraps a cluster names no agent to join. It is not alone once others have
+    // joined.
     let alone = join.is_empty() && !previous.is_some_and(PreviousRun::has_peers);
     let (bind, advertise) = peer(section, flags, join, alone, net::default_route_ip)?;
     let data_dir = flags.data_dir.clone().or(file.data_dir.clone());

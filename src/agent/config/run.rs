@@ -13,7 +13,7 @@ use super::load::ConfigError;
 use super::value_types::{Argv, HttpListen, Span, given, texts};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Together they fit into the 10 s that `docker stop` gives.
+/// Default of `run.drain`. With `GRACE`, it fits into the 10 s that `docker stop` allows.
 const DRAIN: Duration = Duration::from_secs(1);
 const GRACE: Duration = Duration::from_secs(8);
 
@@ -43,6 +43,7 @@ pub struct RunSection {
     pub watch: Vec<WatchSection>,
 }
 
+/// An entry of `run.before` or `run.after`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StepSection {
@@ -50,6 +51,7 @@ pub struct StepSection {
     pub lock: Option<String>,
 }
 
+/// An entry of `run.watch`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WatchSection {
@@ -85,7 +87,7 @@ impl<'de> Deserialize<'de> for ChangeAction {
 }
 
 impl RunSection {
-    /// Replaces what `flags` sets.
+    /// Overrides the settings that `flags` sets.
     fn overridden_by(self, flags: RunSection) -> RunSection {
         let list = |flags: Vec<String>, file| if flags.is_empty() { file } else { flags };
         let steps = |flags: Vec<StepSection>, file| if flags.is_empty() { file } else { flags };
@@ -109,7 +111,7 @@ impl RunSection {
     }
 }
 
-/// Returns what to run beside the agent; none if neither the file nor the flags say anything of it.
+/// Returns the spec of the app. Returns `None` if neither the file nor the flags configure one.
 pub(super) fn app(
     file: Option<RunSection>,
     flags: Option<RunSection>,

@@ -1,4 +1,4 @@
-//! The shape of `remora.yaml`. Every key is optional; unknown keys are errors.
+//! The schema of `remora.yaml`. Every key is optional; unknown keys are errors.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,11 +19,12 @@ use super::value_types::{
     Advertise, HttpListen, Listen, NodeId, Period, Size, Span, Volume, given, texts,
 };
 
+/// The contents of the config file, before flags and defaults are applied.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct File {
     pub node: Option<NodeName>,
-    /// The node's UUID, for who keeps it over new disks.
+    /// A fixed UUID for the node, so that it stays the same when the disk is replaced.
     pub node_id: Option<NodeId>,
     pub data_dir: Option<PathBuf>,
     pub datacenter: Option<String>,
@@ -48,9 +49,9 @@ pub struct File {
     pub traces: Option<TracesSection>,
     #[serde(deserialize_with = "given")]
     pub services: Vec<Service>,
-    /// A directory of files that define more of them, as Consul has it.
+    /// A directory of files that define more services, as in Consul.
     pub service_dir: Option<PathBuf>,
-    /// Consul's name for it is taken, too.
+    /// True if checks may run programs. Consul's name for the key is accepted too.
     #[serde(alias = "enable_script_checks", deserialize_with = "given")]
     pub exec_checks: bool,
     #[serde(deserialize_with = "given")]
@@ -66,7 +67,7 @@ pub struct File {
 }
 
 impl File {
-    /// Every path that it names, with its key.
+    /// Returns every path in the config, with its key.
     pub(super) fn paths(&mut self) -> Vec<(&'static str, &mut PathBuf)> {
         let http = self.http.tls.iter_mut().flat_map(|tls| {
             let ca = tls.client_ca.as_mut().map(|path| ("http.tls.client_ca", path));
@@ -117,6 +118,7 @@ impl File {
     }
 }
 
+/// The value of `role`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleSetting {
@@ -137,6 +139,7 @@ impl RoleSetting {
     }
 }
 
+/// The `cluster` section.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterSection {
@@ -154,6 +157,7 @@ pub struct ClusterSection {
     pub certificate_ttl: Option<Period>,
 }
 
+/// The `limits` section.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsSection {
@@ -165,6 +169,7 @@ pub struct LimitsSection {
     pub history: Option<Period>,
 }
 
+/// The `sessions` section.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SessionsSection {
@@ -172,6 +177,7 @@ pub struct SessionsSection {
     pub ttl_min: Option<Period>,
 }
 
+/// The `acl` section.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AclSection {
@@ -182,6 +188,7 @@ pub struct AclSection {
     pub token_file: Option<PathBuf>,
 }
 
+/// The `http` section.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpSection {
@@ -192,10 +199,10 @@ pub struct HttpSection {
     #[serde(deserialize_with = "texts")]
     pub hosts: Vec<String>,
     pub tls: Option<TlsSection>,
-    /// Beginnings of paths of Consul's API that are not answered here.
+    /// Path prefixes of Consul's API that this agent blocks.
     #[serde(deserialize_with = "texts")]
     pub block: Vec<String>,
-    /// Serves the operator's page.
+    /// True if the web UI is served.
     pub ui: Option<bool>,
     /// Where each request is recorded; `-` is standard output.
     pub audit_log: Option<PathBuf>,
@@ -203,6 +210,7 @@ pub struct HttpSection {
     pub insecure: bool,
 }
 
+/// The `http.tls` section.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsSection {
@@ -212,6 +220,7 @@ pub struct TlsSection {
     pub client_crl: Option<PathBuf>,
 }
 
+/// The `dns` section.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct DnsSection {
@@ -235,6 +244,7 @@ pub struct DnsSection {
     pub insecure: bool,
 }
 
+/// The `dns.soa` section.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SoaSection {
@@ -248,17 +258,18 @@ pub struct SoaSection {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged, expecting = "expected `system`, `off`, or a list of servers")]
 pub enum ForwardSetting {
-    /// What YAML makes of a bare `off`.
+    /// A bare `off`, which YAML parses as a boolean.
     Switch(bool),
     Word(String),
     Servers(Vec<String>),
 }
 
+/// The `dns.ttl` section.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TtlSection {
     pub node: Option<Span>,
-    /// By name, by `prefix*` or `*`.
+    /// TTLs by service name, by `prefix*` or for `*`.
     #[serde(deserialize_with = "given")]
     pub services: BTreeMap<String, Span>,
 }

@@ -1,4 +1,4 @@
-//! The shape of a service under `services:` and in files of `remora register -f`.
+//! The schema of a service under `services:` and in files of `remora register -f`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -7,6 +7,7 @@ use crate::render::{Delimiters, Engine, Syntax};
 use super::file_output::TemplateSection;
 use super::load::ConfigError;
 
+/// The value of a template's `engine`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TemplateEngine {
@@ -15,7 +16,7 @@ pub enum TemplateEngine {
     Confd,
 }
 
-/// `key` names the template in errors.
+/// Returns a template's engine and delimiters. `key` names the template in errors.
 pub(super) fn resolve(key: &str, section: &TemplateSection) -> Result<Syntax, ConfigError> {
     let fail = |name: &str, message: &str| {
         Err(ConfigError::setting(format!("{key}.{name}"), message.to_owned()))

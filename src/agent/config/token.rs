@@ -14,7 +14,8 @@ use super::load::ConfigError;
 
 /// The environment variable that holds the token itself.
 const VARIABLE: &str = "REMORA_JOIN_TOKEN";
-/// Far more than any token has. It keeps a wrong path from filling the memory.
+/// Maximum size of a token file, far more than any token needs. It keeps a wrong path from filling
+/// the memory.
 const LARGEST: usize = 4096;
 const JOIN: &str = "join token";
 /// Means standard input in place of a path.

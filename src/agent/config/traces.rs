@@ -6,9 +6,10 @@ use serde::{Deserialize, Deserializer, de};
 
 use crate::agent::trace_exporter::TracesConfig;
 
-/// The path at which collectors take traces over HTTP.
+/// The standard path for traces in OTLP over HTTP.
 const PATH: &str = "/v1/traces";
 
+/// The `traces` section.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TracesSection {
@@ -23,7 +24,7 @@ impl TracesSection {
     }
 }
 
-/// The URL of a collector. Without a path it has the usual one.
+/// The URL of a collector. A URL without a path gets the standard path.
 #[derive(Debug, Clone, PartialEq)]
 struct Endpoint(String);
 

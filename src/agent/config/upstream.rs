@@ -1,4 +1,4 @@
-//! The entries of `upstreams`: their shape, and what the balancer makes of them.
+//! The config section `upstreams`: its schema, and its conversion into the proxy's config.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,9 +14,10 @@ use super::load::ConfigError;
 use super::resolve::check_exposure;
 use super::value_types::{HttpListen, Period, Span, given};
 
-/// How long a client of UDP keeps its instance without a datagram.
+/// Default idle timeout of a UDP session, during which a client keeps its instance.
 const UDP_IDLE: Duration = Duration::from_secs(60);
 
+/// An entry of `upstreams`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UpstreamSection {
@@ -49,6 +50,7 @@ pub struct UpstreamSection {
     pub insecure: bool,
 }
 
+/// The value of an upstream's `protocol`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProtocolSetting {
@@ -58,6 +60,7 @@ pub enum ProtocolSetting {
     Udp,
 }
 
+/// The value of an upstream's `balance`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BalanceSetting {

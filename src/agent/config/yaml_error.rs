@@ -1,10 +1,10 @@
-//! Turns errors of the YAML parser into words for the author of the file.
+//! Translates errors of the YAML parser into messages for the author of the file.
 
 use serde_saphyr::Error;
 
 use crate::consul::UNKNOWN_KEY;
 
-/// Returns what is wrong. `text` is the whole file.
+/// Returns the message for a parser error. `text` is the whole file.
 pub(super) fn explain(error: &Error, text: &str) -> String {
     let line =
         error.location().and_then(|at| text.lines().nth(usize::try_from(at.line()).ok()? - 1));

@@ -1,4 +1,4 @@
-//! The change feed: what a follower gets after its position.
+//! Tests of the change feed and the backlog.
 
 use crate::model::{Applied, Role, TokenId, limits};
 use crate::replica::{Backlog, Fetch};

@@ -1,4 +1,4 @@
-//! Which topics a change wakes.
+//! Tests of the subscriptions that each change wakes.
 
 use std::sync::Arc;
 
