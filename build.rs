@@ -1,15 +1,16 @@
-//! Hands the linker the order of functions for the profile `dist`, where `scripts/order-functions`
-//! has written one.
+//! Build script. Passes the function order from `scripts/order-functions` to the linker, if the
+//! file exists and the profile is `dist`.
 
 use std::env;
 use std::path::Path;
 
 fn main() {
     let is = |name, value| env::var(name).is_ok_and(|found| found == value);
-    // Where rustc links with LLVM's linker.
+    // Only on this target does rustc link with LLVM's linker.
     let linux = is("CARGO_CFG_TARGET_OS", "linux") && is("CARGO_CFG_TARGET_ENV", "gnu");
     let linked_by_llvm = linux && is("CARGO_CFG_TARGET_ARCH", "x86_64");
-    // PROFILE says `release` for all that inherit it: target/…/dist/build/remora-…/out says more.
+    // PROFILE is `release` for every profile that inherits from it. The path in OUT_DIR has the
+    // real name: target/…/dist/build/remora-…/out.
     let out = env::var("OUT_DIR").unwrap_or_default();
     let profile = Path::new(&out).ancestors().nth(3).and_then(Path::file_name);
     let order = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/order.ld");
@@ -17,7 +18,7 @@ fn main() {
         println!("cargo::rerun-if-changed={}", order.display());
         println!("cargo::rustc-link-arg-bins=-T{}", order.display());
     } else {
-        // A file that is not there would have everything built again each time.
+        // Naming a missing file here would make cargo rebuild everything each time.
         println!("cargo::rerun-if-changed=build.rs");
     }
 }

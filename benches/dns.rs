@@ -93,7 +93,7 @@ fn grown(
         let state = filled(Size { services: 1, instances, nodes: instances }, weight)?;
         let mut querier = Querier::new(&state, 1, qtype)?;
         let first = querier.measure(UDP, 1);
-        // Creates what a cached answer needs only once.
+        // Warms up: a cached answer makes some allocations only once.
         querier.measure(Channel::Tcp, 1);
         let (udp, tcp) = (querier.measure(UDP, TIMES), querier.measure(Channel::Tcp, TIMES));
         let shown = [first.nanos, udp.nanos, tcp.nanos];

@@ -1,4 +1,4 @@
-"""Agents, etcd servers and a Consul that the benches start on loopback, ask, measure and stop."""
+"""Starts, queries, measures and stops agents, etcd and Consul on loopback, for the benchmarks."""
 
 import http.client
 import json
@@ -15,19 +15,19 @@ TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def need(program, package):
-    """Has Debian's package installed where the program is missing."""
+    """Installs the Debian package if the program is missing."""
     script = f". scripts/need; need {program} {package}"
     subprocess.run(["bash", "-euo", "pipefail", "-c", script], cwd=ROOT, check=True)
 
 
 def built():
-    """Where a build of the profile `dist` puts the program."""
+    """Returns the path of the program in a build of the profile `dist`."""
     host = subprocess.run(["rustc", "--print", "host-tuple"], check=True, capture_output=True, text=True)
     return f"{ROOT}/target/{host.stdout.strip()}/dist/remora"
 
 
 def binary():
-    """The program to measure: $REMORA, else the build that is released."""
+    """Returns the program to measure: $REMORA, or else a new build of the profile `dist`."""
     if os.environ.get("REMORA"):
         program = os.path.abspath(os.environ["REMORA"])
     else:
@@ -39,7 +39,7 @@ def binary():
 
 
 def bench(name):
-    """The command that runs benches/NAME.rs: the program in the variable NAME, else a build of it."""
+    """Returns the command that runs benches/NAME.rs: the program in $NAME, or else a new build."""
     if program := os.environ.get(name.upper()):
         return [os.path.abspath(program)]
     build = ["cargo", "bench", "--locked", "--no-run", "--message-format", "json", "--bench", name]
@@ -48,13 +48,13 @@ def bench(name):
 
 
 def peers():
-    """Where etcd and Consul are."""
+    """Fetches etcd and Consul, and returns their directory."""
     subprocess.run([f"{ROOT}/scripts/peers", f"{ROOT}/target/peers"], check=True)
     return f"{ROOT}/target/peers"
 
 
 def ask(ip, method, path, body=None, port=8500, timeout=5, token=None):
-    """One request on a connection of its own: status and body."""
+    """Sends one request on a new connection. Returns status and body."""
     connection = http.client.HTTPConnection(ip, port, timeout=timeout)
     try:
         connection.request(method, path, body, {"X-Consul-Token": token} if token else {})
@@ -65,7 +65,7 @@ def ask(ip, method, path, body=None, port=8500, timeout=5, token=None):
 
 
 def await_(what, check, patience=60):
-    """Tries until `check` gives something true; the last complaint otherwise."""
+    """Retries `check` until it returns a true value. Exits with the last error after the timeout."""
     until = time.monotonic() + patience
     complaint = None
     while time.monotonic() < until:
@@ -79,7 +79,7 @@ def await_(what, check, patience=60):
 
 
 def percentile(values, part):
-    """Of sorted or unsorted values, by nearest rank."""
+    """Returns a percentile by nearest rank. The values need not be sorted."""
     values = sorted(values)
     return values[min(len(values) - 1, int(part * len(values)))]
 
@@ -106,20 +106,20 @@ class Server:
         self.process.wait()
 
     def cpu(self):
-        """Seconds of processor time so far."""
+        """Returns the CPU time so far, in seconds."""
         with open(f"/proc/{self.pid}/stat", encoding="ascii") as stat:
             fields = stat.read().rsplit(")", 1)[1].split()
         return (int(fields[11]) + int(fields[12])) / TICKS
 
     def memory(self):
-        """Resident and anonymous megabytes."""
+        """Returns the resident and the anonymous memory, in megabytes."""
         with open(f"/proc/{self.pid}/status", encoding="ascii") as status:
             kb = {line.split(":")[0]: line.split()[1] for line in status if line.startswith(("VmRSS", "RssAnon"))}
         return int(kb["VmRSS"]) / 1024, int(kb["RssAnon"]) / 1024
 
 
 class Fleet:
-    """Everything that one bench starts; all of it ends with it."""
+    """The processes of one benchmark. They are killed at the end of the `with` block."""
 
     def __init__(self, network, remora=None):
         self.network = network
@@ -143,7 +143,7 @@ class Fleet:
         return f"127.{self.network}.{high}.{low + 1}"
 
     def agent(self, number, server, join=(), extra="", dns=False):
-        """An agent of the cluster, started; `join` holds numbers of others."""
+        """Starts an agent. `join` holds the numbers of the agents that it joins."""
         ip, name = self.ip(number), f"agent-{number}"
         config = f"{self.dir}/{name}.yaml"
         keeping = f"data_dir: {self.dir}/{name}\nrole: server" if server else "role: edge"
@@ -164,7 +164,7 @@ class Fleet:
         return server
 
     def cluster(self, count):
-        """Servers that all vote; the first founded it."""
+        """Starts servers, and waits until all are voters. The first one bootstraps the cluster."""
         servers = [self.agent(0, True)]
         await_("the first server", lambda: ready(servers[0]))
         servers += [self.agent(i, True, [0]) for i in range(1, count)]
@@ -173,7 +173,7 @@ class Fleet:
         return servers
 
     def etcd(self, count):
-        """An etcd cluster of the same size, on the same disk."""
+        """Starts an etcd cluster, with its data on the same disk as the agents'."""
         program = f"{peers()}/etcd"
         ips = [f"127.{self.network}.100.{i + 1}" for i in range(count)]
         members = ",".join(f"e{i}=http://{ip}:2380" for i, ip in enumerate(ips))
@@ -192,7 +192,7 @@ class Fleet:
 
 
     def consul(self):
-        """A Consul server by itself, that takes as many connections as it is offered."""
+        """Starts a single Consul server with the highest possible connection limit."""
         program, ip = f"{peers()}/consul", f"127.{self.network}.101.1"
         # Consul does not start if this exceeds the limit on open files.
         most = resource.getrlimit(resource.RLIMIT_NOFILE)[1] - 100

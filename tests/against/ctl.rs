@@ -1,4 +1,5 @@
-//! etcdctl's commands, row by row on a real etcd and on an agent: equal words and exit codes.
+//! Runs tables of etcdctl commands against a real etcd and an agent, and compares output and exit
+//! codes.
 //!
 //! The tables are in `ctl/`. A row is a mark and etcdctl's arguments, split as in a shell:
 //!

@@ -1,4 +1,4 @@
-//! A real etcd process beside the agents.
+//! A real etcd process to compare agents with.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -10,6 +10,7 @@ use crate::harness::{Agent, Client, Place, Process, eventually};
 
 const START: Duration = Duration::from_secs(20);
 
+/// A running etcd, which is killed when this is dropped.
 pub struct Etcd {
     child: Process,
     dir: TempDir,

@@ -1,5 +1,5 @@
-//! What random scripts do not reach: long keys and values, full transactions, wide ranges, many
-//! watches on one stream, clients that stop asking, calls that are not there.
+//! Cases that random scripts do not reach: long keys and values, full transactions, wide ranges,
+//! many watches on one stream, half-closed streams, unknown methods.
 
 use bytes::Bytes;
 use futures::StreamExt as _;

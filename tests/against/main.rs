@@ -1,4 +1,5 @@
-//! Remora beside a real etcd: the same random scripts on both, and equal answers.
+//! Differential tests: run the same random scripts against Remora and a real etcd, and compare the
+//! responses.
 //!
 //! `AGAINST_SEED=n` runs a single script, `AGAINST_SCRIPTS=n` this many, starting at
 //! `AGAINST_FIRST`. Each pair of servers stops after `AGAINST_MOST` differences. `AGAINST_ETCD` is

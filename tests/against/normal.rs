@@ -1,5 +1,5 @@
-//! Answers without what may differ between any two servers: ids, terms, and where their history
-//! begins.
+//! Normalizes the parts of responses that differ between any two servers: ids, terms, and the first
+//! revision.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +14,7 @@ const ELAPSED_MAX: i64 = 20;
 /// Lengths of the hexadecimal form of a lease id that the server chose.
 const HEX: std::ops::RangeInclusive<usize> = 11..=16;
 
+/// Normalizes the responses of one server to one script.
 #[derive(Debug, Default)]
 pub struct Normal {
     /// The server's revision at which the script begins.

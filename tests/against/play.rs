@@ -1,4 +1,4 @@
-//! Plays a script on one server and writes down what it answers.
+//! Runs a script against one server and records the responses.
 
 mod queues;
 mod watches;

@@ -1,4 +1,4 @@
-//! What an etcd of another version than the one that Remora follows answers otherwise, and why.
+//! Known differences between etcd 3.5.30 and other versions of etcd, with their reasons.
 //!
 //! Remora follows 3.5.30, whose answers are recorded. A rule changes exactly one kind of answer of
 //! another version into that of 3.5.30.
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::script::{Script, Step};
 use crate::wire::Protocol;
 
+/// One known difference.
 pub struct Rule {
     pub id: &'static str,
     pub reason: &'static str,
@@ -76,6 +77,7 @@ fn refuse_expired(protocol: Protocol, step: &Step, answer: &mut Value, held: boo
     gone
 }
 
+/// The rules for one version of etcd, and how often each has applied.
 pub struct Rules {
     rules: Vec<&'static Rule>,
     hits: BTreeMap<&'static str, usize>,

@@ -1,4 +1,4 @@
-//! What a script asks, step by step, in numbers that hold for it alone.
+//! The steps of a script. Revisions and lease ids are relative to the script, not to a server.
 
 use std::fmt;
 
@@ -22,6 +22,7 @@ const SERVER_LEASE_MAX: i64 = 909;
 /// In a leader's key, stands for the revision that its campaign returned.
 pub const ANSWERED_REVISION: i64 = 1;
 
+/// A sequence of requests that was generated from a seed.
 #[derive(Debug, Clone)]
 pub struct Script {
     pub seed: u64,
@@ -29,6 +30,7 @@ pub struct Script {
     pub steps: Vec<Step>,
 }
 
+/// One request of a script, or a wait for responses.
 #[derive(Debug, Clone)]
 pub enum Step {
     Range(RangeRequest),
@@ -71,6 +73,7 @@ pub enum Step {
     Observed,
 }
 
+/// A request that joins the queue of a lock or an election.
 #[derive(Debug, Clone)]
 pub enum AcquireRequest {
     Lock(LockRequest),

@@ -1,4 +1,4 @@
-//! A server as its clients see it: etcd's own messages over gRPC or through the JSON gateway.
+//! A client of etcd's API, over gRPC or through the JSON gateway.
 
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use tonic_prost::ProstCodec;
 /// Maximum size of a response that the client accepts.
 const MESSAGE: usize = 256 * 1024 * 1024;
 
+/// The transport of a call: gRPC or the JSON gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     Grpc,
@@ -55,6 +56,7 @@ pub const RESIGN: Call = Call("/v3electionpb.Election/Resign", "/v3/election/res
 /// A message, or an error as `{"code", "message"}`, to which JSON adds the HTTP status.
 pub type Answer<A = Value> = Result<A, Value>;
 
+/// HTTP clients for one server, which is an etcd or an agent.
 #[derive(Clone)]
 pub struct Server {
     pub origin: Uri,

@@ -1,4 +1,4 @@
-//! Sends requests to agents, and tells whether a failed one may have been applied.
+//! An HTTP client that reports whether a failed request may have been applied.
 
 use std::time::Duration;
 
@@ -16,10 +16,12 @@ use serde_json::Value;
 /// agent without a leader responds; one with a long timeout gets the agent's error.
 const TIMEOUTS: std::ops::Range<u64> = 200..3000;
 
+/// A connection pool for all agents. It never retries a request.
 pub struct HttpClient {
     client: Client<HttpConnector, Full<Bytes>>,
 }
 
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub status: StatusCode,

@@ -1,4 +1,4 @@
-//! What each kind of client does, over etcd's and Consul's APIs.
+//! The request loops of the clients that use etcd's JSON gateway and Consul's KV API.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The agents of a run: one cluster, and whether it is healthy.
+//! The cluster under test, and the check that it is healthy.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -19,9 +19,11 @@ const NAMES: [&str; 5] = ["server-1", "server-2", "server-3", "edge", "sidecar"]
 pub const SERVERS: usize = 3;
 /// An edge that has policies, and so passes requests about keys on to a server.
 const SIDECAR: usize = NAMES.len() - 1;
-/// It allows to read every key. The sidecar still holds none, because nothing on it reads any.
+/// The sidecar's policy, which may read every key. The sidecar still holds no key, because nothing
+/// on it reads any.
 const POLICY: &str = "builtin/global-read-only";
 
+/// The agents of a run, and their network.
 pub struct Cluster {
     pub network: Network,
     pub nodes: Vec<Node>,

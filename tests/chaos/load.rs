@@ -37,6 +37,7 @@ pub struct Shared {
     gap: Mutex<(Instant, Duration)>,
 }
 
+/// The running clients and watchers, with their runtime.
 pub struct Load {
     pub shared: Arc<Shared>,
     runtime: Runtime,

@@ -1,4 +1,5 @@
-//! The test network: a bridge, a namespace per agent, host names that move, links that are cut.
+//! The test network: a bridge and one namespace per agent. Hosts can change their addresses, and
+//! links can be cut.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -31,6 +32,7 @@ pub struct Host {
     pub namespace: PathBuf,
 }
 
+/// All hosts on the bridge.
 pub struct Network {
     pub hosts: Vec<Host>,
     /// The file that is mounted over `/etc/hosts`.

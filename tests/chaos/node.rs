@@ -18,6 +18,7 @@ const PEERS: u16 = 8300;
 /// Size of the small disk. It holds the log up to the next snapshot, and some snapshots.
 const DISK: &str = "size=256m";
 
+/// The configured role of an agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Server,
@@ -40,6 +41,7 @@ impl Tokens {
     }
 }
 
+/// One agent, with its directory and its process while it runs.
 pub struct Node {
     pub name: String,
     role: Role,

@@ -1,4 +1,4 @@
-//! A stage of its own for one run: network, mounts and processes that vanish with it.
+//! A sandbox for one run: network, mounts and processes that are removed when the run ends.
 //!
 //! The test runs itself again inside new namespaces. Everything that it creates there (bridges,
 //! mounts, agents, tracers) ends with the first process inside, even after a crash. Only a

@@ -1,4 +1,4 @@
-//! The clients of a run: how many of each kind, what they must have seen, and when they stop.
+//! The workloads: which clients run, how they stop, and the minimum of operations for a valid run.
 
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ const WATCHERS: [(&str, usize, Protocol); 2] =
 const DELETION_WATCHERS: usize = 5;
 const CLOSING: Duration = Duration::from_secs(20);
 
+/// The set of clients that runs during the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Workload {
     /// Unary requests to etcd's gateway and Consul's KV store.

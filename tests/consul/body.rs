@@ -1,4 +1,5 @@
-//! Bodies that the transcripts only name, and answers that they abridge.
+//! Expands the transcripts' placeholders for request bodies, and truncates response bodies as the
+//! transcripts do.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};

@@ -1,4 +1,5 @@
-//! What the recorder worked out from answers that it did not write down, worked out again.
+//! Recomputes facts: values that the recorder derived from responses that are not in the
+//! transcripts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,13 +16,14 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// work as well.
 const ALLOWED: Duration = Duration::from_millis(700);
 
-/// Whether the last `until` of the set-up succeeded, and how long it took.
+/// Result and duration of the set-up's last `until`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WaitResult {
     pub succeeded: bool,
     pub took: Duration,
 }
 
+/// Computes the fact `name` of a block for this run, in the transcript's form.
 pub fn derive_fact(player: &mut Player, block: &Block, raw: Option<&Raw>, name: &str) -> String {
     let seconds = player.waited.took.as_secs_f64();
     if let Some(rest) = name.strip_prefix("wait=") {

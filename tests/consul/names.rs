@@ -19,6 +19,7 @@ static HASH: LazyLock<Regex> =
 /// Replaces an id that has no counterpart on the other side yet.
 const NEW: &str = "<new id>";
 
+/// Recorded ids with their counterparts in this run, in both directions.
 #[derive(Debug, Default)]
 pub struct Names {
     ours: HashMap<String, String>,

@@ -1,5 +1,5 @@
-//! What Remora answers differently on purpose: the files of `rules/`, and how they change what is
-//! expected.
+//! Intended differences from Consul. Loads the files in `rules/`, and applies them to the recorded
+//! answers.
 
 use std::fs;
 use std::path::Path;
@@ -17,6 +17,7 @@ pub const DOCUMENT: Document = Document {
     test: "consul",
 };
 
+/// All rules for Consul's transcripts.
 pub type Rules = record::Rules<Change>;
 
 /// A change of the recorded answer.

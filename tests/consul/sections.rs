@@ -1,4 +1,5 @@
-//! The sections of a DNS answer: other records in them, how many they are, and as many as fit.
+//! Edits the sections of an expected DNS answer: replaces records, counts them, and truncates the
+//! answer to a size.
 
 use super::transcript::{Answer, Block};
 

@@ -1,4 +1,4 @@
-//! What the recorder did beside its blocks: `setup/TOPIC.txt`.
+//! Parses `setup/TOPIC.txt`: the recorder's actions that are not in the transcript's blocks.
 //!
 //! `before N`, `during N` and `after N` say when the lines below them run, relative to the topic's
 //! block N. `during` means while its request waits. A line is one of:
@@ -20,6 +20,7 @@ use std::path::Path;
 
 use regex::{Captures, Regex};
 
+/// One line of a set-up file.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     Request(SetupRequest),
@@ -28,6 +29,7 @@ pub enum Action {
     Kill(String),
 }
 
+/// A request of the set-up. Its response is not compared.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SetupRequest {
     pub agent: Option<String>,

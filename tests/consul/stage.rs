@@ -39,6 +39,7 @@ struct Process {
     child: Option<Child>,
 }
 
+/// The running agents of one profile, which share a loopback address.
 pub struct Stage {
     pub ip: Place,
     dir: TempDir,

@@ -20,6 +20,7 @@ pub struct Block {
     pub answer: Answer,
 }
 
+/// An HTTP response or a DNS answer, in the transcript's form.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Answer {
     /// `200 OK`, or the code and the flags of a DNS answer.

@@ -15,7 +15,9 @@ pub use leases::Lease;
 pub use locks::Hold;
 pub use watches::{Event, Watch};
 
+/// A time in microseconds.
 pub type Micros = u64;
+/// A revision of the key-value store.
 pub type Revision = u64;
 
 /// An operation that a client requested.
@@ -66,6 +68,7 @@ pub enum End {
     Unknown,
 }
 
+/// A finished request of a client, with its times and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
     /// The name of the client, for the report.

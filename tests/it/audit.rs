@@ -1,4 +1,4 @@
-//! The audit log: who asked for what, and whether it was allowed.
+//! The audit log: the caller and the target of each request, and whether it was allowed.
 
 use std::fs;
 use std::path::Path;

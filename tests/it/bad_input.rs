@@ -1,4 +1,4 @@
-//! Bad configs, bad requests and garbage: a clear error each, nothing lost, nothing crashed.
+//! Bad configs, bad requests and garbage: each gets a clear error, without data loss or a crash.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -11,8 +11,7 @@ use crate::harness::{Agent, AgentSpec, App, Calls, Client, Nginx, Process, event
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// Registers an instance of `web` that no check looks after, so that only its requests show how it
-/// is.
+/// Registers an instance without a health check, so that only failed requests can reveal its state.
 fn register(agent: &Agent, service: &str, id: &str, port: u16) {
     let ip = agent.spec.place.0;
     let body = format!(
@@ -101,7 +100,7 @@ fn no_call_is_lost_while_instances_and_the_agent_are_replaced() {
     let answer = agent.client().put("/v1/agent/service/deregister/old", "").unwrap();
     assert_eq!(answer.status, 200, "{}", answer.text());
     wait_for_instances(&agent, 1);
-    // An app ends once it has answered what it was asked.
+    // An app ends once it has answered its requests in flight.
     std::thread::sleep(Duration::from_secs(1));
     old.kill();
     happened("the old instance has ended");
@@ -137,7 +136,7 @@ fn a_lost_cluster_changes_nothing_for_calls() {
     wait_for_instances(&edge, 1);
     let calls = Calls::start(&format!("http://{ip}:9001/who"), 4);
     server.kill();
-    // Longer than the time after which the cluster takes an agent for dead.
+    // Longer than the heartbeat TTL, after which the cluster considers an agent dead.
     std::thread::sleep(Duration::from_secs(4));
     let (answered, failed) = calls.stop();
     assert!(answered > 100 && failed.is_empty(), "{answered}, {failed:?}");
@@ -168,7 +167,7 @@ fn grpc_of_real_clients_and_servers_is_balanced_by_the_call() {
     );
     let agent = Agent::start(agent.with(&yaml));
     let dir = tempfile::tempdir_in(Agent::memory()).unwrap();
-    // Two etcds that know nothing of each other, so that each call shows who has answered.
+    // Two independent etcd servers, so that each response shows which one sent it.
     let _servers = [2379, 3379].map(|port| {
         let server = start_etcd(dir.path(), &format!("{ip}:{port}"), &format!("{ip}:{}", port + 1));
         let own = format!("--endpoints=http://{ip}:{port}");
@@ -184,7 +183,7 @@ fn grpc_of_real_clients_and_servers_is_balanced_by_the_call() {
     let seen: BTreeSet<String> =
         (0..4).map(|_| etcdctl(&["get", "who", "--print-value-only"]).unwrap()).collect();
     assert_eq!(seen.len(), 2, "{seen:?}");
-    // A stream in both directions: the watch asks, and is answered as long as it likes.
+    // A watch is a bidirectional stream, which stays open as long as the client wants.
     let mut watch = Process::spawn(
         Command::new("etcdctl")
             .args([&*through, "watch", "key", "--", "sh", "-c", "kill $PPID"])

@@ -1,4 +1,4 @@
-//! `remora run`: a real app beside its agent, from its first file to its exit code.
+//! `remora run` with a real app: rendered files, registration, signals and exit codes.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -116,7 +116,8 @@ fn an_app_is_withdrawn_first_and_reaches_others_until_it_has_ended() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("back.sock").display().to_string();
     let config = config.replace("SOCKET", &socket);
-    // At its end the app looks whether clients still find it, and whether it reaches others.
+    // On shutdown the app checks whether clients still find it, and whether it reaches other
+    // services.
     let url = format!("http://{}/v1/health/service/web?passing", server.spec.place.http());
     let script = format!(
         "trap 'curl -s {url}; curl -s --unix-socket {socket} http://back/who; exit 3' TERM; \
@@ -269,7 +270,7 @@ fn a_sidecar_that_is_stopped_with_its_app_serves_until_that_has_ended() {
     });
     let first = run("pgrep", &["-P", &agent.child.id().to_string()]).unwrap();
     run("kill", &["-TERM", first.trim()]).unwrap();
-    // Longer than an agent stays whose upstreams are not used.
+    // Longer than a stopping agent keeps running if its upstreams are idle.
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(call().as_deref(), Ok("back"), "{}", agent.read("log"));
     app.kill();
@@ -321,7 +322,7 @@ fn one_host_at_a_time_takes_the_first_step_and_the_app_needs_its_success() {
         if log.contains("waiting for the lock \"migrations\"") { Ok(()) } else { Err(log) }
     });
     assert_eq!(second.read("out"), "");
-    // The first one loses the lock: its key is deleted, which is the oldest.
+    // The first host loses the lock: the test deletes its key, which is the oldest.
     let queue = server.client().get("/v1/kv/migrations/?recurse").unwrap().json();
     let oldest = queue.as_array().unwrap().iter().min_by_key(|row| row["CreateIndex"].as_u64());
     let key = oldest.unwrap()["Key"].as_str().unwrap();

@@ -1,4 +1,4 @@
-//! Certificates as people make them with openssl, and lists of those that are revoked.
+//! Certificates that are created with openssl, and certificate revocation lists.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

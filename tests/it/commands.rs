@@ -1,4 +1,4 @@
-//! The commands as people type them: arguments, pipes, tokens and files.
+//! The command line in a shell: arguments, pipes, tokens and files.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};

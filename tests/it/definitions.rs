@@ -1,4 +1,4 @@
-//! Consul's files of services: a directory of them in the config, and `remora register -f`.
+//! Consul's service definition files: a directory of them in the config, and `remora register -f`.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Edges whose join token names policies: what they answer, and what is in their memory.
+//! Edges whose join token names policies: their responses, and the contents of their memory.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -250,7 +250,8 @@ fn a_template_gets_the_keys_that_it_reads_and_keeps_its_file_when_they_are_withd
     });
     assert!(!file("other").exists(), "a key that may not be read is not missing");
     assert!(!memory_has(edge, "hidden-b7c2a9"));
-    // Without the server, the edge answers from what it holds, and says so for the rest.
+    // Without the server, the edge answers for the keys that it holds, and reports an error for
+    // others.
     let stale = |path: &str| edge.client().with_token(app).get(path).unwrap();
     server.pause();
     eventually("an answer from what is held", SOON, || match stale("/v1/kv/web/color?raw&stale") {

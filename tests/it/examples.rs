@@ -1,4 +1,4 @@
-//! The examples do what they say.
+//! Runs the scripts of `examples/coordination`.
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::path::Path;

@@ -350,7 +350,7 @@ fn keys_below_the_name_that_are_nobodys_place_hold_no_one_up() {
 const SLOW: &str = "trap 'sleep 1; echo out >> log; exit' TERM; echo in >> log; touch begun; \
                     while :; do sleep 0.05; done";
 
-/// Checks that the first holder's command ends before the second's begins, even though `breaks`
+/// Checks that the first holder's command ends before the second's begins, even though `fault`
 /// disturbs the first.
 fn assert_exclusive(fixture: &Fixture, agent: &Agent, fault: impl FnOnce(u32)) {
     let holder = fixture.start(agent, &["lock", "job", "--grace", "3s"], SLOW);

@@ -1,4 +1,4 @@
-//! Logins by JWT as Nomad's jobs have them: keys published by their issuer, through an edge.
+//! JWT logins through an edge, as Nomad's jobs use them. The issuer publishes its keys over HTTP.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,5 @@
-//! Everything that needs the real program: agents, clusters, real clients, and the house rules.
+//! Integration tests of the real program, with clusters and real clients, and the repository's
+//! style rules.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
 mod accounts;

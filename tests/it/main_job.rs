@@ -1,4 +1,4 @@
-//! The main job on real input: three servers, an edge, two apps, nginx, dig and curl.
+//! Service discovery from end to end: three servers, an edge, two apps, nginx, dig and curl.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -248,7 +248,7 @@ fn servers_that_lose_their_vote_to_a_lower_number_stand_by_and_stay_ready() {
     }
 }
 
-/// Returns the arguments of a command in `docs/operations.md`, with `place` instead of the
+/// Returns the arguments of a command in `docs/operations.md`, with `data_dir` instead of the
 /// directory in the example.
 fn documented(command: &str, example: &str, data_dir: &Path) -> Vec<String> {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md");

@@ -1,5 +1,5 @@
-//! The pages below docs/reference against the program. What is generated is written by
-//! `REMORA_GENERATE=1 cargo test --test it reference` and compared otherwise.
+//! Compares the pages in docs/reference with the program.
+//! `REMORA_GENERATE=1 cargo test --test it reference` rewrites their generated parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -1,4 +1,5 @@
-//! What `scripts/release` packs is installed, runs as its unit says, and leaves nothing behind.
+//! Installs the Debian package from `scripts/release`, runs the command of its systemd unit, and
+//! purges it.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What an operator sees and does in a terminal.
+//! The operator's commands and their output in a terminal.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use crate::harness::{Agent, AgentSpec, Process, eventually, fails, run_ok};
 
-/// Runs a command in a terminal of its own. Once it has printed a text it gets a key. Prints all
-/// that the terminal got, and ends as the command does.
+/// Runs a command in a pseudo-terminal, and types a key once the command has printed a text. Prints
+/// the terminal's output, and exits with the command's code.
 const IN_TERMINAL: &str = r#"
 import os, pty, sys
 until, key, command = sys.argv[1].encode(), sys.argv[2].encode(), sys.argv[3:]

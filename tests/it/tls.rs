@@ -1,4 +1,5 @@
-//! Clients over TLS: curl, etcdctl and the commands; certificates that change, fail and run out.
+//! Clients over TLS: curl, etcdctl and the commands; certificates that are replaced, invalid or
+//! expired.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -1,4 +1,4 @@
-//! The agents' port: strangers, revoked tokens, and certificates that renew under load.
+//! The peer port: unauthenticated clients, revoked tokens, and certificates that renew under load.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

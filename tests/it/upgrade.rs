@@ -1,5 +1,5 @@
-//! All agents of a cluster are replaced one by one under load: by the same program, or, where
-//! `REMORA_BEFORE` names the program of an earlier release, by a newer one (scripts/test-upgrade).
+//! Rolling upgrade under load. The old agents run the program in `REMORA_BEFORE`
+//! (scripts/test-upgrade), or by default the same program as the new ones.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The documentation is true: the tour, the example config, the commands.
+//! Checks the documentation against the program: the tour, the example config, the commands.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

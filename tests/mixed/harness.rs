@@ -30,7 +30,7 @@ use tower::ServiceExt as _;
 use super::network::Pipes;
 use super::views::expect_equal;
 
-/// What the keys start with that are read on the edge.
+/// Prefix of the keys that are read on the edge.
 const HELD: &[u8] = b"a";
 const SERVER: &str = "127.0.0.1:8300";
 const SOON: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
-//! Both families of clients on the same keys: random scripts over `/v1/kv`, `/v1/txn`, sessions and
-//! etcd's JSON, and after every step both views are what one small model says.
+//! Consul's and etcd's APIs on the same keys. Random scripts use `/v1/kv`, `/v1/txn`, sessions and
+//! etcd's JSON gateway. After every step, both APIs' views must equal a small model.
 //!
 //! The clients ask a server and an edge with policies in turns. Both are the real agents without
 //! listeners. They run in one thread with tokio's paused clock, so that leases and sessions expire

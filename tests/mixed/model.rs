@@ -16,8 +16,10 @@ pub struct Key {
     pub locks: u64,
 }
 
+/// All keys, by name.
 pub type Keys = BTreeMap<String, Key>;
 
+/// A session of Consul's API.
 #[derive(Debug, Clone)]
 pub struct Session {
     pub external: bool,
@@ -28,12 +30,14 @@ pub struct Session {
     pub ends: Option<Duration>,
 }
 
+/// A lease of etcd's API.
 #[derive(Debug, Clone)]
 pub struct Lease {
     pub ttl: u64,
     pub ends: Duration,
 }
 
+/// The state that the agents are expected to have.
 #[derive(Clone)]
 pub struct Model {
     pub now: Duration,
@@ -45,7 +49,7 @@ pub struct Model {
     pub leases: BTreeMap<i64, Lease>,
     /// Lock delays: until when a key can't be acquired.
     pub delays: BTreeMap<String, Duration>,
-    /// Whether the check on the external node passes; `None` if the check doesn't exist.
+    /// True if the check on the external node passes; `None` if the check doesn't exist.
     pub check_passes: Option<bool>,
     written: BTreeSet<String>,
     recreated: BTreeSet<String>,

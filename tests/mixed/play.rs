@@ -21,6 +21,7 @@ const UNKNOWN_LEASE: i64 = 987_654_321;
 /// The key that another client writes at the same time.
 const BESIDE: &str = "beside";
 
+/// Runs the steps of a script against the agents and the model.
 pub struct Player<'a> {
     harness: &'a Harness,
     model: Model,
@@ -55,7 +56,8 @@ pub async fn play(harness: &Harness, seed: u64) -> StepResult {
     for (number, step) in generate(seed).iter().enumerate() {
         let at = |why: String| format!("step {number}, {step:?}: {why}");
         player.settle().await;
-        // What one agent's clients do, the other's see at once.
+        // Steps alternate between the agents, because a write through one must be visible at the
+        // other at once.
         harness.ask_edge(number % 2 == 1);
         player.step(step).await.map_err(at)?;
         player.model.commit();

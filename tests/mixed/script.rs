@@ -21,6 +21,7 @@ pub enum At {
 /// Identifies a session or a lease by how many were created after it.
 pub type Back = usize;
 
+/// The arguments of a put of Consul's API.
 #[derive(Debug, Clone)]
 pub struct Put {
     pub key: &'static str,
@@ -37,6 +38,7 @@ pub enum How {
     Release(Back),
 }
 
+/// An operation of `/v1/txn`.
 #[derive(Debug, Clone)]
 pub enum Op {
     Put(Put, How),
@@ -55,6 +57,7 @@ pub enum Op {
     RemoveNode,
 }
 
+/// A write of etcd's API, alone or in a transaction.
 #[derive(Debug, Clone)]
 pub enum EtcdOp {
     Put {
@@ -78,6 +81,7 @@ pub enum Keeps {
     Lease,
 }
 
+/// One request of a script, or a wait.
 #[derive(Debug, Clone)]
 pub enum Step {
     Kv(Put, How),

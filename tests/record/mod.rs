@@ -1,5 +1,5 @@
-//! What replays of recorded answers share: rules for what differs on purpose, their document, and
-//! how a difference is shown.
+//! Code shared by the replay tests: rules for intended differences, the document that lists them,
+//! and diffs.
 
 mod difference;
 mod rules;

@@ -1,4 +1,5 @@
-//! Rules: what is answered differently on purpose, why, and in how many recorded answers.
+//! Rules for intended differences from recorded answers, each with its reason and its expected
+//! number of hits.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ pub trait Change: Sized {
     fn worded(&self) -> String;
 }
 
+/// One intended difference. `C` is the type of its changes.
 #[derive(Debug, Clone)]
 pub struct Rule<C> {
     pub id: String,
@@ -34,6 +36,7 @@ pub struct Rule<C> {
     found: BTreeMap<String, usize>,
 }
 
+/// All rules of a replay test, in the order in which they apply.
 #[derive(Debug, Clone)]
 pub struct Rules<C>(pub Vec<Rule<C>>);
 

@@ -1,4 +1,4 @@
-//! Bodies that the transcripts only name, and bytes that they could not hold.
+//! Expands the transcripts' placeholders for request bodies, and their escapes for binary data.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;

@@ -1,4 +1,4 @@
-//! What Remora answers differently on purpose: `rules.txt`, and how it changes what is expected.
+//! Intended differences from etcd. Loads `rules.txt`, and applies it to the recorded answers.
 
 use serde_json::Value;
 
@@ -12,6 +12,7 @@ pub const DOCUMENT: Document = Document {
     test: "replay",
 };
 
+/// All rules for etcd's transcripts.
 pub type Rules = record::Rules<Change>;
 
 /// A change of the recorded answer.

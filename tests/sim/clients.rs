@@ -1,4 +1,5 @@
-//! Clients of several agents: they write, compare, delete and read, and all they see is recorded.
+//! Clients that write, compare-and-set, delete and read through several agents, and record a
+//! history.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,6 +24,7 @@ const PADDING: usize = 60;
 /// Outcomes of operations, as reported by the tasks that ran them.
 type Finished = Arc<Mutex<Vec<(usize, u64, End, Micros)>>>;
 
+/// All clients of a run, and their history.
 pub struct Clients {
     clients: Vec<Client>,
     finished: Finished,

@@ -7,6 +7,7 @@ use remora::lifecycle::rng::Rng;
 
 use super::disk::QUICK;
 
+/// The network and disk delays that hold for a whole run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Climate {
     /// Delay between two hosts, apart from temporary faults.

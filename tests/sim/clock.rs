@@ -1,4 +1,5 @@
-//! Virtual time: one for the world, which each host's runtime follows with a clock of its own.
+//! Virtual time. The simulation has one global time, which the clock of each host's runtime
+//! follows.
 
 use std::cell::Cell;
 use std::sync::Arc;

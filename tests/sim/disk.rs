@@ -77,6 +77,7 @@ struct Content {
     lost: u64,
 }
 
+/// A handle of one host's simulated disk.
 #[derive(Clone)]
 pub struct SimDisk(Arc<Mutex<Content>>);
 

@@ -52,6 +52,7 @@ pub enum Fault {
     WrongBoot(usize, i64),
 }
 
+/// The active faults, and the time of the next one.
 #[derive(Default)]
 pub struct Faults {
     active: Vec<(Now, Fault)>,

@@ -1,4 +1,4 @@
-//! One host: a disk, and while it runs a runtime with an agent in it, on a clock of its own.
+//! A simulated host: a disk and, while the host is up, a runtime with an agent and its own clock.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -26,6 +26,7 @@ const SIZES: LogSizes = LogSizes {
     snapshot_chunk: 1024,
 };
 
+/// One machine, which keeps its disk when its agent restarts.
 pub struct Host {
     pub index: usize,
     pub role: Role,

@@ -107,6 +107,7 @@ struct Keeper {
     ended: bool,
 }
 
+/// The clients that keep leases and sessions alive, and the leases that have ended.
 #[derive(Default)]
 pub struct Leases {
     keepers: Vec<Keeper>,

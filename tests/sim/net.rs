@@ -64,6 +64,7 @@ struct Ports {
     names: BTreeMap<String, Vec<SocketAddr>>,
 }
 
+/// A handle of the simulated network.
 #[derive(Clone)]
 pub struct Net {
     pub links: Links,

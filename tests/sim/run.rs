@@ -48,6 +48,7 @@ pub struct Report {
     pub harsh: bool,
 }
 
+/// The whole simulation: hosts, network, clients, faults and checks.
 pub struct World {
     pub now: Now,
     pub hosts: Vec<Host>,

@@ -20,7 +20,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum and maximum time until the followers' disks have no room for more log, while the
 /// followers still answer heartbeats. The exact time depends on the traffic.
 const FILLING: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(18));
-/// Where the search begins, because it has ended there before. Each attempt takes seconds.
+/// Start value of the search, which is the result of an earlier one. Each attempt takes seconds.
 const LIKELY: Duration = Duration::from_millis(7500);
 /// Precision of the search for the right moment.
 const PRECISION: Duration = Duration::from_millis(50);
@@ -46,7 +46,7 @@ async fn keep_alive(cluster: Cluster, lease: Arc<Mutex<Lease>>, filling: Duratio
     }
 }
 
-/// What happened to the lease whose expiry was proposed at that moment.
+/// The outcome of an attempt for the lease that was due to expire.
 enum Fate {
     /// The expiry was committed at once: the followers' disks still had room.
     Ended,

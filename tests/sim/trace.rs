@@ -2,6 +2,7 @@
 
 use super::clock::now;
 
+/// The events of a run, one line each.
 #[derive(Debug, Default)]
 pub struct Trace {
     pub lines: Vec<String>,

@@ -32,6 +32,7 @@ pub fn listen_for_panics() {
     PANICS.take();
 }
 
+/// Checks the invariants, and collects their violations.
 #[derive(Default)]
 pub struct Watchdog {
     next: Now,

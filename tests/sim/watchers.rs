@@ -21,6 +21,7 @@ struct Watcher {
     broken: bool,
 }
 
+/// The watcher of each host, if it has one.
 pub struct Watchers(Vec<Option<Watcher>>);
 
 impl Watchers {

@@ -1,4 +1,4 @@
-//! Generates locks and elections, and tracks who holds and who waits.
+//! Generates locks and elections, and tracks their holders and waiters.
 
 use rand::RngExt as _;
 
@@ -19,7 +19,7 @@ const TTL: i64 = 600;
 struct Waiter {
     lease: i64,
     slot: usize,
-    /// Its lease has ended. The waiter is told when it would have been its turn.
+    /// True if its lease has ended. The waiter learns this only when its turn comes.
     dead: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Requests of the key space: every option, and what is refused.
+//! Generates KV requests with every option, including invalid ones.
 
 use bytes::Bytes;
 use rand::RngExt as _;

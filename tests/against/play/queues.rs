@@ -22,6 +22,7 @@ use super::{DEADLINE, shown};
 /// Interval of checks whether a place in the queue is taken.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// The lock and campaign calls in flight, and the observer of an election.
 #[derive(Default)]
 pub struct Queues {
     waiting: BTreeMap<usize, (Bytes, JoinHandle<Answer>)>,

@@ -1,4 +1,5 @@
-//! Watches of a script: what each was told, whatever pieces it came in.
+//! The watches of a script. Records the events of each watch, however they were split into
+//! messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,6 +25,7 @@ const SILENCE: Duration = Duration::from_millis(400);
 const NOPUT: i32 = 0;
 const NODELETE: i32 = 1;
 
+/// All watch streams that a script has opened.
 #[derive(Default)]
 pub struct Watches {
     streams: Vec<Stream>,

@@ -9,6 +9,7 @@ use crate::wire;
 
 use super::{Caller, KEEP_ALIVE_INTERVAL, RequestStream, TIMEOUT, TTL, TTL_MICROS};
 
+/// A client that keeps one lease alive, and records when it did.
 pub struct LeaseKeeper {
     pub caller: Caller,
     pub id: i64,

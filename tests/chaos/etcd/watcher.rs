@@ -22,7 +22,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 /// Time that a watch may take to receive everything after the last write.
 const CATCH_UP: Duration = Duration::from_secs(30);
 
-/// What a watch receives.
+/// An update that a watch receives.
 pub enum WatchUpdate {
     Events(Vec<Event>),
     /// The watch has received everything up to this revision.
@@ -31,6 +31,7 @@ pub enum WatchUpdate {
     Resumed(Revision),
 }
 
+/// A watch, with the revision from which it resumes.
 pub struct Watcher {
     caller: Caller,
     way: Protocol,

@@ -1,4 +1,4 @@
-//! The clients that people already run, unchanged, against an agent.
+//! Tests with unmodified third-party clients.
 
 mod monitoring;
 mod prometheus;

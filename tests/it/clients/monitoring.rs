@@ -16,7 +16,7 @@ use crate::harness::{Agent, AgentSpec, dig, eventually, run};
 /// `promtool test rules`, with one value a minute.
 type Series = (&'static str, &'static str, &'static str);
 
-/// What makes each alert fire.
+/// Each alert, with the series that make it fire.
 const CONDITIONS: [(&str, &[Series]); 20] = [
     ("RemoraAgentDown", &[("up{job='remora'}", "0x20", "1x20")]),
     ("RemoraNoLeader", &[("etcd_server_has_leader", "0x20", "1x20")]),
@@ -138,7 +138,7 @@ fn every_alert_fires_over_its_condition_and_no_other() {
     assert_eq!(alerts, CONDITIONS.map(|(alert, _)| alert), "each alert has a condition here");
 
     let mut tests = format!("rule_files: [{}]\nevaluation_interval: 1m\ntests:\n", rules.display());
-    // In each test all other series are as they should be.
+    // In each test, the series of all other alerts have healthy values.
     for (wrong, _) in CONDITIONS.into_iter().chain([("none", &[][..])]) {
         tests.push_str("- interval: 1m\n  input_series:\n");
         for (alert, series) in CONDITIONS {
@@ -191,7 +191,7 @@ fn servers() -> [Agent; 2] {
 fn a_running_prometheus_evaluates_the_rules_and_fills_the_dashboard() {
     let agents = servers();
     let (watched, ip) = (&agents[0], agents[0].spec.place.0);
-    // The alerts need not last here.
+    // Removes the `for` clauses, so that alerts fire at once.
     let rules = read(&example("alerts.yaml"));
     let rules: Vec<&str> =
         rules.lines().filter(|line| !line.starts_with("        for: ")).collect();

@@ -1,4 +1,4 @@
-//! python-consul, as PyPI has it, through the whole of what it can.
+//! Exercises the API of python-consul, unmodified from PyPI.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

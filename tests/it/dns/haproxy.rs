@@ -1,4 +1,4 @@
-//! HAProxy's `server-template` over SRV: it fills, drains and fills again, with the weights given.
+//! HAProxy's `server-template` over SRV records: its servers and weights follow the catalog.
 
 use std::collections::BTreeSet;
 use std::fs;

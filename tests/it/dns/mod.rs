@@ -1,4 +1,4 @@
-//! DNS as its users see it: dig and kdig, HAProxy, the C library, a cluster that goes away.
+//! DNS with real clients (dig, kdig, HAProxy, the C library), and during a cluster outage.
 
 mod haproxy;
 mod matrix;

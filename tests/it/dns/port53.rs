@@ -1,4 +1,4 @@
-//! Port 53 by one flag: what a container needs, and what is said where it is not allowed.
+//! DNS on port 53: lookups by the C library, and the error if the agent may not bind the port.
 
 use std::fs;
 use std::time::Duration;

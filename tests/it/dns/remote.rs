@@ -1,4 +1,5 @@
-//! Beyond loopback: who asks too much is put off, and comes back over TCP.
+//! The rate limit for clients beyond loopback: excess queries get truncated answers, and are
+//! retried over TCP.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! A cluster that goes away: answers go on and say so, and end where that was asked for.
+//! DNS during a cluster outage: answers are marked as stale, and fail after `max_stale` if it is
+//! set.
 
 use std::time::Duration;
 

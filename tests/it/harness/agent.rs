@@ -144,6 +144,7 @@ impl AgentSpec {
     }
 }
 
+/// An agent process, which is killed when this is dropped.
 pub struct Agent {
     pub spec: AgentSpec,
     dir: TempDir,

@@ -1,4 +1,4 @@
-//! Apps to discover: a web server that says who it is; and what stands before it: nginx, HAProxy.
+//! Test apps: a web server that returns its name, and the proxies nginx and HAProxy.
 
 use std::fs;
 use std::net::Ipv4Addr;

@@ -7,6 +7,7 @@ use super::wait::eventually;
 
 const SETTLE: Duration = Duration::from_secs(30);
 
+/// The servers of one cluster.
 pub struct Cluster {
     pub servers: Vec<Agent>,
 }

@@ -18,6 +18,7 @@ pub struct Load {
     tally: Arc<Mutex<Tally>>,
 }
 
+/// The numbers of the acknowledged writes, and the count of all sent ones.
 #[derive(Debug, Default, Clone)]
 pub struct Tally {
     pub acknowledged: BTreeSet<u64>,

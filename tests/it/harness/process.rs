@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::process::{Child, Command};
 
-/// Killed when it is dropped.
+/// A child process that is killed when this is dropped.
 pub struct Process(Child);
 
 impl Process {

@@ -1,4 +1,4 @@
-//! Commands as people type them: a shell with `remora` in its path, in the agent's directory.
+//! Runs shell scripts in the agent's directory, with `remora` in the path.
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -1,4 +1,4 @@
-//! The operator's page in a headless Chromium: what it shows and does, and axe's rules.
+//! The web UI in a headless Chromium: its contents, its actions, and axe's accessibility rules.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,7 +26,7 @@ fn play(test: &str, agents: &[&Agent]) {
     assert!(text.trim_end().ends_with("done"), "{text}");
 }
 
-/// A server with something to see on every tab.
+/// Starts a server with sample data for every tab.
 fn furnished(name: &str) -> Agent {
     let spec = AgentSpec::server(name);
     let ip = spec.place.0;

@@ -1,4 +1,4 @@
-//! `/v1/txn` as the model has it: one operation after the other, all of them or none.
+//! The model of `/v1/txn`: operations are applied in order, and atomically.
 
 use serde_json::{Value, json};
 
