@@ -19,7 +19,9 @@ use rand::rngs::SmallRng;
 use remora::dns::{Channel, Config, Rcode, Responder, ResponseKind, StateAge};
 use remora::model::{Applied, ClusterTime, Folded, NodeName, ServiceDef, Source, Weights};
 use remora::replica;
-use remora::state::{CatalogOp, Command, Founding, NodeDef, Proposal, SnapshotScope, State};
+use remora::state::{
+    CatalogOp, ClusterBootstrap, Command, NodeDef, Proposal, SnapshotScope, State,
+};
 
 /// Number of services, of instances for each of them, and of nodes.
 #[derive(Clone, Copy)]
@@ -37,18 +39,18 @@ const GROWTH: [usize; 3] = [100, 1000, 10_000];
 const TIMES: usize = 2000;
 /// Maximum factor between the costs of two sizes. It is above ten, because the index of a set also
 /// grows.
-const LINEAR: f64 = 25.0;
+const MAX_GROWTH_FACTOR: f64 = 25.0;
 const FEW: usize = 10;
 const TYPES: [(&str, u16); 3] = [("A", 1), ("AAAA", 28), ("SRV", 33)];
 const UDP: Channel = Channel::Udp { most: 1232 };
 
 /// Counts the calls to the system's allocator.
-struct Counting;
+struct CountingAllocator;
 
 static ALLOCATIONS: AtomicUsize = AtomicUsize::new(0);
 
 // SAFETY: all arguments are passed to the system's allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
         unsafe { System.alloc(layout) }
@@ -60,10 +62,10 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let state = filled(MANY, |_| 1)?;
+    let state = build_state(MANY, |_| 1)?;
     for (name, qtype) in TYPES {
         let mut querier = Querier::new(&state, MANY.services, qtype)?;
         let first = querier.measure(UDP, 1);
@@ -74,7 +76,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (weights, weight) in [("equal", (|_| 1) as fn(usize) -> u16), ("uneven", |n| n as u16 % 9)]
     {
         for (name, qtype) in [TYPES[0], TYPES[2]] {
-            grown(weights, weight, name, qtype)?;
+            measure_growth(weights, weight, name, qtype)?;
         }
     }
     Ok(())
@@ -82,7 +84,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Measures answers about one service with more and more instances: the first answer, which encodes
 /// all of them, and later ones, which contain some of them.
-fn grown(
+fn measure_growth(
     weights: &str,
     weight: fn(usize) -> u16,
     name: &str,
@@ -90,7 +92,7 @@ fn grown(
 ) -> Result<(), Box<dyn Error>> {
     let mut smaller: Option<[f64; 3]> = None;
     for instances in GROWTH {
-        let state = filled(Size { services: 1, instances, nodes: instances }, weight)?;
+        let state = build_state(Size { services: 1, instances, nodes: instances }, weight)?;
         let mut querier = Querier::new(&state, 1, qtype)?;
         let first = querier.measure(UDP, 1);
         // Warms up: a cached answer makes some allocations only once.
@@ -106,7 +108,10 @@ fn grown(
         let allocations = udp.allocations + tcp.allocations;
         assert!(allocations < FEW, "{allocations} allocations of {name}");
         for (before, now) in smaller.iter().flatten().zip(shown) {
-            assert!(now < LINEAR * before, "{instances} {name}: {now} ns after {before} ns");
+            assert!(
+                now < MAX_GROWTH_FACTOR * before,
+                "{instances} {name}: {now} ns after {before} ns"
+            );
         }
         smaller = Some(shown);
     }
@@ -171,7 +176,7 @@ fn query(nth: usize, qtype: u16) -> Vec<u8> {
     packet
 }
 
-fn filled(size: Size, weight: fn(usize) -> u16) -> Result<Arc<State>, Box<dyn Error>> {
+fn build_state(size: Size, weight: fn(usize) -> u16) -> Result<Arc<State>, Box<dyn Error>> {
     let (mut writer, replica) = replica::new(SnapshotScope::Server);
     let name = |nth: usize| format!("node-{nth}");
     let nodes = (0..size.nodes).map(|nth| {
@@ -195,7 +200,7 @@ fn filled(size: Size, weight: fn(usize) -> u16) -> Result<Arc<State>, Box<dyn Er
         CatalogOp::PutInstance { node, def, source: Source::Api }
     });
     let ops = nodes.chain(instances).collect();
-    let founding = Founding::unshared(NodeName::new("bench")?);
+    let founding = ClusterBootstrap::unshared(NodeName::new("bench")?);
     for command in [Command::Bootstrap(founding), Command::Catalog(ops)] {
         let at = Applied { term: 1, index: writer.state().applied().index + 1 };
         writer.apply(at, &Proposal { stamp: ClusterTime(0), command });

@@ -30,7 +30,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const EDGES_PER_RELAY: usize = 1000;
 /// Number of edges that join at the same time.
 const JOINS: usize = 32;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Connects to listeners of this process through memory, and to all others over TCP.
 struct MemoryNetwork {
@@ -128,7 +128,7 @@ async fn start(
         data_dir: None,
     };
     let registration = registration::start(config, cluster.clone(), context.clone(), &metrics)?;
-    let registered = timeout(PATIENCE, context.readiness_gates.wait(Gate::Registered)).await;
+    let registered = timeout(TIMEOUT, context.readiness_gates.wait(Gate::Registered)).await;
     ensure!(registered.is_ok(), "{name} has not registered: {:?}", context.status_board.entries());
     Ok((cluster, registration))
 }
@@ -143,7 +143,7 @@ async fn report_changes(edges: &[(Cluster, Registration)], service: &str) -> any
         println!("current");
         for (edge, watch, seen) in &mut watches {
             while index(edge) == *seen {
-                timeout(PATIENCE, watch.changed()).await.context("no change has arrived")?;
+                timeout(TIMEOUT, watch.changed()).await.context("no change has arrived")?;
             }
             *seen = index(edge);
         }

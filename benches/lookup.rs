@@ -18,7 +18,7 @@ use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
 /// Number of connections that are opened concurrently.
-const OPENING: usize = 100;
+const CONCURRENT_CONNECTS: usize = 100;
 /// The service that all queries wait for first. Then they wait for the other ones, while further
 /// services change.
 const ONE: &str = "bench-one";
@@ -27,11 +27,11 @@ const OTHERS: usize = 1000;
 /// second.
 const BUSY: usize = 100;
 const TICKS: u32 = 20;
-const AT_ONCE: usize = 50;
+const SERVICES_PER_CHANGE: usize = 50;
 /// Time after the last request until all queries are waiting.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Responses after this time are an error.
-const LATE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Answer {
     status: u16,
@@ -68,7 +68,7 @@ fn announce(line: &str) -> anyhow::Result<()> {
 async fn measure_wakeup(at: SocketAddr, waiters: usize) -> anyhow::Result<()> {
     change(at, &registration(ONE, 1)).await?;
     let path = format!("/v1/health/service/{ONE}");
-    let index = ask(at, "GET", &path, "").await?.index;
+    let index = send_request(at, "GET", &path, "").await?.index;
     announce("alone")?;
     let path = format!("{path}?index={index}&wait=300s");
     let mut waiting = wait(at, (0..waiters).map(|_| path.clone())).await?;
@@ -78,7 +78,7 @@ async fn measure_wakeup(at: SocketAddr, waiters: usize) -> anyhow::Result<()> {
     let mut times = Vec::with_capacity(waiters);
     // Connections stay open: closing them would take time on both sides during the measurement.
     let mut open = Vec::with_capacity(waiters);
-    while let Some(answered) = tokio::time::timeout(LATE, waiting.join_next()).await? {
+    while let Some(answered) = tokio::time::timeout(RESPONSE_TIMEOUT, waiting.join_next()).await? {
         let (arrived, answer, stream) = answered??;
         open.push(stream);
         ensure!(answer.status == 200, "a query was answered with {}", answer.status);
@@ -98,8 +98,8 @@ async fn measure_other_services(
     waiters: usize,
     seconds: u32,
 ) -> anyhow::Result<()> {
-    for first in (0..OTHERS).step_by(AT_ONCE) {
-        let services = first..first + AT_ONCE;
+    for first in (0..OTHERS).step_by(SERVICES_PER_CHANGE) {
+        let services = first..first + SERVICES_PER_CHANGE;
         apply(at, services.map(|nth| step(&format!("bench-other-{nth}"), 1))).await?;
     }
     announce("quiet")?;
@@ -108,7 +108,7 @@ async fn measure_other_services(
     let mut paths = Vec::with_capacity(waiters);
     for nth in 0..OTHERS.min(waiters) {
         let path = format!("/v1/health/service/bench-other-{nth}");
-        let index = ask(at, "GET", &path, "").await?.index;
+        let index = send_request(at, "GET", &path, "").await?.index;
         paths.push(format!("{path}?index={index}&wait=300s"));
     }
     let mut waiting = wait(at, paths.into_iter().cycle().take(waiters)).await?;
@@ -126,7 +126,7 @@ async fn wait(
     let (mut waiting, mut opening) = (JoinSet::new(), JoinSet::new());
     let mut paths = paths.peekable();
     while paths.peek().is_some() || !opening.is_empty() {
-        while opening.len() < OPENING
+        while opening.len() < CONCURRENT_CONNECTS
             && let Some(path) = paths.next()
         {
             opening.spawn(async move { open(at, "GET", &path, "").await });
@@ -156,11 +156,12 @@ async fn churn(at: SocketAddr, seconds: u32, round: usize) -> anyhow::Result<f64
         let due = began + Duration::from_secs(1) * tick / TICKS;
         tokio::time::sleep_until(due.into()).await;
         let port = 1000 + 20_000 * round + tick as usize;
-        let first = tick as usize * AT_ONCE % BUSY;
-        let steps = (first..first + AT_ONCE).map(|nth| step(&format!("bench-busy-{nth}"), port));
+        let first = tick as usize * SERVICES_PER_CHANGE % BUSY;
+        let steps = (first..first + SERVICES_PER_CHANGE)
+            .map(|nth| step(&format!("bench-busy-{nth}"), port));
         apply(at, steps).await?;
     }
-    let changes = f64::from(seconds * TICKS) * AT_ONCE as f64;
+    let changes = f64::from(seconds * TICKS) * SERVICES_PER_CHANGE as f64;
     Ok(changes / began.elapsed().as_secs_f64().max(seconds.into()))
 }
 
@@ -171,7 +172,7 @@ fn registration(service: &str, port: usize) -> String {
 }
 
 async fn change(at: SocketAddr, body: &str) -> anyhow::Result<()> {
-    let answer = ask(at, "PUT", "/v1/catalog/register", body).await?;
+    let answer = send_request(at, "PUT", "/v1/catalog/register", body).await?;
     ensure!(answer.status == 200, "register: {} {}", answer.status, answer.body);
     Ok(())
 }
@@ -184,12 +185,17 @@ fn step(service: &str, port: usize) -> String {
 
 async fn apply(at: SocketAddr, steps: impl Iterator<Item = String>) -> anyhow::Result<()> {
     let body = format!("[{}]", steps.collect::<Vec<_>>().join(","));
-    let answer = ask(at, "PUT", "/v1/txn", &body).await?;
+    let answer = send_request(at, "PUT", "/v1/txn", &body).await?;
     ensure!(answer.status == 200, "txn: {} {}", answer.status, answer.body);
     Ok(())
 }
 
-async fn ask(at: SocketAddr, method: &str, path: &str, body: &str) -> anyhow::Result<Answer> {
+async fn send_request(
+    at: SocketAddr,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> anyhow::Result<Answer> {
     read(&mut open(at, method, path, body).await?).await
 }
 

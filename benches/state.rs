@@ -12,7 +12,7 @@ use remora::model::{
 };
 use remora::replica::{self, Replica, Topic, Writer};
 use remora::state::{
-    Admission, CatalogOp, Command, Founding, KvCommand, NodeDef, Proposal, Put, Settings,
+    Admission, CatalogOp, ClusterBootstrap, Command, KvCommand, NodeDef, Proposal, Put, Settings,
     SnapshotScope, State,
 };
 
@@ -186,7 +186,7 @@ fn bootstrapped() -> (Writer, Replica) {
     let settings = Settings::default();
     apply(
         &mut writer,
-        Command::Bootstrap(Founding {
+        Command::Bootstrap(ClusterBootstrap {
             cluster: 1,
             lineage: 1,
             settings,

@@ -37,17 +37,17 @@ const VALUE: usize = 128;
 const CATCH_UP: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum size of a response. A watch that lags behind receives many events at once.
-const ANSWER: usize = 64 << 20;
+const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
 type Connection = Grpc<Client<HttpConnector, tonic::body::Body>>;
 
 /// A histogram of durations in microseconds. Each power of two has eight buckets.
 #[derive(Default)]
-struct Times {
+struct Histogram {
     counts: Vec<u64>,
 }
 
-impl Times {
+impl Histogram {
     fn record(&mut self, time: Duration) {
         let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(8);
         let doublings = micros.ilog2() - 3;
@@ -56,7 +56,7 @@ impl Times {
         self.counts[step] += 1;
     }
 
-    fn add(&mut self, other: &Times) {
+    fn add(&mut self, other: &Histogram) {
         self.counts.resize(self.counts.len().max(other.counts.len()), 0);
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
             *count += more;
@@ -109,7 +109,7 @@ fn main() -> anyhow::Result<()> {
     println!("{:.2} {:.2}", quiet.percentile(0.5), quiet.percentile(0.99));
 
     let runtime = Builder::new_multi_thread().enable_all().build()?;
-    let mut watching = runtime.block_on(Watching::begin(&plan))?;
+    let mut watching = runtime.block_on(WatchSet::begin(&plan))?;
     println!("watching");
     let began = Instant::now();
     let busy = writers.block_on(write(&plan))?;
@@ -136,18 +136,18 @@ async fn connect(authority: &str) -> anyhow::Result<Connection> {
     let client = Client::builder(TokioExecutor::new()).http2_only(true).build(connector);
     let mut connection = Grpc::with_origin(client, format!("http://{authority}").parse()?);
     connection.ready().await?;
-    Ok(connection.max_decoding_message_size(ANSWER))
+    Ok(connection.max_decoding_message_size(MAX_RESPONSE_SIZE))
 }
 
 /// Writes at a fixed rate, even if responses are late. Returns the duration of each write.
-async fn write(plan: &Arc<Plan>) -> anyhow::Result<Times> {
+async fn write(plan: &Arc<Plan>) -> anyhow::Result<Histogram> {
     let first = Instant::now();
     let mut writers = JoinSet::new();
     for number in 0..WRITERS {
         let connection = connect(&plan.authority).await?;
         writers.spawn(write_some(plan.clone(), connection, first, number));
     }
-    let mut all = Times::default();
+    let mut all = Histogram::default();
     while let Some(times) = writers.join_next().await {
         all.add(&times??);
     }
@@ -160,8 +160,8 @@ async fn write_some(
     mut connection: Connection,
     first: Instant,
     number: u32,
-) -> anyhow::Result<Times> {
-    let mut times = Times::default();
+) -> anyhow::Result<Histogram> {
+    let mut times = Histogram::default();
     for nth in (number..plan.writes * plan.seconds).step_by(WRITERS as usize) {
         let mut due = first + Duration::from_secs(1) * nth / plan.writes;
         // A write that starts late is measured from the time when it was due.
@@ -184,21 +184,21 @@ async fn write_some(
 }
 
 /// All watches, with the delays of their events for each connection.
-struct Watching {
+struct WatchSet {
     watches: u64,
-    lags: Vec<Arc<Mutex<Times>>>,
+    lags: Vec<Arc<Mutex<Histogram>>>,
     streams: JoinSet<anyhow::Result<()>>,
 }
 
-impl Watching {
+impl WatchSet {
     /// Creates all watches, and waits until the server has confirmed them.
-    async fn begin(plan: &Arc<Plan>) -> anyhow::Result<Watching> {
+    async fn begin(plan: &Arc<Plan>) -> anyhow::Result<WatchSet> {
         let each = plan.watches.div_ceil(CONNECTIONS);
         let (begun, mut beginning) = mpsc::channel(CONNECTIONS);
         let (mut lags, mut streams) = (Vec::new(), JoinSet::new());
         for _ in 0..CONNECTIONS {
             let connection = connect(&plan.authority).await?;
-            let own = Arc::<Mutex<Times>>::default();
+            let own = Arc::<Mutex<Histogram>>::default();
             lags.push(own.clone());
             streams.spawn(watch(plan.clone(), connection, each, own, begun.clone()));
         }
@@ -208,7 +208,7 @@ impl Watching {
                 break;
             }
         }
-        let mut watching = Watching { watches: (each * CONNECTIONS) as u64, lags, streams };
+        let mut watching = WatchSet { watches: (each * CONNECTIONS) as u64, lags, streams };
         watching.check_streams()?;
         Ok(watching)
     }
@@ -218,8 +218,8 @@ impl Watching {
         self.streams.try_join_next().map_or(Ok(()), |ended| ended?)
     }
 
-    fn lags(&self) -> Times {
-        let mut all = Times::default();
+    fn lags(&self) -> Histogram {
+        let mut all = Histogram::default();
         for lags in &self.lags {
             all.add(&lags.lock().unwrap_or_else(PoisonError::into_inner));
         }
@@ -245,7 +245,7 @@ async fn watch(
     plan: Arc<Plan>,
     mut connection: Connection,
     watches: usize,
-    lags: Arc<Mutex<Times>>,
+    lags: Arc<Mutex<Histogram>>,
     begun: mpsc::Sender<()>,
 ) -> anyhow::Result<()> {
     let create = |watch_id| WatchCreateRequest {

@@ -53,7 +53,7 @@ def peers():
     return f"{ROOT}/target/peers"
 
 
-def ask(ip, method, path, body=None, port=8500, timeout=5, token=None):
+def request(ip, method, path, body=None, port=8500, timeout=5, token=None):
     """Sends one request on a new connection. Returns status and body."""
     connection = http.client.HTTPConnection(ip, port, timeout=timeout)
     try:
@@ -64,18 +64,18 @@ def ask(ip, method, path, body=None, port=8500, timeout=5, token=None):
         connection.close()
 
 
-def await_(what, check, patience=60):
+def await_(what, check, timeout=60):
     """Retries `check` until it returns a true value. Exits with the last error after the timeout."""
-    until = time.monotonic() + patience
-    complaint = None
+    until = time.monotonic() + timeout
+    last_error = None
     while time.monotonic() < until:
         try:
             if (found := check()):
                 return found
         except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
-            complaint = error
+            last_error = error
         time.sleep(0.02)
-    raise SystemExit(f"{what}: not within {patience} s ({complaint})")
+    raise SystemExit(f"{what}: not within {timeout} s ({last_error})")
 
 
 def percentile(values, part):
@@ -146,12 +146,12 @@ class Fleet:
         """Starts an agent. `join` holds the numbers of the agents that it joins."""
         ip, name = self.ip(number), f"agent-{number}"
         config = f"{self.dir}/{name}.yaml"
-        keeping = f"data_dir: {self.dir}/{name}\nrole: server" if server else "role: edge"
+        role = f"data_dir: {self.dir}/{name}\nrole: server" if server else "role: edge"
         names = f'"{ip}:8600"' if dns else ""
         seeds = ", ".join(f'"{self.ip(other)}:8300"' for other in join)
         with open(config, "w", encoding="ascii") as file:
             file.write(
-                f"node: {name}\n{keeping}\n"
+                f"node: {name}\n{role}\n"
                 f'cluster: {{ bind: "{ip}:8300", join: [{seeds}] }}\n'
                 f'http: {{ listen: ["{ip}:8500"] }}\ndns: {{ listen: [{names}] }}\n{extra}\n'
             )
@@ -187,7 +187,7 @@ class Fleet:
                 arguments += [flag, f"http://{ip}:2380"]
             servers.append(self.add(Server(arguments, ip, f"{self.dir}/etcd-{i}.log")))
         for server in servers:
-            await_("etcd", lambda s=server: ask(s.ip, "GET", "/health", port=2379)[0] == 200)
+            await_("etcd", lambda s=server: request(s.ip, "GET", "/health", port=2379)[0] == 200)
         return servers
 
 
@@ -207,13 +207,13 @@ class Fleet:
                 "ports": {"dns": -1, "grpc": -1, "serf_wan": -1},
             }, file)
         server = self.add(Server([program, "agent", "-config-file", config], ip, f"{self.dir}/consul.log"))
-        await_("consul", lambda: b":" in ask(ip, "GET", "/v1/status/leader")[1])
+        await_("consul", lambda: b":" in request(ip, "GET", "/v1/status/leader")[1])
         return server
 
 
 def ready(server):
-    return ask(server.ip, "GET", "/readyz")[0] == 200
+    return request(server.ip, "GET", "/readyz")[0] == 200
 
 
 def status(server):
-    return json.loads(ask(server.ip, "GET", "/status")[1])
+    return json.loads(request(server.ip, "GET", "/status")[1])

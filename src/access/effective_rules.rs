@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::model::{AclId, KeyRange};
 
 use super::route_permission::Area;
-use super::rule::{Level, Resource, Rules, closer};
+use super::rule::{Level, Resource, Rules, more_specific};
 
 /// The rules of a caller, and the default where none of them matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl EffectiveRules {
     /// Returns the level of the most specific rule that matches the name.
     pub(super) fn level(&self, resource: Resource, name: &[u8]) -> Option<Level> {
         let found = self.rules.iter().map(|rules| rules.find(resource, name));
-        found.reduce(closer).flatten().map(|(_, level)| level)
+        found.reduce(more_specific).flatten().map(|(_, level)| level)
     }
 
     /// Returns the default for a name without a matching rule. ACLs are never allowed by default: a
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_default_gives_no_tokens_away_and_opens_nothing_that_users_close() {
+    fn default_allow_grants_neither_acls_nor_what_users_restrict() {
         let mut grants = effective_rules(Rules::default(), true);
         let allows =
             |grants: &EffectiveRules, resource| grants.allows(resource, b"x", Level::Write);
@@ -137,7 +137,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_a_range_is_allowed_is_what_each_key_says(
+        fn allows_range_agrees_with_checking_each_key(
             rules in any_rules(),
             default_allow in any::<bool>(),
             key in text().prop_filter("a key", |key| !key.is_empty()),

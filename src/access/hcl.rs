@@ -87,7 +87,7 @@ impl<'a> Parser<'a> {
 
     /// Returns a syntax error. Its text is `what`, Consul's own, for policies; for other files it
     /// is `plain`, unless that is empty.
-    fn wrong<T>(&self, what: impl Into<String>, plain: &str) -> Result<T, SyntaxError> {
+    fn syntax_error<T>(&self, what: impl Into<String>, plain: &str) -> Result<T, SyntaxError> {
         let what = match self.grammar {
             Grammar::Whole if !plain.is_empty() => plain.to_owned(),
             _ => what.into(),
@@ -113,7 +113,7 @@ impl<'a> Parser<'a> {
                 match rest.find("*/") {
                     Some(end) => self.at += end + 2,
                     None => {
-                        return self.wrong(
+                        return self.syntax_error(
                             "comment not terminated",
                             "a comment does not end: `*/` is missing",
                         );
@@ -133,7 +133,9 @@ impl<'a> Parser<'a> {
             self.skip()?;
             return match self.peek() {
                 None => Ok(items),
-                Some(found) => self.wrong(format!("unexpected {found:?} behind the object"), ""),
+                Some(found) => {
+                    self.syntax_error(format!("unexpected {found:?} behind the object"), "")
+                }
             };
         }
         self.items(false)
@@ -149,7 +151,7 @@ impl<'a> Parser<'a> {
             }
             match self.peek() {
                 None if inner => {
-                    return self.wrong(
+                    return self.syntax_error(
                         "object expected closing RBRACE got: EOF",
                         "a block does not end: `}` is missing",
                     );
@@ -183,10 +185,11 @@ impl<'a> Parser<'a> {
                 }
                 Some(c) if c.is_alphabetic() || c == '_' => names.push(self.word()),
                 Some(c) => {
-                    return self.wrong(format!("expected a name, `=` or `{{`, got {c:?}"), "");
+                    return self
+                        .syntax_error(format!("expected a name, `=` or `{{`, got {c:?}"), "");
                 }
                 None => {
-                    return self.wrong(
+                    return self.syntax_error(
                         "key was not followed by a value, got: EOF",
                         "the last key has no value",
                     );
@@ -206,7 +209,7 @@ impl<'a> Parser<'a> {
     fn value(&mut self) -> Result<Value, SyntaxError> {
         self.depth += 1;
         if self.depth > DEPTH {
-            return self.wrong(format!("nested deeper than {DEPTH} levels"), "");
+            return self.syntax_error(format!("nested deeper than {DEPTH} levels"), "");
         }
         let value = match self.peek() {
             Some('"') => Value::Text(self.string()?),
@@ -223,8 +226,11 @@ impl<'a> Parser<'a> {
                 let negative = self.take('-') && self.grammar == Grammar::Whole;
                 Value::Other(format!("{}{}", if negative { "-" } else { "" }, self.word()))
             }
-            Some(c) => return self.wrong(format!("expected a value, got {c:?}"), ""),
-            None => return self.wrong("expected a value, got: EOF", "the last key has no value"),
+            Some(c) => return self.syntax_error(format!("expected a value, got {c:?}"), ""),
+            None => {
+                return self
+                    .syntax_error("expected a value, got: EOF", "the last key has no value");
+            }
         };
         self.depth -= 1;
         Ok(value)
@@ -241,7 +247,7 @@ impl<'a> Parser<'a> {
                 }
                 Some(',') => _ = self.take(','),
                 None => {
-                    return self.wrong(
+                    return self.syntax_error(
                         "list expected closing RBRACK got: EOF",
                         "a list does not end: `]` is missing",
                     );
@@ -256,8 +262,10 @@ impl<'a> Parser<'a> {
         let mut text = String::new();
         loop {
             let Some(c) = self.peek().filter(|c| *c != '\n') else {
-                return self
-                    .wrong("literal not terminated", "a text does not end: `\"` is missing");
+                return self.syntax_error(
+                    "literal not terminated",
+                    "a text does not end: `\"` is missing",
+                );
             };
             self.at += c.len_utf8();
             match c {
@@ -270,7 +278,8 @@ impl<'a> Parser<'a> {
 
     fn escape(&mut self) -> Result<char, SyntaxError> {
         let Some(c) = self.peek() else {
-            return self.wrong("literal not terminated", "a text does not end: `\"` is missing");
+            return self
+                .syntax_error("literal not terminated", "a text does not end: `\"` is missing");
         };
         let plain = match c {
             'n' => '\n',
@@ -279,9 +288,9 @@ impl<'a> Parser<'a> {
             '"' | '\\' | '/' => c,
             'u' => return self.unicode(),
             _ => {
-                return self.wrong(
+                return self.syntax_error(
                     "illegal char escape",
-                    "no character is written like that: a backslash is `\\\\`",
+                    "invalid escape sequence: write a backslash as `\\\\`",
                 );
             }
         };
@@ -298,9 +307,9 @@ impl<'a> Parser<'a> {
             u16::from_str_radix(digits, 16).ok().filter(|_| is_hex)
         };
         let Some(first) = unit(1) else {
-            return self.wrong(
+            return self.syntax_error(
                 "illegal char escape",
-                "no character is written like that: a backslash is `\\\\`",
+                "invalid escape sequence: write a backslash as `\\\\`",
             );
         };
         if let Some(code) = char::from_u32(first.into()) {
@@ -314,9 +323,9 @@ impl<'a> Parser<'a> {
                 self.at += 11;
                 Ok(code)
             }
-            _ => self.wrong(
+            _ => self.syntax_error(
                 "illegal char escape",
-                "no character is written like that: a backslash is `\\\\`",
+                "invalid escape sequence: write a backslash as `\\\\`",
             ),
         }
     }
@@ -327,7 +336,7 @@ impl<'a> Parser<'a> {
         let rest = self.rest();
         let Some((head, body)) = rest.strip_prefix("<<").and_then(|rest| rest.split_once('\n'))
         else {
-            return self.wrong("expected a value, got '<'", "");
+            return self.syntax_error("expected a value, got '<'", "");
         };
         let (marker, indented) = match head.trim().strip_prefix('-') {
             Some(marker) => (marker, true),
@@ -346,7 +355,7 @@ impl<'a> Parser<'a> {
             length += line.len();
             lines.push(line);
         }
-        self.wrong(format!("`{marker}` does not end the text that begins here"), "")
+        self.syntax_error(format!("`{marker}` does not end the text that begins here"), "")
     }
 }
 

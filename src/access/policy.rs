@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_read_however_they_are_written() {
+    fn rules_parse_in_all_hcl_and_json_forms() {
         use Level::{Deny, List, Read, Write};
         use Resource as R;
         let lines = "# one\nkey_prefix \"a\" {\n  policy = \"read\" // why\n}\nkey \"ab\" { policy \
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_about_a_misspelt_resource_is_told_from_one_that_is_not_known() {
+    fn misspelt_resources_are_distinguished_from_unknown_ones() {
         for (written, expected) in [
             ("keyprefix", "key_prefix"),
             ("key-prefix", "key_prefix"),
@@ -252,10 +252,10 @@ mod tests {
             ("acls", "acl"),
             ("nodes", "node"),
         ] {
-            let said = misspelt(&format!("# rules\n{written} \"a\" {{ policy = \"deny\" }}"));
-            let said = said.map(|error| error.to_string()).unwrap_or_default();
+            let message = misspelt(&format!("# rules\n{written} \"a\" {{ policy = \"deny\" }}"));
+            let message = message.map(|error| error.to_string()).unwrap_or_default();
             let expected = format!("line 2: there is no `{written}`: write `{expected}`");
-            assert!(said.ends_with(&expected), "{said}");
+            assert!(message.ends_with(&expected), "{message}");
         }
         for known in ["Key", "service_prefix", "mesh", "namespace_prefix", "bogus", "vault"] {
             assert_eq!(misspelt(&format!("{known} \"a\" {{ policy = \"read\" }}")), None);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_rules_is_said_with_its_place() {
+    fn invalid_rules_are_reported_with_their_position() {
         for (text, expected) in [
             ("nonsense {", "At 1:12: object expected closing RBRACE got: EOF"),
             ("key \"a {", "At 1:10: literal not terminated"),
@@ -289,7 +289,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_is_too_odd_to_be_read_or_refused(text in "[a-z_{}\\[\\]=:,\"\\\\ \n#/*é0-9-]{0,40}") {
+        fn parsing_never_panics(text in "[a-z_{}\\[\\]=:,\"\\\\ \n#/*é0-9-]{0,40}") {
             let _ = parse(&text);
         }
     }

@@ -91,7 +91,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_covered_is_what_each_key_says(
+        fn covers_agrees_with_checking_each_key(
             granted in vec(any_range(), 0..6),
             wanted in any_range(),
         ) {

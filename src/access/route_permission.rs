@@ -49,11 +49,11 @@ pub enum RoutePermission {
     /// No permission is required, and a token is ignored.
     Open,
     /// No permission is required, but a token must be valid if there is one.
-    Known,
-    /// Like `Known`, and the response contains only the rows that the caller may read.
+    ValidToken,
+    /// Like `ValidToken`, and the response contains only the rows that the caller may read.
     Rows(Resource),
     /// That level of access to the named resource.
-    Takes(Resource, Level, NameSource),
+    Requires(Resource, Level, NameSource),
     /// The role root, or a token that may write ACLs.
     Management,
 }

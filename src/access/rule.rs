@@ -118,7 +118,7 @@ impl fmt::Display for Level {
 
 /// How specifically a rule matches a name. The most specific rule applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fit {
+pub enum Specificity {
     /// The rule's prefix has this many bytes.
     Prefix(usize),
     Exact,
@@ -128,14 +128,14 @@ type Names = BTreeMap<Vec<u8>, Level>;
 
 /// The rules for one resource.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Named {
+struct ResourceRules {
     exact: Names,
     prefix: Names,
 }
 
 /// The rules of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Rules(BTreeMap<Resource, Named>);
+pub struct Rules(BTreeMap<Resource, ResourceRules>);
 
 impl Rules {
     /// Adds a rule for exactly that name.
@@ -161,7 +161,7 @@ impl Rules {
     }
 
     /// Returns the rule that matches the name most specifically.
-    pub fn find(&self, resource: Resource, name: &[u8]) -> Option<(Fit, Level)> {
+    pub fn find(&self, resource: Resource, name: &[u8]) -> Option<(Specificity, Level)> {
         let named = self.0.get(&resource)?;
         let folded;
         let name = if resource.folds() {
@@ -171,10 +171,10 @@ impl Rules {
             name
         };
         if let Some(level) = named.exact.get(name) {
-            return Some((Fit::Exact, *level));
+            return Some((Specificity::Exact, *level));
         }
         let (len, level) = longest(&named.prefix, name)?;
-        Some((Fit::Prefix(len), level))
+        Some((Specificity::Prefix(len), level))
     }
 
     /// Returns whether a rule denies some name of the resource.
@@ -235,10 +235,13 @@ fn end(prefix: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the more specific of two matches.
-pub fn closer(one: Option<(Fit, Level)>, other: Option<(Fit, Level)>) -> Option<(Fit, Level)> {
+pub fn more_specific(
+    one: Option<(Specificity, Level)>,
+    other: Option<(Specificity, Level)>,
+) -> Option<(Specificity, Level)> {
     match (one, other) {
         (Some((fit, level)), Some((also, other))) if fit == also => Some((fit, level.over(other))),
-        (Some((fit, _)), Some((closer, level))) if closer > fit => Some((closer, level)),
+        (Some((fit, _)), Some((better, level))) if better > fit => Some((better, level)),
         (None, other) => other,
         (one, _) => one,
     }
@@ -252,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exact_name_counts_before_the_longest_prefix_and_that_before_shorter_ones() {
+    fn an_exact_match_wins_and_then_the_longest_prefix() {
         let rules = Rules::default()
             .with_prefix(R::Key, "", Level::Read)
             .with_prefix(R::Key, "a", Level::Write)
@@ -277,29 +280,29 @@ mod tests {
     }
 
     #[test]
-    fn names_of_the_catalog_differ_in_case_alone_for_nobody() {
+    fn catalog_names_match_case_insensitively() {
         let rules = Rules::default().with(R::Service, "Web", Level::Deny).with_prefix(
             R::Node,
             "DB-",
             Level::Write,
         );
-        assert_eq!(rules.find(R::Service, b"wEB"), Some((Fit::Exact, Level::Deny)));
-        assert_eq!(rules.find(R::Node, b"db-1"), Some((Fit::Prefix(3), Level::Write)));
+        assert_eq!(rules.find(R::Service, b"wEB"), Some((Specificity::Exact, Level::Deny)));
+        assert_eq!(rules.find(R::Node, b"db-1"), Some((Specificity::Prefix(3), Level::Write)));
         let keys = Rules::default().with(R::Key, "Web", Level::Deny);
         assert_eq!(keys.find(R::Key, b"web"), None);
     }
 
     #[test]
-    fn between_policies_the_closer_rule_counts_and_of_two_as_close_the_one_that_denies() {
-        let (exact, prefix) = (Fit::Exact, Fit::Prefix(3));
+    fn the_more_specific_rule_wins_and_deny_wins_a_tie() {
+        let (exact, prefix) = (Specificity::Exact, Specificity::Prefix(3));
         let write = Some((prefix, Level::Write));
-        assert_eq!(closer(write, Some((exact, Level::Read))), Some((exact, Level::Read)));
-        assert_eq!(closer(Some((exact, Level::Read)), write), Some((exact, Level::Read)));
-        assert_eq!(closer(write, Some((prefix, Level::Deny))), Some((prefix, Level::Deny)));
-        assert_eq!(closer(write, Some((prefix, Level::Read))), write);
-        assert_eq!(closer(write, Some((Fit::Prefix(2), Level::Deny))), write);
-        assert_eq!(closer(write, None), write);
-        assert_eq!(closer(None, write), write);
+        assert_eq!(more_specific(write, Some((exact, Level::Read))), Some((exact, Level::Read)));
+        assert_eq!(more_specific(Some((exact, Level::Read)), write), Some((exact, Level::Read)));
+        assert_eq!(more_specific(write, Some((prefix, Level::Deny))), Some((prefix, Level::Deny)));
+        assert_eq!(more_specific(write, Some((prefix, Level::Read))), write);
+        assert_eq!(more_specific(write, Some((Specificity::Prefix(2), Level::Deny))), write);
+        assert_eq!(more_specific(write, None), write);
+        assert_eq!(more_specific(None, write), write);
     }
 
     fn name() -> impl Strategy<Value = Vec<u8>> {

@@ -182,7 +182,7 @@ impl UserTable {
             return Ok(None);
         }
         let mut user = User::clone(user);
-        check_count(user.roles.len(), limits::ROLES_OF_USER)?;
+        check_count(user.roles.len(), limits::ROLES_PER_USER)?;
         user.roles.insert(role.clone());
         Ok(Some(changed(name, user)))
     }

@@ -10,7 +10,7 @@ use super::rule::{Level, Resource};
 
 /// The cache key of a [`Visibility`], which stays valid while the key is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Basis {
+enum CacheKey {
     /// ACLs are disabled, and users and roles do not restrict the catalog.
     #[default]
     Open,
@@ -23,21 +23,21 @@ enum Basis {
 /// Which nodes and services a caller may see.
 #[derive(Clone, Default)]
 pub struct Visibility {
-    basis: Basis,
+    cache_key: CacheKey,
     /// None: everything is visible, or nothing if the token is invalid.
     grants: Option<EffectiveRules>,
 }
 
 impl fmt::Debug for Visibility {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Visibility({:?})", self.basis)
+        write!(f, "Visibility({:?})", self.cache_key)
     }
 }
 
 impl Visibility {
     /// Returns whether everything is visible.
     pub fn is_open(&self) -> bool {
-        self.basis == Basis::Open
+        self.cache_key == CacheKey::Open
     }
 
     pub fn service(&self, name: &str) -> bool {
@@ -69,18 +69,18 @@ impl Scope<'_> {
             _ => None,
         };
         let index = self.acl.switch().index;
-        let basis = match (caller, token) {
-            _ if !self.acl.enabled() => Basis::Open,
-            (_, Some(token)) => Basis::Token(Some(token.accessor), index),
-            (Caller::Nobody, None) => Basis::Token(None, index),
-            _ => Basis::InvalidToken,
+        let cache_key = match (caller, token) {
+            _ if !self.acl.enabled() => CacheKey::Open,
+            (_, Some(token)) => CacheKey::Token(Some(token.accessor), index),
+            (Caller::Nobody, None) => CacheKey::Token(None, index),
+            _ => CacheKey::InvalidToken,
         };
-        if basis == known.basis {
+        if cache_key == known.cache_key {
             return None;
         }
-        let by_token = matches!(basis, Basis::Token(..));
+        let by_token = matches!(cache_key, CacheKey::Token(..));
         let grants =
             || self.acl.effective_rules(token.map(|token| &**token), self.accounts.enabled());
-        Some(Visibility { basis, grants: by_token.then(grants) })
+        Some(Visibility { cache_key, grants: by_token.then(grants) })
     }
 }

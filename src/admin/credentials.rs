@@ -15,8 +15,8 @@ pub struct TokenParam {
 impl TokenParam {
     /// Returns the token from the parameter, or else from the headers.
     pub fn credential(&self, headers: &HeaderMap) -> Credential {
-        let asked = self.token.as_deref().filter(|token| !token.is_empty());
-        let shown = asked.or_else(|| token(headers));
-        shown.map_or(Credential::Nothing, |token| Credential::Token(token.into()))
+        let from_query = self.token.as_deref().filter(|token| !token.is_empty());
+        let sent = from_query.or_else(|| token(headers));
+        sent.map_or(Credential::Nothing, |token| Credential::Token(token.into()))
     }
 }

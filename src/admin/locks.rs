@@ -39,10 +39,10 @@ struct LockSummary {
 /// Responds from the agent's own state, with the keys that the caller may read.
 pub async fn list(
     State(parts): State<Arc<AdminParts>>,
-    Query(shown): Query<TokenParam>,
+    Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
-    let caller = parts.caller(&shown.credential(&headers)).await;
+    let caller = parts.caller(&token_param.credential(&headers)).await;
     let state = parts.cluster.snapshot();
     let mut locks = of_sessions(&state, &caller);
     locks.extend(of_leases(&state, &caller));
@@ -67,12 +67,12 @@ fn of_sessions(state: &state::State, caller: &Caller) -> Vec<LockSummary> {
     let held = state.sessions().flat_map(|session| {
         let keys = state.session_keys(session.def.id).filter(|key| may_read(state, caller, key));
         keys.map(|key| {
-            let shown = may_read_sessions(state, caller, &session.def.node);
+            let is_visible = may_read_sessions(state, caller, &session.def.node);
             LockSummary {
                 name: text(key),
                 fence: state.key(key).map_or(0, |row| row.lock_index()),
-                holder: if shown { session.def.name.clone() } else { String::new() },
-                node: shown.then(|| session.def.node.clone()),
+                holder: if is_visible { session.def.name.clone() } else { String::new() },
+                node: is_visible.then(|| session.def.node.clone()),
                 session: Some(session.def.id.to_string()),
                 lease: None,
                 waiting: None,

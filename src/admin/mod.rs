@@ -99,12 +99,13 @@ const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 async fn home(State(parts): State<Arc<AdminParts>>, headers: HeaderMap) -> Response<Body> {
     let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if parts.has_ui && accepted.contains("text/html") {
-        let mut response = answer(&parts, StatusCode::TEMPORARY_REDIRECT, TEXT, "see /ui/\n");
+        let mut response =
+            build_response(&parts, StatusCode::TEMPORARY_REDIRECT, TEXT, "see /ui/\n");
         response.headers_mut().insert(LOCATION, HeaderValue::from_static("/ui/"));
         return response;
     }
     let text = "Remora agent. Consul's HTTP API is under /v1/, etcd's under /v3/; see /status.\n";
-    answer(&parts, StatusCode::OK, TEXT, text)
+    build_response(&parts, StatusCode::OK, TEXT, text)
 }
 
 /// Returns all metrics in the format that the scraper prefers.
@@ -113,15 +114,15 @@ async fn metrics(State(parts): State<Arc<AdminParts>>, headers: HeaderMap) -> Re
     let format = Format::accepted(&accept.collect::<Vec<_>>().join(","));
     let text = parts.metrics.encode();
     let text = if format == Format::Prometheus { prometheus(&text) } else { text };
-    answer(&parts, StatusCode::OK, HeaderValue::from_static(format.content_type()), text)
+    build_response(&parts, StatusCode::OK, HeaderValue::from_static(format.content_type()), text)
 }
 
 fn json(parts: &AdminParts, rows: &impl Serialize) -> Response<Body> {
     let body = serde_json::to_vec(rows).unwrap_or_default();
-    answer(parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
+    build_response(parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
 }
 
-fn answer(
+fn build_response(
     parts: &AdminParts,
     status: StatusCode,
     kind: HeaderValue,

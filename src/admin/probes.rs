@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Consistency, ReadError};
 use crate::lifecycle::{Gate, Level, TaskContext};
 use crate::state::AlarmKind;
 
-use super::{AdminParts, TEXT, answer};
+use super::{AdminParts, TEXT, build_response};
 
 /// How long a probe waits for a leader.
 const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(7);
@@ -33,11 +33,11 @@ pub async fn live(
 ) -> Response<Body> {
     // An agent that waits for its cluster has no state to read yet, and a restart would not help.
     // etcd does not listen at all until then.
-    let wrong = match parts.cluster.read(Consistency::Local).await {
+    let failure = match parts.cluster.read(Consistency::Local).await {
         Ok(_) | Err(ReadError::NotSynced) => None,
         Err(error) => Some(error.to_string()),
     };
-    let checks = vec![("serializable_read", wrong)];
+    let checks = vec![("serializable_read", failure)];
     respond(&parts, checks, only, &request)
 }
 
@@ -54,10 +54,10 @@ pub async fn ready(
     checks.push(("serializable_read", local.map(|error| error.to_string())));
     // Without a leader this check takes up to `LINEARIZABLE_TIMEOUT`, so it is skipped for a probe
     // that excludes it.
-    let asked = only.as_ref().is_none_or(|Path(only)| only == LINEARIZABLE)
+    let is_requested = only.as_ref().is_none_or(|Path(only)| only == LINEARIZABLE)
         && !is_excluded(&request, LINEARIZABLE);
-    let wrong = if asked { linearizable(&parts.cluster).await } else { None };
-    checks.push((LINEARIZABLE, wrong));
+    let failure = if is_requested { linearizable(&parts.cluster).await } else { None };
+    checks.push((LINEARIZABLE, failure));
     // etcd's learners serve no reads and are not ready. A standby serves everything, so it is
     // ready.
     checks.push(("non_learner", None));
@@ -69,7 +69,7 @@ pub async fn ready(
 /// Explains why a gate is closed, with the first files that are not written yet, their status, and
 /// how long they have had it.
 pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
-    const SHOWN: usize = 8;
+    const MAX_LISTED: usize = 8;
     let unwritten: Vec<String> = context
         .status_board
         .entries()
@@ -85,10 +85,11 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
     if unwritten.is_empty() {
         return "the gate is closed".to_owned();
     }
-    let shown = unwritten.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join("; ");
-    match unwritten.len().saturating_sub(SHOWN) {
-        0 => shown,
-        more => format!("{shown} (and {more} more)"),
+    let listed =
+        unwritten.iter().take(MAX_LISTED).map(String::as_str).collect::<Vec<_>>().join("; ");
+    match unwritten.len().saturating_sub(MAX_LISTED) {
+        0 => listed,
+        more => format!("{listed} (and {more} more)"),
     }
 }
 
@@ -118,13 +119,18 @@ fn respond(
     if let Some(Path(only)) = only {
         checks.retain(|(name, _)| *name == only);
         if checks.is_empty() {
-            return nosniff(answer(parts, StatusCode::NOT_FOUND, TEXT, "404 page not found\n"));
+            return nosniff(build_response(
+                parts,
+                StatusCode::NOT_FOUND,
+                TEXT,
+                "404 page not found\n",
+            ));
         }
     }
     checks.retain(|(name, _)| !is_excluded(request, name));
     let verbose = parameters(request).any(|(name, _)| name == "verbose");
     let (status, text) = render(&checks, verbose);
-    nosniff(answer(parts, status, TEXT, text))
+    nosniff(build_response(parts, status, TEXT, text))
 }
 
 fn is_excluded(request: &Request<Body>, check: &str) -> bool {
@@ -137,15 +143,15 @@ fn parameters(request: &Request<Body>) -> impl Iterator<Item = (&str, &str)> {
 }
 
 fn render(checks: &[Check], verbose: bool) -> (StatusCode, String) {
-    let good = checks.iter().all(|(_, wrong)| wrong.is_none());
+    let all_pass = checks.iter().all(|(_, failure)| failure.is_none());
     let lines: String = checks
         .iter()
-        .map(|(name, wrong)| match wrong {
+        .map(|(name, failure)| match failure {
             None => format!("[+]{name} ok\n"),
-            Some(wrong) => format!("[-]{name} failed: {wrong}\n"),
+            Some(failure) => format!("[-]{name} failed: {failure}\n"),
         })
         .collect();
-    match (good, verbose) {
+    match (all_pass, verbose) {
         (true, false) => (StatusCode::OK, "ok\n".to_owned()),
         (true, true) => (StatusCode::OK, format!("{lines}ok\n")),
         (false, _) => (StatusCode::SERVICE_UNAVAILABLE, format!("{lines}\n")),
@@ -154,7 +160,7 @@ fn render(checks: &[Check], verbose: bool) -> (StatusCode, String) {
 
 fn not_allowed(parts: &AdminParts) -> Response<Body> {
     let status = StatusCode::METHOD_NOT_ALLOWED;
-    let mut response = answer(parts, status, TEXT, "Method Not Allowed\n");
+    let mut response = build_response(parts, status, TEXT, "Method Not Allowed\n");
     response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
     nosniff(response)
 }

@@ -14,7 +14,7 @@ use crate::cluster::{AuthenticatedCaller, Consistency, ProposeError, RestoreErro
 use crate::model::limits;
 use crate::net::http::{BodyError, pieces, written};
 
-use super::{AdminParts, TEXT, answer};
+use super::{AdminParts, TEXT, build_response};
 
 /// Limit of snapshots that one agent sends or receives at the same time.
 const MAX_CONCURRENT: usize = 2;
@@ -39,14 +39,14 @@ pub async fn save(
     };
     let state = match parts.cluster.read(Consistency::Linearizable).await {
         Ok(state) => state,
-        Err(error) => return say(&parts, StatusCode::SERVICE_UNAVAILABLE, &error),
+        Err(error) => return text_response(&parts, StatusCode::SERVICE_UNAVAILABLE, &error),
     };
     let pieces = written(CHUNK_SIZE, move |out| {
         let _permit = permit;
         state.back_up(out)
     });
     let kind = HeaderValue::from_static("application/octet-stream");
-    answer(&parts, StatusCode::OK, kind, Body::from_stream(pieces.map(Ok::<_, Infallible>)))
+    build_response(&parts, StatusCode::OK, kind, Body::from_stream(pieces.map(Ok::<_, Infallible>)))
 }
 
 /// Restores the backup in the body, either completely or not at all.
@@ -65,11 +65,13 @@ pub async fn restore(
         Ok(Ok(Restored { revision, keys })) => {
             let body = serde_json::json!({ "revision": revision, "keys": keys });
             let kind = HeaderValue::from_static("application/json");
-            answer(&parts, StatusCode::OK, kind, body.to_string())
+            build_response(&parts, StatusCode::OK, kind, body.to_string())
         }
         Ok(Err(error)) => failed(&parts, &error),
-        Err(error @ BodyError::Slow(_)) => say(&parts, StatusCode::REQUEST_TIMEOUT, &error),
-        Err(error) => say(&parts, StatusCode::BAD_REQUEST, &error),
+        Err(error @ BodyError::Slow(_)) => {
+            text_response(&parts, StatusCode::REQUEST_TIMEOUT, &error)
+        }
+        Err(error) => text_response(&parts, StatusCode::BAD_REQUEST, &error),
     }
 }
 
@@ -79,11 +81,15 @@ fn failed(parts: &AdminParts, error: &RestoreError) -> Response<Body> {
         RestoreError::Staging(ProposeError::NoLeader) => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    say(parts, status, error)
+    text_response(parts, status, error)
 }
 
-fn say(parts: &AdminParts, status: StatusCode, what: &dyn std::fmt::Display) -> Response<Body> {
-    answer(parts, status, TEXT, format!("{what}\n"))
+fn text_response(
+    parts: &AdminParts,
+    status: StatusCode,
+    what: &dyn std::fmt::Display,
+) -> Response<Body> {
+    build_response(parts, status, TEXT, format!("{what}\n"))
 }
 
 /// Acquires a permit for a snapshot transfer. Fails if too many are in flight, or if this agent is
@@ -93,10 +99,10 @@ fn admit(
     limiter: Arc<Semaphore>,
 ) -> Result<OwnedSemaphorePermit, Box<Response<Body>>> {
     if let Err(error) = parts.cluster.require_server() {
-        return Err(Box::new(say(parts, StatusCode::MISDIRECTED_REQUEST, &error)));
+        return Err(Box::new(text_response(parts, StatusCode::MISDIRECTED_REQUEST, &error)));
     }
     limiter.try_acquire_owned().map_err(|_| {
         let text = "too many snapshots are under way on this agent";
-        Box::new(say(parts, StatusCode::TOO_MANY_REQUESTS, &text))
+        Box::new(text_response(parts, StatusCode::TOO_MANY_REQUESTS, &text))
     })
 }

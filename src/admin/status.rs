@@ -18,7 +18,7 @@ use crate::model::{NodeId, Role};
 use crate::state;
 
 use super::credentials::TokenParam;
-use super::{AdminParts, CLUSTER, ListenerInfo, answer};
+use super::{AdminParts, CLUSTER, ListenerInfo, build_response};
 
 /// The response of `/status`.
 #[derive(Serialize)]
@@ -28,7 +28,7 @@ pub(super) struct Page<'a> {
     #[serde(flatten)]
     cluster: Cluster,
     #[serde(flatten)]
-    held: Held,
+    held: HeldData,
     #[serde(rename = "gates")]
     readiness_gates: BTreeMap<&'static str, bool>,
     /// None if the caller may not read this agent. The same holds for `status_board`.
@@ -87,7 +87,7 @@ struct Cluster {
 }
 
 #[derive(Serialize)]
-struct Held {
+struct HeldData {
     /// False on an edge whose join token names policies.
     holds_all_keys: bool,
     /// False if the join token's policies do not allow every service and node.
@@ -120,12 +120,12 @@ struct Entry {
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
 pub async fn show(
     State(parts): State<Arc<AdminParts>>,
-    Query(shown): Query<TokenParam>,
+    Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
     let write = |page: &Page<'_>| serde_json::to_vec(page).unwrap_or_default();
-    let body = write_page(&parts, &shown.credential(&headers), write).await;
-    answer(&parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
+    let body = write_page(&parts, &token_param.credential(&headers), write).await;
+    build_response(&parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
 }
 
 /// Builds the current status, and passes it to `write`.
@@ -143,7 +143,7 @@ pub(super) async fn write_page<T>(
         parts.cluster.name().as_str(),
         access::Level::Read,
     );
-    let whole = state.authorize(&caller, read).is_ok();
+    let may_read_agent = state.authorize(&caller, read).is_ok();
     let members = state.members().filter(|member| visibility.node(member.name.as_str()));
     let cluster_status = parts.cluster.cluster_status();
     write(&Page {
@@ -154,11 +154,11 @@ pub(super) async fn write_page<T>(
             .iter()
             .map(|g| (g.name(), parts.context.readiness_gates.is_open(*g)))
             .collect(),
-        listeners: whole.then(|| listeners(parts, &cluster_status)),
-        upstreams: whole.then(|| parts.frontends.upstreams()),
-        upstream_totals: whole.then(|| parts.frontends.upstream_totals()),
+        listeners: may_read_agent.then(|| listeners(parts, &cluster_status)),
+        upstreams: may_read_agent.then(|| parts.frontends.upstreams()),
+        upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
         members: members.map(|member| describe(&cluster_status, &silent, member)).collect(),
-        status_board: whole.then(|| status_board(parts)),
+        status_board: may_read_agent.then(|| status_board(parts)),
     })
 }
 
@@ -181,7 +181,7 @@ fn agent<'a>(parts: &'a AdminParts, cluster_status: &ClusterStatus) -> Agent<'a>
         last_contact_ms: u64::try_from(cluster_status.last_contact.as_millis()).unwrap_or(u64::MAX),
         upstream: cluster_status.upstream,
         insecure: parts.listeners.borrow().iter().any(|listener| listener.insecure),
-        certificate_ends: parts.cluster.certificate_ends().map(date),
+        certificate_ends: parts.cluster.certificate_expiry().map(date),
     }
 }
 
@@ -205,10 +205,10 @@ fn cluster(state: &state::State, cluster_status: &ClusterStatus) -> Cluster {
     }
 }
 
-fn held(state: &state::State, id: NodeId) -> Held {
+fn held(state: &state::State, id: NodeId) -> HeldData {
     let policies = state.policies_of(id).into_iter().flat_map(|policies| policies.iter());
     let names = policies.filter_map(|id| state.acl().policy(*id)).map(|row| row.name.to_string());
-    Held {
+    HeldData {
         holds_all_keys: state.holds_all_keys(),
         holds_whole_catalog: state.holds_catalog(),
         key_policies: names.collect(),

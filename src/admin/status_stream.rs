@@ -16,9 +16,9 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use crate::cluster::Credential;
 
 use super::credentials::TokenParam;
-use super::{AdminParts, answer, status};
+use super::{AdminParts, build_response, status};
 
-const PACE: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
 /// Tells proxies such as nginx not to buffer the stream.
 const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 
@@ -33,13 +33,13 @@ struct StatusStream {
 /// Streams until the client disconnects or the agent stops.
 pub async fn stream(
     State(parts): State<Arc<AdminParts>>,
-    Query(shown): Query<TokenParam>,
+    Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
-    let mut ticks = interval(PACE);
+    let mut ticks = interval(INTERVAL);
     // A client that reads slowly gets fewer lines, not all of them at once.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let credential = shown.credential(&headers);
+    let credential = token_param.credential(&headers);
     let status = StatusStream { parts: parts.clone(), credential, ticks, sent: Map::new() };
     let lines = stream::unfold(status, |mut status| async move {
         let shutdown = status.parts.context.shutdown.clone();
@@ -47,7 +47,7 @@ pub async fn stream(
         Some((Ok::<_, Infallible>(line), status))
     });
     let kind = HeaderValue::from_static("application/x-ndjson");
-    let mut response = answer(&parts, StatusCode::OK, kind, Body::from_stream(lines));
+    let mut response = build_response(&parts, StatusCode::OK, kind, Body::from_stream(lines));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response.headers_mut().insert(UNBUFFERED, HeaderValue::from_static("no"));
     response
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_what_changed() {
+    fn difference_has_only_changed_fields() {
         let (old, new) = (json!({ "a": 1, "b": [2], "c": 3 }), json!({ "a": 1, "b": [4], "d": 5 }));
         let (Value::Object(old), Value::Object(new)) = (old, new) else { panic!("objects") };
         let expected = json!({ "b": [4], "c": null, "d": 5 });

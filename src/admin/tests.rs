@@ -59,7 +59,7 @@ pub(super) async fn get(pages: &Router, path: &str) -> (u16, String, String) {
 }
 
 #[tokio::test]
-async fn readiness_names_the_gates_that_are_shut() {
+async fn readiness_lists_closed_gates() {
     let (pages, context) = pages();
     for gate in [Gate::Listening, Gate::Synced, Gate::Registered] {
         context.readiness_gates.open(gate);
@@ -108,14 +108,14 @@ async fn only_a_probe_that_wants_a_leader_waits_for_one() {
 }
 
 #[tokio::test]
-async fn a_process_that_answers_is_alive() {
+async fn livez_responds_ok() {
     let (pages, _) = pages();
     assert_eq!(get(&pages, "/livez").await.2, "ok\n");
     assert_eq!(get(&pages, "/livez?verbose").await.2, "[+]serializable_read ok\nok\n");
 }
 
 #[tokio::test]
-async fn status_says_who_and_how() {
+async fn status_reports_node_role_and_board() {
     let (pages, context) = pages();
     context.status_board.set("files/x", Level::Warning, "waits for key a");
     let (status, kind, text) = get(&pages, "/status").await;
@@ -140,7 +140,7 @@ async fn status_says_who_and_how() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_stream_has_the_status_and_then_what_changes() {
+async fn status_stream_sends_the_full_status_then_diffs() {
     let (pages, context) = pages();
     let request = Request::get("/status/stream").body(Body::empty()).expect("a request");
     let mut body = pages.oneshot(request).await.expect("an answer").into_body();
@@ -157,7 +157,7 @@ async fn the_stream_has_the_status_and_then_what_changes() {
 }
 
 #[tokio::test]
-async fn locks_name_who_holds_them_and_how_many_wait() {
+async fn locks_list_holder_and_waiters() {
     let cluster = Cluster::solo(NodeName::new("n1").expect("a node name"));
     let (pages, _context) = pages_of(cluster.clone());
     for id in [7, 8] {
@@ -185,7 +185,7 @@ async fn locks_name_who_holds_them_and_how_many_wait() {
 }
 
 #[tokio::test]
-async fn a_browser_is_sent_to_the_page() {
+async fn a_browser_is_redirected_to_the_ui() {
     let (pages, _) = pages();
     assert_eq!(get(&pages, "/").await.0, 200);
     let request = Request::get("/").header("accept", "text/html,*/*").body(Body::empty());

@@ -113,7 +113,7 @@ impl Agent {
         match &applied {
             Ok(needs_restart) if needs_restart.is_empty() => self.core.status_board.clear(SUBJECT),
             Ok(needs_restart) => {
-                let text = format!("{needs_restart}: changed, and read at the start only");
+                let text = format!("{needs_restart}: changed, but needs a restart to take effect");
                 tracing::warn!(%path, "{text}");
                 self.core.status_board.set(SUBJECT, Level::Warning, text);
             }
@@ -142,7 +142,7 @@ impl Agent {
         let services = resolved.registration.services;
         self.registration.configure(services).await.map_err(|error| error.to_string())?;
         self.upstreams.apply(upstreams);
-        self.listeners.show(&self.upstreams);
+        self.listeners.publish(&self.upstreams);
         self.files.update(&resolved.files).await.map_err(|error| error.to_string())?;
         for kind in [OwnToken::Default, OwnToken::Dns] {
             if let Some(token) = resolved.cluster.own.get(kind) {
@@ -202,13 +202,13 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_restart_is_named() {
+    fn changed_keys_that_need_a_restart_are_listed() {
         let old = source(read("node: a\nservices: [{name: web}]\n"));
         let new = read("node: a\nexec_checks: true\nhttp: {hosts: [x]}\nservices: [{name: db}]\n");
         assert_eq!(old.changed(&new), ["http", "exec_checks"]);
         assert!(old.changed(&old.file).is_empty());
         let token = read("node: a\nacl: {token_file: /a}\ndns: {token_file: /b}\n");
-        assert!(old.changed(&token).is_empty(), "tokens are taken in");
+        assert!(old.changed(&token).is_empty(), "token files are reloaded");
         assert_eq!(source(token).changed(&old.file), ["acl", "dns"]);
     }
 }

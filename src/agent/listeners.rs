@@ -21,7 +21,7 @@ const SETTING: &str = "http.listen";
 
 /// The bound HTTP listeners, with their shared settings.
 pub(super) struct Listeners {
-    bound: Vec<Bound>,
+    bound: Vec<BoundListener>,
     tls: Option<ServerTls>,
     hosts: Vec<String>,
     audit: Option<AuditLog>,
@@ -29,7 +29,7 @@ pub(super) struct Listeners {
     pub(super) has_ui: bool,
 }
 
-struct Bound {
+struct BoundListener {
     socket: HttpListener,
     /// The listener's entry in the status.
     listener: ListenerInfo,
@@ -52,7 +52,7 @@ impl Listeners {
                 HttpListen::Unix(path) => {
                     let listener = net::bind_unix(SETTING, &path)?;
                     let address = format!("unix:{}", path.display());
-                    Bound {
+                    BoundListener {
                         socket: HttpListener::Unix(UnixSocketListener::new(listener, path)),
                         listener: ListenerInfo::new("http", address, false),
                         loopback: false,
@@ -73,7 +73,7 @@ impl Listeners {
         self.tls.clone()
     }
 
-    pub(super) fn shown(&self) -> impl Iterator<Item = ListenerInfo> {
+    pub(super) fn infos(&self) -> impl Iterator<Item = ListenerInfo> {
         self.bound.iter().map(|bound| bound.listener.clone())
     }
 
@@ -91,7 +91,7 @@ impl Listeners {
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));
         }
-        for Bound { socket, loopback, listener } in self.bound {
+        for BoundListener { socket, loopback, listener } in self.bound {
             let rules = HostRules { loopback, names: self.hosts.clone() };
             let mut router = router.clone();
             if loopback {
@@ -110,20 +110,20 @@ impl Listeners {
     }
 }
 
-fn plain(addr: SocketAddr, all: &[SocketAddr]) -> Result<Bound> {
+fn plain(addr: SocketAddr, all: &[SocketAddr]) -> Result<BoundListener> {
     let listener = net::bind_tcp(SETTING, addr, all)?;
     let addr = listener.local_addr()?;
-    Ok(Bound {
+    Ok(BoundListener {
         socket: HttpListener::Plain(listener),
         listener: ListenerInfo::new("http", addr.to_string(), !net::is_loopback(addr)),
         loopback: net::is_loopback(addr),
     })
 }
 
-fn secure(addr: SocketAddr, all: &[SocketAddr], tls: ServerTls) -> Result<Bound> {
+fn secure(addr: SocketAddr, all: &[SocketAddr], tls: ServerTls) -> Result<BoundListener> {
     let listener = net::bind_tcp(SETTING, addr, all)?;
     let addr = listener.local_addr()?;
-    Ok(Bound {
+    Ok(BoundListener {
         socket: HttpListener::Secure(listener, tls),
         listener: ListenerInfo::new("http", format!("https://{addr}"), false),
         loopback: net::is_loopback(addr),

@@ -47,14 +47,14 @@ pub use signals::Signals;
 pub use temp_data_dir::TempDataDir;
 
 /// The time for open requests to end when the agent stops, before they are cut off. It includes the
-/// time in which the upstreams drain, but at least `DRAIN_LEAST` is left after that.
+/// time in which the upstreams drain, but at least `DRAIN_MIN` is left after that.
 const DRAIN: Duration = Duration::from_secs(10);
-const DRAIN_LEAST: Duration = Duration::from_secs(1);
-const CLOSE: Duration = Duration::from_secs(5);
+const DRAIN_MIN: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a sidecar without upstreams waits for its app to exit.
-const APP_END: Duration = Duration::from_secs(8);
+const APP_EXIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Interval at which a sidecar checks whether its app has exited.
-const APP_LOOK: Duration = Duration::from_millis(100);
+const APP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A running agent. [`Agent::stop`] shuts it down in order. Dropping it is like a crash.
 pub struct Agent {
@@ -85,10 +85,10 @@ pub async fn run(mut resolved: Resolved, source: &ConfigSource) -> Result<u8> {
     if let Some(app) = app {
         return agent.run_app(&app, source, &mut signals).await;
     }
-    let over = agent.run(source, &mut signals).await;
+    let result = agent.run(source, &mut signals).await;
     agent.stop().await;
     // A failed agent exits with an error, so that its supervisor restarts it.
-    over.map(|()| 0)
+    result.map(|()| 0)
 }
 
 /// Runs the agent's future on a runtime of its own.
@@ -131,7 +131,7 @@ impl Agent {
         let http = Listeners::bind(resolved.http, &metrics)?;
         // Sockets are bound early, so that connections of local apps wait while the agent restarts
         // instead of being refused.
-        let shared = proxy::Shared::of_this_process(http.tls(), tracer.clone());
+        let shared = proxy::ListenerResources::of_this_process(http.tls(), tracer.clone());
         let upstreams = proxy::bind(resolved.proxy, shared)?;
 
         let cluster = cluster::start(resolved.cluster, core.clone(), &metrics).await?;
@@ -151,7 +151,7 @@ impl Agent {
             context: frontends.clone(),
             metrics: metrics.clone(),
             requests: requests.clone(),
-            listeners: listeners.shown.subscribe(),
+            listeners: listeners.published.subscribe(),
             frontends: Box::new(Frontends::new(&upstreams, &files, &registration, &dns)),
             has_ui: http.has_ui,
         };
@@ -173,7 +173,7 @@ impl Agent {
             agent_control,
             context: frontends.clone(),
         };
-        let router = consul::router(consul, handles).merge(keys).merge(for_operators(pages));
+        let router = consul::router(consul, handles).merge(keys).merge(admin_router(pages));
         http.serve(&rpc.before(router), &cluster, &tracer, &frontends);
         tracing::info!(node = %cluster.name(), "agent is listening");
         Ok(Agent {
@@ -192,7 +192,7 @@ impl Agent {
 
     /// Returns the listeners of this agent, each with its purpose.
     pub fn listeners(&self) -> Vec<ListenerInfo> {
-        self.listeners.shown.borrow().clone()
+        self.listeners.published.borrow().clone()
     }
 
     /// Returns once every gate is open: listening, synced, registered, rendered.
@@ -220,7 +220,7 @@ impl Agent {
             Err(_) => return self.close(has_clients).await,
         };
         if again.or(self.close(has_clients)).await.is_none() {
-            tracing::warn!("stopping again: closing open connections");
+            tracing::warn!("second stop signal: closing open connections");
         }
     }
 
@@ -230,8 +230,8 @@ impl Agent {
         let drained = async {
             if has_clients {
                 self.upstreams.drained(|| port_users::are_used(&app_ports)).await;
-                while port_users::are_used(&app_ports) && begun.elapsed() < APP_END {
-                    sleep(APP_LOOK).await;
+                while port_users::are_used(&app_ports) && begun.elapsed() < APP_EXIT_TIMEOUT {
+                    sleep(APP_POLL_INTERVAL).await;
                 }
             }
         };
@@ -239,13 +239,13 @@ impl Agent {
         // removes.
         tokio::join!(drained, self.withdraw());
         self.frontends.shutdown.begin();
-        let rest = DRAIN.saturating_sub(begun.elapsed()).max(DRAIN_LEAST);
+        let rest = DRAIN.saturating_sub(begun.elapsed()).max(DRAIN_MIN);
         if !self.frontends.tasks.join(rest).await {
             tracing::warn!("requests still running after {rest:?} were aborted");
         }
         self.core.shutdown.begin();
-        if !self.core.tasks.join(CLOSE).await {
-            tracing::warn!("the cluster's tasks did not end in {CLOSE:?}");
+        if !self.core.tasks.join(CLOSE_TIMEOUT).await {
+            tracing::warn!("the cluster's tasks did not end in {CLOSE_TIMEOUT:?}");
         }
         self.traces.stop().await;
         tracing::info!("stopped");
@@ -288,7 +288,7 @@ struct ListenerStatus {
     /// The listeners that stay as long as the agent runs.
     fixed: Vec<ListenerInfo>,
     exposed: InsecureListeners,
-    shown: watch::Sender<Vec<ListenerInfo>>,
+    published: watch::Sender<Vec<ListenerInfo>>,
 }
 
 impl ListenerStatus {
@@ -299,14 +299,16 @@ impl ListenerStatus {
         exposed: InsecureListeners,
         upstreams: &Proxy,
     ) -> ListenerStatus {
-        let fixed = http.shown().chain(dns.iter().map(|addr| in_clear("dns", *addr))).collect();
-        let mut status = ListenerStatus { peer, fixed, exposed, shown: watch::Sender::default() };
-        status.show(upstreams);
+        let fixed =
+            http.infos().chain(dns.iter().map(|addr| plaintext_listener("dns", *addr))).collect();
+        let mut status =
+            ListenerStatus { peer, fixed, exposed, published: watch::Sender::default() };
+        status.publish(upstreams);
         status
     }
 
     /// Publishes the listeners. Has to be called after every change of the upstreams.
-    fn show(&mut self, upstreams: &Proxy) {
+    fn publish(&mut self, upstreams: &Proxy) {
         let mut all = self.fixed.clone();
         for (i, listen) in upstreams.listeners().iter().enumerate() {
             let insecure =
@@ -315,25 +317,25 @@ impl ListenerStatus {
         }
         self.exposed.announce(&all);
         all.push(ListenerInfo::new(admin::CLUSTER, self.peer.to_string(), false));
-        self.shown.send_replace(all);
+        self.published.send_replace(all);
     }
 }
 
 /// Adds this agent's listen addresses to the config, because Consul clients can query them.
 fn with_addresses(config: consul::Config, http: &Listeners, dns: &dns::Handle) -> consul::Config {
     let mut config = config;
-    config.agent_settings.http = http.shown().map(|listener| listener.address).collect();
+    config.agent_settings.http = http.infos().map(|listener| listener.address).collect();
     config.agent_settings.dns.clone_from(&dns.addrs);
     config
 }
 
 /// Returns the agent's own endpoints, and the web UI unless it is disabled.
-fn for_operators(parts: admin::AdminParts) -> Router {
+fn admin_router(parts: admin::AdminParts) -> Router {
     let page = if parts.has_ui { ui::router(&parts.requests) } else { Router::new() };
     page.merge(admin::router(parts))
 }
 
 /// Returns a listener without TLS.
-fn in_clear(name: &str, addr: SocketAddr) -> ListenerInfo {
+fn plaintext_listener(name: &str, addr: SocketAddr) -> ListenerInfo {
     ListenerInfo::new(name, addr.to_string(), !net::is_loopback(addr))
 }

@@ -8,12 +8,12 @@ const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 
 /// Returns whether a program listens on one of the ports, or has open connections there.
 pub(super) fn are_used(ports: &BTreeSet<u16>) -> bool {
-    let used = |table| fs::read_to_string(table).is_ok_and(|text| names_user(&text, ports));
+    let used = |table| fs::read_to_string(table).is_ok_and(|text| has_socket_in_use(&text, ports));
     !ports.is_empty() && TABLES.into_iter().any(used)
 }
 
 /// Returns whether a table of proc_net_tcp(5) has a socket in use on one of the ports.
-fn names_user(table: &str, ports: &BTreeSet<u16>) -> bool {
+fn has_socket_in_use(table: &str, ports: &BTreeSet<u16>) -> bool {
     table.lines().skip(1).any(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let (Some(local), Some(state)) = (fields.next(), fields.nth(1)) else { return false };
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_socket_with_a_program_counts() {
+    fn only_sockets_held_by_a_process_count() {
         let table = |port: &str, state: &str| {
             format!(
                 "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt\n   \
@@ -43,8 +43,8 @@ mod tests {
             ("1F90", "06", false),
             ("1F91", "0A", false),
         ] {
-            assert_eq!(names_user(&table(port, state), &ports), used, "{port} {state}");
+            assert_eq!(has_socket_in_use(&table(port, state), &ports), used, "{port} {state}");
         }
-        assert!(!names_user("", &ports));
+        assert!(!has_socket_in_use("", &ports));
     }
 }

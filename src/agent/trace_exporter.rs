@@ -28,7 +28,7 @@ use crate::telemetry::{Counter, Metrics, Tracer};
 /// How long one request to the collector may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for flushing the remaining spans at shutdown.
-const LAST_SPANS: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The config of the trace export.
 #[derive(Debug, Clone, PartialEq)]
@@ -51,7 +51,7 @@ impl TraceExporter {
         metrics: &Metrics,
     ) -> Result<(TraceExporter, Tracer)> {
         let Some(config) = config else { return Ok((TraceExporter(None), Tracer::default())) };
-        let help = "Spans that the collector did not get: it took none, or too many were waiting";
+        let help = "Spans dropped because their export failed or the queue was full";
         let dropped = metrics.register("trace_spans_dropped", help, Counter::default());
         let exporter = SpanExporter::builder()
             .with_http()
@@ -61,7 +61,8 @@ impl TraceExporter {
             .build()
             .context("traces")?;
         let waiting = Arc::new(AtomicUsize::new(0));
-        let exporter = Counted { exporter, waiting: waiting.clone(), dropped: dropped.clone() };
+        let exporter =
+            CountingExporter { exporter, waiting: waiting.clone(), dropped: dropped.clone() };
         let batches = BatchConfigBuilder::default().with_max_queue_size(limits::SPANS).build();
         let batches = BatchSpanProcessor::builder(exporter).with_batch_config(batches).build();
         let resource = Resource::builder_empty()
@@ -85,9 +86,11 @@ impl TraceExporter {
     /// Flushes the queued spans, and shuts the exporter down.
     pub(super) async fn stop(self) {
         let Some(provider) = self.0 else { return };
-        let stopped = run_blocking(move || provider.shutdown_with_timeout(LAST_SPANS)).await;
+        let stopped = run_blocking(move || provider.shutdown_with_timeout(FLUSH_TIMEOUT)).await;
         if !matches!(stopped, Ok(Ok(()))) {
-            tracing::warn!("the collector did not take the last spans in {LAST_SPANS:?}");
+            tracing::warn!(
+                "cannot flush the remaining spans to the collector within {FLUSH_TIMEOUT:?}"
+            );
         }
     }
 }
@@ -129,13 +132,13 @@ impl SpanProcessor for Queue {
 
 /// An exporter that counts the spans whose export fails.
 #[derive(Debug)]
-struct Counted {
+struct CountingExporter {
     exporter: SpanExporter,
     waiting: Arc<AtomicUsize>,
     dropped: Counter,
 }
 
-impl Exporter for Counted {
+impl Exporter for CountingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let count = batch.len();
         self.waiting.fetch_sub(count, Ordering::Relaxed);
@@ -195,9 +198,9 @@ impl Collector {
         let endpoint = &self.endpoint;
         match problem {
             Some(error) if !was_down => {
-                tracing::warn!(%endpoint, %error, "the collector of traces takes no spans");
+                tracing::warn!(%endpoint, %error, "cannot export spans to the collector");
             }
-            None if was_down => tracing::info!(%endpoint, "the collector takes spans again"),
+            None if was_down => tracing::info!(%endpoint, "the collector accepts spans again"),
             _ => {}
         }
         response
@@ -236,7 +239,7 @@ mod tests {
     use crate::telemetry::SpanKind;
 
     #[tokio::test]
-    async fn spans_that_the_collector_does_not_take_need_little_memory() {
+    async fn the_span_queue_is_bounded_while_the_collector_is_down() {
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let config = TracesConfig {
             endpoint: format!("http://{closed}/v1/traces"),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::access::{Acl, BindType, BindingRule, Links, NodeIdentity, ServiceIdentity, is_name};
-use crate::filter::{Row, parse, select};
+use crate::filter::{Row, parse, typecheck};
 use crate::model::AclId;
 use crate::state::interpolation::{Piece, fill, pieces};
 
@@ -58,8 +58,8 @@ fn fits(selector: &str, claims: &dyn Row) -> bool {
     if selector.is_empty() {
         return true;
     }
-    let question = parse(selector).and_then(|tree| select(&tree, FIELDS));
-    question.is_ok_and(|question| question.holds(claims))
+    let checked = parse(selector).and_then(|tree| typecheck(&tree, FIELDS));
+    checked.is_ok_and(|question| question.holds(claims))
 }
 
 /// Returns the name that a rule binds to. Names of services and nodes are lowercased, those of
@@ -82,14 +82,14 @@ fn computed(rule: &BindingRule, claims: &Claims) -> Result<String, String> {
 }
 
 /// Returns the error in a rule's selector or bind name, with Consul's text.
-pub fn flaw(rule: &BindingRule, config: &Config) -> Option<String> {
+pub fn rule_error(rule: &BindingRule, config: &Config) -> Option<String> {
     if let Err(why) = bind_name(rule, config) {
         return Some(format!("Invalid Binding Rule: invalid BindName{why}"));
     }
     if rule.selector.is_empty() {
         return None;
     }
-    let selected = parse(&rule.selector).and_then(|tree| select(&tree, FIELDS));
+    let selected = parse(&rule.selector).and_then(|tree| typecheck(&tree, FIELDS));
     selected.err().map(|why| format!("invalid Binding Rule: Selector is invalid: {why}"))
 }
 

@@ -77,7 +77,7 @@ fn text(value: &Value) -> Result<String, &'static str> {
 impl Row for Claims {
     fn field(&self, name: &str) -> Datum<'_> {
         match name {
-            "value" => Datum::Words(&self.value),
+            "value" => Datum::TextMap(&self.value),
             "list" => Datum::Lists(&self.list),
             _ => Datum::Nothing,
         }

@@ -71,7 +71,7 @@ pub enum ConfigError {
     #[error("error decoding config: '{0}' has a value of the wrong type")]
     Type(String),
     #[error("cannot read the stored config of the auth method")]
-    Kept,
+    Unreadable,
     #[error(
         "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set for \
          type \"jwt\""
@@ -110,7 +110,7 @@ impl Config {
 
     /// Parses a stored configuration, which was validated before it was stored.
     pub fn kept(text: &str) -> Result<Config, ConfigError> {
-        serde_json::from_str(text).map_err(|_| ConfigError::Kept)
+        serde_json::from_str(text).map_err(|_| ConfigError::Unreadable)
     }
 
     fn check(&self) -> Result<(), ConfigError> {

@@ -49,7 +49,7 @@ pub enum JwtRejected {
     #[error("no known key successfully validated the token signature")]
     Signature,
     #[error("no issue time, notbefore, or expiration time encoded in token")]
-    Timeless,
+    NoTimes,
     #[error("error validating claims: {0}")]
     Claims(&'static str),
 }
@@ -116,7 +116,7 @@ fn check_times(claims: &Map<String, Value>, config: &Config, now: i64) -> Result
     let leeway = |given: Option<Leeway>, usual: Leeway| given.unwrap_or(usual).max(0);
     let (issued, begins, ends) = (time("iat"), time("nbf"), time("exp"));
     if (issued, begins, ends) == (0, 0, 0) {
-        return Err(JwtRejected::Timeless);
+        return Err(JwtRejected::NoTimes);
     }
     let until = match ends {
         0 => issued.max(begins).saturating_add(leeway(config.expiration_leeway, LEEWAY)),

@@ -9,7 +9,7 @@ mod key_sets;
 #[cfg(test)]
 mod tests;
 
-pub use binding::{Binding, bind, flaw};
+pub use binding::{Binding, bind, rule_error};
 pub use claims::Claims;
 pub use config::{Config, ConfigError};
 pub use jwt::{JwtRejected, Key, KeyError, verify};

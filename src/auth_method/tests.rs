@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::access::{Acl, BindType, BindingRule};
 use crate::model::{AclId, Index};
 
-use super::{Claims, Config, JwtRejected, Key, flaw, verify};
+use super::{Claims, Config, JwtRejected, Key, rule_error, verify};
 
 const NOW: i64 = 1_800_000_000;
 
@@ -28,17 +28,17 @@ impl Issuer {
         Config::read(config.as_object().unwrap()).unwrap()
     }
 
-    fn judged(&self, config: &Config, claims: Value) -> Result<Map<String, Value>, JwtRejected> {
+    fn verified(&self, config: &Config, claims: Value) -> Result<Map<String, Value>, JwtRejected> {
         let jwt = encode(&Header::new(Algorithm::ES256), &claims, &self.signs).unwrap();
         verify(&jwt, config, &config.keys().unwrap(), NOW)
     }
 }
 
 #[test]
-fn what_is_missing_of_the_times_follows_from_the_others() {
+fn missing_times_are_derived_from_the_others() {
     let issuer = Issuer::new();
     let config = issuer.config(json!({}));
-    let good = |claims| issuer.judged(&config, claims).is_ok();
+    let good = |claims| issuer.verified(&config, claims).is_ok();
     assert!(good(json!({ "exp": NOW + 10 })));
     assert!(good(json!({ "exp": NOW - 59 })), "clocks differ");
     assert!(!good(json!({ "exp": NOW - 61 })));
@@ -46,27 +46,27 @@ fn what_is_missing_of_the_times_follows_from_the_others() {
     assert!(!good(json!({ "iat": NOW - 211 })));
     assert!(!good(json!({ "exp": NOW + 211 })), "it began 150 s before its end");
     assert!(!good(json!({ "nbf": NOW + 61, "exp": NOW + 100 })));
-    assert_eq!(issuer.judged(&config, json!({ "sub": "x" })), Err(JwtRejected::Timeless));
+    assert_eq!(issuer.verified(&config, json!({ "sub": "x" })), Err(JwtRejected::NoTimes));
     let strict = json!({ "ClockSkewLeeway": "-1s", "ExpirationLeeway": "10s" });
     let config = issuer.config(strict);
-    assert!(issuer.judged(&config, json!({ "exp": NOW - 1 })).is_err());
-    assert!(issuer.judged(&config, json!({ "iat": NOW - 9 })).is_ok());
-    assert!(issuer.judged(&config, json!({ "iat": NOW - 11 })).is_err());
+    assert!(issuer.verified(&config, json!({ "exp": NOW - 1 })).is_err());
+    assert!(issuer.verified(&config, json!({ "iat": NOW - 9 })).is_ok());
+    assert!(issuer.verified(&config, json!({ "iat": NOW - 11 })).is_err());
 }
 
 #[test]
-fn only_what_a_known_key_signed_in_an_allowed_way_counts() {
+fn only_a_known_key_and_an_allowed_algorithm_verify() {
     let (issuer, other) = (Issuer::new(), Issuer::new());
     let config = issuer.config(json!({}));
     let claims = json!({ "exp": NOW + 10 });
-    assert_eq!(other.judged(&config, claims.clone()), Err(JwtRejected::Signature));
+    assert_eq!(other.verified(&config, claims.clone()), Err(JwtRejected::Signature));
     // The public key must not be accepted as an HMAC secret.
     let secret = EncodingKey::from_secret(issuer.public.as_bytes()).unwrap();
     let forged = encode(&Header::new(Algorithm::HS256), &claims, &secret).unwrap();
     let keys = config.keys().unwrap();
     assert_eq!(verify(&forged, &config, &keys, NOW), Err(JwtRejected::Signature));
     let config = issuer.config(json!({ "JWTSupportedAlgs": ["RS256"] }));
-    assert_eq!(issuer.judged(&config, claims), Err(JwtRejected::Signature));
+    assert_eq!(issuer.verified(&config, claims), Err(JwtRejected::Signature));
     assert!(Key::of_pem("-----BEGIN PUBLIC KEY-----").is_err());
 }
 
@@ -97,7 +97,7 @@ fn configurations_say_what_is_wrong_with_them() {
 }
 
 #[test]
-fn names_of_rules_have_to_be_names_whatever_the_claims_are() {
+fn bind_names_must_be_valid_whatever_the_claims_are() {
     let config = Issuer::new().config(json!({ "ClaimMappings": { "team": "team" } }));
     let flaw_of = |bind_type, bind_name: &str| {
         let rule = BindingRule {
@@ -110,7 +110,7 @@ fn names_of_rules_have_to_be_names_whatever_the_claims_are() {
             create: Index::default(),
             modified: Index::default(),
         };
-        flaw(&rule, &config)
+        rule_error(&rule, &config)
     };
     assert_eq!(flaw_of(BindType::Role, "Team-${value.team}"), None);
     assert!(flaw_of(BindType::Service, "Team-${value.team}").is_some(), "services are lower case");

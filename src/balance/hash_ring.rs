@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 /// Points on the ring of an endpoint of mean weight. More points make the shares more equal.
 const POINTS: f64 = 128.0;
 /// The most points of one endpoint, however large its weight is.
-const MOST: f64 = 8.0 * POINTS;
+const MAX_POINTS: f64 = 8.0 * POINTS;
 
 /// The endpoints' points in the order of their hashes.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ impl HashRing {
         let mut points = Vec::new();
         for ((identity, share), position) in members.zip(0_u32..) {
             let seed = hash(identity);
-            let count = (POINTS * share).min(MOST).round() as u64;
+            let count = (POINTS * share).min(MAX_POINTS).round() as u64;
             points.extend((0..count).map(|nth| (mix(seed.wrapping_add(nth)), position)));
         }
         points.sort_unstable();

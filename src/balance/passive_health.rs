@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Error responses in a row after which an endpoint is ejected.
-const ERRORS: u32 = 5;
+const CONSECUTIVE_ERRORS: u32 = 5;
 /// The duration of the first ejection. Each further ejection lasts twice as long.
-const FIRST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(60);
+const BASE_EJECTION: Duration = Duration::from_secs(1);
+const MAX_EJECTION: Duration = Duration::from_secs(60);
 /// An endpoint that has worked for this long begins with the shortest ejection again.
-const FORGIVEN: Duration = Duration::from_secs(60);
+const RESET_AFTER: Duration = Duration::from_secs(60);
 /// Extra delay before a request that cannot be retried may serve as the trial of an ejected
 /// endpoint.
-const SPARED: Duration = Duration::from_secs(10);
+const UNREPEATABLE_TRIAL_DELAY: Duration = Duration::from_secs(10);
 
 /// The ejection state of one endpoint, derived from the results of its requests. Every method takes
 /// `&self` and never blocks. `now` is from any monotonic clock, always the same one.
@@ -62,7 +62,9 @@ impl PassiveHealth {
             return false;
         }
         let trial_at = Duration::from_nanos(self.trial_at.load(Ordering::Relaxed));
-        trial_at.is_zero() || now >= trial_at + if is_repeatable { Duration::ZERO } else { SPARED }
+        trial_at.is_zero()
+            || now
+                >= trial_at + if is_repeatable { Duration::ZERO } else { UNREPEATABLE_TRIAL_DELAY }
     }
 
     /// Records that a request is sent to the endpoint. If the request is a trial, the next trial is
@@ -91,7 +93,7 @@ impl PassiveHealth {
 
     /// Records an error response. Returns whether the endpoint should be ejected.
     pub fn record_error(&self) -> bool {
-        self.errors.fetch_add(1, Ordering::Relaxed) + 1 >= ERRORS || self.is_ejected()
+        self.errors.fetch_add(1, Ordering::Relaxed) + 1 >= CONSECUTIVE_ERRORS || self.is_ejected()
     }
 
     /// Ejects the endpoint, and returns for how long. None: it is ejected already, and its trial
@@ -101,7 +103,7 @@ impl PassiveHealth {
             return None;
         }
         let restored = Duration::from_nanos(self.restored_at.load(Ordering::Relaxed));
-        if !self.is_ejected() && now.saturating_sub(restored) > FORGIVEN {
+        if !self.is_ejected() && now.saturating_sub(restored) > RESET_AFTER {
             self.ejections.store(0, Ordering::Relaxed);
         }
         let nth = self.ejections.load(Ordering::Relaxed).saturating_add(1);
@@ -122,7 +124,7 @@ pub fn most_ejected(all: usize) -> usize {
 
 /// Returns the duration of the nth consecutive ejection.
 fn ejection(nth: u32) -> Duration {
-    (FIRST * 2_u32.saturating_pow(nth.saturating_sub(1).min(16))).min(LONGEST)
+    (BASE_EJECTION * 2_u32.saturating_pow(nth.saturating_sub(1).min(16))).min(MAX_EJECTION)
 }
 
 fn nanos(time: Duration) -> u64 {
@@ -154,10 +156,10 @@ mod tests {
         let health = PassiveHealth::default();
         assert!(health.accepts(seconds(10), false));
         assert_eq!(health.eject(seconds(10)), Some(seconds(1)));
-        assert_eq!(health.eject(seconds(10)), None, "it was another request of before");
+        assert_eq!(health.eject(seconds(10)), None, "the request began before the ejection");
         assert!(!health.accepts(seconds(10), true));
         assert!(health.accepts(seconds(11), true));
-        assert!(!health.accepts(seconds(11), false), "it could not be asked of another endpoint");
+        assert!(!health.accepts(seconds(11), false), "the request could not be retried elsewhere");
         assert!(health.accepts(seconds(21), false), "no other requests came");
         health.begin(seconds(11));
         assert!(!health.accepts(seconds(11), true), "one trial at a time");
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_decides_however_the_requests_go() {
+    fn a_manual_ejection_overrides_request_results() {
         let health = PassiveHealth::default();
         health.hold(seconds(100));
         health.record_success(seconds(10));

@@ -9,12 +9,12 @@ use std::time::Duration;
 const DECAY: Duration = Duration::from_secs(1);
 /// The latency begins to decay after this time without an observation. Otherwise an endpoint with a
 /// low weight, and so with few requests, would seem ever faster than it is.
-const FRESH: Duration = Duration::from_secs(1);
+const DECAY_DELAY: Duration = Duration::from_secs(1);
 /// Added to every latency, in nanoseconds. Differences far below it are noise and must not decide.
 /// An endpoint without observations counts as one that responds at once.
-const FLOOR: f64 = 1_000_000.0;
+const LATENCY_FLOOR: f64 = 1_000_000.0;
 /// The latency that a failure counts as.
-const FAILURE: Duration = Duration::from_secs(1);
+const FAILURE_PENALTY: Duration = Duration::from_secs(1);
 
 /// The load of an endpoint, shared by all requests to it. Every method takes `&self` and never
 /// blocks. If two threads observe at the same moment, one observation may be lost, which the next
@@ -47,7 +47,7 @@ impl PeakEwma {
     /// Averages the latency with a new one, which counts more the older the last observation is.
     fn blend(&self, now: Duration, observed: f64) {
         let current = f64::from_bits(self.latency.load(Ordering::Relaxed));
-        let keep = left_after(self.age(now));
+        let keep = decay_factor(self.age(now));
         self.set_latency(now, current * keep + observed * (1.0 - keep));
     }
 
@@ -60,15 +60,15 @@ impl PeakEwma {
     /// endpoint that always fails is soon avoided, however fast it responds. One that fails now and
     /// then, as many do, keeps its traffic.
     pub fn observe_error(&self, now: Duration, latency: Duration) {
-        if latency >= FAILURE {
+        if latency >= FAILURE_PENALTY {
             return self.observe(now, latency);
         }
-        self.blend(now, FAILURE.as_nanos() as f64);
+        self.blend(now, FAILURE_PENALTY.as_nanos() as f64);
     }
 
     /// Records that the endpoint couldn't be reached, or that the connection broke off.
     pub fn observe_failure(&self, now: Duration) {
-        self.observe(now, FAILURE);
+        self.observe(now, FAILURE_PENALTY);
     }
 
     /// Returns the smoothed latency.
@@ -80,7 +80,7 @@ impl PeakEwma {
     /// once is tried again.
     fn latency_at(&self, now: Duration) -> f64 {
         let current = f64::from_bits(self.latency.load(Ordering::Relaxed));
-        current * left_after(self.age(now).saturating_sub(FRESH))
+        current * decay_factor(self.age(now).saturating_sub(DECAY_DELAY))
     }
 
     /// Returns the time since the last observation.
@@ -91,7 +91,7 @@ impl PeakEwma {
     /// Returns the cost of one more request: the latency times the queue before it. `share` is the
     /// endpoint's weight divided by the mean weight: twice the weight may have twice the queue.
     pub(super) fn cost(&self, now: Duration, share: f64) -> f64 {
-        (self.latency_at(now) + FLOOR) * (1.0 + f64::from(self.outstanding()) / share)
+        (self.latency_at(now) + LATENCY_FLOOR) * (1.0 + f64::from(self.outstanding()) / share)
     }
 
     /// Returns the queue with one more request, in proportion to the endpoint's share.
@@ -101,7 +101,7 @@ impl PeakEwma {
 }
 
 /// Returns the part of an observation that is left after that time.
-fn left_after(age: Duration) -> f64 {
+fn decay_factor(age: Duration) -> f64 {
     if age.is_zero() {
         return 1.0;
     }

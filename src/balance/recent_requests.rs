@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The length of one window. Requests expire a window at a time.
-const HALF: Duration = Duration::from_secs(30);
+const WINDOW: Duration = Duration::from_secs(30);
 /// Four buckets for each power of two of microseconds, so that a quantile is off by an eighth at
 /// most. The last one begins at 56 s.
 const BUCKETS: usize = 104;
@@ -81,7 +81,7 @@ impl RecentSummary {
                 }
             }
         }
-        let begun = HALF * u32::try_from(current.saturating_sub(2)).unwrap_or(u32::MAX);
+        let begun = WINDOW * u32::try_from(current.saturating_sub(2)).unwrap_or(u32::MAX);
         let seconds = now.saturating_sub(begun).as_secs_f64().max(1.0);
         RecentSummary {
             rate: latencies.iter().sum::<u64>() as f64 / seconds,
@@ -94,7 +94,7 @@ impl RecentSummary {
 
 /// Returns the number of the current window. Numbers begin at 1, because 0 marks an unused window.
 fn number(now: Duration) -> u64 {
-    now.as_secs() / HALF.as_secs() + 1
+    now.as_secs() / WINDOW.as_secs() + 1
 }
 
 fn bucket(latency: Duration) -> usize {
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minute_later_nothing_is_left() {
+    fn requests_expire_after_a_minute() {
         let requests = RecentRequests::default();
         requests.responded(seconds(29), seconds(1));
         requests.failed(seconds(31));

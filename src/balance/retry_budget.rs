@@ -4,34 +4,34 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The cost of one retry.
-const RETRY: u64 = 100;
+const RETRY_COST: u64 = 100;
 /// The credit for each request: one retry for five requests.
-const REQUEST: u64 = 20;
+const CREDIT_PER_REQUEST: u64 = 20;
 /// The credit for each second: ten retries, for services with few requests.
-const SECOND: u64 = 10 * RETRY;
+const CREDIT_PER_SECOND: u64 = 10 * RETRY_COST;
 /// The maximum balance: a hundred retries.
-const FULL: u64 = 100 * RETRY;
+const MAX_BALANCE: u64 = 100 * RETRY_COST;
 
 /// A token bucket for retries, shared by all requests to a service. It never blocks. `now` is from
 /// any monotonic clock, always the same one.
 #[derive(Debug)]
 pub struct RetryBudget {
-    saved: AtomicU64,
+    balance: AtomicU64,
     /// The time up to which the credit for each second has been added, in milliseconds.
     added_until: AtomicU64,
 }
 
 impl Default for RetryBudget {
     fn default() -> RetryBudget {
-        RetryBudget { saved: AtomicU64::new(SECOND), added_until: AtomicU64::new(0) }
+        RetryBudget { balance: AtomicU64::new(CREDIT_PER_SECOND), added_until: AtomicU64::new(0) }
     }
 }
 
 impl RetryBudget {
     /// Records a request.
     pub fn deposit(&self) {
-        if self.saved.load(Ordering::Relaxed) < FULL {
-            self.saved.fetch_add(REQUEST, Ordering::Relaxed);
+        if self.balance.load(Ordering::Relaxed) < MAX_BALANCE {
+            self.balance.fetch_add(CREDIT_PER_REQUEST, Ordering::Relaxed);
         }
     }
 
@@ -39,11 +39,12 @@ impl RetryBudget {
     pub fn withdraw(&self, now: Duration) -> bool {
         let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let since = self.added_until.swap(now, Ordering::Relaxed);
-        let added = now.saturating_sub(since).saturating_mul(SECOND) / 1000;
-        let pay = |saved: u64| saved.saturating_add(added).min(FULL).checked_sub(RETRY);
-        let paid = self.saved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
+        let added = now.saturating_sub(since).saturating_mul(CREDIT_PER_SECOND) / 1000;
+        let pay =
+            |balance: u64| balance.saturating_add(added).min(MAX_BALANCE).checked_sub(RETRY_COST);
+        let paid = self.balance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
         if paid.is_err() && added > 0 {
-            self.saved.fetch_add(added, Ordering::Relaxed);
+            self.balance.fetch_add(added, Ordering::Relaxed);
         }
         paid.is_ok()
     }

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Minimum time without a response before an endpoint counts as hung.
-const LEAST: Duration = Duration::from_secs(1);
+const MIN_SILENCE: Duration = Duration::from_secs(1);
 /// An endpoint may be silent for this multiple of the slowest response time.
-const SLACK: u64 = 3;
+const SILENCE_FACTOR: u64 = 3;
 /// Half-life of the recorded slowest response time.
-const HALF: Duration = Duration::from_secs(600);
+const HALF_LIFE: Duration = Duration::from_secs(600);
 
 /// The slowest recent response of a service. All its endpoints do the same work, so one of them
 /// that is silent for much longer, to all its clients, is probably hung. `now` is from any
@@ -31,12 +31,12 @@ impl SlowestResponse {
 
     /// Returns how long an endpoint may be silent while requests wait for it.
     pub fn longest_silence(&self, now: Duration) -> Duration {
-        LEAST.max(Duration::from_millis(self.at(now).saturating_mul(SLACK)))
+        MIN_SILENCE.max(Duration::from_millis(self.at(now).saturating_mul(SILENCE_FACTOR)))
     }
 
     fn at(&self, now: Duration) -> u64 {
         let age = millis(now).saturating_sub(self.observed_at.load(Ordering::Relaxed));
-        let halvings = u32::try_from(age / millis(HALF)).unwrap_or(u32::MAX);
+        let halvings = u32::try_from(age / millis(HALF_LIFE)).unwrap_or(u32::MAX);
         self.latency.load(Ordering::Relaxed).checked_shr(halvings).unwrap_or(0)
     }
 }
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_is_judged_by_the_slowest_response() {
+    fn allowed_silence_scales_with_the_slowest_response() {
         let slowest = SlowestResponse::default();
         let silence = |at| slowest.longest_silence(Duration::from_secs(at)).as_millis();
         assert_eq!(silence(0), 1000);

@@ -108,7 +108,7 @@ fn the_faster_is_preferred_and_the_slower_still_tried() {
 }
 
 #[test]
-fn a_failure_is_avoided_and_then_forgiven() {
+fn a_failed_endpoint_is_avoided_until_its_penalty_decays() {
     let set = set(Policy::P2c, &[1, 1]);
     let mut rng = StdRng::seed_from_u64(1);
     let failed = &set.members()[0];
@@ -145,7 +145,7 @@ fn quick_errors_draw_no_traffic_and_rare_ones_cost_little() {
             member.load.observe(now, latency);
         }
     }
-    assert!((1..200).contains(&failed), "{failed} of 10000 were asked of who fails");
+    assert!((1..200).contains(&failed), "{failed} of 10000 went to the failing endpoint");
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn keys_spread_by_weight_and_few_move_when_an_endpoint_leaves() {
 }
 
 #[test]
-fn a_key_whose_endpoint_is_not_usable_has_one_other_place() {
+fn a_key_with_an_unusable_endpoint_has_a_stable_fallback() {
     let set = set(Policy::RingHash, &[1, 1, 1]);
     let mut rng = StdRng::seed_from_u64(1);
     let mut pick = |without| {
@@ -286,7 +286,7 @@ proptest! {
 
     /// A member that isn't usable is never picked.
     #[test]
-    fn picks_only_what_is_usable(
+    fn picks_only_usable_members(
         weights in prop::collection::vec(0u16..5, 1..8),
         usable in prop::collection::vec(any::<bool>(), 8),
         seed: u64,

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::cluster::AclReset;
 
 use super::Result;
-use super::output::{self, Asked};
+use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -22,7 +22,7 @@ pub(super) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 #[derive(clap::Subcommand)]
@@ -33,12 +33,12 @@ enum Command {
         #[arg(long, value_name = "POLICY", value_parser = ["deny", "allow"], default_value = "deny")]
         default_policy: String,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Stop requiring tokens; tokens and policies are kept
     Disable {
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Create another management token, on the machine of a server, if the first one is lost
     Reset {
@@ -46,12 +46,12 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Create the first management token; works only once
     Bootstrap {
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// List, read, create, update and delete ACL tokens
     Token(token::Args),
@@ -62,7 +62,7 @@ enum Command {
 }
 
 #[derive(Deserialize)]
-struct Shown {
+struct AclStatus {
     enabled: bool,
     default_policy: String,
     bootstrapped: bool,
@@ -72,7 +72,7 @@ struct Shown {
 }
 
 #[derive(Deserialize)]
-struct First {
+struct BootstrapToken {
     #[serde(rename = "AccessorID")]
     accessor: String,
     #[serde(rename = "SecretID")]
@@ -82,60 +82,60 @@ struct First {
 pub(super) fn run(args: &Args) -> Result {
     match &args.command {
         None => {
-            let reply = args.asked.api.open()?.get("/admin/acl")?.success()?;
-            say(&args.asked, &reply.json()?)
+            let reply = args.common.api.open()?.get("/admin/acl")?.success()?;
+            print_status(&args.common, &reply.json()?)
         }
-        Some(Command::Enable { default_policy, asked }) => {
-            switch(asked, &json!({ "enabled": true, "default_policy": default_policy }))
+        Some(Command::Enable { default_policy, common }) => {
+            set_mode(common, &json!({ "enabled": true, "default_policy": default_policy }))
         }
-        Some(Command::Disable { asked }) => switch(asked, &json!({ "enabled": false })),
-        Some(Command::Bootstrap { asked }) => bootstrap(asked, Vec::new()),
-        Some(Command::Reset { data_dir, asked }) => reset(asked, data_dir),
+        Some(Command::Disable { common }) => set_mode(common, &json!({ "enabled": false })),
+        Some(Command::Bootstrap { common }) => bootstrap(common, Vec::new()),
+        Some(Command::Reset { data_dir, common }) => reset(common, data_dir),
         Some(Command::Token(args)) => token::run(args),
         Some(Command::Policy(args)) => policy::run(args),
         Some(Command::Role(args)) => role::run(args),
     }
 }
 
-fn switch(asked: &Asked, wanted: &Value) -> Result {
-    let reply = asked.api.open()?.post("/admin/acl", serde_json::to_vec(wanted)?)?.success()?;
-    say(asked, &reply.json()?)
+fn set_mode(common: &CommonArgs, body: &Value) -> Result {
+    let reply = common.api.open()?.post("/admin/acl", serde_json::to_vec(body)?)?.success()?;
+    print_status(common, &reply.json()?)
 }
 
-fn say(asked: &Asked, said: &Value) -> Result {
-    if asked.output.json {
-        return output::print_json(said);
+fn print_status(common: &CommonArgs, status: &Value) -> Result {
+    if common.output.json {
+        return output::print_json(status);
     }
-    let Shown { enabled, default_policy, bootstrapped, tokens, policies, roles } =
-        serde_json::from_value(said.clone())?;
+    let AclStatus { enabled, default_policy, bootstrapped, tokens, policies, roles } =
+        serde_json::from_value(status.clone())?;
     if !enabled {
-        return output::print("tokens do not count: nobody is asked for one");
+        return output::print("ACLs are disabled: requests need no token");
     }
-    output::print(&format!("tokens count; what no rule is about: {default_policy}"))?;
+    output::print(&format!("ACLs are enabled; default policy: {default_policy}"))?;
     output::print(&format!("{tokens} tokens, {policies} policies, {roles} roles"))?;
     match bootstrapped {
         true => Ok(()),
-        false => output::print("the first token is still to be made: `remora acl bootstrap`"),
+        false => output::print("ACLs are not bootstrapped yet: run `remora acl bootstrap`"),
     }
 }
 
 /// Writes a random secret into the server's data directory, and bootstraps with that secret.
 /// Knowing the secret proves access to the directory.
-fn reset(asked: &Asked, data_dir: &Path) -> Result {
+fn reset(common: &CommonArgs, data_dir: &Path) -> Result {
     let secret = uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string();
-    let wish = serde_json::to_vec(&json!({ "BootstrapSecret": secret }))?;
+    let body = serde_json::to_vec(&json!({ "BootstrapSecret": secret }))?;
     let reset = AclReset::leave(data_dir, &secret)?;
-    let done = bootstrap(asked, wish);
-    reset.take_back()?;
+    let done = bootstrap(common, body);
+    reset.remove()?;
     done
 }
 
-fn bootstrap(asked: &Asked, wish: Vec<u8>) -> Result {
-    let reply = asked.api.open()?.put("/v1/acl/bootstrap", wish)?.success()?;
-    if asked.output.json {
+fn bootstrap(common: &CommonArgs, body: Vec<u8>) -> Result {
+    let reply = common.api.open()?.put("/v1/acl/bootstrap", body)?.success()?;
+    if common.output.json {
         return output::print_json(&reply.json::<Value>()?);
     }
-    let First { accessor, secret } = reply.json()?;
+    let BootstrapToken { accessor, secret } = reply.json()?;
     output::print(&format!("AccessorID: {accessor}"))?;
     output::print(&format!("SecretID:   {secret}"))
 }

@@ -76,21 +76,25 @@ pub(super) fn run(args: Args) -> Result<Exit> {
 }
 
 /// Maps an error of the agent to an exit code: 2 if the error is permanent, else 1.
-fn of_agent(error: anyhow::Error) -> Failure {
-    let lasts = |cause: &(dyn std::error::Error + 'static)| {
+fn agent_failure(error: anyhow::Error) -> Failure {
+    let has_permanent_cause = |cause: &(dyn std::error::Error + 'static)| {
         cause.downcast_ref::<ClusterError>().is_some_and(ClusterError::is_permanent)
     };
-    if error.chain().any(lasts) { Failure::usage(error) } else { Failure::from(name_flag(error)) }
+    if error.chain().any(has_permanent_cause) {
+        Failure::usage(error)
+    } else {
+        Failure::from(add_flag_hint(error))
+    }
 }
 
 /// Maps a config error to an exit code. Code 2 tells a supervisor that a restart is useless, so a
 /// transient error gets 1.
-fn of_config(error: ConfigError) -> Failure {
-    if error.may_pass() { Failure::from(error) } else { Failure::usage(error) }
+fn config_failure(error: ConfigError) -> Failure {
+    if error.is_transient() { Failure::from(error) } else { Failure::usage(error) }
 }
 
 /// Extends an "address in use" error with the flag that sets the listener's address.
-pub(super) fn name_flag(error: anyhow::Error) -> anyhow::Error {
+pub(super) fn add_flag_hint(error: anyhow::Error) -> anyhow::Error {
     let of_cluster = || match error.downcast_ref() {
         Some(ClusterError::Bind(bind)) => Some(bind),
         _ => None,
@@ -117,19 +121,19 @@ impl Args {
     pub(super) fn run(self, more: Flags) -> Result<Exit> {
         let (resolved, source) = self.load(more)?;
         let code = agent::block_on(async move { agent::run(resolved, &source).await });
-        code.map(Exit::Command).map_err(of_agent)
+        code.map(Exit::Command).map_err(agent_failure)
     }
 
     /// Initializes logging and reads the config.
     fn load(self, more: Flags) -> Result<(Resolved, ConfigSource)> {
         self.log.init()?;
         let file = match &self.config {
-            Some(path) => config::load(path).map_err(of_config)?,
+            Some(path) => config::load(path).map_err(config_failure)?,
             None => File::default(),
         };
         let flags = self.flags(more).map_err(|error| Failure::usage(anyhow::Error::msg(error)))?;
         let source = ConfigSource::new(self.config, file.clone(), flags.clone());
-        let resolved = config::resolve(file, &flags).map_err(of_config)?;
+        let resolved = config::resolve(file, &flags).map_err(config_failure)?;
         Ok((resolved, source))
     }
 

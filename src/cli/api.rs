@@ -22,17 +22,17 @@ use super::{Failure, Result};
 pub(super) use line_stream::Lines;
 pub(super) use visibility::Visibility;
 
-const DEFAULT: &str = "127.0.0.1:8500";
+const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
 const DEFAULT_PORT: u16 = 8500;
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// TCP keepalive time, so that a stream detects that the agent's host is gone.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 /// Timeout of a request. It is longer than an agent waits for a leader.
-const ANSWER: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a backup's upload or download.
-const TRANSFER: Duration = Duration::from_secs(3600);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Bytes that an upload reads from its file at once.
-const PIECE: u64 = 256 * 1024;
+const CHUNK_SIZE: u64 = 256 * 1024;
 
 /// The flags that select an agent and authenticate to it.
 #[derive(clap::Args, Clone)]
@@ -61,10 +61,10 @@ pub(super) struct ApiArgs {
 
 /// HTTP client for one agent, with its own async runtime.
 pub(super) struct Api {
-    place: Place,
+    endpoint: Endpoint,
     client: reqwest::Client,
     runtime: tokio::runtime::Runtime,
-    shows_token: bool,
+    has_token: bool,
 }
 
 /// An HTTP response whose body has been read.
@@ -77,19 +77,20 @@ pub(super) struct Reply {
     /// Number of keys that the agent omitted because they are not UTF-8.
     pub(super) omitted: u64,
     pub(super) visibility: Visibility,
-    shown: String,
+    /// The agent's address, as error messages show it.
+    label: String,
 }
 
 /// Returns an environment variable without surrounding space and quotes. An empty one counts as
 /// unset.
-fn set(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     let value = std::env::var(name).ok()?;
     Some(bare(&value).to_owned()).filter(|value| !value.is_empty())
 }
 
 /// Returns the file from the flag, or else from the first variable that is set.
 fn named_file(flag: &str, given: Option<&PathBuf>, variables: [&str; 2]) -> Option<NamedFile> {
-    let from = |name: &str| set(name).map(|value| (name.to_owned(), PathBuf::from(value)));
+    let from = |name: &str| env_var(name).map(|value| (name.to_owned(), PathBuf::from(value)));
     let given = given.map(|file| (flag.to_owned(), file.clone()));
     given.or_else(|| variables.into_iter().find_map(from))
 }
@@ -102,12 +103,12 @@ impl ApiArgs {
         let address = self
             .http_addr
             .clone()
-            .or_else(|| set("REMORA_HTTP_ADDR"))
-            .or_else(|| set("CONSUL_HTTP_ADDR"))
-            .unwrap_or_else(|| DEFAULT.to_owned());
+            .or_else(|| env_var("REMORA_HTTP_ADDR"))
+            .or_else(|| env_var("CONSUL_HTTP_ADDR"))
+            .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
         let files = self.client_files().map_err(|error| Failure::usage(anyhow!(error)))?;
-        let ssl = set("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
-        Api::open(&address, ssl, &files, self.shown_token()?.as_ref())
+        let ssl = env_var("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
+        Api::open(&address, ssl, &files, self.resolve_token()?.as_ref())
     }
 
     /// Returns the given flags as arguments, for a child process that connects to the same agent.
@@ -127,7 +128,7 @@ impl ApiArgs {
 
     /// Returns the token. Flags take precedence over the environment, and a token over a token
     /// file.
-    fn shown_token(&self) -> Result<Option<Token>> {
+    fn resolve_token(&self) -> Result<Option<Token>> {
         let token = |from: &str, text: &str| {
             let token = Token { from: from.to_owned(), secret: bare(text).to_owned() };
             Some(token).filter(|token| !token.secret.is_empty())
@@ -137,8 +138,9 @@ impl ApiArgs {
         }
         let given = self.token_file.as_ref();
         if given.is_none() {
-            let told = ["REMORA_TOKEN", "CONSUL_HTTP_TOKEN"].map(|name| token(name, &set(name)?));
-            if let Some(token) = told.into_iter().flatten().next() {
+            let from_env =
+                ["REMORA_TOKEN", "CONSUL_HTTP_TOKEN"].map(|name| token(name, &env_var(name)?));
+            if let Some(token) = from_env.into_iter().flatten().next() {
                 return Ok(Some(token));
             }
         }
@@ -164,8 +166,8 @@ impl ApiArgs {
         let pair = match (cert, key) {
             (None, None) => None,
             (Some(cert), Some(key)) => Some([cert, key]),
-            (Some((name, _)), None) => return Err(format!("{name} needs --key-file beside it")),
-            (None, Some((name, _))) => return Err(format!("{name} needs --cert-file beside it")),
+            (Some((name, _)), None) => return Err(format!("{name} needs --key-file as well")),
+            (None, Some((name, _))) => return Err(format!("{name} needs --cert-file as well")),
         };
         Ok(ClientFiles { ca, pair, skip_verify: false })
     }
@@ -179,11 +181,11 @@ struct Token {
 }
 
 /// Returns the headers of every request: `Authorization`, if there is a token.
-fn shown(token: Option<&Token>) -> Result<HeaderMap> {
+fn auth_headers(token: Option<&Token>) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     if let Some(Token { from, secret }) = token {
         let bearer = HeaderValue::from_str(&format!("Bearer {secret}"));
-        let what = "that is no token: a control character is in it";
+        let what = "invalid token: it contains a control character";
         let mut bearer = bearer.map_err(|_| Failure::usage(anyhow!("{from}: {what}")))?;
         bearer.set_sensitive(true);
         headers.insert(AUTHORIZATION, bearer);
@@ -199,65 +201,70 @@ fn is_true(value: &str) -> bool {
 impl Api {
     /// Creates the client. If `ssl` is true, an address without a scheme means https.
     fn open(address: &str, ssl: bool, files: &ClientFiles, token: Option<&Token>) -> Result<Api> {
-        let place = place(address, ssl).map_err(|error| Failure::usage(anyhow!(error)))?;
+        let endpoint =
+            parse_endpoint(address, ssl).map_err(|error| Failure::usage(anyhow!(error)))?;
         let mut builder = reqwest::Client::builder()
             .tls_backend_preconfigured(files.config().map_err(Failure::usage)?)
-            .default_headers(shown(token)?)
+            .default_headers(auth_headers(token)?)
             .no_proxy()
-            .connect_timeout(CONNECT)
+            .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(KEEPALIVE)
-            .timeout(ANSWER);
-        if let Some(socket) = &place.socket {
+            .timeout(REQUEST_TIMEOUT);
+        if let Some(socket) = &endpoint.socket {
             builder = builder.unix_socket(socket.clone());
         }
         let client = builder.build().context("cannot set up the HTTP client")?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Api { place, client, runtime, shows_token: token.is_some() })
+        Ok(Api { endpoint, client, runtime, has_token: token.is_some() })
     }
 
     /// Sends a GET request. `path` includes the query and is already percent-encoded.
     pub(super) fn get(&self, path: &str) -> Result<Reply> {
-        self.ask(Method::GET, path, Vec::new())
+        self.send_blocking(Method::GET, path, Vec::new())
     }
 
     pub(super) fn put(&self, path: &str, body: Vec<u8>) -> Result<Reply> {
-        self.ask(Method::PUT, path, body)
+        self.send_blocking(Method::PUT, path, body)
     }
 
     pub(super) fn post(&self, path: &str, body: Vec<u8>) -> Result<Reply> {
-        self.ask(Method::POST, path, body)
+        self.send_blocking(Method::POST, path, body)
     }
 
     pub(super) fn delete(&self, path: &str) -> Result<Reply> {
-        self.ask(Method::DELETE, path, Vec::new())
+        self.send_blocking(Method::DELETE, path, Vec::new())
     }
 
     /// Streams the response body to a callback, chunk by chunk. An error status is an error. So is
     /// a termination signal, which lets the caller clean up.
-    pub(super) fn download(&self, path: &str, take: impl FnMut(&[u8]) -> Result) -> Result {
+    pub(super) fn download(&self, path: &str, on_chunk: impl FnMut(&[u8]) -> Result) -> Result {
         self.runtime.block_on(async {
             let mut signals = Signals::listen()?;
             tokio::select! {
-                done = self.take_in(path, take) => done,
-                signal = signals.next() => Err(interrupted(signal, "the answer came in")),
+                done = self.stream_body(path, on_chunk) => done,
+                signal = signals.next() => Err(interrupted(signal, "receiving the response")),
             }
         })
     }
 
-    async fn take_in(&self, path: &str, mut take: impl FnMut(&[u8]) -> Result) -> Result {
-        let shown = &self.place.shown;
-        let request = self.client.get(format!("{}{path}", self.place.base)).timeout(TRANSFER);
-        let mut answer = request.send().await.map_err(|error| unanswered(shown, &error))?;
-        let status = answer.status();
-        let mut said = Vec::new();
-        while let Some(piece) = answer.chunk().await.map_err(|error| unanswered(shown, &error))? {
+    async fn stream_body(&self, path: &str, mut on_chunk: impl FnMut(&[u8]) -> Result) -> Result {
+        let label = &self.endpoint.label;
+        let request =
+            self.client.get(format!("{}{path}", self.endpoint.base)).timeout(TRANSFER_TIMEOUT);
+        let mut response =
+            request.send().await.map_err(|error| transport_failure(label, &error))?;
+        let status = response.status();
+        let mut message = Vec::new();
+        while let Some(chunk) =
+            response.chunk().await.map_err(|error| transport_failure(label, &error))?
+        {
             if status.is_success() {
-                take(&piece)?;
-            } else if said.len() < limits::HTTP_HEADERS {
-                said.extend_from_slice(&piece);
+                on_chunk(&chunk)?;
+            } else if message.len() < limits::HTTP_HEADERS {
+                message.extend_from_slice(&chunk);
             }
         }
-        Reply::new(status, said, shown.clone()).success().map(|_| ())
+        Reply::new(status, message, label.clone()).success().map(|_| ())
     }
 
     /// Streams a file as the body of a PUT request.
@@ -269,29 +276,30 @@ impl Api {
     ) -> Result<Reply> {
         use std::io::Read as _;
         let progress = progress.clone();
-        let pieces = std::iter::from_fn(move || {
-            let mut piece = Vec::new();
-            match file.by_ref().take(PIECE).read_to_end(&mut piece) {
+        let chunks = std::iter::from_fn(move || {
+            let mut chunk = Vec::new();
+            match file.by_ref().take(CHUNK_SIZE).read_to_end(&mut chunk) {
                 Ok(0) => None,
                 Ok(len) => {
                     progress.add(len);
-                    Some(Ok(piece))
+                    Some(Ok(chunk))
                 }
                 Err(error) => Some(Err(error)),
             }
         });
         self.runtime.block_on(async {
-            let body = reqwest::Body::wrap_stream(futures::stream::iter(pieces));
-            let request = self.client.put(format!("{}{path}", self.place.base)).timeout(TRANSFER);
-            let answered = async {
-                let answer = request.body(body).send().await?;
-                Ok((answer.status(), answer.bytes().await?))
+            let body = reqwest::Body::wrap_stream(futures::stream::iter(chunks));
+            let request =
+                self.client.put(format!("{}{path}", self.endpoint.base)).timeout(TRANSFER_TIMEOUT);
+            let exchange = async {
+                let response = request.body(body).send().await?;
+                Ok((response.status(), response.bytes().await?))
             };
-            let (status, body) = answered
+            let (status, body) = exchange
                 .await
-                .map_err(|error: reqwest::Error| unanswered(&self.place.shown, &error))?;
-            let (body, shown) = (body.into(), self.place.shown.clone());
-            Ok(Reply::new(status, body, shown))
+                .map_err(|error: reqwest::Error| transport_failure(&self.endpoint.label, &error))?;
+            let (body, label) = (body.into(), self.endpoint.label.clone());
+            Ok(Reply::new(status, body, label))
         })
     }
 
@@ -300,41 +308,41 @@ impl Api {
         self.runtime.block_on(requests)
     }
 
-    fn ask(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Reply> {
+    fn send_blocking(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Reply> {
         self.runtime.block_on(self.send(method, path, body))
     }
 
     pub(super) async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Reply> {
-        let (url, shown) = (format!("{}{path}", self.place.base), &self.place.shown);
-        let asked = async {
-            let mut answer = self.client.request(method, url).body(body).send().await?;
-            let number = |name| answer.headers().get(name)?.to_str().ok()?.parse().ok();
+        let (url, label) = (format!("{}{path}", self.endpoint.base), &self.endpoint.label);
+        let exchange = async {
+            let mut response = self.client.request(method, url).body(body).send().await?;
+            let number = |name| response.headers().get(name)?.to_str().ok()?.parse().ok();
             let index = number("x-consul-index");
             let omitted = number("x-remora-omitted").unwrap_or(0);
-            let visibility = Visibility::of(answer.headers(), self.shows_token);
+            let visibility = Visibility::of(response.headers(), self.has_token);
             let mut body = Vec::new();
-            while let Some(chunk) = answer.chunk().await? {
+            while let Some(chunk) = response.chunk().await? {
                 body.extend_from_slice(&chunk);
-                if body.len() > limits::CLI_ANSWER {
+                if body.len() > limits::CLI_RESPONSE {
                     break;
                 }
             }
-            Ok((answer.status(), body, (index, omitted, visibility)))
+            Ok((response.status(), body, (index, omitted, visibility)))
         };
         let (status, body, (index, omitted, visibility)) =
-            asked.await.map_err(|error| unanswered(shown, &error))?;
-        if body.len() > limits::CLI_ANSWER {
-            let most = limits::CLI_ANSWER;
-            return Err(anyhow!("the answer of {shown} has more than {most} bytes").into());
+            exchange.await.map_err(|error| transport_failure(label, &error))?;
+        if body.len() > limits::CLI_RESPONSE {
+            let max_bytes = limits::CLI_RESPONSE;
+            return Err(anyhow!("the answer of {label} has more than {max_bytes} bytes").into());
         }
-        Ok(Reply { index, omitted, visibility, ..Reply::new(status, body, shown.clone()) })
+        Ok(Reply { index, omitted, visibility, ..Reply::new(status, body, label.clone()) })
     }
 }
 
 impl Reply {
-    fn new(status: StatusCode, body: Vec<u8>, shown: String) -> Reply {
-        let (index, omitted, visibility) = (None, 0, Visibility::Whole);
-        Reply { status, body, index, omitted, visibility, shown }
+    fn new(status: StatusCode, body: Vec<u8>, label: String) -> Reply {
+        let (index, omitted, visibility) = (None, 0, Visibility::Complete);
+        Reply { status, body, index, omitted, visibility, label }
     }
 
     /// Turns a status other than 2xx into an error with the agent's message.
@@ -342,47 +350,47 @@ impl Reply {
         if self.status.is_success() {
             return Ok(self);
         }
-        let said = refusal(&self.body);
-        let (base, status) = (&self.shown, self.status);
-        match said.trim() {
+        let message = error_message(&self.body);
+        let (base, status) = (&self.label, self.status);
+        match message.trim() {
             "" => Err(anyhow!("the agent at {base} answers {status}").into()),
             "ACL not found" => Err(anyhow!(
-                "the agent at {base} knows no such token as it was shown: see --token, \
+                "the agent at {base} knows no such token: see --token, \
                  --token-file and REMORA_TOKEN"
             )
             .into()),
-            said => Err(anyhow!("the agent at {base} answers {status}: {said}").into()),
+            message => Err(anyhow!("the agent at {base} answers {status}: {message}").into()),
         }
     }
 
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         let read = serde_json::from_slice(&self.body);
-        Ok(read.map_err(|_| anyhow!("cannot parse the response of {}", self.shown))?)
+        Ok(read.map_err(|_| anyhow!("cannot parse the response of {}", self.label))?)
     }
 }
 
 /// Returns the message of an error response: plain text, or the `message` field in etcd's JSON.
-fn refusal(body: &[u8]) -> String {
+fn error_message(body: &[u8]) -> String {
     #[derive(serde::Deserialize)]
-    struct Refusal {
+    struct ErrorBody {
         message: String,
     }
     match serde_json::from_slice(body) {
-        Ok(Refusal { message }) => message,
+        Ok(ErrorBody { message }) => message,
         Err(_) => String::from_utf8_lossy(body).into_owned(),
     }
 }
 
 /// Explains a request that failed in transport: TLS, connecting, a timeout or a lost connection.
-fn unanswered(base: &str, error: &reqwest::Error) -> Failure {
+fn transport_failure(base: &str, error: &reqwest::Error) -> Failure {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;
     }
-    if let Some(trouble) = tls_error_text(error) {
+    if let Some(tls_error) = tls_error_text(error) {
         return anyhow!(
-            "the TLS handshake with the agent at {base} failed: {trouble}{}",
-            advice(&trouble)
+            "the TLS handshake with the agent at {base} failed: {tls_error}{}",
+            tls_hint(&tls_error)
         )
         .into();
     }
@@ -396,17 +404,22 @@ fn unanswered(base: &str, error: &reqwest::Error) -> Failure {
         .into();
     }
     if error.is_timeout() {
-        return anyhow!("the agent at {base} does not answer within {} s", ANSWER.as_secs()).into();
+        return anyhow!(
+            "the agent at {base} does not answer within {} s",
+            REQUEST_TIMEOUT.as_secs()
+        )
+        .into();
     }
-    anyhow!("the connection to the agent at {base} broke off before it had answered").into()
+    anyhow!("the connection to the agent at {base} was lost before the response was complete")
+        .into()
 }
 
 /// Returns a hint to append to a TLS error, or an empty string.
-fn advice(trouble: &str) -> &'static str {
-    if trouble.contains("unknown authority") {
+fn tls_hint(tls_error: &str) -> &'static str {
+    if tls_error.contains("unknown authority") {
         "; --ca-file names the authority that the agent's certificate comes from"
-    } else if trouble.contains("CertificateRequired") || trouble.contains("UnknownCA") {
-        "; the agent wants a certificate of its authority: --cert-file and --key-file"
+    } else if tls_error.contains("CertificateRequired") || tls_error.contains("UnknownCA") {
+        "; the agent requires a client certificate from its CA: --cert-file and --key-file"
     } else {
         ""
     }
@@ -414,27 +427,27 @@ fn advice(trouble: &str) -> &'static str {
 
 /// The parsed address of an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct Endpoint {
     /// The base URL, without a trailing slash.
     base: String,
     /// The address as error messages show it.
-    shown: String,
+    label: String,
     socket: Option<PathBuf>,
 }
 
 /// Parses `host:port`, with or without a scheme, or `unix:/path`. If `ssl` is true, the default
 /// scheme is https.
-fn place(address: &str, ssl: bool) -> std::result::Result<Place, String> {
+fn parse_endpoint(address: &str, ssl: bool) -> std::result::Result<Endpoint, String> {
     let Some(path) = address.trim().strip_prefix("unix:") else {
         let base = base(address, if ssl { "https" } else { "http" })?;
-        return Ok(Place { shown: base.clone(), base, socket: None });
+        return Ok(Endpoint { label: base.clone(), base, socket: None });
     };
     let path = path.strip_prefix("//").unwrap_or(path);
     if !path.starts_with('/') {
         return Err(format!("{address:?}: a unix socket is written like unix:/run/remora.sock"));
     }
-    let (base, shown) = ("http://localhost".to_owned(), format!("unix:{path}"));
-    Ok(Place { base, shown, socket: Some(PathBuf::from(path)) })
+    let (base, label) = ("http://localhost".to_owned(), format!("unix:{path}"));
+    Ok(Endpoint { base, label, socket: Some(PathBuf::from(path)) })
 }
 
 /// Converts `host:port`, with or without a scheme, into a base URL.
@@ -450,8 +463,9 @@ fn base(address: &str, scheme: &str) -> std::result::Result<String, String> {
         }
         None => format!("{scheme}://{address}"),
     };
-    let url = reqwest::Url::parse(&with_scheme)
-        .map_err(|_| format!("{address:?} is no address of an agent: write it like host:port"))?;
+    let url = reqwest::Url::parse(&with_scheme).map_err(|_| {
+        format!("{address:?} is not a valid agent address: write it like host:port")
+    })?;
     if url.path() != "/" || url.query().is_some() || url.fragment().is_some() {
         return Err(format!("{address:?}: an address of an agent has no path"));
     }
@@ -466,21 +480,21 @@ fn base(address: &str, scheme: &str) -> std::result::Result<String, String> {
 
 /// Percent-encodes a path segment or a query value.
 pub(super) fn escape(text: &str) -> String {
-    escape_but(text, "-._~")
+    escape_except(text, "-._~")
 }
 
 /// Percent-encodes a key for use as a path. Slashes are kept.
 pub(super) fn escape_path(text: &str) -> String {
-    escape_but(text, "-._~/")
+    escape_except(text, "-._~/")
 }
 
 /// Returns whether the path has no segment `.` or `..`. A URL cannot carry such segments, because
 /// parsers remove them.
-pub(super) fn is_plain(path: &str) -> bool {
+pub(super) fn fits_in_url(path: &str) -> bool {
     path.split('/').all(|part| part != "." && part != "..")
 }
 
-fn escape_but(text: &str, plain: &str) -> String {
+fn escape_except(text: &str, plain: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text.bytes() {
         let c = char::from(byte);
@@ -498,15 +512,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_of_etcds_api_is_its_message() {
-        let said = br#"{"error":"etcdserver: no space","code":8,"message":"etcdserver: no space"}"#;
-        assert_eq!(refusal(said), "etcdserver: no space");
-        assert_eq!(refusal(b"Permission denied\n"), "Permission denied\n");
-        assert_eq!(refusal(br#"{"Name":"web"}"#), r#"{"Name":"web"}"#);
+    fn an_etcd_error_body_yields_its_message() {
+        let message =
+            br#"{"error":"etcdserver: no space","code":8,"message":"etcdserver: no space"}"#;
+        assert_eq!(error_message(message), "etcdserver: no space");
+        assert_eq!(error_message(b"Permission denied\n"), "Permission denied\n");
+        assert_eq!(error_message(br#"{"Name":"web"}"#), r#"{"Name":"web"}"#);
     }
 
     #[test]
-    fn an_address_is_taken_with_and_without_its_scheme() {
+    fn an_address_is_parsed_with_and_without_its_scheme() {
         for (given, expected) in [
             ("127.0.0.1:8500", "http://127.0.0.1:8500"),
             ("http://127.0.0.1:8500/", "http://127.0.0.1:8500"),
@@ -524,20 +539,20 @@ mod tests {
             ("agent.example:8501", "https://agent.example:8501"),
             ("http://agent.example:8501", "http://agent.example:8501"),
         ] {
-            let place = place(given, true).map(|place| place.base);
-            assert_eq!(place, Ok(expected.to_owned()), "{given}");
+            let endpoint = parse_endpoint(given, true).map(|endpoint| endpoint.base);
+            assert_eq!(endpoint, Ok(expected.to_owned()), "{given}");
         }
         for given in ["unix:/run/remora.sock", "unix:///run/remora.sock"] {
-            let place = place(given, true).expect("a socket");
-            assert_eq!(place.socket, Some(PathBuf::from("/run/remora.sock")), "{given}");
-            assert_eq!(place.shown, "unix:/run/remora.sock");
+            let endpoint = parse_endpoint(given, true).expect("a socket");
+            assert_eq!(endpoint.socket, Some(PathBuf::from("/run/remora.sock")), "{given}");
+            assert_eq!(endpoint.label, "unix:/run/remora.sock");
         }
     }
 
     #[test]
-    fn what_is_no_address_is_said() {
+    fn invalid_addresses_are_rejected() {
         for given in ["unix:remora.sock", "ftp://a", "", "host:port", "http://a:1/v1", "a b"] {
-            assert!(place(given, false).is_err(), "{given:?}");
+            assert!(parse_endpoint(given, false).is_err(), "{given:?}");
         }
     }
 
@@ -548,16 +563,19 @@ mod tests {
     }
 
     #[test]
-    fn nobody_there_is_an_error_that_says_what_to_do() {
+    fn a_refused_connection_is_an_error_with_advice() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         drop(listener);
         let api = Api::open(&address, false, &ClientFiles::default(), None)
             .unwrap_or_else(|_| panic!("it opens"));
         let failure = api.get("/v1/status/leader").expect_err("nobody is there");
-        let said = failure.error.to_string();
-        assert!(said.starts_with(&format!("no agent answers at http://{address}: ")), "{said}");
-        assert!(said.to_lowercase().contains("connection refused"), "{said}");
-        assert!(said.contains("`remora dev`"), "{said}");
+        let message = failure.error.to_string();
+        assert!(
+            message.starts_with(&format!("no agent answers at http://{address}: ")),
+            "{message}"
+        );
+        assert!(message.to_lowercase().contains("connection refused"), "{message}");
+        assert!(message.contains("`remora dev`"), "{message}");
     }
 }

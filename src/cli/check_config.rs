@@ -17,19 +17,20 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result {
     let file = config::load(&args.file).map_err(Failure::usage)?;
-    let wrong = |error: Error| Failure::usage(error.context(args.file.display().to_string()));
-    let resolved = config::resolve(file, &Flags::default()).map_err(|error| wrong(error.into()))?;
+    let invalid = |error: Error| Failure::usage(error.context(args.file.display().to_string()));
+    let resolved =
+        config::resolve(file, &Flags::default()).map_err(|error| invalid(error.into()))?;
     if let Some(files) = &resolved.http.tls {
-        let ends = files.check().map_err(|error| wrong(error.into()))?;
+        let ends = files.check().map_err(|error| invalid(error.into()))?;
         if let Some(ends) = ends {
             let cert = files.cert.display();
-            return Err(wrong(Error::msg(format!("http.tls.cert: {cert}: {ends}"))));
+            return Err(invalid(Error::msg(format!("http.tls.cert: {cert}: {ends}"))));
         }
     }
-    resolved.registration.check().map_err(|error| wrong(error.into()))?;
-    resolved.dns.check(&resolved.registration.node).map_err(|error| wrong(error.into()))?;
-    config::check_host(&resolved).map_err(|error| wrong(error.into()))?;
-    files::check(&resolved.files).map_err(|error| wrong(error.into()))?;
+    resolved.registration.check().map_err(|error| invalid(error.into()))?;
+    resolved.dns.check(&resolved.registration.node).map_err(|error| invalid(error.into()))?;
+    config::check_host(&resolved).map_err(|error| invalid(error.into()))?;
+    files::check(&resolved.files).map_err(|error| invalid(error.into()))?;
     println!("{}: valid", args.file.display());
     Ok(())
 }

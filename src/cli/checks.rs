@@ -11,14 +11,14 @@ use crate::model::{CheckDef, Health};
 use super::Result;
 use super::api::{Api, escape};
 use super::health_entries;
-use super::output::{self, Asked, printable};
+use super::output::{self, CommonArgs, printable};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     /// Only checks of this service, and of the nodes that it runs on
     service: Option<String>,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 /// A check as Consul's API lists it.
@@ -39,12 +39,12 @@ struct Check {
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.asked.api.open()?;
+    let api = args.common.api.open()?;
     let found = match &args.service {
-        None => of_all(&api)?,
-        Some(service) => of_service(&api, service)?,
+        None => failing_in_cluster(&api)?,
+        Some(service) => failing_of_service(&api, service)?,
     };
-    if args.asked.output.json {
+    if args.common.output.json {
         return output::print_json(&found);
     }
     let checks = found.into_iter().map(|check| Ok(serde_json::from_value(check)?));
@@ -54,7 +54,7 @@ pub(super) fn run(args: &Args) -> Result {
 
 /// Returns the failing checks of the whole cluster. Fails if the list is empty and ACLs may have
 /// filtered it.
-fn of_all(api: &Api) -> Result<Vec<Value>> {
+fn failing_in_cluster(api: &Api) -> Result<Vec<Value>> {
     let filter = escape("Status != passing");
     let reply = api.get(&format!("/v1/health/state/any?filter={filter}"))?.success()?;
     let found: Vec<Value> = reply.json()?;
@@ -64,7 +64,7 @@ fn of_all(api: &Api) -> Result<Vec<Value>> {
     }
 }
 
-fn of_service(api: &Api, service: &str) -> Result<Vec<Value>> {
+fn failing_of_service(api: &Api, service: &str) -> Result<Vec<Value>> {
     let (mut entries, instances) = health_entries::of_service(api, service, None)?;
     if instances.is_empty() {
         return Err(anyhow!("there is no service {service:?}").into());
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_are_told_worst_first_with_their_output() {
+    fn checks_are_listed_worst_first_with_their_output() {
         let page = page(vec![
             check("web", "http", "warning", "slow"),
             check("web", "_service_maintenance:web", "critical", ""),

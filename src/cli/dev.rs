@@ -6,7 +6,7 @@ use crate::agent::config::{self, File, Flags, HttpListen, Listen};
 use crate::agent::{self, Agent, ConfigSource, Signals};
 
 use super::Result;
-use super::agent::{LogArgs, name_flag};
+use super::agent::{LogArgs, add_flag_hint};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -29,7 +29,7 @@ const ETCD: u16 = 2379;
 const DNS: u16 = 8600;
 const PEER: u16 = 8300;
 /// Number of following ports to try if a default port is in use.
-const TRIED: u16 = 100;
+const FALLBACK_PORTS: u16 = 100;
 
 pub(super) fn run(args: Args) -> Result {
     args.log.init()?;
@@ -41,17 +41,17 @@ pub(super) fn run(args: Args) -> Result {
         let source = ConfigSource::new(None, File::default(), Flags::default());
         let mut signals = Signals::listen()?;
         let Some(mut agent) = Agent::start(resolved, &mut signals).await? else { return Ok(()) };
-        let over = match signals.or(agent.ready()).await {
+        let result = match signals.or(agent.ready()).await {
             Some(()) => {
-                print_tour(&agent, &ports, &flags);
+                print_examples(&agent, &ports, &flags);
                 agent.run(&source, &mut signals).await
             }
             None => Ok(()),
         };
         agent.stop().await;
-        over
+        result
     })
-    .map_err(name_flag)?;
+    .map_err(add_flag_hint)?;
     Ok(())
 }
 
@@ -87,7 +87,7 @@ impl Ports {
         let open = |port: &u16| {
             Some((TcpListener::bind(at(*port)).ok()?, UdpSocket::bind(at(*port)).ok()?))
         };
-        let tried = usual..=usual.saturating_add(TRIED);
+        let tried = usual..=usual.saturating_add(FALLBACK_PORTS);
         let found = tried.into_iter().find_map(|port| Some((port, open(&port)?)));
         // If no port is free, the agent reports the bind error for the default port.
         let Some((port, held)) = found else { return Listen(at(usual)) };
@@ -100,7 +100,7 @@ impl Ports {
 }
 
 /// Returns the example commands, one per line. A test runs them.
-fn tour(http: SocketAddr, dns: SocketAddr) -> [String; 5] {
+fn examples(http: SocketAddr, dns: SocketAddr) -> [String; 5] {
     let is_usual = http == SocketAddr::from((Ipv4Addr::LOCALHOST, HTTP));
     let to = if is_usual { String::new() } else { format!(" --http-addr {http}") };
     let at = match http.ip().is_loopback() && http.is_ipv4() {
@@ -116,19 +116,19 @@ fn tour(http: SocketAddr, dns: SocketAddr) -> [String; 5] {
     ]
 }
 
-fn print_tour(agent: &Agent, ports: &Ports, flags: &Flags) {
+fn print_examples(agent: &Agent, ports: &Ports, flags: &Flags) {
     println!("Remora {} is ready; everything is gone when it stops.", env!("CARGO_PKG_VERSION"));
     for listener in agent.listeners() {
         println!("  {:<10} {}", listener.name, listener.address);
     }
     for (usual, free) in &ports.moved {
-        println!("Port {usual} is taken by another program: {free} stands in for it.");
+        println!("Port {usual} is taken by another program: using {free} instead.");
     }
     let http = flags.http.iter().find_map(HttpListen::addr);
     let (Some(http), Some(dns)) = (http, flags.dns.first()) else { return };
     println!("In a browser: http://{http}/ui/");
     println!("Try, in another terminal:");
-    for line in tour(http, dns.0) {
+    for line in examples(http, dns.0) {
         println!("  {line}");
     }
 }
@@ -149,11 +149,11 @@ mod tests {
     }
 
     #[test]
-    fn the_tour_names_the_ports_that_it_needs() {
+    fn the_examples_use_the_chosen_ports() {
         let addr = |text: &str| text.parse().expect("an address");
-        let usual = tour(addr("127.0.0.1:8500"), addr("127.0.0.1:8600"));
+        let usual = examples(addr("127.0.0.1:8500"), addr("127.0.0.1:8600"));
         assert_eq!(usual[4], "remora status");
-        let moved = tour(addr("127.0.0.1:8501"), addr("127.0.0.1:8601")).join("\n");
+        let moved = examples(addr("127.0.0.1:8501"), addr("127.0.0.1:8601")).join("\n");
         assert!(
             moved.contains("curl 'localhost:8501/v1/kv") && moved.contains("-p 8601"),
             "{moved}"

@@ -9,11 +9,11 @@ use super::output::printable;
 use super::service_health::{ServiceHealth, ServiceState};
 
 /// Usage of the quota, in percent, above which a warning is reported.
-const QUOTA: u64 = 80;
+const QUOTA_WARNING_PERCENT: u64 = 80;
 /// Maximum number of names in one problem. The rest are only counted.
-const NAMED: usize = 5;
+const MAX_NAMES: usize = 5;
 /// Maximum number of problems listed after the worst one. The rest are only counted.
-const LISTED: usize = 20;
+const MAX_PROBLEMS: usize = 20;
 
 /// The fields of `/status` that the diagnosis needs.
 #[derive(Debug, Default, Deserialize)]
@@ -61,13 +61,13 @@ pub(super) fn report(status: &AgentStatus, services: &[ServiceHealth]) -> String
         None => vec![all_is_well(status, services)],
         Some((worst, others)) => {
             let listed =
-                others.iter().take(LISTED).map(|problem| format!("Also: {}.", problem.text));
+                others.iter().take(MAX_PROBLEMS).map(|problem| format!("Also: {}.", problem.text));
             let first = format!("Not all is well: {}.", worst.text);
             std::iter::once(first).chain(listed).collect()
         }
     };
-    if found.len() > LISTED + 1 {
-        lines.push(format!("Also: {} more problems.", found.len() - LISTED - 1));
+    if found.len() > MAX_PROBLEMS + 1 {
+        lines.push(format!("Also: {} more problems.", found.len() - MAX_PROBLEMS - 1));
     }
     if status.board.is_none() {
         lines.push("This agent's own problems are hidden: the token lacks agent:read.".to_owned());
@@ -85,23 +85,25 @@ fn all_is_well(status: &AgentStatus, services: &[ServiceHealth]) -> String {
 }
 
 fn problems(status: &AgentStatus, services: &[ServiceHealth]) -> Vec<Problem> {
-    let mut found = of_servers(status);
-    found.extend(services.iter().filter_map(of_service));
-    if status.quota > 0 && status.size.saturating_mul(100) > status.quota.saturating_mul(QUOTA) {
+    let mut found = member_problems(status);
+    found.extend(services.iter().filter_map(service_problem));
+    if status.quota > 0
+        && status.size.saturating_mul(100) > status.quota.saturating_mul(QUOTA_WARNING_PERCENT)
+    {
         let share = status.size.saturating_mul(100) / status.quota;
         found.push(Problem::warning(format!(
             "keys take {share} % of the quota, and writes fail above it: delete keys, or raise it \
              with `remora servers set --quota`"
         )));
     }
-    found.extend(of_board(status, services));
+    found.extend(board_problems(status, services));
     // The sort is stable, so problems of equal severity keep their order.
     found.sort_by_key(|problem| problem.severity);
     found
 }
 
 /// Returns the problems of members: no leader, or voters and other agents that don't respond.
-fn of_servers(status: &AgentStatus) -> Vec<Problem> {
+fn member_problems(status: &AgentStatus) -> Vec<Problem> {
     if status.id == 0 {
         return vec![Problem::failed("this agent has not joined its cluster yet".to_owned())];
     }
@@ -142,7 +144,7 @@ fn of_servers(status: &AgentStatus) -> Vec<Problem> {
     found
 }
 
-fn of_service(service: &ServiceHealth) -> Option<Problem> {
+fn service_problem(service: &ServiceHealth) -> Option<Problem> {
     let (name, total) = (printable(&service.name), service.instances());
     let why = format!("`remora checks {name}` shows why");
     match service.state() {
@@ -163,14 +165,14 @@ fn of_service(service: &ServiceHealth) -> Option<Problem> {
 
 /// Returns the problems on the agent's status board, except for upstreams whose service is already
 /// reported. An insecure listener is not a problem, because the config explicitly allows it.
-fn of_board(status: &AgentStatus, services: &[ServiceHealth]) -> Vec<Problem> {
-    let is_told = |entry: &&BoardEntry| {
+fn board_problems(status: &AgentStatus, services: &[ServiceHealth]) -> Vec<Problem> {
+    let is_reported = |entry: &&BoardEntry| {
         let mut bad = services.iter().filter(|service| service.state() != ServiceState::Passing);
         let upstream = entry.subject.strip_prefix("proxy/");
         upstream.is_some_and(|name| bad.any(|service| service.name.eq_ignore_ascii_case(name)))
     };
     let bad = status.board.iter().flatten().filter(|entry| entry.level != "ok");
-    let bad = bad.filter(|entry| !entry.subject.contains("/insecure/") && !is_told(entry));
+    let bad = bad.filter(|entry| !entry.subject.contains("/insecure/") && !is_reported(entry));
     // Groups the subjects by text, because many files may have the same problem.
     let mut subjects: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for entry in bad {
@@ -211,9 +213,9 @@ impl Problem {
 }
 
 fn names(all: &[&str]) -> String {
-    let mut text = all.iter().take(NAMED).map(|name| printable(name)).collect::<Vec<_>>();
-    if all.len() > NAMED {
-        text.push(format!("{} more", all.len() - NAMED));
+    let mut text = all.iter().take(MAX_NAMES).map(|name| printable(name)).collect::<Vec<_>>();
+    if all.len() > MAX_NAMES {
+        text.push(format!("{} more", all.len() - MAX_NAMES));
     }
     match text.split_last() {
         Some((last, first)) if !first.is_empty() => format!("{} and {last}", first.join(", ")),
@@ -275,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upstream_is_told_with_its_service_or_with_what_to_do() {
+    fn an_upstream_problem_is_merged_with_its_service_or_gets_advice() {
         let entry = |subject| json!({ "subject": subject, "level": "failed", "text": "none" });
         let board = json!([entry("proxy/web"), entry("proxy/v1.db")]);
         let text = report(&status(&[], Some(1), board), &[service("Web", 0, 1)]);
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_is_told_with_what_is_left() {
+    fn a_silent_server_is_reported_with_the_remaining_fault_tolerance() {
         let text = report(&status(&[3], Some(1), json!([])), &[]);
         assert!(text.contains("n3 is silent, and writes fail if 1 server more stops"), "{text}");
         let text = report(&status(&[4], Some(1), json!([])), &[]);
@@ -293,13 +295,13 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_sees_too_little_is_no_good_news() {
+    fn a_token_without_agent_read_is_not_told_that_all_is_well() {
         let text = report(&status(&[], Some(1), Value::Null), &[]);
         assert!(text.starts_with("Nothing wrong can be seen.\nThis agent's own"), "{text}");
     }
 
     #[test]
-    fn problems_with_one_text_are_told_once() {
+    fn problems_with_the_same_text_are_grouped() {
         let entry = |n| json!({ "subject": format!("files/{n}"), "level": "warning", "text": "x" });
         let board: Vec<Value> = (0..7).map(entry).collect();
         let text = report(&status(&[], Some(1), board.into()), &[]);

@@ -17,7 +17,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result {
     let Args { name, value, hold } = args;
     lease_lock::run(&LockRequest {
-        what: "election",
+        kind: "election",
         name,
         value: value.clone(),
         slots: 1,

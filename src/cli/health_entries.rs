@@ -62,15 +62,15 @@ impl Entry {
     }
 
     /// Returns the names and first output lines of the checks that don't pass, on one line.
-    pub(super) fn complaint(&self) -> String {
+    pub(super) fn failure_summary(&self) -> String {
         let bad = self.checks.iter().filter(|check| check.status != Health::Passing);
-        let said: Vec<String> = bad
+        let summaries: Vec<String> = bad
             .map(|check| {
                 let output = check.output.lines().next().unwrap_or_default().trim();
                 format!("{}: {output}", check.name)
             })
             .collect();
-        said.join("; ")
+        summaries.join("; ")
     }
 }
 
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_has_an_endpoint_a_health_and_a_complaint() {
+    fn an_entry_has_an_endpoint_a_health_and_a_failure_summary() {
         let entry = entry(
             r#"{"Node": {"Node": "n1", "Address": "10.0.0.1", "ID": "x"},
                 "Service": {"ID": "web", "Service": "web", "Tags": ["a"], "Address": "",
@@ -109,11 +109,11 @@ mod tests {
         );
         assert_eq!(entry.endpoint(), "10.0.0.1:80");
         assert_eq!(entry.health(), Health::Critical);
-        assert_eq!(entry.complaint(), "http: refused");
+        assert_eq!(entry.failure_summary(), "http: refused");
     }
 
     #[test]
-    fn an_ipv6_address_stands_in_brackets() {
+    fn an_ipv6_address_is_bracketed() {
         let entry = entry(
             r#"{"Node": {"Node": "n1", "Address": "10.0.0.1"},
                 "Service": {"ID": "w", "Tags": [], "Address": "fd00::1", "Port": 80},

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::api::escape;
-use super::output::{self, Asked};
+use super::output::{self, CommonArgs};
 use super::{Failure, Result};
 use crate::identity::{JoinToken, OfflineTokens};
 use crate::model::TokenId;
@@ -35,7 +35,7 @@ pub(super) struct Args {
     #[arg(long)]
     offline: bool,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 #[derive(clap::Subcommand)]
@@ -43,14 +43,14 @@ enum Command {
     /// List the tokens without their secrets
     List {
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Retire a token: no agent can join with it any more
     Retire {
         /// ID of the token: its fourth part
         id: String,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
 }
 
@@ -68,23 +68,23 @@ struct Row {
 
 pub(super) fn run(args: &Args) -> Result {
     match &args.command {
-        Some(Command::List { asked }) => list(asked),
-        Some(Command::Retire { id, asked }) => retire(asked, id),
+        Some(Command::List { common }) => list(common),
+        Some(Command::Retire { id, common }) => retire(common, id),
         None if args.offline => offline(args),
-        None => make(args),
+        None => create(args),
     }
 }
 
-fn make(args: &Args) -> Result {
-    let mut wish = json!({ "role": args.role, "ttl": args.ttl, "uses": args.uses });
+fn create(args: &Args) -> Result {
+    let mut body = json!({ "role": args.role, "ttl": args.ttl, "uses": args.uses });
     if !args.policies.is_empty() {
         // Sent only if needed: an older release rejects this field instead of ignoring it.
-        wish["policies"] = json!(args.policies);
+        body["policies"] = json!(args.policies);
     }
-    let api = args.asked.api.open()?;
-    let reply = api.post("/admin/join-token", serde_json::to_vec(&wish)?)?.success()?;
+    let api = args.common.api.open()?;
+    let reply = api.post("/admin/join-token", serde_json::to_vec(&body)?)?.success()?;
     let made: Value = reply.json()?;
-    if args.asked.output.json {
+    if args.common.output.json {
         return output::print_json(&made);
     }
     match made["token"].as_str() {
@@ -95,19 +95,19 @@ fn make(args: &Args) -> Result {
 
 fn offline(args: &Args) -> Result {
     let OfflineTokens { server, edge, relay } = OfflineTokens::generate()?;
-    let shown: Vec<&JoinToken> =
+    let selected: Vec<&JoinToken> =
         if args.role == "relay" { vec![&server, &edge, &relay] } else { vec![&server, &edge] };
-    if args.asked.output.json {
+    if args.common.output.json {
         let token = |token: &JoinToken| (token.role().as_str(), token.reveal().to_string());
-        let tokens: std::collections::BTreeMap<_, _> = shown.into_iter().map(token).collect();
+        let tokens: std::collections::BTreeMap<_, _> = selected.into_iter().map(token).collect();
         return output::print_json(&tokens);
     }
-    shown.into_iter().try_for_each(|token| output::print(&token.reveal()))
+    selected.into_iter().try_for_each(|token| output::print(&token.reveal()))
 }
 
-fn list(asked: &Asked) -> Result {
-    let reply = asked.api.open()?.get("/admin/join-tokens")?.success()?;
-    if asked.output.json {
+fn list(common: &CommonArgs) -> Result {
+    let reply = common.api.open()?.get("/admin/join-tokens")?.success()?;
+    if common.output.json {
         return output::print_json(&reply.json::<Value>()?);
     }
     let rows = reply.json::<Vec<Row>>()?.into_iter().map(row).collect();
@@ -129,7 +129,7 @@ fn row(row: Row) -> [String; 6] {
     [row.id, row.role, expires, uses, made.to_owned(), row.policies.join(" ")]
 }
 
-fn retire(asked: &Asked, text: &str) -> Result {
+fn retire(common: &CommonArgs, text: &str) -> Result {
     // A whole token is reduced to its id, so that its secret is never sent.
     let id = TokenId::parse(text.trim())
         .or_else(|| JoinToken::parse(text).ok().map(|token| token.id()))
@@ -137,14 +137,16 @@ fn retire(asked: &Asked, text: &str) -> Result {
             Failure::usage(anyhow!("a token's id has 16 hex digits: the fourth part of the token"))
         })?;
     let path = format!("/admin/join-tokens/{}", escape(&id.to_string()));
-    let reply = asked.api.open()?.delete(&path)?.success()?;
-    let said: Value = reply.json()?;
-    if asked.output.json {
-        return output::print_json(&said);
+    let reply = common.api.open()?.delete(&path)?.success()?;
+    let response: Value = reply.json()?;
+    if common.output.json {
+        return output::print_json(&response);
     }
     output::print(&format!("retired {id}"))?;
-    if said["founding_key_ended"] == true {
-        output::print("the founding key has ended: no token made offline lets anybody in")?;
+    if response["founding_key_ended"] == true {
+        output::print(
+            "the bootstrap key is retired: no agent can join with an offline token any more",
+        )?;
     }
     Ok(())
 }
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_says_how_long_and_how_often() {
+    fn a_row_shows_expiry_and_remaining_uses() {
         let listed = |json: &str| row(serde_json::from_str(json).expect("a row")).join("|");
         assert_eq!(
             listed(

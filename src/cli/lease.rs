@@ -13,9 +13,9 @@ use super::api::{Api, Reply};
 use super::{Failure, Result};
 
 /// Delay between attempts to reach the agent.
-pub(super) const RETRY: Duration = Duration::from_millis(500);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of a renewal. The connection may be dead by then, so the retry uses a new one.
-const ANSWER: Duration = Duration::from_secs(3);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time since boot, including suspend (`CLOCK_BOOTTIME`). Leases also expire while the machine
 /// sleeps.
@@ -41,7 +41,7 @@ pub(super) struct Lease<'a> {
     pub(super) id: i64,
     ttl: Duration,
     /// True if this client chose the id, not the server.
-    is_chosen: bool,
+    has_chosen_id: bool,
     /// When the last successful grant or renewal was sent. None if the lease is gone.
     renewed_at: Cell<Option<Uptime>>,
 }
@@ -55,14 +55,14 @@ pub(super) fn grant_request(id: i64, ttl: Duration) -> Vec<u8> {
 impl<'a> Lease<'a> {
     /// Parses the response to a grant request that was sent at `sent`. Returns none if a lease with
     /// that id already exists.
-    pub(super) fn granted(
+    pub(super) fn from_grant(
         api: &'a Api,
-        is_chosen: bool,
+        has_chosen_id: bool,
         sent: Uptime,
         reply: Reply,
     ) -> Result<Option<Lease<'a>>> {
         #[derive(Deserialize)]
-        struct Granted {
+        struct GrantResponse {
             #[serde(rename = "ID")]
             id: String,
             #[serde(rename = "TTL")]
@@ -71,9 +71,9 @@ impl<'a> Lease<'a> {
         if String::from_utf8_lossy(&reply.body).contains("lease already exists") {
             return Ok(None);
         }
-        let granted: Granted = reply.success()?.json()?;
+        let granted: GrantResponse = reply.success()?.json()?;
         let (id, ttl) = (granted.id.parse()?, Duration::from_secs(granted.ttl.parse()?));
-        Ok(Some(Lease { api, id, ttl, is_chosen, renewed_at: Cell::new(Some(sent)) }))
+        Ok(Some(Lease { api, id, ttl, has_chosen_id, renewed_at: Cell::new(Some(sent)) }))
     }
 
     /// Returns the earliest time at which a server may expire the lease, or none if the lease is
@@ -89,13 +89,13 @@ impl<'a> Lease<'a> {
         while let Some(left) = self.expires_at().map(Uptime::left).filter(|left| !left.is_zero()) {
             let sent = Uptime::now();
             let alive =
-                async { Ok(self.renew().await? || (self.is_chosen && self.regrant().await?)) };
-            let pause = match timeout(left.min(ANSWER), alive).await {
+                async { Ok(self.renew().await? || (self.has_chosen_id && self.regrant().await?)) };
+            let pause = match timeout(left.min(RENEWAL_TIMEOUT), alive).await {
                 Ok(Ok(alive)) => {
                     self.renewed_at.set(alive.then_some(sent));
                     every
                 }
-                Ok(Err::<_, Failure>(_)) => RETRY,
+                Ok(Err::<_, Failure>(_)) => RETRY_DELAY,
                 Err(_) => Duration::ZERO,
             };
             sleep(pause).await;
@@ -103,8 +103,8 @@ impl<'a> Lease<'a> {
     }
 
     async fn regrant(&self) -> Result<bool> {
-        let wanted = grant_request(self.id, self.ttl);
-        let reply = self.api.send(Method::POST, "/v3/lease/grant", wanted).await?;
+        let body = grant_request(self.id, self.ttl);
+        let reply = self.api.send(Method::POST, "/v3/lease/grant", body).await?;
         Ok(reply.status.is_success())
     }
 

@@ -10,18 +10,18 @@ use anyhow::{Context as _, anyhow};
 use rustix::process::Signal;
 use tokio::process::{Child, Command};
 
-use super::api::{ApiArgs, is_plain};
-use super::claim::LockAttempt;
+use super::api::{ApiArgs, fits_in_url};
+use super::held_lock::HeldLock;
+use super::lock_attempt::LockAttempt;
 use super::lock_watchdog::Watchdog;
 use super::process_group::ProcessGroup;
 use super::signals::{Signals, interrupted};
-use super::turn::HeldLock;
-use super::{Exit, Failure, Result, ended_with};
+use super::{Exit, Failure, Result, exit_result};
 
 /// Minimum TTL of a lease at the servers.
-const LEAST: Duration = Duration::from_secs(2);
+const MIN_TTL: Duration = Duration::from_secs(2);
 /// Maximum interval between lease renewals, and between checks of the queue key.
-const RENEWAL: Duration = Duration::from_secs(5);
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 /// Safety margin: the command is killed this long before another process can get the lock.
 pub(super) const MARGIN: Duration = Duration::from_secs(1);
 
@@ -58,13 +58,13 @@ pub(super) fn parse_time(text: &str) -> std::result::Result<Duration, String> {
 
 fn parse_ttl(text: &str) -> std::result::Result<Duration, String> {
     let ttl = parse_time(text)?;
-    if ttl < LEAST { Err("it is less than 2s".to_owned()) } else { Ok(ttl) }
+    if ttl < MIN_TTL { Err("it is less than 2s".to_owned()) } else { Ok(ttl) }
 }
 
 /// The lock or election that the user wants to acquire.
 pub(super) struct LockRequest<'a> {
     /// `lock` or `election`, for messages.
-    pub(super) what: &'static str,
+    pub(super) kind: &'static str,
     pub(super) name: &'a str,
     /// The value of the queue key.
     pub(super) value: String,
@@ -75,20 +75,20 @@ pub(super) struct LockRequest<'a> {
 
 impl fmt::Display for LockRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the {} {:?}", self.what, self.name)
+        write!(f, "the {} {:?}", self.kind, self.name)
     }
 }
 
 impl LockRequest<'_> {
     /// Returns the TTL of the leases. After the last renewal, the command may run for `--ttl` and
     /// then exit within `--grace`. No other process may get the lock before that.
-    pub(super) fn lease(&self) -> Duration {
+    pub(super) fn lease_ttl(&self) -> Duration {
         self.args.ttl.saturating_add(self.args.grace).saturating_add(MARGIN)
     }
 
     /// Returns the interval between lease renewals.
-    pub(super) fn renewal(&self) -> Duration {
-        RENEWAL.min(self.args.ttl / 3)
+    pub(super) fn renewal_interval(&self) -> Duration {
+        MAX_RENEWAL_INTERVAL.min(self.args.ttl / 3)
     }
 
     /// Returns how long to wait for the lock, or none to wait indefinitely.
@@ -112,29 +112,29 @@ pub(super) fn run(request: &LockRequest<'_>) -> Result {
     if request.name.is_empty() {
         return Err(Failure::usage(anyhow!("a name must not be empty")));
     }
-    if !is_plain(request.name) {
-        let what = "a name must not have a part . or ..: no URL can name its queue";
-        return Err(Failure::usage(anyhow!("{:?}: {what}", request.name)));
+    if !fits_in_url(request.name) {
+        let message = "a name must not have a part . or ..: no URL can name its queue";
+        return Err(Failure::usage(anyhow!("{:?}: {message}", request.name)));
     }
     let api = request.args.api.open()?;
     api.block_on(async {
         let mut attempt = LockAttempt::new(&api, request);
         let held = hold(&mut attempt, request).await;
-        attempt.give_up().await;
+        attempt.release().await;
         held
     })
 }
 
 async fn hold(attempt: &mut LockAttempt<'_>, request: &LockRequest<'_>) -> Result {
-    let mut ended = Signals::listen()?;
+    let mut signals = Signals::listen()?;
     let max_wait = request.max_wait().filter(|max_wait| !max_wait.is_zero());
     let acquired = tokio::select! {
         lock = attempt.acquire() => Some(lock?),
-        signal = ended.next() => return Err(interrupted(signal, &format!("waiting for {request}"))),
+        signal = signals.next() => return Err(interrupted(signal, &format!("waiting for {request}"))),
         () = wait_timeout(max_wait) => None,
     };
     match acquired {
-        Some(lock) => run_command(&lock, request.args, ended).await,
+        Some(lock) => run_command(&lock, request.args, signals).await,
         None => Err(request.not_acquired(attempt.blocker())),
     }
 }
@@ -147,24 +147,24 @@ async fn wait_timeout(time: Option<Duration>) {
 }
 
 /// Runs the command, and ensures that it has exited before another process can get the lock.
-async fn run_command(lock: &HeldLock<'_>, args: &HoldArgs, mut ended: Signals) -> Result {
+async fn run_command(lock: &HeldLock<'_>, args: &HoldArgs, mut signals: Signals) -> Result {
     let (mut child, group) = start(&args.command, lock.fence, lock.key())?;
     let watchdog =
-        Watchdog::new(&group, &args.api, lock).context("cannot watch over the command")?;
-    let lost = lock.lost(|deadline| watchdog.set_deadline(deadline));
+        Watchdog::new(&group, &args.api, lock).context("cannot start the command's watchdog")?;
+    let lost = lock.renew_until_lost(|deadline| watchdog.set_deadline(deadline));
     tokio::pin!(lost);
     let grace = || args.grace.min(lock.deadline().left());
     let mut signalled = false;
     let status = loop {
         tokio::select! {
             status = child.wait() => break status?,
-            signal = ended.next() => {
+            signal = signals.next() => {
                 signalled = true;
-                group.pass_on(signal);
+                group.forward(signal);
             }
             lost = &mut lost => {
-                group.tell(Signal::TERM);
-                group.end(grace()).await;
+                group.send_signal(Signal::TERM);
+                group.wait_or_kill(grace()).await;
                 return Err(lost.into());
             }
         }
@@ -174,16 +174,16 @@ async fn run_command(lock: &HeldLock<'_>, args: &HoldArgs, mut ended: Signals) -
     }
     if !signalled && status.signal().is_some() {
         signalled = true;
-        group.tell(Signal::TERM);
+        group.send_signal(Signal::TERM);
     }
     if signalled {
         // A shell exits at once, but its children may need the grace period.
         tokio::select! {
-            () = group.end(args.grace) => {}
-            _ = &mut lost => group.end(grace()).await,
+            () = group.wait_or_kill(args.grace) => {}
+            _ = &mut lost => group.wait_or_kill(grace()).await,
         }
     }
-    ended_with(status)
+    exit_result(status)
 }
 
 /// Returns whether the command was killed at the deadline, because this process or the machine was

@@ -16,7 +16,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result {
     let Args { name, slots, hold } = args;
-    lease_lock::run(&LockRequest { what: "lock", name, value: holder(), slots: *slots, args: hold })
+    lease_lock::run(&LockRequest { kind: "lock", name, value: holder(), slots: *slots, args: hold })
 }
 
 /// Returns the host name and process id, which waiters print as the lock's holder.

@@ -16,12 +16,12 @@ use tokio::time::timeout;
 
 use super::Result;
 use super::api::ApiArgs;
+use super::held_lock::HeldLock;
 use super::lease::{Uptime, revoke};
 use super::process_group::{self, ProcessGroup};
-use super::turn::HeldLock;
 
 /// Timeout for revoking the leases, which expire anyway.
-const LEAVE: Duration = Duration::from_secs(5);
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -46,10 +46,10 @@ impl Watchdog {
         // Runs this same binary, even if its file has been replaced since.
         let mut command = Command::new("/proc/self/exe");
         command.arg("tied").args(group.arguments()).args(api.arguments());
-        command.arg(format!("--leases={},{}", lock.guard.id, lock.place.id));
+        command.arg(format!("--leases={},{}", lock.guard.id, lock.queue_lease.id));
         // The watchdog gets its own process group, so that it outlives this process. Without the
         // key variable, an outer `remora lock` doesn't count it as part of its own command.
-        command.env_remove(process_group::KEY);
+        command.env_remove(process_group::KEY_VARIABLE);
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let watchdog = Watchdog(command.spawn()?);
         watchdog.set_deadline(lock.deadline());
@@ -78,15 +78,15 @@ impl Drop for Watchdog {
 pub(super) fn run(args: &Args) -> Result {
     wait()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-    runtime.block_on(args.group.end(Duration::ZERO));
+    runtime.block_on(args.group.wait_or_kill(Duration::ZERO));
     let api = args.api.open()?;
-    let back = async {
+    let revoke_all = async {
         for lease in &args.leases {
             let _ = revoke(&api, *lease).await;
         }
     };
     // The timeout must be created inside the runtime.
-    let _ = api.block_on(async { timeout(LEAVE, back).await });
+    let _ = api.block_on(async { timeout(REVOKE_TIMEOUT, revoke_all).await });
     Ok(())
 }
 

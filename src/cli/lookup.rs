@@ -42,7 +42,9 @@ pub(super) fn run(args: &Args) -> Result {
         output::print(&output::table(["ADDRESS", "NODE", "ID"], rows))?;
     }
     if instances.is_empty() {
-        return Err(anyhow!(nobody(&args.name, args.tag.as_deref(), registered)).into());
+        return Err(
+            anyhow!(no_instance_message(&args.name, args.tag.as_deref(), registered)).into()
+        );
     }
     Ok(())
 }
@@ -51,7 +53,7 @@ fn row(entry: &Entry) -> [String; 3] {
     [entry.endpoint(), entry.node.name.clone(), entry.service.id.clone()]
 }
 
-fn nobody(name: &str, tag: Option<&str>, registered: usize) -> String {
+fn no_instance_message(name: &str, tag: Option<&str>, registered: usize) -> String {
     let tag = tag.map(|tag| format!(" with the tag {tag:?}")).unwrap_or_default();
     match registered {
         0 => format!("no instance of {name:?}{tag} is registered"),

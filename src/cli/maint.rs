@@ -6,7 +6,7 @@ use crate::model::CheckDef;
 
 use super::Result;
 use super::api::{Api, escape};
-use super::output::{self, Asked};
+use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -23,12 +23,12 @@ pub(super) struct Args {
     #[arg(long, value_name = "TEXT", requires = "enable", default_value = "")]
     reason: String,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 /// A node or instance that is in maintenance.
 #[derive(Serialize)]
-struct Maintained {
+struct MaintenanceEntry {
     node: String,
     /// Empty if the node itself is in maintenance.
     service_id: String,
@@ -47,7 +47,7 @@ struct Check {
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.asked.api.open()?;
+    let api = args.common.api.open()?;
     if args.enable || args.disable {
         let (enable, reason) = (args.enable, escape(&args.reason));
         let subject = match &args.service {
@@ -58,29 +58,32 @@ pub(super) fn run(args: &Args) -> Result {
         api.put(&path, Vec::new())?.success()?;
     }
     let maintained = maintained(&api, args.service.as_deref())?;
-    if args.asked.output.json {
+    if args.common.output.json {
         return output::print_json(&maintained);
     }
     if maintained.is_empty() {
         return output::print("nothing is in maintenance here");
     }
-    let row = |Maintained { node, service_id, reason }| [node, service_id, reason];
+    let row = |MaintenanceEntry { node, service_id, reason }| [node, service_id, reason];
     let rows = maintained.into_iter().map(row).collect();
     output::print(&output::table(["NODE", "INSTANCE", "REASON"], rows))
 }
 
 /// Returns the agent's node and instances that are in maintenance. With `service`, returns at most
 /// that instance.
-fn maintained(api: &Api, service: Option<&str>) -> Result<Vec<Maintained>> {
+fn maintained(api: &Api, service: Option<&str>) -> Result<Vec<MaintenanceEntry>> {
     let reply = api.get("/v1/agent/checks")?.success()?;
     let checks: std::collections::BTreeMap<String, Check> = reply.json()?;
     let is_maintenance = |check: &Check| {
         let of_node = check.id == CheckDef::NODE_MAINTENANCE;
         of_node || check.id.starts_with(CheckDef::SERVICE_MAINTENANCE)
     };
-    let is_meant = |check: &Check| service.is_none_or(|id| id == check.service_id);
-    let checks = checks.into_values().filter(|check| is_maintenance(check) && is_meant(check));
-    let maintained =
-        |Check { node, service_id, notes, .. }| Maintained { node, service_id, reason: notes };
+    let is_selected = |check: &Check| service.is_none_or(|id| id == check.service_id);
+    let checks = checks.into_values().filter(|check| is_maintenance(check) && is_selected(check));
+    let maintained = |Check { node, service_id, notes, .. }| MaintenanceEntry {
+        node,
+        service_id,
+        reason: notes,
+    };
     Ok(checks.map(maintained).collect())
 }

@@ -40,7 +40,7 @@ pub(super) fn run(args: &Args) -> Result {
     let reply = api.get("/status")?.success()?;
     let members = reply.json::<Status<Member>>()?.members;
     if members.is_empty() {
-        return api.sees_nothing();
+        return api.explain_empty_list();
     }
     if args.output.json {
         return output::print_json(&reply.json::<Status<Value>>()?.members);
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_shown_by_its_part_in_raft() {
+    fn a_server_is_shown_with_its_raft_role() {
         let page = r#"{"node": "n1", "members": [
             {"id": 1, "name": "n1", "role": "server", "raft": "leader", "address": "10.0.0.1:8300",
              "version": "0.1.0", "alive": true},

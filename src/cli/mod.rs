@@ -5,13 +5,13 @@ mod agent;
 mod api;
 mod check_config;
 mod checks;
-mod claim;
 mod completion;
 mod deregister;
 mod dev;
 mod diagnosis;
 mod elect;
 mod health_entries;
+mod held_lock;
 mod input;
 mod join_token;
 mod kv;
@@ -19,6 +19,7 @@ mod lease;
 mod lease_lock;
 mod leave;
 mod lock;
+mod lock_attempt;
 mod lock_watchdog;
 mod lookup;
 mod maint;
@@ -44,7 +45,6 @@ mod status;
 mod target;
 mod terminal;
 mod top;
-mod turn;
 mod upstreams;
 mod watch;
 
@@ -175,7 +175,7 @@ impl Failure {
 type Result<T = ()> = std::result::Result<T, Failure>;
 
 /// Formats an error with its causes. Skips a cause that the message already ends with.
-fn said(error: &anyhow::Error) -> String {
+fn error_message(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
         if !text.ends_with(&cause) {
@@ -192,7 +192,7 @@ fn said(error: &anyhow::Error) -> String {
 }
 
 /// Converts a child's exit status into a result, so that this process exits with the same code.
-fn ended_with(status: ExitStatus) -> Result {
+fn exit_result(status: ExitStatus) -> Result {
     if status.success() {
         return Ok(());
     }
@@ -246,7 +246,7 @@ pub fn main() -> ExitCode {
     match done {
         Ok(()) => Exit::Done.into(),
         Err(failure) => {
-            eprintln!("remora: {}", said(&failure.error));
+            eprintln!("remora: {}", error_message(&failure.error));
             failure.exit.into()
         }
     }
@@ -261,12 +261,12 @@ mod tests {
     use crate::identity::IdentityError;
 
     #[test]
-    fn every_cause_is_said_once() {
+    fn an_error_message_has_each_cause_once() {
         let source = io::Error::other("no space");
         let file = IdentityError::File { path: "identity".into(), source };
         let error = Err::<(), _>(file).context("cannot start").unwrap_err();
-        assert_eq!(super::said(&error), "cannot start: identity: no space");
+        assert_eq!(super::error_message(&error), "cannot start: identity: no space");
         let error = anyhow::Error::from(io::Error::from_raw_os_error(28)).context("a");
-        assert_eq!(super::said(&error), "a: No space left on device");
+        assert_eq!(super::error_message(&error), "a: No space left on device");
     }
 }

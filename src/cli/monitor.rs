@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use http::Method;
 
 use super::Result;
-use super::output::Asked;
+use super::output::CommonArgs;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -15,12 +15,12 @@ pub(super) struct Args {
     #[arg(value_parser = ["trace", "debug", "info", "warn", "error"])]
     log_level: String,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.asked.api.open()?;
-    let json = if args.asked.output.json { "&logjson" } else { "" };
+    let api = args.common.api.open()?;
+    let json = if args.common.output.json { "&logjson" } else { "" };
     let path = format!("/v1/agent/monitor?loglevel={}{json}", args.log_level);
     api.block_on(async {
         let mut lines = api.lines(Method::GET, &path, Vec::new()).await?;
@@ -32,6 +32,6 @@ pub(super) fn run(args: &Args) -> Result {
                 written => written?,
             }
         }
-        Err(anyhow!("the agent ended its log: it stops, or has restarted").into())
+        Err(anyhow!("the log stream ended: the agent is stopping or has restarted").into())
     })
 }

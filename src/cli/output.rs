@@ -18,7 +18,7 @@ pub(super) struct OutputArgs {
 
 /// The flags that most subcommands share: the agent to connect to, and the output format.
 #[derive(clap::Args)]
-pub(super) struct Asked {
+pub(super) struct CommonArgs {
     #[command(flatten)]
     pub(super) api: ApiArgs,
     #[command(flatten)]

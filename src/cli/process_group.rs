@@ -9,11 +9,11 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
 /// Interval between checks for remaining processes.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The environment variable that tells the command its queue key. It also marks the command's
 /// descendants.
-pub(super) const KEY: &str = "REMORA_KEY";
+pub(super) const KEY_VARIABLE: &str = "REMORA_KEY";
 
 /// A command and its descendants. Without a terminal, they get their own process group. With a
 /// terminal, they stay in the shell's group, because only that group can read input and gets Ctrl-C
@@ -34,11 +34,11 @@ pub(super) struct ProcessGroup {
 
 impl ProcessGroup {
     pub(super) fn start(mut command: Command, key: String) -> io::Result<(Child, ProcessGroup)> {
-        let shared = Process::look("self").is_some_and(|own| own.terminal != 0);
+        let shared = Process::from_proc("self").is_some_and(|own| own.terminal != 0);
         if !shared {
             command.process_group(0);
         }
-        let child = command.env(KEY, &key).kill_on_drop(true).spawn()?;
+        let child = command.env(KEY_VARIABLE, &key).kill_on_drop(true).spawn()?;
         let leader = child.id().and_then(|id| id.try_into().ok()).unwrap_or_default();
         Ok((child, ProcessGroup { leader, key, shared }))
     }
@@ -51,14 +51,14 @@ impl ProcessGroup {
     }
 
     /// Forwards a signal to the processes, unless the terminal has already sent it to them.
-    pub(super) fn pass_on(&self, signal: Signal) {
-        let own = Process::look("self").filter(|_| self.shared && signal != Signal::TERM);
+    pub(super) fn forward(&self, signal: Signal) {
+        let own = Process::from_proc("self").filter(|_| self.shared && signal != Signal::TERM);
         if own.is_none_or(|own| own.group != own.foreground) {
-            self.tell(signal);
+            self.send_signal(signal);
         }
     }
 
-    pub(super) fn tell(&self, signal: Signal) {
+    pub(super) fn send_signal(&self, signal: Signal) {
         // Errors are ignored: a process may have just exited.
         if self.shared {
             for pid in self.processes().into_iter().filter_map(Pid::from_raw) {
@@ -70,33 +70,33 @@ impl ProcessGroup {
     }
 
     /// Waits until all processes have exited. Kills those that remain after `grace`.
-    pub(super) async fn end(&self, grace: Duration) {
-        let begun = Instant::now();
+    pub(super) async fn wait_or_kill(&self, grace: Duration) {
+        let started = Instant::now();
         while !self.processes().is_empty() {
-            if begun.elapsed() >= grace {
-                self.tell(Signal::KILL);
+            if started.elapsed() >= grace {
+                self.send_signal(Signal::KILL);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     fn processes(&self) -> Vec<RawPid> {
-        let session = Process::look("self").map(|own| own.session);
+        let session = Process::from_proc("self").map(|own| own.session);
         let all = fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let is_of_it = |pid: &RawPid| match Process::look(pid) {
+        let is_member = |pid: &RawPid| match Process::from_proc(pid) {
             Some(other) if self.shared => {
                 *pid == self.leader || (Some(other.session) == session && self.has_key(*pid))
             }
             Some(other) => other.group == self.leader,
             None => false,
         };
-        pids.filter(is_of_it).collect()
+        pids.filter(is_member).collect()
     }
 
     fn has_key(&self, pid: RawPid) -> bool {
         let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        let key = format!("{KEY}={}", self.key);
+        let key = format!("{KEY_VARIABLE}={}", self.key);
         variables.split(|byte| *byte == 0).any(|variable| variable == key.as_bytes())
     }
 }
@@ -112,7 +112,7 @@ struct Process {
 }
 
 impl Process {
-    fn look(pid: impl Display) -> Option<Process> {
+    fn from_proc(pid: impl Display) -> Option<Process> {
         let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
         let stat = String::from_utf8_lossy(&stat);
         // The program's name may contain any character, and ends at the last parenthesis.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Shortest time between two updates of the line.
-const PACE: Duration = Duration::from_millis(200);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// Moves the cursor to the start of the line, and clears the line.
 const CLEAR: &str = "\r\u{1b}[K";
 
@@ -22,25 +22,25 @@ pub(super) struct Progress(Option<Arc<Line>>);
 
 struct Line {
     /// A verb such as `saving`.
-    what: &'static str,
+    verb: &'static str,
     unit: Unit,
     /// None if the total is unknown.
     total: Option<u64>,
-    begun: Instant,
-    done: Mutex<Done>,
+    started: Instant,
+    done: Mutex<Counter>,
 }
 
-struct Done {
+struct Counter {
     amount: u64,
-    shown: Instant,
+    drawn_at: Instant,
 }
 
 impl Progress {
     /// Creates a counter, which prints nothing unless standard error is a terminal.
-    pub(super) fn new(what: &'static str, unit: Unit, total: Option<u64>) -> Progress {
-        let begun = Instant::now();
-        let done = Mutex::new(Done { amount: 0, shown: begun });
-        let line = || Arc::new(Line { what, unit, total, begun, done });
+    pub(super) fn new(verb: &'static str, unit: Unit, total: Option<u64>) -> Progress {
+        let started = Instant::now();
+        let done = Mutex::new(Counter { amount: 0, drawn_at: started });
+        let line = || Arc::new(Line { verb, unit, total, started, done });
         Progress(io::stderr().is_terminal().then(line))
     }
 
@@ -49,16 +49,16 @@ impl Progress {
         let mut done = line.done.lock().unwrap_or_else(PoisonError::into_inner);
         done.amount += amount as u64;
         let now = Instant::now();
-        if now.duration_since(done.shown) >= PACE || Some(done.amount) == line.total {
-            done.shown = now;
-            line.show(done.amount, now.duration_since(line.begun));
+        if now.duration_since(done.drawn_at) >= REDRAW_INTERVAL || Some(done.amount) == line.total {
+            done.drawn_at = now;
+            line.show(done.amount, now.duration_since(line.started));
         }
     }
 }
 
 impl Line {
     fn show(&self, amount: u64, elapsed: Duration) {
-        let text = text(self.what, self.unit, amount, self.total, elapsed);
+        let text = text(self.verb, self.unit, amount, self.total, elapsed);
         // A failure to print progress must not fail the work.
         let _ = write!(io::stderr(), "{CLEAR}{text}");
     }
@@ -66,15 +66,15 @@ impl Line {
 
 impl Drop for Line {
     fn drop(&mut self) {
-        let begun = self.begun;
+        let started = self.started;
         let done = self.done.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if done.shown > begun {
+        if done.drawn_at > started {
             let _ = write!(io::stderr(), "{CLEAR}");
         }
     }
 }
 
-fn text(what: &str, unit: Unit, amount: u64, total: Option<u64>, elapsed: Duration) -> String {
+fn text(verb: &str, unit: Unit, amount: u64, total: Option<u64>, elapsed: Duration) -> String {
     const MIB: f64 = 1024.0 * 1024.0;
     let number = |amount: u64| match unit {
         Unit::Bytes => format!("{:.1}", amount as f64 / MIB),
@@ -84,15 +84,15 @@ fn text(what: &str, unit: Unit, amount: u64, total: Option<u64>, elapsed: Durati
     let done = number(amount);
     match total {
         Some(total) if amount >= total && unit == Unit::Bytes => {
-            format!("{what}: {done} {name} sent, the cluster takes them in")
+            format!("{verb}: {done} {name} sent, waiting for the cluster")
         }
         Some(total) => {
             let share = amount.saturating_mul(100) / total.max(1);
-            format!("{what}: {share} %, {done} of {} {name}", number(total))
+            format!("{verb}: {share} %, {done} of {} {name}", number(total))
         }
         None => {
             let rate = amount as f64 / MIB / elapsed.as_secs_f64().max(0.001);
-            format!("{what}: {done} {name}, {rate:.1} {name}/s")
+            format!("{verb}: {done} {name}, {rate:.1} {name}/s")
         }
     }
 }
@@ -102,13 +102,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_how_far_the_work_is() {
+    fn the_line_shows_amount_and_percentage_or_rate() {
         let two = Duration::from_secs(2);
         let mib = 1024 * 1024;
         assert_eq!(text("saving", Unit::Bytes, 3 * mib, None, two), "saving: 3.0 MiB, 1.5 MiB/s");
         let restoring = |amount| text("restoring", Unit::Bytes, amount, Some(4 * mib), two);
         assert_eq!(restoring(mib), "restoring: 25 %, 1.0 of 4.0 MiB");
-        assert_eq!(restoring(4 * mib), "restoring: 4.0 MiB sent, the cluster takes them in");
+        assert_eq!(restoring(4 * mib), "restoring: 4.0 MiB sent, waiting for the cluster");
         let importing = text("importing", Unit::Keys, 5, Some(20), two);
         assert_eq!(importing, "importing: 25 %, 5 of 20 keys");
     }

@@ -10,7 +10,7 @@ use super::api::ApiArgs;
 use super::lease_lock::parse_time;
 
 /// Interval between polls of an agent that is not ready.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -28,13 +28,13 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let Err(error) = check(args) else { return Ok(()) };
-        if args.wait.is_none_or(|wait| begun.elapsed() >= wait) {
+        if args.wait.is_none_or(|wait| started.elapsed() >= wait) {
             return Err(error);
         }
-        sleep(LOOK);
+        sleep(POLL_INTERVAL);
     }
 }
 

@@ -22,14 +22,14 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result {
     let survivor = ForceRecovery::open(&args.data_dir)?;
-    output::print(&told(&survivor))?;
+    output::print(&recovery_warning(&survivor))?;
     if !args.yes && !confirmed(survivor.name.as_str())? {
         return Err(Failure::usage(anyhow!("nothing was changed")));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let name = survivor.name.clone();
     runtime.block_on(survivor.recover())?;
-    give_to_owner(&args.data_dir)?;
+    chown_to_dir_owner(&args.data_dir)?;
     output::print(&format!(
         "{name} is the only server now. Start its agent; then give the others empty data \
          directories and let them join again."
@@ -38,7 +38,7 @@ pub(super) fn run(args: &Args) -> Result {
 
 /// Gives all files to the directory's owner. If root ran the recovery, an agent of another user
 /// could not read the new files otherwise.
-fn give_to_owner(dir: &Path) -> io::Result<()> {
+fn chown_to_dir_owner(dir: &Path) -> io::Result<()> {
     let owner = fs::metadata(dir)?;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -47,13 +47,13 @@ fn give_to_owner(dir: &Path) -> io::Result<()> {
             lchown(&path, Some(owner.uid()), Some(owner.gid()))?;
         }
         if found.is_dir() {
-            give_to_owner(&path)?;
+            chown_to_dir_owner(&path)?;
         }
     }
     Ok(())
 }
 
-fn told(survivor: &ForceRecovery) -> String {
+fn recovery_warning(survivor: &ForceRecovery) -> String {
     let state = survivor.state();
     let others: Vec<String> = state
         .servers()
@@ -66,13 +66,13 @@ fn told(survivor: &ForceRecovery) -> String {
     let (keys, uncertain_entries, votes) =
         (state.key_count(), survivor.uncertain_entries(), survivor.voters().len());
     format!(
-        "This directory is that of server {name} (id {id}) of cluster {cluster:032x}.\n\
+        "This directory belongs to server {name} (id {id}) of cluster {cluster:032x}.\n\
          It has everything up to entry {index} of term {term}: revision {revision}, {keys} keys.\n\
          {uncertain_entries} entries of these may never have been acknowledged to anyone; they are \
          kept.\n\
          The cluster had {votes} voters as far as this server knows.\n\n\
          Recovering makes {name} the only server. What the others acknowledged and {name} does \
-         not have is LOST. These are members no more, with everything on their nodes:\n{others}\n\n\
+         not have is LOST. These servers are removed, with everything on their nodes:\n{others}\n\n\
          They must never be started with their old data again: two of them might go on as the old \
          cluster beside this one. Recover only where a majority of the servers will not come back.",
         index = applied.index,

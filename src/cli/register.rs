@@ -45,7 +45,7 @@ pub(super) fn run(args: &Args) -> Result {
         let path = format!("/v1/agent/{path}/register");
         api.put(&path, body.to_string().into_bytes())?.success()?;
         if !args.output.json {
-            output::print(&done(definition))?;
+            output::print(&success_message(definition))?;
         }
         bodies.push(body);
     }
@@ -56,11 +56,11 @@ pub(super) fn run(args: &Args) -> Result {
     }
 }
 
-fn done(definition: &Definition) -> String {
+fn success_message(definition: &Definition) -> String {
     match definition {
         Definition::Service(def, _) => {
             let id = output::printable(&def.id);
-            format!("registered {id}; take it out again with `remora deregister {id}`")
+            format!("registered {id}; remove it with `remora deregister {id}`")
         }
         Definition::Check(def) => format!("registered the check {}", output::printable(&def.id)),
     }
@@ -108,7 +108,7 @@ fn check(def: &CheckDef) -> Value {
     let kind = match &def.kind {
         CheckKind::Ttl { ttl } => json!({ "TTL": duration(*ttl) }),
         CheckKind::Probe { target, interval, timeout } => {
-            let mut probe = asked(target);
+            let mut probe = probe_fields(target);
             probe["Interval"] = json!(duration(*interval));
             probe["Timeout"] = json!(duration(*timeout));
             probe
@@ -132,9 +132,9 @@ fn check(def: &CheckDef) -> Value {
 }
 
 /// Returns the fields of Consul's check definition that describe a probe's target.
-fn asked(target: &Target) -> Value {
-    let over = |mut probe: Value, uses: &str, tls: Option<&TlsTarget>| {
-        probe[uses] = json!(tls.is_some());
+fn probe_fields(target: &Target) -> Value {
+    let with_tls = |mut probe: Value, tls_field: &str, tls: Option<&TlsTarget>| {
+        probe[tls_field] = json!(tls.is_some());
         if let Some(tls) = tls {
             probe["TLSServerName"] = json!(tls.server_name);
             probe["TLSSkipVerify"] = json!(tls.skip_verify);
@@ -151,17 +151,19 @@ fn asked(target: &Target) -> Value {
             "TLSServerName": http.tls.server_name,
             "TLSSkipVerify": http.tls.skip_verify,
         }),
-        Target::Tcp { address, tls } => over(json!({ "TCP": address }), "TCPUseTLS", tls.as_ref()),
+        Target::Tcp { address, tls } => {
+            with_tls(json!({ "TCP": address }), "TCPUseTLS", tls.as_ref())
+        }
         Target::Udp { address } => json!({ "UDP": address }),
         Target::Grpc { address, service, tls } => {
             let whole = match service.is_empty() {
                 true => address.clone(),
                 false => format!("{address}/{service}"),
             };
-            over(json!({ "GRPC": whole }), "GRPCUseTLS", tls.as_ref())
+            with_tls(json!({ "GRPC": whole }), "GRPCUseTLS", tls.as_ref())
         }
         Target::H2Ping { address, tls } => {
-            over(json!({ "H2PING": address }), "H2PingUseTLS", tls.as_ref())
+            with_tls(json!({ "H2PING": address }), "H2PingUseTLS", tls.as_ref())
         }
         Target::Exec { argv } => json!({ "Args": argv }),
     }
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn consuls_definition_loses_nothing_on_its_way() {
+    fn a_consul_definition_is_sent_with_all_its_fields() {
         let text = r#"service {
             name = "web"
             ports = [{ name = "http", port = 80, default = true }, { name = "admin", port = 81 }]

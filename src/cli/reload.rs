@@ -31,7 +31,7 @@ pub(super) fn run(args: &Args) -> Result {
     let status: Status = api.get("/status")?.success()?.json()?;
     // The status board lists the config keys that need a restart.
     match status.board.iter().find(|entry| entry.subject == "config") {
-        Some(entry) => output::print(&format!("reloaded, but for {}", printable(&entry.text))),
+        Some(entry) => output::print(&format!("reloaded, except for {}", printable(&entry.text))),
         None => output::print("reloaded"),
     }
 }

@@ -11,7 +11,9 @@ use similar::TextDiff;
 use crate::files::{LocalHost, environment};
 use crate::model::{Applied, ClusterTime, NodeName};
 use crate::render::{Engine, Host, Outcome, Syntax, Template};
-use crate::state::{BackupReader, Command, Founding, KvCommand, Proposal, SnapshotScope, State};
+use crate::state::{
+    BackupReader, ClusterBootstrap, Command, KvCommand, Proposal, SnapshotScope, State,
+};
 
 use super::api::ApiArgs;
 use super::{Exit, Failure, Result, output};
@@ -40,8 +42,8 @@ pub(super) fn run(args: &Args) -> Result {
     let syntax = Syntax { engine, ..Syntax::default() };
     let template = Template::compile_as(&name, &source, &syntax).map_err(Failure::usage)?;
     let state = match &args.data {
-        Some(file) => of_keys(file)?,
-        None => of_cluster(&args.api)?,
+        Some(file) => state_from_file(file)?,
+        None => state_from_cluster(&args.api)?,
     };
     let host: Arc<dyn Host> = Arc::new(LocalHost::default());
     let rendering = template.render(&Arc::new(state), &Arc::new(environment()), &host);
@@ -82,21 +84,21 @@ fn read(file: &Path) -> Result<String> {
 }
 
 /// Returns the state of the cluster, read from a backup.
-fn of_cluster(api: &ApiArgs) -> Result<State> {
+fn state_from_cluster(api: &ApiArgs) -> Result<State> {
     let mut reader = BackupReader::default();
     api.open()?.download("/admin/snapshot", |piece| Ok(reader.push(piece)?))?;
     Ok(reader.finish()?.1)
 }
 
 /// Returns a state that holds only the keys of a JSON file.
-fn of_keys(file: &Path) -> Result<State> {
+fn state_from_file(file: &Path) -> Result<State> {
     let keys: BTreeMap<String, String> = serde_json::from_str(&read(file)?)
         .map_err(|error| Failure::usage(anyhow!("{}: {error}", file.display())))?;
     let set = |(key, value): (String, String)| {
         Command::Kv(KvCommand::Set { key: key.into(), value: value.into(), flags: 0, cas: None })
     };
     // The state accepts no writes before the bootstrap command.
-    let bootstrap = Command::Bootstrap(Founding::unshared(NodeName::new("render")?));
+    let bootstrap = Command::Bootstrap(ClusterBootstrap::unshared(NodeName::new("render")?));
     let commands = std::iter::once(bootstrap).chain(keys.into_iter().map(set));
     let mut state = State::new(SnapshotScope::Server);
     for (command, index) in commands.zip(1..) {

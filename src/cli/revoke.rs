@@ -18,7 +18,7 @@ pub(super) struct Args {
 }
 
 #[derive(Deserialize)]
-struct Revoked {
+struct RevokeResponse {
     revoked: u64,
 }
 
@@ -28,10 +28,10 @@ pub(super) fn run(args: &Args) -> Result {
     if args.output.json {
         return output::print_json(&reply.json::<Value>()?);
     }
-    let Revoked { revoked } = reply.json()?;
+    let RevokeResponse { revoked } = reply.json()?;
     let node = output::printable(&args.node);
     output::print(&format!(
-        "revoked {node} (id {revoked}); it can come back while its join token counts: see \
+        "revoked {node} (id {revoked}); it can rejoin while its join token is valid: see \
          `remora join-token list`"
     ))
 }

@@ -144,30 +144,30 @@ fn service(text: &str) -> Result<Service> {
         Some((name, port.parse::<u16>().ok()?, path))
     });
     let Some((name, port, path)) = parts else {
-        return Err(wrong("--service", text, "write it like web:8080 or web:8080/healthz"));
+        return Err(invalid_flag("--service", text, "write it like web:8080 or web:8080/healthz"));
     };
     let check = match path {
         "" => json!({ "tcp": format!("127.0.0.1:{port}"), "interval": "1s" }),
         path => json!({ "http": format!("http://127.0.0.1:{port}{path}"), "interval": "1s" }),
     };
-    parsed("--service", &json!({ "name": name, "port": port, "checks": [check] }))
+    parse_section("--service", &json!({ "name": name, "port": port, "checks": [check] }))
 }
 
 /// Parses `SOURCE:FILE`, such as `app.conf.j2:app.conf`, into a template section.
 fn template(text: &str) -> Result<TemplateSection> {
     match text.split_once(':') {
         Some((source, file)) if !source.is_empty() && !file.is_empty() => {
-            parsed("--template", &json!({ "source": source, "destination": file }))
+            parse_section("--template", &json!({ "source": source, "destination": file }))
         }
-        _ => Err(wrong("--template", text, "write it like app.conf.j2:app.conf")),
+        _ => Err(invalid_flag("--template", text, "write it like app.conf.j2:app.conf")),
     }
 }
 
 /// Parses JSON as a section of the config, which fills in the defaults.
-fn parsed<T: DeserializeOwned>(flag: &str, section: &Value) -> Result<T> {
+fn parse_section<T: DeserializeOwned>(flag: &str, section: &Value) -> Result<T> {
     config::parse_as(Path::new(flag), &section.to_string()).map_err(Failure::usage)
 }
 
-fn wrong(flag: &str, text: &str, what: &str) -> Failure {
-    Failure::usage(anyhow!("{flag} {text:?}: {what}"))
+fn invalid_flag(flag: &str, text: &str, hint: &str) -> Failure {
+    Failure::usage(anyhow!("{flag} {text:?}: {hint}"))
 }

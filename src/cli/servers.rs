@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::Result;
 use super::api::escape;
-use super::output::{self, Asked};
+use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -13,7 +13,7 @@ pub(super) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 #[derive(clap::Subcommand)]
@@ -21,30 +21,30 @@ enum Command {
     /// Set the number of voters and standbys, the quota and the history
     Set {
         #[command(flatten)]
-        wanted: Wanted,
+        wanted: SettingsArgs,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Transfer leadership to another server
     TransferLeader {
         /// Name or ID of the server [default: the voter with the most complete log]
         server: Option<String>,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Remove a server from the cluster for good
     Remove {
         /// Name or ID of the server
         server: String,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
 }
 
 /// The cluster settings to change. An omitted setting keeps its value.
 #[derive(clap::Args, Serialize)]
 #[group(required = true, multiple = true)]
-struct Wanted {
+struct SettingsArgs {
     /// Number of servers that vote
     #[arg(long, value_name = "N")]
     voters: Option<u32>,
@@ -64,7 +64,7 @@ fn seconds(text: &str) -> std::result::Result<u64, humantime::DurationError> {
 }
 
 #[derive(Deserialize)]
-struct Page {
+struct ServerList {
     voters: u32,
     standbys: u32,
     quota: u64,
@@ -85,40 +85,44 @@ struct Server {
 
 pub(super) fn run(args: &Args) -> Result {
     match &args.command {
-        None => list(&args.asked),
-        Some(Command::Set { wanted, asked }) => {
-            say(asked, "/admin/servers/set", &json!(wanted), |said| {
+        None => list(&args.common),
+        Some(Command::Set { wanted, common }) => {
+            post_and_print(common, "/admin/servers/set", &json!(wanted), |response| {
                 format!(
                     "{} vote and {} stand by, where there are enough; \
-                     keys take at most {} bytes, and their past is kept for {} s",
-                    said["voters"], said["standbys"], said["quota"], said["history"]
+                     keys take at most {} bytes, and their history is kept for {} s",
+                    response["voters"],
+                    response["standbys"],
+                    response["quota"],
+                    response["history"]
                 )
             })
         }
-        Some(Command::TransferLeader { server, asked }) => {
+        Some(Command::TransferLeader { server, common }) => {
             let to = json!({ "id": server });
-            say(asked, "/admin/servers/transfer-leader", &to, |said| {
-                match said["leader"].as_u64() {
-                    Some(id) => format!("server {id} leads"),
-                    None => "leadership was handed over".to_owned(),
-                }
+            post_and_print(common, "/admin/servers/transfer-leader", &to, |response| match response
+                ["leader"]
+                .as_u64()
+            {
+                Some(id) => format!("server {id} leads"),
+                None => "leadership was transferred".to_owned(),
             })
         }
-        Some(Command::Remove { server, asked }) => remove(asked, server),
+        Some(Command::Remove { server, common }) => remove(common, server),
     }
 }
 
-fn list(asked: &Asked) -> Result {
-    let reply = asked.api.open()?.get("/admin/servers")?.success()?;
-    if asked.output.json {
+fn list(common: &CommonArgs) -> Result {
+    let reply = common.api.open()?.get("/admin/servers")?.success()?;
+    if common.output.json {
         return output::print_json(&reply.json::<Value>()?);
     }
-    let page: Page = reply.json()?;
+    let page: ServerList = reply.json()?;
     let rows = page.servers.iter().map(row).collect();
     output::print(&output::table(["SERVER", "ID", "ADDRESS", "ROLE", "VERSION", "STATUS"], rows))?;
-    let Page { voters, standbys, quota, history, .. } = page;
+    let ServerList { voters, standbys, quota, history, .. } = page;
     output::print(&format!("wanted: {voters} that vote, {standbys} that stand by"))?;
-    output::print(&format!("keys: at most {quota} bytes, their past for {history} s"))
+    output::print(&format!("keys: at most {quota} bytes, history for {history} s"))
 }
 
 fn row(server: &Server) -> [String; 6] {
@@ -128,16 +132,21 @@ fn row(server: &Server) -> [String; 6] {
     [name.clone(), id.to_string(), address.clone(), role, version.clone(), status]
 }
 
-fn say(asked: &Asked, path: &str, body: &Value, text: impl FnOnce(&Value) -> String) -> Result {
-    let reply = asked.api.open()?.post(path, serde_json::to_vec(body)?)?.success()?;
-    let said: Value = reply.json()?;
-    if asked.output.json { output::print_json(&said) } else { output::print(&text(&said)) }
+fn post_and_print(
+    common: &CommonArgs,
+    path: &str,
+    body: &Value,
+    text: impl FnOnce(&Value) -> String,
+) -> Result {
+    let reply = common.api.open()?.post(path, serde_json::to_vec(body)?)?.success()?;
+    let response: Value = reply.json()?;
+    if common.output.json { output::print_json(&response) } else { output::print(&text(&response)) }
 }
 
-fn remove(asked: &Asked, server: &str) -> Result {
+fn remove(common: &CommonArgs, server: &str) -> Result {
     let path = format!("/admin/servers/{}", escape(server));
-    let reply = asked.api.open()?.delete(&path)?.success()?;
-    if asked.output.json {
+    let reply = common.api.open()?.delete(&path)?.success()?;
+    if common.output.json {
         return output::print_json(&reply.json::<Value>()?);
     }
     output::print(&format!("removed {}", output::printable(server)))

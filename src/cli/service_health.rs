@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_as_well_as_its_instances() {
+    fn the_state_of_a_service_follows_from_its_instances() {
         let state = |passing, warning, critical, maintenance| {
             let service =
                 ServiceHealth { passing, warning, critical, maintenance, ..Default::default() };

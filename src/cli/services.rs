@@ -24,24 +24,24 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result {
     let api = args.api.open()?;
     match &args.name {
-        None => all(&api, args.output),
-        Some(name) => one(&api, name, args.output),
+        None => list_services(&api, args.output),
+        Some(name) => list_instances(&api, name, args.output),
     }
 }
 
 /// Lists all services. The JSON output is Consul's: names with their tags.
-fn all(api: &Api, form: OutputArgs) -> Result {
+fn list_services(api: &Api, form: OutputArgs) -> Result {
     if form.json {
         let services: Map<String, Value> = api.get("/v1/catalog/services")?.success()?.json()?;
         return if services.is_empty() {
-            api.sees_nothing()
+            api.explain_empty_list()
         } else {
             output::print_json(&services)
         };
     }
     let services = api.block_on(service_health::fetch(api))?;
     if services.is_empty() {
-        return api.sees_nothing();
+        return api.explain_empty_list();
     }
     output::print(&table(&services, SystemTime::now()))
 }
@@ -75,7 +75,7 @@ pub(super) fn table(services: &[ServiceHealth], now: SystemTime) -> String {
     output::table(titles, services.iter().map(row).collect())
 }
 
-fn one(api: &Api, name: &str, form: OutputArgs) -> Result {
+fn list_instances(api: &Api, name: &str, form: OutputArgs) -> Result {
     let (json, instances) = health_entries::of_service(api, name, None)?;
     if instances.is_empty() {
         return Err(anyhow!("there is no service {name:?}").into());
@@ -94,6 +94,6 @@ fn row(entry: &Entry) -> [String; 6] {
         entry.endpoint(),
         entry.service.tags.join(", "),
         entry.health().to_string(),
-        entry.complaint(),
+        entry.failure_summary(),
     ]
 }

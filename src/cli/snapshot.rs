@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::api::ApiArgs;
 use super::output::{self, OutputArgs};
 use super::progress::{Progress, Unit};
-use super::target::{Target, in_memory, is_standard};
+use super::target::{Target, in_memory, is_stdio};
 use super::{Failure, Result};
 use crate::cluster::TrailerStripper;
 use crate::state::{BackupHead, BackupReader};
@@ -62,30 +62,31 @@ fn save(file: &Path, api: &ApiArgs) -> Result {
     let mut target = Target::open(file)?;
     let mut reader = BackupReader::default();
     let progress = Progress::new("saving", Unit::Bytes, None);
-    api.download("/admin/snapshot", |piece| {
-        progress.add(piece.len());
-        let written = target.file().write_all(piece);
-        written.with_context(|| format!("cannot write {}", shown(file)))?;
-        Ok(reader.push(piece)?)
+    api.download("/admin/snapshot", |chunk| {
+        progress.add(chunk.len());
+        let written = target.file().write_all(chunk);
+        written.with_context(|| format!("cannot write {}", target_name(file)))?;
+        Ok(reader.push(chunk)?)
     })?;
     drop(progress);
     let BackupHead { revision, keys, instances, .. } = reader.finish()?.0;
     let is_stream = matches!(target, Target::Stream(_));
     target.finish()?;
-    let said = format!("{}: revision {revision}, {keys} keys, {instances} instances", shown(file));
+    let message =
+        format!("{}: revision {revision}, {keys} keys, {instances} instances", target_name(file));
     if is_stream {
-        eprintln!("{said}");
+        eprintln!("{message}");
         return Ok(());
     }
-    output::print(&said)
+    output::print(&message)
 }
 
-fn shown(file: &Path) -> String {
-    if is_standard(file) { "standard output".to_owned() } else { file.display().to_string() }
+fn target_name(file: &Path) -> String {
+    if is_stdio(file) { "standard output".to_owned() } else { file.display().to_string() }
 }
 
 #[derive(Deserialize)]
-struct Restored {
+struct RestoreResponse {
     revision: i64,
     keys: u64,
 }
@@ -94,19 +95,19 @@ fn restore(file: &Path, api: &ApiArgs) -> Result {
     // Verifies the backup first, so that a damaged file never reaches the cluster.
     let mut source = Source::open(file)?;
     // A pipe can be read only once, so its content is buffered in memory.
-    let mut kept = if source.is_stream { Some(in_memory()?) } else { None };
-    source.read(kept.as_mut())?;
-    let mut checked = kept.unwrap_or(source.file);
+    let mut copy = if source.is_stream { Some(in_memory()?) } else { None };
+    source.read(copy.as_mut())?;
+    let mut checked = copy.unwrap_or(source.file);
     checked.rewind()?;
     let progress = Progress::new("restoring", Unit::Bytes, Some(checked.metadata()?.len()));
-    let answer = api.open()?.upload("/admin/snapshot", checked, &progress)?.success()?;
+    let reply = api.open()?.upload("/admin/snapshot", checked, &progress)?.success()?;
     drop(progress);
-    let Restored { revision, keys } = answer.json()?;
+    let RestoreResponse { revision, keys } = reply.json()?;
     output::print(&format!("restored {}: {keys} keys, now at revision {revision}", source.name))
 }
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct BackupSummary<'a> {
     file: &'a Path,
     /// 32 hexadecimal digits.
     cluster: String,
@@ -128,7 +129,7 @@ struct Shown<'a> {
 fn inspect(file: &Path, output: OutputArgs) -> Result {
     let mut source = Source::open(file)?;
     let head = source.read(None)?;
-    let shown = Shown {
+    let summary = BackupSummary {
         file,
         cluster: format!("{:032x}", head.cluster),
         lineage: format!("{:016x}", head.lineage),
@@ -144,7 +145,7 @@ fn inspect(file: &Path, output: OutputArgs) -> Result {
         checks: head.checks,
         checksum: "ok",
     };
-    let value = serde_json::to_value(&shown)?;
+    let value = serde_json::to_value(&summary)?;
     if output.json {
         return output::print_json(&value);
     }
@@ -165,7 +166,7 @@ struct Source {
 
 impl Source {
     fn open(file: &Path) -> Result<Source> {
-        if is_standard(file) {
+        if is_stdio(file) {
             let file = io::stdin().as_fd().try_clone_to_owned()?.into();
             return Ok(Source { file, name: "standard input".to_owned(), is_stream: true });
         }
@@ -177,25 +178,25 @@ impl Source {
     }
 
     /// Reads and verifies the whole backup. Also copies it into the given file, if any.
-    fn read(&mut self, mut kept: Option<&mut File>) -> Result<BackupHead> {
+    fn read(&mut self, mut copy: Option<&mut File>) -> Result<BackupHead> {
         let progress = Progress::new("checking", Unit::Bytes, None);
-        let (mut unwrapping, mut reader) = (TrailerStripper::default(), BackupReader::default());
-        let mut piece = vec![0; 256 * 1024];
+        let (mut stripper, mut reader) = (TrailerStripper::default(), BackupReader::default());
+        let mut chunk = vec![0; 256 * 1024];
         loop {
-            let len = match self.file.read(&mut piece) {
+            let len = match self.file.read(&mut chunk) {
                 Ok(0) => break,
                 Ok(len) => len,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(anyhow!("cannot read {}: {error}", self.name).into()),
             };
             progress.add(len);
-            let piece = piece.get(..len).unwrap_or_default();
-            if let Some(kept) = &mut kept {
-                kept.write_all(piece).context("cannot keep the backup while it is checked")?;
+            let chunk = chunk.get(..len).unwrap_or_default();
+            if let Some(copy) = &mut copy {
+                copy.write_all(chunk).context("cannot buffer the backup in memory")?;
             }
-            reader.push(&unwrapping.push(piece)).with_context(|| self.name.clone())?;
+            reader.push(&stripper.push(chunk)).with_context(|| self.name.clone())?;
         }
-        let last = unwrapping.finish().with_context(|| self.name.clone())?;
+        let last = stripper.finish().with_context(|| self.name.clone())?;
         reader.push(&last).with_context(|| self.name.clone())?;
         Ok(reader.finish().with_context(|| self.name.clone())?.0)
     }

@@ -32,7 +32,7 @@ pub(super) fn run(args: &Args) -> Result {
 fn page(status: &Value) -> String {
     let mut lines = Vec::new();
     let mut lists = Vec::new();
-    gather("", status, &mut lines, &mut lists);
+    flatten("", status, &mut lines, &mut lists);
     let mut parts = Vec::new();
     if !lines.is_empty() {
         let width = lines.iter().map(|(name, _)| name.chars().count()).max().unwrap_or_default();
@@ -48,12 +48,12 @@ fn page(status: &Value) -> String {
 type Lines = Vec<(String, String)>;
 type Lists<'a> = Vec<(String, Vec<&'a Map<String, Value>>)>;
 
-fn gather<'a>(name: &str, value: &'a Value, lines: &mut Lines, lists: &mut Lists<'a>) {
+fn flatten<'a>(name: &str, value: &'a Value, lines: &mut Lines, lists: &mut Lists<'a>) {
     match value {
         Value::Object(fields) => {
             for (field, value) in fields {
                 let inner = if name.is_empty() { field.clone() } else { format!("{name}.{field}") };
-                gather(&inner, value, lines, lists);
+                flatten(&inner, value, lines, lists);
             }
         }
         Value::Array(items) if items.iter().any(Value::is_object) => {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_is_lines_and_tables() {
+    fn a_status_is_printed_as_lines_and_tables() {
         let status = serde_json::json!({
             "node": "n1",
             "cluster": { "leader": "n2", "voters": ["n1", "n2"], "upstream": null },

@@ -13,10 +13,10 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::{Failure, Result};
 
 /// Maximum number of symlinks that are followed, as in the kernel.
-const LINKS: usize = 40;
+const MAX_SYMLINKS: usize = 40;
 
 /// Returns whether the path is `-`, which stands for standard input or output.
-pub(super) fn is_standard(file: &Path) -> bool {
+pub(super) fn is_stdio(file: &Path) -> bool {
     file == Path::new("-")
 }
 
@@ -24,31 +24,33 @@ pub(super) fn is_standard(file: &Path) -> bool {
 pub(super) enum Target {
     /// A pipe or device. Writes to it cannot be undone.
     Stream(File),
-    File(Box<Partial>),
+    File(Box<PartialFile>),
 }
 
 impl Target {
     pub(super) fn open(file: &Path) -> Result<Target> {
-        let cannot = |error: io::Error| anyhow!("cannot write {}: {error}", file.display());
+        let write_error = |error: io::Error| anyhow!("cannot write {}: {error}", file.display());
         let stdout = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
         if stdout.iter().any(|name| file == Path::new(name)) {
             if io::stdout().is_terminal() {
-                let what = "a backup is nothing to look at: name a file, or pipe it somewhere";
-                return Err(Failure::usage(anyhow!(what)));
+                let message = "cannot write a backup to a terminal: name a file, or use a pipe";
+                return Err(Failure::usage(anyhow!(message)));
             }
             return Ok(Target::Stream(io::stdout().as_fd().try_clone_to_owned()?.into()));
         }
         match fs::metadata(file) {
             Ok(old) if old.is_dir() => {
-                let what = format!("{} is a directory: name a file in it", file.display());
-                Err(Failure::usage(anyhow!(what)))
+                let message = format!("{} is a directory: name a file in it", file.display());
+                Err(Failure::usage(anyhow!(message)))
             }
-            Ok(old) if old.is_file() => Ok(Target::File(Partial::replace(file, old)?.into())),
-            Ok(_) => Ok(Target::Stream(File::options().write(true).open(file).map_err(cannot)?)),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                Ok(Target::File(Partial::create(&destination(file)).map_err(cannot)?.into()))
+            Ok(old) if old.is_file() => Ok(Target::File(PartialFile::replace(file, old)?.into())),
+            Ok(_) => {
+                Ok(Target::Stream(File::options().write(true).open(file).map_err(write_error)?))
             }
-            Err(error) => Err(cannot(error).into()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Target::File(
+                PartialFile::create(&resolve_symlinks(file)).map_err(write_error)?.into(),
+            )),
+            Err(error) => Err(write_error(error).into()),
         }
     }
 
@@ -69,9 +71,9 @@ impl Target {
 }
 
 /// Follows symlinks to their final path, which need not exist yet.
-fn destination(file: &Path) -> PathBuf {
+fn resolve_symlinks(file: &Path) -> PathBuf {
     let mut file = file.to_owned();
-    for _ in 0..LINKS {
+    for _ in 0..MAX_SYMLINKS {
         let Ok(next) = fs::read_link(&file) else { break };
         file = file.parent().map_or_else(|| next.clone(), |parent| parent.join(&next));
     }
@@ -79,7 +81,7 @@ fn destination(file: &Path) -> PathBuf {
 }
 
 /// A temporary file that replaces the target when finished. Dropping it deletes the temporary file.
-pub(super) struct Partial {
+pub(super) struct PartialFile {
     file: File,
     /// None if the file is in memory.
     path: Option<PathBuf>,
@@ -88,42 +90,42 @@ pub(super) struct Partial {
     old: Option<Metadata>,
 }
 
-impl Partial {
+impl PartialFile {
     /// Creates the temporary file beside `target`, with mode 0600 because a backup holds every key.
-    fn create(target: &Path) -> io::Result<Partial> {
+    fn create(target: &Path) -> io::Result<PartialFile> {
         let mut name = target.file_name().unwrap_or_default().to_owned();
         name.push(format!(".partial-{:08x}", rand::random::<u32>()));
         let path = target.with_file_name(name);
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
-        Ok(Partial { file: file?, path: Some(path), target: target.to_owned(), old: None })
+        Ok(PartialFile { file: file?, path: Some(path), target: target.to_owned(), old: None })
     }
 
-    fn replace(file: &Path, old: Metadata) -> Result<Partial> {
-        let cannot = || format!("cannot write {}", file.display());
+    fn replace(file: &Path, old: Metadata) -> Result<PartialFile> {
+        let write_error = || format!("cannot write {}", file.display());
         // A user who may not write to the file must not replace it either.
-        OpenOptions::new().write(true).open(file).with_context(cannot)?;
-        let target = fs::canonicalize(file).with_context(cannot)?;
-        let beside = Partial::create(&target).or_else(|error| match error.kind() {
+        OpenOptions::new().write(true).open(file).with_context(write_error)?;
+        let target = fs::canonicalize(file).with_context(write_error)?;
+        let beside = PartialFile::create(&target).or_else(|error| match error.kind() {
             // The file is writable but its directory isn't, as with a container's bind mount.
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                Ok(Partial { file: in_memory()?, path: None, target, old: None })
+                Ok(PartialFile { file: in_memory()?, path: None, target, old: None })
             }
             _ => Err(error),
         });
-        let mut partial = beside.with_context(cannot)?;
+        let mut partial = beside.with_context(write_error)?;
         partial.old = Some(old);
         Ok(partial)
     }
 
     fn finish(mut self) -> Result {
-        let cannot = format!("cannot write {}", self.target.display());
-        self.file.sync_all().with_context(|| cannot.clone())?;
-        let replaces = self.path.as_ref().filter(|_| self.is_like_the_old());
+        let write_error = format!("cannot write {}", self.target.display());
+        self.file.sync_all().with_context(|| write_error.clone())?;
+        let replaces = self.path.as_ref().filter(|_| self.copy_old_metadata());
         if replaces.is_none_or(|path| fs::rename(path, &self.target).is_err())
-            && let Err(error) = self.write_into_the_old()
+            && let Err(error) = self.overwrite_in_place()
         {
             let kept = self.path.take().map(|path| format!("; it is in {}", path.display()));
-            return Err(anyhow!("{cannot}: {error}{}", kept.unwrap_or_default()).into());
+            return Err(anyhow!("{write_error}: {error}{}", kept.unwrap_or_default()).into());
         }
         // Syncs the directory where possible, so that the new name survives a power cut.
         let directory = self.target.parent().map(File::open);
@@ -133,7 +135,7 @@ impl Partial {
 
     /// Copies the owner and mode of the old file. Returns false if that fails, or if the old file
     /// has other hard links, which must get the new content too.
-    fn is_like_the_old(&self) -> bool {
+    fn copy_old_metadata(&self) -> bool {
         let Some(old) = &self.old else { return true };
         let Ok(new) = self.file.metadata() else { return false };
         let is_owned = (new.uid(), new.gid()) == (old.uid(), old.gid())
@@ -142,7 +144,7 @@ impl Partial {
         old.nlink() == 1 && is_owned && self.file.set_permissions(mode).is_ok()
     }
 
-    fn write_into_the_old(&mut self) -> io::Result<()> {
+    fn overwrite_in_place(&mut self) -> io::Result<()> {
         self.file.rewind()?;
         let mut target = OpenOptions::new().write(true).truncate(true).open(&self.target)?;
         io::copy(&mut self.file, &mut target)?;
@@ -155,7 +157,7 @@ pub(super) fn in_memory() -> io::Result<File> {
     Ok(memfd_create("backup", MemfdFlags::CLOEXEC)?.into())
 }
 
-impl Drop for Partial {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         // A finished file may already have been renamed.
         let _ = self.path.as_ref().map(fs::remove_file);
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_finished_leaves_the_old_file() {
+    fn an_unfinished_backup_keeps_the_old_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("backup");
         fs::write(&file, "old").expect("written");

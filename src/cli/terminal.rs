@@ -9,7 +9,7 @@ use rustix::termios::{
 use tokio::sync::mpsc::{Receiver, channel};
 
 /// Columns and lines to assume if the terminal reports no size.
-const USUAL: (usize, usize) = (80, 24);
+const DEFAULT_SIZE: (usize, usize) = (80, 24);
 /// Switches to the alternate screen, and hides the cursor.
 const ENTER: &str = "\u{1b}[?1049h\u{1b}[?25l";
 const LEAVE: &str = "\u{1b}[?25h\u{1b}[?1049l";
@@ -23,7 +23,7 @@ pub(super) struct Screen {
 struct Keys {
     typed: Receiver<u8>,
     /// The terminal's original settings.
-    before: Termios,
+    original: Termios,
 }
 
 impl Screen {
@@ -40,7 +40,7 @@ impl Screen {
             Ok(size) if size.ws_col > 0 && size.ws_row > 0 => {
                 (size.ws_col.into(), size.ws_row.into())
             }
-            _ => USUAL,
+            _ => DEFAULT_SIZE,
         }
     }
 
@@ -74,8 +74,8 @@ impl Screen {
 
 impl Keys {
     fn open() -> io::Result<Keys> {
-        let before = tcgetattr(io::stdin())?;
-        let mut settings = before.clone();
+        let original = tcgetattr(io::stdin())?;
+        let mut settings = original.clone();
         settings.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
         // A read returns with each key.
         settings.special_codes[SpecialCodeIndex::VMIN] = 1;
@@ -89,7 +89,7 @@ impl Keys {
             let keys = io::stdin().lock().bytes().map_while(Result::ok);
             keys.take_while(|key| sender.blocking_send(*key).is_ok()).for_each(drop);
         });
-        Ok(Keys { typed, before })
+        Ok(Keys { typed, original })
     }
 }
 
@@ -97,8 +97,8 @@ impl Drop for Screen {
     fn drop(&mut self) {
         // Errors are ignored: a closed terminal needs no restoring.
         let _ = write!(io::stdout(), "{LEAVE}").and_then(|()| io::stdout().flush());
-        if let Some(Keys { before, .. }) = &self.keys {
-            let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
+        if let Some(Keys { original, .. }) = &self.keys {
+            let _ = tcsetattr(io::stdin(), OptionalActions::Now, original);
         }
     }
 }

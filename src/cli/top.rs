@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::Result;
 use super::api::Api;
 use super::diagnosis::AgentStatus;
-use super::output::{self, Asked};
+use super::output::{self, CommonArgs};
 use super::service_health::{self, ServiceHealth};
 use super::signals::Signals;
 use super::terminal::Screen;
@@ -27,11 +27,11 @@ pub(super) struct Args {
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "1s")]
     interval: Duration,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 /// The agent's status and metrics at one moment.
-struct Look {
+struct Poll {
     at: Instant,
     status: AgentStatus,
     instances: Vec<Instance>,
@@ -54,13 +54,13 @@ struct Upstreams {
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.asked.api.open()?;
+    let api = args.common.api.open()?;
     api.block_on(async {
-        let first = look(&api).await?;
-        if args.asked.output.json || !io::stdout().is_terminal() {
+        let first = poll(&api).await?;
+        if args.common.output.json || !io::stdout().is_terminal() {
             sleep(args.interval).await;
-            let view = view(&first, look(&api).await?).0;
-            return match args.asked.output.json {
+            let view = view(&first, poll(&api).await?).0;
+            return match args.common.output.json {
                 true => output::print_json(&view),
                 false => output::print(&page::text(&view, SystemTime::now(), None)),
             };
@@ -70,15 +70,15 @@ pub(super) fn run(args: &Args) -> Result {
 }
 
 /// Redraws the view at each interval until the user quits. Keeps polling while the agent is down.
-async fn live(api: &Api, first: Look, interval: Duration) -> Result {
+async fn live(api: &Api, first: Poll, interval: Duration) -> Result {
     let (mut signals, mut screen) = (Signals::listen()?, Screen::open()?);
-    let (mut shown, mut last) = view(&first, look(api).await?);
-    let mut trouble = None;
+    let (mut current, mut last) = view(&first, poll(api).await?);
+    let mut error = None;
     loop {
         let (_, lines) = screen.size();
-        let mut text = page::text(&shown, SystemTime::now(), Some(lines));
-        if let Some(trouble) = &trouble {
-            text = format!("{trouble}\nThis is the last answer:\n{text}");
+        let mut text = page::text(&current, SystemTime::now(), Some(lines));
+        if let Some(error) = &error {
+            text = format!("{error}\nThis is the last answer:\n{text}");
         }
         screen.show(&text)?;
         tokio::select! {
@@ -89,21 +89,21 @@ async fn live(api: &Api, first: Look, interval: Duration) -> Result {
             _ = signals.next() => return Ok(()),
             () = sleep(interval) => {}
         }
-        match look(api).await {
-            Ok(look) => {
-                (shown, last) = view(&last, look);
-                trouble = None;
+        match poll(api).await {
+            Ok(newer) => {
+                (current, last) = view(&last, newer);
+                error = None;
             }
-            Err(failure) => trouble = Some(output::printable(&failure.error.to_string())),
+            Err(failure) => error = Some(output::printable(&failure.error.to_string())),
         }
     }
 }
 
-async fn look(api: &Api) -> Result<Look> {
+async fn poll(api: &Api) -> Result<Poll> {
     let get = async |path| api.send(Method::GET, path, Vec::new()).await?.success();
     let (status, metrics) = (get("/status").await?, get("/metrics").await?);
     let instances = status.json::<Upstreams>()?.upstreams.unwrap_or_default();
-    Ok(Look {
+    Ok(Poll {
         at: Instant::now(),
         status: status.json()?,
         instances,
@@ -113,7 +113,7 @@ async fn look(api: &Api) -> Result<Look> {
 }
 
 /// Builds the view from two polls, and returns the newer poll for the next comparison.
-fn view(before: &Look, now: Look) -> (View, Look) {
+fn view(before: &Poll, now: Poll) -> (View, Poll) {
     let elapsed = now.at.duration_since(before.at);
     let mut upstreams: Vec<UpstreamTraffic> = Vec::new();
     for instance in &now.instances {

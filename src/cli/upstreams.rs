@@ -65,7 +65,7 @@ pub(super) fn run(args: &Args) -> Result {
         api.post(&path, serde_json::to_vec(&instance)?)?.success()?;
     }
     let status: Status = api.get("/status")?.success()?.json()?;
-    let Some(mut rows) = status.upstreams else { return api.sees_nothing() };
+    let Some(mut rows) = status.upstreams else { return api.explain_empty_list() };
     if let Some(service) = &args.service {
         rows.retain(|row| row["service"].as_str() == Some(service));
     }

@@ -13,22 +13,22 @@ use crate::model::Health;
 
 use super::api::{Api, escape};
 use super::health_entries::Entry;
-use super::output::{self, Asked};
-use super::{Result, ended_with};
+use super::output::{self, CommonArgs};
+use super::{Result, exit_result};
 
 /// Wait time of one blocking query.
-const WAIT: &str = "20s";
+const BLOCKING_WAIT: &str = "20s";
 /// Minimum and maximum backoff before reconnecting to the agent.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    command: What,
+    command: Subject,
 }
 
 #[derive(clap::Subcommand)]
-enum What {
+enum Subject {
     /// Print the healthy instances of a service, now and after each change, or run a command each
     /// time
     Service(ServiceArgs),
@@ -42,7 +42,7 @@ struct ServiceArgs {
     #[arg(long)]
     tag: Option<String>,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
     /// Command to run for each change, one at a time, with the instances as JSON on its standard
     /// input, and their addresses in REMORA_INSTANCES; the watch ends when a command fails
     #[arg(last = true, value_name = "CMD")]
@@ -50,17 +50,17 @@ struct ServiceArgs {
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let What::Service(args) = &args.command;
-    let api = args.asked.api.open()?;
-    let mut backoff = Backoff::new(AGAIN.0, AGAIN.1);
-    let (mut index, mut told) = (None, None);
+    let Subject::Service(args) = &args.command;
+    let api = args.common.api.open()?;
+    let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+    let (mut index, mut reported) = (None, None);
     loop {
         let instances = match instances(&api, args, &mut index) {
             Ok(instances) => instances,
             // A failure of the first request is not retried.
-            Err(failure) if told.is_none() => return Err(failure),
+            Err(failure) if reported.is_none() => return Err(failure),
             Err(failure) => {
-                eprintln!("the watch broke off and goes on: {:#}", failure.error);
+                eprintln!("the watch was interrupted, reconnecting: {:#}", failure.error);
                 index = None;
                 sleep(backoff.next_delay());
                 continue;
@@ -68,9 +68,9 @@ pub(super) fn run(args: &Args) -> Result {
         };
         backoff.reset();
         // The query also returns when only the output of a check has changed.
-        if told.as_ref() != Some(&instances) {
-            tell(args, &instances)?;
-            told = Some(instances);
+        if reported.as_ref() != Some(&instances) {
+            report(args, &instances)?;
+            reported = Some(instances);
         }
     }
 }
@@ -78,7 +78,8 @@ pub(super) fn run(args: &Args) -> Result {
 /// Returns the instances that are not critical, by address. With an index, waits for a change.
 fn instances(api: &Api, args: &ServiceArgs, index: &mut Option<u64>) -> Result<Vec<Value>> {
     let tag = args.tag.as_ref().map(|tag| format!("&tag={}", escape(tag))).unwrap_or_default();
-    let since = index.map(|index| format!("&index={index}&wait={WAIT}")).unwrap_or_default();
+    let since =
+        index.map(|index| format!("&index={index}&wait={BLOCKING_WAIT}")).unwrap_or_default();
     let path = format!("/v1/health/service/{}?{tag}{since}", escape(&args.name));
     let reply = api.get(&path)?.success()?;
     *index = reply.index;
@@ -93,12 +94,12 @@ fn row(entry: &Entry) -> Value {
     json!({ "address": entry.endpoint(), "node": node, "id": service.id, "tags": service.tags })
 }
 
-fn tell(args: &ServiceArgs, instances: &[Value]) -> Result {
+fn report(args: &ServiceArgs, instances: &[Value]) -> Result {
     let addresses = instances.iter().filter_map(|row| row["address"].as_str());
     let addresses = addresses.collect::<Vec<_>>().join(" ");
     let json = serde_json::to_string(instances)?;
     let Some((program, arguments)) = args.command.split_first() else {
-        return match args.asked.output.json {
+        return match args.common.output.json {
             true => output::print(&json),
             false => output::print(&output::printable(&format!("{} {addresses}", args.name))),
         };
@@ -114,5 +115,5 @@ fn tell(args: &ServiceArgs, instances: &[Value]) -> Result {
         // Errors are ignored: the command need not read its input.
         let _ = input.write_all(json.as_bytes());
     }
-    ended_with(child.wait()?)
+    exit_result(child.wait()?)
 }

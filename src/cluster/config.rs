@@ -132,7 +132,7 @@ impl Default for RaftTimings {
 
 impl RaftTimings {
     /// Returns the timeout of a proposal: how long a server without a quorum may take to report it.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn proposal_timeout(&self) -> Duration {
         self.election_max * 2 + Duration::from_secs(1)
     }
 }
@@ -211,7 +211,7 @@ impl Config {
 
     /// Returns the role of this agent if it is not a server. It is a relay if the config or the
     /// token says so.
-    pub(super) fn follows_as(&self) -> Role {
+    pub(super) fn follower_role(&self) -> Role {
         let token = self.token.as_ref().map(JoinToken::role);
         match (self.role, token) {
             (ConfiguredRole::Relay, _) | (ConfiguredRole::Auto, Some(Role::Relay)) => Role::Relay,

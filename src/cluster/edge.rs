@@ -25,7 +25,7 @@ use super::membership::credentials::AgentCredentials;
 use super::membership::discovery::JoinRejection;
 use super::membership::join_client::request_join;
 use super::membership::join_server::nonce_hash;
-use super::membership::rejoin::FORGOTTEN;
+use super::membership::rejoin::REJOIN_FAILED;
 use super::replication::{self, LocalNode, Upstream, UpstreamState};
 use super::requests::history;
 use super::requests::read_index_batch::{ReadIndexBatcher, Urgency};
@@ -35,16 +35,16 @@ use super::rpc::messages::{
     self, Forwarding, Heartbeat, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
 use super::rpc::traced;
-use super::server::{LAST_WORD, LEADERLESS, forwarded};
+use super::server::{DEPOSED_LEADER_GRACE, LEADERLESS, forwarded};
 use super::server_tasks::contact;
 use super::{ClusterStatus, HeaderInfo, ProposeError, SUBJECT};
 
 /// Timeout of a proposal: the upstream waits for a leader, and then for the log.
-const PROPOSE: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(6));
+const PROPOSE_TIMEOUT: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(6));
 /// Timeout of one read-index request, which is retried.
-const CONFIRM: Duration = Duration::from_secs(2);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of asking the upstream which members do not answer.
-const SILENT: Duration = Duration::from_secs(1);
+const LIST_SILENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time without an upstream after which this agent counts as cut off. If another upstream is
 /// reachable, it is found sooner.
 const CUT_OFF: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ pub(super) struct Edge {
     pub(super) pool: ConnectionPool,
     pub(super) upstream: watch::Receiver<Option<Upstream>>,
     /// Round-robin index of the server that this agent asks while its upstream is a relay.
-    pub(super) server_turn: AtomicUsize,
+    pub(super) server_index: AtomicUsize,
     read_index_batcher: OnceLock<ReadIndexBatcher>,
     since: Instant,
 }
@@ -72,8 +72,8 @@ impl Edge {
     ) -> Arc<Edge> {
         let read_index_batcher = OnceLock::new();
         let since = Instant::now();
-        let server_turn = AtomicUsize::new(rng::random_range(0..limits::SERVERS));
-        let edge = Edge { me, replica, pool, upstream, server_turn, read_index_batcher, since };
+        let server_index = AtomicUsize::new(rng::random_range(0..limits::SERVERS));
+        let edge = Edge { me, replica, pool, upstream, server_index, read_index_batcher, since };
         let edge = Arc::new(edge);
         let weak = Arc::downgrade(&edge);
         let route = move |heartbeats| {
@@ -114,7 +114,7 @@ impl Edge {
         let addr = self.upstream_addr().ok_or(ReadIndexUnavailable::NotYet)?;
         let request =
             messages::encode(&PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Cluster });
-        let answer = traced::call(&self.pool, addr, request, CONFIRM);
+        let answer = traced::call(&self.pool, addr, request, READ_INDEX_TIMEOUT);
         // A dead upstream must not delay reads that another one could answer.
         tokio::select! {
             answer = answer => messages::confirmed(answer),
@@ -139,7 +139,7 @@ impl Edge {
         let addr = self.upstream_addr()?;
         let request = messages::encode(&PeerRequest::ReadHistory { query: query.clone(), seen });
         tokio::select! {
-            answer = traced::call(&self.pool, addr, request, history::ANSWER) => {
+            answer = traced::call(&self.pool, addr, request, history::TIMEOUT) => {
                 history::answered(answer)
             }
             () = self.upstream_changed(addr) => None,
@@ -175,16 +175,17 @@ impl Edge {
     /// say, the replicated state decides. If this agent is cut off, servers and relays count as
     /// silent too.
     pub async fn silent(&self) -> BTreeSet<NodeId> {
-        let mut silent = match self.call_upstream(&PeerRequest::ListUnreachable, SILENT).await {
-            Some(PeerResponse::Unreachable(silent)) => silent,
-            _ => {
-                let (state, cut_off) = (self.replica.snapshot(), self.is_cut_off());
-                let is_silent = |member: &&Arc<Member>| {
-                    !state.is_there(member) || cut_off && member.role != Role::Edge
-                };
-                state.members().filter(is_silent).map(|member| member.id).collect()
-            }
-        };
+        let mut silent =
+            match self.call_upstream(&PeerRequest::ListUnreachable, LIST_SILENT_TIMEOUT).await {
+                Some(PeerResponse::Unreachable(silent)) => silent,
+                _ => {
+                    let (state, cut_off) = (self.replica.snapshot(), self.is_cut_off());
+                    let is_silent = |member: &&Arc<Member>| {
+                        !state.is_alive(member) || cut_off && member.role != Role::Edge
+                    };
+                    state.members().filter(is_silent).map(|member| member.id).collect()
+                }
+            };
         silent.remove(&self.id());
         silent
     }
@@ -239,7 +240,7 @@ impl Edge {
     }
 
     /// Returns once this agent has received a state.
-    pub async fn founded(&self) {
+    pub async fn until_synced(&self) {
         let mut applied = self.replica.applied();
         while !self.replica.snapshot().is_bootstrapped() {
             if applied.changed().await.is_err() {
@@ -309,7 +310,7 @@ impl Edge {
             let own = state.agent(self.id());
             let mine = own.is_some_and(|own| own.nonce == nonce);
             if let Some(contact) = contact(&state, self.id(), &admission).filter(|_| mine) {
-                match retry::propose_and_see(self, &self.replica, &contact).await {
+                match retry::propose_and_wait(self, &self.replica, &contact).await {
                     Ok((Outcome::Done, _)) => backoff.reset(),
                     _ => sleep(backoff.next_delay()).await,
                 }
@@ -347,7 +348,7 @@ impl Edge {
                 }
                 Err(JoinRejection::NotYet(why) | JoinRejection::Refused(why)) => {
                     if repeats.is_new(&why) {
-                        tracing::warn!(why, "{FORGOTTEN}");
+                        tracing::warn!(why, "{REJOIN_FAILED}");
                     }
                     context.status_board.set(
                         SUBJECT,
@@ -377,13 +378,13 @@ impl LeaderClient for Edge {
         let Some(addr) = addr else { return ProposeAttempt::NotYet };
         let request =
             messages::encode(&PeerRequest::Propose { command, reach: Forwarding::Cluster });
-        let answer = traced::call(&self.pool, addr, request, PROPOSE);
+        let answer = traced::call(&self.pool, addr, request, PROPOSE_TIMEOUT);
         let losses = |upstream: &Option<Upstream>| upstream.as_ref().map(|u| u.losses);
         let before = losses(&self.upstream.borrow());
         let mut upstream = self.upstream.clone();
         let lost = async {
             let _ = upstream.wait_for(|now| losses(now) != before).await;
-            sleep(LAST_WORD).await;
+            sleep(DEPOSED_LEADER_GRACE).await;
         };
         tokio::select! {
             answer = answer => forwarded(answer),
@@ -400,7 +401,7 @@ impl LeaderClient for Edge {
 
     async fn catch_up(&self, replica: &Replica, index: u64) {
         let ask = async {
-            self.call_upstream(&PeerRequest::AdvanceView(index), CONFIRM).await;
+            self.call_upstream(&PeerRequest::AdvanceView(index), READ_INDEX_TIMEOUT).await;
             pending().await
         };
         tokio::select! {

@@ -26,7 +26,7 @@ pub enum ClusterError {
     #[error("{0}; put the file back, or restore a backup into an empty data_dir")]
     Damaged(raft::OpenError),
     #[error("cannot bootstrap the cluster: {0}")]
-    Founding(String),
+    Bootstrap(String),
     #[error("the cluster rejected this agent: {0}")]
     Refused(String),
 }
@@ -45,7 +45,7 @@ impl ClusterError {
             ClusterError::Bind(_)
             | ClusterError::File { .. }
             | ClusterError::Log(_)
-            | ClusterError::Founding(_)
+            | ClusterError::Bootstrap(_)
             | ClusterError::Refused(_) => false,
         }
     }

@@ -16,7 +16,7 @@ use super::liveness::{PeerContacts, silent};
 use super::server::{LEADERLESS, Server};
 use super::{Backend, Cluster, ClusterStatus};
 
-const PACE: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of names in one log line. The rest are only counted.
 const NAMES: usize = 8;
 
@@ -28,7 +28,7 @@ const MEMBERS: &str = "cluster/members";
 struct ClusterView {
     leader: Option<(NodeId, String)>,
     /// Why there is no leader, if there is none.
-    trouble: Trouble,
+    outage: Outage,
     servers: BTreeMap<NodeId, LastView>,
     /// The edges and relays; `None` if they have not changed.
     followers: Option<BTreeMap<NodeId, LastView>>,
@@ -50,7 +50,7 @@ enum Silence {
 
 /// Why writes fail, by increasing severity.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Trouble {
+enum Outage {
     /// A quorum of voters answers, but has not elected a leader.
     #[default]
     Leaderless,
@@ -62,11 +62,11 @@ enum Trouble {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Event {
-    Leads {
+    NewLeader {
         leader: String,
-        after: Option<Trouble>,
+        after: Option<Outage>,
     },
-    Lost(Trouble),
+    Lost(Outage),
     /// Names of the members, and the reasons.
     Silent(String, String),
     Stopped(String),
@@ -80,7 +80,7 @@ struct EventLog {
     leader: Option<NodeId>,
     /// Since when there has been no leader.
     leaderless_since: Option<Instant>,
-    reported: Option<Trouble>,
+    reported: Option<Outage>,
     servers: Members,
     followers: Members,
 }
@@ -94,20 +94,21 @@ struct Members {
 }
 
 impl Members {
-    /// Returns the events since the last view. With `anew`, they include silent members that this
-    /// agent has never seen answer.
-    fn compare(&mut self, now: BTreeMap<NodeId, LastView>, anew: bool) -> Vec<Event> {
+    /// Returns the events since the last view. With `include_unseen`, they include silent members
+    /// that this agent has never seen answer.
+    fn compare(&mut self, now: BTreeMap<NodeId, LastView>, include_unseen: bool) -> Vec<Event> {
         let before = std::mem::replace(&mut self.seen, now);
         let (mut left, mut back) = (Vec::new(), Vec::new());
-        let (mut silent, mut whys) = (Vec::new(), BTreeSet::new());
+        let (mut silent, mut reasons) = (Vec::new(), BTreeSet::new());
         for (id, seen) in &self.seen {
             let answered = before.get(id).is_some_and(|before| before.silent.is_none());
             match &seen.silent {
-                Some(why) if (anew || answered) && self.reported.insert(*id) => match why {
+                Some(why) if (include_unseen || answered) && self.reported.insert(*id) => match why
+                {
                     Silence::Left => left.push(named(*id, &seen.name)),
                     Silence::Because(why) => {
                         silent.push(named(*id, &seen.name));
-                        whys.insert(why.clone());
+                        reasons.insert(why.clone());
                     }
                 },
                 None if self.reported.remove(id) => back.push(named(*id, &seen.name)),
@@ -117,9 +118,9 @@ impl Members {
         let gone = before.iter().filter(|(id, _)| !self.seen.contains_key(id));
         let gone: Vec<String> = gone.map(|(id, seen)| named(*id, &seen.name)).collect();
         self.reported.retain(|id| self.seen.contains_key(id));
-        let whys: Vec<String> = whys.into_iter().collect();
+        let reasons: Vec<String> = reasons.into_iter().collect();
         let news = [
-            (!silent.is_empty()).then(|| Event::Silent(list(&silent), list(&whys))),
+            (!silent.is_empty()).then(|| Event::Silent(list(&silent), list(&reasons))),
             (!left.is_empty()).then(|| Event::Stopped(list(&left))),
             (!back.is_empty()).then(|| Event::Back(list(&back))),
             (!gone.is_empty()).then(|| Event::Removed(list(&gone))),
@@ -143,24 +144,24 @@ impl EventLog {
     fn leadership(&mut self, view: &ClusterView, now: Instant) -> Option<Event> {
         let Some((leader, name)) = &view.leader else {
             let since = *self.leaderless_since.get_or_insert(now);
-            let worse = self.reported.is_none_or(|reported| rank(reported) < rank(view.trouble));
+            let worse = self.reported.is_none_or(|reported| rank(reported) < rank(view.outage));
             let lost = now.duration_since(since) >= LEADERLESS && worse;
-            return lost.then(|| Event::Lost(*self.reported.insert(view.trouble)));
+            return lost.then(|| Event::Lost(*self.reported.insert(view.outage)));
         };
         self.leaderless_since = None;
         let (after, before) = (self.reported.take(), self.leader.replace(*leader));
         let news = after.is_some() || before != Some(*leader);
-        news.then(|| Event::Leads { leader: named(*leader, name), after })
+        news.then(|| Event::NewLeader { leader: named(*leader, name), after })
     }
 }
 
 /// Returns the severity of a problem. The number of voters that answer may change without making it
 /// another problem.
-fn rank(trouble: Trouble) -> u8 {
-    match trouble {
-        Trouble::Leaderless => 0,
-        Trouble::QuorumLost { .. } => 1,
-        Trouble::Isolated => 2,
+fn rank(outage: Outage) -> u8 {
+    match outage {
+        Outage::Leaderless => 0,
+        Outage::QuorumLost { .. } => 1,
+        Outage::Isolated => 2,
     }
 }
 
@@ -179,18 +180,20 @@ fn list(names: &[String]) -> String {
 impl Event {
     fn log(&self) {
         match self {
-            Event::Leads { leader, after: None } => tracing::info!(leader, "new leader elected"),
-            Event::Leads { leader, after: Some(Trouble::QuorumLost { .. }) } => {
+            Event::NewLeader { leader, after: None } => {
+                tracing::info!(leader, "new leader elected");
+            }
+            Event::NewLeader { leader, after: Some(Outage::QuorumLost { .. }) } => {
                 tracing::info!(leader, "quorum restored: writes succeed again");
             }
-            Event::Leads { leader, after: Some(_) } => {
+            Event::NewLeader { leader, after: Some(_) } => {
                 tracing::info!(leader, "new leader: writes succeed again");
             }
-            Event::Lost(Trouble::QuorumLost { answer, voters }) => {
+            Event::Lost(Outage::QuorumLost { answer, voters }) => {
                 tracing::error!(answer, voters, "{}", NO_QUORUM);
             }
-            Event::Lost(Trouble::Leaderless) => tracing::warn!("{NO_LEADER}"),
-            Event::Lost(Trouble::Isolated) => tracing::warn!("{NO_SERVER}"),
+            Event::Lost(Outage::Leaderless) => tracing::warn!("{NO_LEADER}"),
+            Event::Lost(Outage::Isolated) => tracing::warn!("{NO_SERVER}"),
             Event::Silent(members, why) => tracing::warn!(members, why, "members are silent"),
             Event::Stopped(members) => tracing::info!(members, "members have stopped"),
             Event::Back(members) => tracing::info!(members, "members answer again"),
@@ -222,7 +225,7 @@ pub(super) async fn run(cluster: Cluster, status_board: StatusBoard) {
     let mut watch = cluster.watch([Topic::Members, Topic::Presences]);
     let mut event_log = EventLog::default();
     loop {
-        sleep(PACE).await;
+        sleep(INTERVAL).await;
         if !cluster.snapshot().is_bootstrapped() {
             // There are no names of members yet.
             continue;
@@ -244,9 +247,9 @@ pub(super) async fn run(cluster: Cluster, status_board: StatusBoard) {
 /// Returns the view of an edge or a relay. The servers log which members are silent.
 fn follower_view(cluster: &Cluster) -> ClusterView {
     let (state, cluster_status) = (cluster.snapshot(), cluster.cluster_status());
-    let trouble =
-        if cluster_status.upstream.is_none() { Trouble::Isolated } else { Trouble::Leaderless };
-    ClusterView { leader: leader(&state, &cluster_status), trouble, ..ClusterView::default() }
+    let outage =
+        if cluster_status.upstream.is_none() { Outage::Isolated } else { Outage::Leaderless };
+    ClusterView { leader: leader(&state, &cluster_status), outage, ..ClusterView::default() }
 }
 
 fn leader(state: &State, cluster_status: &ClusterStatus) -> Option<(NodeId, String)> {
@@ -275,12 +278,12 @@ fn server_view(server: &Server, contacts: &PeerContacts, changed: bool) -> Clust
     let answers = |id: &&NodeId| servers.get(id).is_some_and(|seen| seen.silent.is_none());
     let (voters, answer) =
         (cluster_status.voters.len(), cluster_status.voters.iter().filter(answers).count());
-    let trouble = if answer * 2 > voters {
-        Trouble::Leaderless
+    let outage = if answer * 2 > voters {
+        Outage::Leaderless
     } else {
-        Trouble::QuorumLost { answer, voters }
+        Outage::QuorumLost { answer, voters }
     };
-    ClusterView { leader: leader(&state, &cluster_status), trouble, servers, followers }
+    ClusterView { leader: leader(&state, &cluster_status), outage, servers, followers }
 }
 
 /// Returns why a member is silent. An agent that stops gracefully reports it.
@@ -293,8 +296,8 @@ fn silence(state: &State, member: &Member) -> Silence {
 
 /// Shows problems with the servers on the status board for as long as they last.
 fn show(view: &ClusterView, status_board: &StatusBoard) {
-    match (&view.leader, view.trouble) {
-        (None, Trouble::QuorumLost { answer, voters }) => {
+    match (&view.leader, view.outage) {
+        (None, Outage::QuorumLost { answer, voters }) => {
             let text = format!("{answer} of {voters} voters answer: {NO_QUORUM}");
             status_board.set(LEADER, Level::Failed, text);
         }
@@ -326,31 +329,32 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_is_said_once_and_an_election_not_at_all() {
+    fn an_outage_is_logged_once_and_a_quick_election_not_at_all() {
         let (mut event_log, start) = (EventLog::default(), Instant::now());
         let mut at = |view: &ClusterView, seconds| {
             event_log.compare(view.clone(), start + Duration::from_secs(seconds))
         };
-        let leads = |id: u64, after| vec![Event::Leads { leader: format!("s{id} ({id})"), after }];
+        let leads =
+            |id: u64, after| vec![Event::NewLeader { leader: format!("s{id} ({id})"), after }];
         assert_eq!(at(&led(1), 0), leads(1, None));
         assert_eq!(at(&led(1), 1), []);
         assert_eq!(at(&ClusterView::default(), 2), [], "an election");
         assert_eq!(at(&led(2), 3), leads(2, None));
         let alone = |answer| ClusterView {
-            trouble: Trouble::QuorumLost { answer, voters: 3 },
+            outage: Outage::QuorumLost { answer, voters: 3 },
             ..ClusterView::default()
         };
         assert_eq!(at(&ClusterView::default(), 4), []);
-        assert_eq!(at(&ClusterView::default(), 6), [Event::Lost(Trouble::Leaderless)]);
-        assert_eq!(at(&alone(1), 7), [Event::Lost(alone(1).trouble)], "that is worse");
+        assert_eq!(at(&ClusterView::default(), 6), [Event::Lost(Outage::Leaderless)]);
+        assert_eq!(at(&alone(1), 7), [Event::Lost(alone(1).outage)], "that is worse");
         for seconds in 8..100 {
             assert_eq!(at(&alone(seconds as usize % 2), seconds), []);
         }
-        assert_eq!(at(&led(2), 100), leads(2, Some(alone(1).trouble)));
+        assert_eq!(at(&led(2), 100), leads(2, Some(alone(1).outage)));
     }
 
     #[test]
-    fn who_goes_silent_comes_back_or_leaves_is_named_once() {
+    fn each_silence_return_and_removal_is_logged_once() {
         let mut members = Members::default();
         let all = seen(&[(1, "a", None), (2, "b", None), (3, "c", Some("refused"))]);
         let silent = |names: &str| Event::Silent(names.to_owned(), "refused".to_owned());
@@ -364,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_let_in_and_has_yet_to_be_heard_of_is_not_silent() {
+    fn a_new_member_without_a_heartbeat_yet_is_not_logged_as_silent() {
         let mut members = Members::default();
         let (none, one) = (Some(NO_HEARTBEAT), |silent| seen(&[(1, "a", silent)]));
         assert_eq!(members.compare(one(none), false), []);

@@ -19,9 +19,9 @@ use super::{Backend, Cluster};
 /// A server whose calls have failed for this long does not answer.
 pub(super) const SILENCE: Duration = LEADERLESS;
 /// Timeout of a call to a candidate for the leadership.
-const AT_ONCE: Duration = Duration::from_millis(300);
+const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 /// Interval at which a stopping agent checks whether the cluster is reachable.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Last contact with one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,17 +94,17 @@ impl LivenessCheck<'_> {
     /// the heartbeats of edges and relays. Without a leader, those that this server has heard from
     /// are alive.
     pub fn answers(&self, member: &Member, contact: Option<&Contact>) -> bool {
-        let is_there = self.state.is_there(member);
+        let is_alive = self.state.is_alive(member);
         let heard_within =
             |time| contact.is_some_and(|contact| self.now.duration_since(contact.last) < time);
         match (member.role, self.undecided) {
             _ if member.id == self.me => true,
-            (Role::Server, _) => contact.map_or(is_there, |contact| !contact.is_silent(self.now)),
-            (Role::Edge | Role::Relay, None) => is_there,
+            (Role::Server, _) => contact.map_or(is_alive, |contact| !contact.is_silent(self.now)),
+            (Role::Edge | Role::Relay, None) => is_alive,
             (Role::Edge | Role::Relay, Some(time)) => {
                 let node = self.state.node(member.name.as_str());
                 let ttl = node.map_or(SILENCE, |node| node.def.presence_ttl);
-                heard_within(ttl) || (is_there && time < ttl)
+                heard_within(ttl) || (is_alive && time < ttl)
             }
         }
     }
@@ -128,7 +128,7 @@ impl Cluster {
             Some(Backend::Edge(edge)) => edge.silent().await,
             _ => {
                 let state = self.snapshot();
-                let silent = state.members().filter(|member| !state.is_there(member));
+                let silent = state.members().filter(|member| !state.is_alive(member));
                 silent.map(|member| member.id).collect()
             }
         }
@@ -146,7 +146,7 @@ impl Cluster {
             if cut_off {
                 return;
             }
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 }
@@ -171,10 +171,10 @@ async fn reaches_quorum(server: &Server) -> bool {
 pub(super) async fn answering_voters(server: &Server) -> BTreeSet<NodeId> {
     let voters = server.raft.status().borrow().voters.clone();
     let others = voters.into_iter().filter(|id| *id != server.id());
-    let calls = others.map(|id| timeout(AT_ONCE, call(server, id)));
+    let calls = others.map(|id| timeout(CALL_TIMEOUT, call(server, id)));
     let answers = join_all(calls).await.into_iter().flatten();
-    let there = answers.filter(|(_, missed)| missed.is_none()).map(|(id, _)| id);
-    there.chain([server.id()]).collect()
+    let reachable = answers.filter(|(_, missed)| missed.is_none()).map(|(id, _)| id);
+    reachable.chain([server.id()]).collect()
 }
 
 /// Calls another server once. Returns its id, and the reason if the call failed.

@@ -110,7 +110,7 @@ enum Backend {
     Server(Arc<server::Server>),
     Edge(Arc<edge::Edge>),
     #[cfg(debug_assertions)]
-    Solo(Arc<single_node::SingleNode>),
+    SingleNode(Arc<single_node::SingleNode>),
 }
 
 impl Backend {
@@ -120,9 +120,9 @@ impl Backend {
             Backend::Server(server) => {
                 server_tasks::synced(server).await;
             }
-            Backend::Edge(edge) => edge.founded().await,
+            Backend::Edge(edge) => edge.until_synced().await,
             #[cfg(debug_assertions)]
-            Backend::Solo(_) => {}
+            Backend::SingleNode(_) => {}
         }
     }
 }
@@ -151,7 +151,7 @@ impl Cluster {
         }
         match self.backend_slot.backend() {
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(solo)) => {
+            Some(Backend::SingleNode(solo)) => {
                 solo.turn().await;
                 Ok(self.snapshot())
             }
@@ -180,7 +180,7 @@ impl Cluster {
             Some(Backend::Server(server)) => server.is_synced(),
             Some(Backend::Edge(edge)) => edge.is_synced(),
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(_)) => true,
+            Some(Backend::SingleNode(_)) => true,
             None => false,
         }
     }
@@ -190,7 +190,7 @@ impl Cluster {
     pub async fn read_history(&self, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
         match self.backend_slot.backend() {
             Some(Backend::Edge(edge)) => {
-                requests::history::ask_on(edge, &self.replica, query).boxed().await
+                requests::history::read_via_upstream(edge, &self.replica, query).boxed().await
             }
             _ => Ok(self.snapshot().read_history(query)),
         }
@@ -209,13 +209,15 @@ impl Cluster {
         let applied = match self.backend_slot.backend() {
             Some(Backend::Server(server)) => {
                 let command = self.authenticator.seal(command);
-                requests::retry::propose_and_see(&**server, &self.replica, &command).boxed().await
+                requests::retry::propose_and_wait(&**server, &self.replica, &command).boxed().await
             }
             Some(Backend::Edge(edge)) => {
-                requests::retry::propose_and_see(&**edge, &self.replica, &command).boxed().await
+                requests::retry::propose_and_wait(&**edge, &self.replica, &command).boxed().await
             }
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(solo)) => Ok(solo.propose(self.authenticator.seal(command)).await),
+            Some(Backend::SingleNode(solo)) => {
+                Ok(solo.propose(self.authenticator.seal(command)).await)
+            }
             None => Err(ProposeError::NotSynced),
         };
         proposing.ended(applied.is_ok());
@@ -223,8 +225,8 @@ impl Cluster {
     }
 
     /// Sends a heartbeat to the leader. Idempotent, and never logged.
-    pub async fn keep_alive(&self, beat: KeepAlive) -> Result<TtlStatus, ReadError> {
-        self.ask(|me| match beat {
+    pub async fn keep_alive(&self, subject: KeepAlive) -> Result<TtlStatus, ReadError> {
+        self.ask(|me| match subject {
             KeepAlive::Presence => Heartbeat::Presence(me),
             KeepAlive::Lease(id) => Heartbeat::Lease(id),
             KeepAlive::Session(id) => Heartbeat::Session(id),
@@ -249,7 +251,7 @@ impl Cluster {
                 requests::retry::keep_alive(&**edge, heartbeat(edge.id())).boxed().await
             }
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(solo)) => Ok(solo.keep_alive(heartbeat(NodeId(1)))),
+            Some(Backend::SingleNode(solo)) => Ok(solo.keep_alive(heartbeat(NodeId(1)))),
             None => Err(ReadError::NotSynced),
         }
     }
@@ -260,7 +262,7 @@ impl Cluster {
     }
 
     /// Returns a future that ends once this agent's policies have other rules than now.
-    pub fn rights_changed(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn permissions_changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let (replica, mut watch) = (self.replica.clone(), self.watch([Topic::Acl]));
         let before = replica.snapshot().view().cloned();
         async move {
@@ -271,7 +273,7 @@ impl Cluster {
     }
 
     /// Returns when this agent's certificate expires, or `None` if it has none yet.
-    pub fn certificate_ends(&self) -> Option<SystemTime> {
+    pub fn certificate_expiry(&self) -> Option<SystemTime> {
         self.agent_credentials.as_ref()?.ends()
     }
 
@@ -287,7 +289,7 @@ impl Cluster {
             Some(Backend::Server(server)) => server.header_info(),
             Some(Backend::Edge(edge)) => edge.header_info(),
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(_)) => HeaderInfo { id: NodeId(1), term: 1 },
+            Some(Backend::SingleNode(_)) => HeaderInfo { id: NodeId(1), term: 1 },
             None => HeaderInfo { id: NodeId(0), term: 0 },
         }
     }
@@ -298,7 +300,7 @@ impl Cluster {
             Some(Backend::Server(server)) => server.cluster_status(),
             Some(Backend::Edge(edge)) => edge.cluster_status(),
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(solo)) => solo.cluster_status(),
+            Some(Backend::SingleNode(solo)) => solo.cluster_status(),
             None => self.backend_slot.cluster_status(),
         }
     }

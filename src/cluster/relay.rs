@@ -25,7 +25,7 @@ pub(super) struct Relay {
 
 impl Relay {
     pub fn new(edge: Arc<Edge>, replica: Replica, peer_info: PeerInfo) -> Relay {
-        let passed_connections = SourceLimit::new(limits::PASSED_CONNECTIONS);
+        let passed_connections = SourceLimit::new(limits::RELAYED_CONNECTIONS);
         Relay { edge, replica, peer_info, passed_connections }
     }
 

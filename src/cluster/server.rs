@@ -11,7 +11,7 @@ use futures::FutureExt;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
-use crate::identity::Admitted;
+use crate::identity::LocalMember;
 use crate::lifecycle::TaskContext;
 use crate::model::{NodeId, Role};
 use crate::net::rpc::{CallError, ConnectionPool, NotHandled};
@@ -39,19 +39,19 @@ use super::{ClusterStatus, HeaderInfo, ProposeError, RaftRole, replication};
 
 /// Timeout of a proposal that was forwarded to the leader. It is longer than the leader's own
 /// timeout for the log.
-const FORWARDED: Duration = Duration::from_secs(5);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a deposed leader to answer requests that it received before.
-pub(super) const LAST_WORD: Duration = Duration::from_millis(500);
+pub(super) const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(500);
 /// Timeout of one read-index request: three round trips between servers that are far apart.
-const CONFIRM: Duration = Duration::from_secs(3);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a leadership transfer. An election takes less.
-const HANDOVER: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leader that has been silent for this long may have been deposed.
 pub(super) const LEADERLESS: Duration = Duration::from_secs(2);
 
 /// The backend of an agent that holds the Raft log.
 pub(super) struct Server {
-    pub me: Admitted,
+    pub me: LocalMember,
     pub raft: RaftHandle,
     pub replica: Replica,
     pub peer_addresses: Arc<PeerAddresses>,
@@ -71,14 +71,14 @@ pub(super) struct Server {
 #[derive(Default)]
 struct ServerCount {
     /// True if servers are missing, as the leader last reported. `None` before its first report.
-    wanting: Option<bool>,
+    needs_servers: Option<bool>,
     /// On the leader: the servers that answered the last check.
-    there: BTreeSet<NodeId>,
+    reachable: BTreeSet<NodeId>,
 }
 
 /// The arguments of [`Server::start`].
 pub(super) struct ServerParts {
-    pub me: Admitted,
+    pub me: LocalMember,
     pub raft: RaftHandle,
     pub replica: Replica,
     pub peer_addresses: Arc<PeerAddresses>,
@@ -149,8 +149,8 @@ impl Server {
     /// Returns whether the cluster needs more servers. Only the leader knows which servers are up.
     /// Without a report from the leader, this server counts the members.
     fn wants_servers(&self) -> bool {
-        let said = self.server_count().wanting;
-        said.unwrap_or_else(|| {
+        let reported = self.server_count().needs_servers;
+        reported.unwrap_or_else(|| {
             let state = self.replica.snapshot();
             self.are_too_few(state.servers().count())
         })
@@ -164,9 +164,9 @@ impl Server {
 
     /// Records the leader's last check: the number of servers that are not dead, this one included,
     /// and the servers that answered just now.
-    pub fn note_live(&self, servers: usize, there: BTreeSet<NodeId>) {
-        let wanting = Some(self.are_too_few(servers));
-        *self.server_count() = ServerCount { wanting, there };
+    pub fn record_live_servers(&self, servers: usize, reachable: BTreeSet<NodeId>) {
+        let needs_servers = Some(self.are_too_few(servers));
+        *self.server_count() = ServerCount { needs_servers, reachable };
     }
 
     /// Records the address that a server of this cluster has announced for itself.
@@ -174,7 +174,7 @@ impl Server {
         if other.cluster == self.me.cluster && other.id != self.me.node {
             self.peer_addresses.record(other.id, other.addr, true);
             if self.raft.status().borrow().leader == Some(other.id) {
-                self.server_count().wanting = Some(other.wants_servers);
+                self.server_count().needs_servers = Some(other.wants_servers);
             }
         }
     }
@@ -238,7 +238,9 @@ impl Server {
                 self.leader_tasks.batches.inc();
                 self.confirm_here(heartbeats).await.into()
             }
-            PeerRequest::Admin(operation) => PeerResponse::Admin(self.operate(operation).await),
+            PeerRequest::Admin(operation) => {
+                PeerResponse::Admin(self.admin_request(operation).await)
+            }
             PeerRequest::ReportChecksum(report) if self.raft.status().borrow().leads() => {
                 PeerResponse::ChecksumVerdict(consistency_check::take(self, report))
             }
@@ -282,8 +284,8 @@ impl Server {
     }
 
     async fn propose_here(&self, command: &Command) -> ProposeAttempt {
-        let founding = matches!(command, Command::Bootstrap(_));
-        if !founding && !self.replica.snapshot().is_bootstrapped() {
+        let is_bootstrap = matches!(command, Command::Bootstrap(_));
+        if !is_bootstrap && !self.replica.snapshot().is_bootstrapped() {
             return ProposeAttempt::NotYet;
         }
         let error = match self.raft.propose(command.clone()).await {
@@ -311,12 +313,12 @@ impl Server {
         let command = command.clone();
         let request =
             messages::encode(&PeerRequest::Propose { command, reach: Forwarding::Leader });
-        let answer = traced::call(&self.pool, addr, request, FORWARDED);
+        let answer = traced::call(&self.pool, addr, request, FORWARD_TIMEOUT);
         let mut status = self.raft.status();
         let deposed = async move {
             let other = |now: &raft::Status| now.leader.is_some_and(|now| now != leader);
             let _ = status.wait_for(other).await;
-            sleep(LAST_WORD).await;
+            sleep(DEPOSED_LEADER_GRACE).await;
         };
         tokio::select! {
             answer = answer => forwarded(answer),
@@ -355,7 +357,7 @@ impl Server {
         let addr = self.peer_addresses.addr(leader).ok_or(ReadIndexUnavailable::NotYet)?;
         let request =
             messages::encode(&PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Leader });
-        let answer = traced::call(&self.pool, addr, request, CONFIRM);
+        let answer = traced::call(&self.pool, addr, request, READ_INDEX_TIMEOUT);
         let mut status = self.raft.status();
         let other = status.wait_for(|now| now.leader.is_some_and(|now| now != leader));
         tokio::select! {
@@ -383,9 +385,9 @@ impl Server {
     /// Returns the time since the leader was last heard from, or any server if there is no leader.
     /// On the leader itself, a quorum counts. Returns `None` if there was no message since the
     /// start: the leader that Raft remembers from before may be gone.
-    fn heard_of_leader(&self, status: &raft::Status) -> Option<Duration> {
+    fn since_leader_contact(&self, status: &raft::Status) -> Option<Duration> {
         if status.leader == Some(self.me.node) {
-            return Some(doubt(status.quorum_silence(Instant::now())));
+            return Some(reported_silence(status.quorum_silence(Instant::now())));
         }
         let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         let last = match status.leader {
@@ -405,7 +407,7 @@ impl Server {
 
     pub fn cluster_status(&self) -> ClusterStatus {
         let status = self.raft.status().borrow().clone();
-        let heard = self.heard_of_leader(&status);
+        let heard = self.since_leader_contact(&status);
         let leader = status.leader.filter(|_| heard.is_some_and(|ago| ago < LEADERLESS));
         let role = match status.role {
             raft::Role::Leader => RaftRole::Leader,
@@ -451,16 +453,18 @@ impl Server {
     pub async fn stop(&self) {
         let mut status = self.raft.status();
         let now = status.borrow().clone();
-        let there = self.server_count().there.clone();
-        let transferee =
-            now.transfer_candidates().into_iter().find(|id| there.is_empty() || there.contains(id));
+        let reachable = self.server_count().reachable.clone();
+        let transferee = now
+            .transfer_candidates()
+            .into_iter()
+            .find(|id| reachable.is_empty() || reachable.contains(id));
         if let Some(transferee) = transferee {
             let handed = async {
                 self.raft.transfer_leader(transferee).await?;
                 let _ = status.wait_for(|status| !status.leads()).await;
                 Ok::<(), raft::MembershipError>(())
             };
-            match tokio::time::timeout(HANDOVER, handed).await {
+            match tokio::time::timeout(TRANSFER_TIMEOUT, handed).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
                 Err(_) => tracing::warn!(%transferee, "leadership transfer timed out"),
@@ -518,6 +522,6 @@ pub(super) fn forwarded(answer: Result<Bytes, CallError>) -> ProposeAttempt {
 }
 
 /// Returns how long a quorum has been silent, or zero if that is too short to doubt the leader.
-pub(super) fn doubt(silence: Duration) -> Duration {
+pub(super) fn reported_silence(silence: Duration) -> Duration {
     if silence > LEADERLESS { silence } else { Duration::ZERO }
 }

@@ -12,7 +12,7 @@ use super::liveness::PeerContacts;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SeenServer {
-    there: bool,
+    is_up: bool,
     since: SystemTime,
 }
 
@@ -46,13 +46,13 @@ impl ServerStability {
     }
 
     fn note(&self, state: &State, now: SystemTime) {
-        let there = state.servers().map(|member| (member.id, state.is_there(member)));
+        let is_up = state.servers().map(|member| (member.id, state.is_alive(member)));
         let mut seen = self.seen();
         let before = std::mem::take(&mut *seen);
-        *seen = there
-            .map(|(id, there)| match before.get(&id) {
-                Some(known) if known.there == there => (id, *known),
-                _ => (id, SeenServer { there, since: now }),
+        *seen = is_up
+            .map(|(id, is_up)| match before.get(&id) {
+                Some(known) if known.is_up == is_up => (id, *known),
+                _ => (id, SeenServer { is_up, since: now }),
             })
             .collect();
     }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_change_of_how_a_server_is_begins_anew() {
+    async fn only_a_change_of_status_resets_stable_since() {
         let cluster = Cluster::solo(NodeName::new("n1").expect("a name"));
         let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
         let server_stability = ServerStability::new(at(1));
@@ -111,17 +111,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_is_seen_as_it_comes() {
+    async fn the_watch_task_notices_each_change() {
         let cluster = Cluster::solo(NodeName::new("n1").expect("a name"));
         report(&cluster, Health::Passing).await;
         let server_stability = std::sync::Arc::new(ServerStability::new(UNIX_EPOCH));
         let (watching, replica) = (server_stability.clone(), cluster.replica.clone());
         tokio::spawn(async move { watching.watch(&replica).await });
-        while server_stability.seen().get(&NodeId(1)).is_none_or(|seen| !seen.there) {
+        while server_stability.seen().get(&NodeId(1)).is_none_or(|seen| !seen.is_up) {
             tokio::task::yield_now().await;
         }
         report(&cluster, Health::Critical).await;
-        while server_stability.seen().get(&NodeId(1)).is_none_or(|seen| seen.there) {
+        while server_stability.seen().get(&NodeId(1)).is_none_or(|seen| seen.is_up) {
             tokio::task::yield_now().await;
         }
     }

@@ -22,7 +22,7 @@ use super::membership::bootstrap_expect::Discovered;
 use super::membership::credentials::AgentCredentials;
 use super::membership::discovery::{discover, hello};
 use super::membership::identity_store::IdentityStore;
-use super::membership::removed::dismissed;
+use super::membership::removed::until_removed;
 use super::requests::retry;
 use super::rpc::handler::PeerService;
 use super::rpc::messages::PeerInfo;
@@ -65,17 +65,17 @@ impl ServerTasks {
             context,
         } = self;
         let TaskContext { tasks, shutdown, readiness_gates, status_board } = context;
-        let (keeper, stop) = (server.clone(), shutdown.clone());
+        let (expiry, stop) = (server.clone(), shutdown.clone());
         tasks.spawn("deadlines", async move {
-            stop.or(keeper.leader_tasks.run()).await;
+            stop.or(expiry.leader_tasks.run()).await;
         });
-        let (steward, stop) = (server.clone(), shutdown.clone());
+        let (membership, stop) = (server.clone(), shutdown.clone());
         tasks.spawn("membership", async move {
-            stop.or(voters::run(steward, timings, &peer_service)).await;
+            stop.or(voters::run(membership, timings, &peer_service)).await;
         });
-        let (own_token_caller, stop) = (server.clone(), shutdown.clone());
+        let (announcer, stop) = (server.clone(), shutdown.clone());
         tasks.spawn("announce", async move {
-            stop.or(announce(&own_token_caller, &own, &join)).await;
+            stop.or(announce(&announcer, &own, &join)).await;
         });
         let (watcher, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
         tasks.spawn("disk", async move {
@@ -84,7 +84,7 @@ impl ServerTasks {
         let (replica, board, stop) =
             (server.replica.clone(), status_board.clone(), shutdown.clone());
         tasks.spawn("settings", async move {
-            stop.or(settings_drift::tell(configured_settings, &replica, &board)).await;
+            stop.or(settings_drift::report(configured_settings, &replica, &board)).await;
         });
         let (proposer, stop) = (server.clone(), shutdown.clone());
         tasks.spawn("checkpoints", async move {
@@ -104,7 +104,7 @@ impl ServerTasks {
         });
         let (subject, store, stop) = (server.clone(), identity_store.clone(), shutdown.clone());
         tasks.spawn("peers noted", async move {
-            stop.or(note_peers(&subject, &store)).await;
+            stop.or(save_peers(&subject, &store)).await;
         });
         let guard = MembershipGuard {
             server: server.clone(),
@@ -135,14 +135,14 @@ impl MembershipGuard {
         let (subject, board, store, stop) =
             (server.clone(), status_board.clone(), identity_store.clone(), shutdown.clone());
         tasks.spawn("dismissal", async move {
-            if stop.or(dismissed(&subject, &agent_credentials)).await.is_some() {
-                start_anew(&board, DISMISSED, &store, &stop);
+            if stop.or(until_removed(&subject, &agent_credentials)).await.is_some() {
+                reset_and_stop(&board, REMOVED, &store, &stop);
             }
         });
         let (subject, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
         tasks.spawn("log lost", async move {
             if stop.or(subject.raft.until_lost()).await.is_some() {
-                start_anew(&board, LOST, &identity_store, &stop);
+                reset_and_stop(&board, LOST, &identity_store, &stop);
             }
         });
         let (subject, stop) = (server.clone(), shutdown.clone());
@@ -150,7 +150,7 @@ impl MembershipGuard {
             if stop.or(ended(&subject)).await.is_some() {
                 // The cluster's feature level is too new, or the log has failed.
                 let outdated = subject.raft.outdated();
-                say(&status_board, outdated.as_deref().unwrap_or(ENDED));
+                report_failure(&status_board, outdated.as_deref().unwrap_or(ENDED));
                 stop.begin();
             }
         });
@@ -160,36 +160,36 @@ impl MembershipGuard {
 async fn stop_server(server: &Server) {
     if server.raft.status().borrow().leads() {
         // A voter that has just stopped must not become the next leader.
-        let there = answering_voters(server).await;
-        server.note_live(there.len(), there);
+        let reachable = answering_voters(server).await;
+        server.record_live_servers(reachable.len(), reachable);
     }
     server.stop().await;
 }
 
-const LOST: &str = "this server's log has lost what it acknowledged: the agent stops, and joins \
+const LOST: &str = "this server's log has lost acknowledged entries: the agent stops, and joins \
                     again as a new server when it is started";
 const ENDED: &str = "this server's log cannot be written any more: the agent stops, and goes on \
                      with what is on disk when it is started";
 
-const DISMISSED: &str = "this server was put out of its cluster: the agent stops, and joins with \
+const REMOVED: &str = "this server was removed from its cluster: the agent stops, and joins with \
                          its token as a new server when it is started";
 
 /// Resets the identity file and stops the agent. After the next start the agent belongs to no
 /// cluster until it has joined again.
-fn start_anew(
+fn reset_and_stop(
     status_board: &StatusBoard,
     why: &str,
     identity_store: &IdentityStore,
     stop: &Shutdown,
 ) {
-    say(status_board, why);
+    report_failure(status_board, why);
     if let Err(error) = identity_store.forget() {
         tracing::error!(%error, "cannot reset the identity file: the next start would use the old identity");
     }
     stop.begin();
 }
 
-fn say(status_board: &StatusBoard, text: &str) {
+fn report_failure(status_board: &StatusBoard, text: &str) {
     tracing::error!("{text}");
     status_board.set(SUBJECT, Level::Failed, text);
 }
@@ -202,7 +202,7 @@ async fn ended(server: &Server) {
 }
 
 /// Saves the other servers' addresses, for a start at which the log is lost.
-async fn note_peers(server: &Server, identity_store: &IdentityStore) {
+async fn save_peers(server: &Server, identity_store: &IdentityStore) {
     let mut watch = server.replica.watch([Topic::Members]);
     // The member table is empty until the log has been replayed.
     if !synced(server).await {

@@ -19,7 +19,7 @@ pub struct ConfiguredSettings {
 
 impl ConfiguredSettings {
     /// Returns the differences and how to resolve them, or `None` if there are none.
-    fn unlike(&self, settings: &Settings) -> Option<String> {
+    fn differences(&self, settings: &Settings) -> Option<String> {
         let quota = self.quota.filter(|quota| *quota != settings.quota).map(|wanted| {
             let quota = settings.quota;
             format!("limits.quota is {wanted} bytes in the config file, and {quota} in the cluster")
@@ -29,13 +29,14 @@ impl ConfiguredSettings {
             format!("limits.history is {wanted} in the config file, and {history} in the cluster")
         });
         let all: Vec<String> = quota.into_iter().chain(history).collect();
-        (!all.is_empty())
-            .then(|| format!("{}, which counts: `remora servers set` changes it", all.join("; ")))
+        (!all.is_empty()).then(|| {
+            format!("{}, whose value applies: `remora servers set` changes it", all.join("; "))
+        })
     }
 }
 
 /// Keeps the warning on the status board up to date.
-pub(super) async fn tell(
+pub(super) async fn report(
     configured_settings: ConfiguredSettings,
     replica: &Replica,
     status_board: &StatusBoard,
@@ -44,7 +45,7 @@ pub(super) async fn tell(
     loop {
         let state = replica.snapshot();
         match configured_settings
-            .unlike(&state.identity().settings)
+            .differences(&state.identity().settings)
             .filter(|_| state.is_bootstrapped())
         {
             Some(text) => status_board.set(SUBJECT, Level::Warning, text),
@@ -59,19 +60,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_file_names_can_differ() {
+    fn only_settings_in_the_config_file_can_differ() {
         let settings =
             Settings { quota: 5, history: Duration::from_secs(60), ..Default::default() };
-        let unlike = |quota, history| ConfiguredSettings { quota, history }.unlike(&settings);
-        assert_eq!(unlike(None, None), None);
-        assert_eq!(unlike(Some(5), Some(Duration::from_secs(60))), None);
-        let text = unlike(Some(6), Some(Duration::from_secs(7200))).unwrap();
+        let differences =
+            |quota, history| ConfiguredSettings { quota, history }.differences(&settings);
+        assert_eq!(differences(None, None), None);
+        assert_eq!(differences(Some(5), Some(Duration::from_secs(60))), None);
+        let text = differences(Some(6), Some(Duration::from_secs(7200))).unwrap();
         assert_eq!(
             text,
             "limits.quota is 6 bytes in the config file, and 5 in the cluster; limits.history is \
-             2h in the config file, and 1m in the cluster, which counts: `remora servers set` \
-             changes it"
+             2h in the config file, and 1m in the cluster, whose value applies: `remora servers \
+             set` changes it"
         );
-        assert!(!unlike(Some(6), None).unwrap().contains("history"));
+        assert!(!differences(Some(6), None).unwrap().contains("history"));
     }
 }

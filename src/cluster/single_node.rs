@@ -11,7 +11,7 @@ use tokio::sync::OwnedMutexGuard;
 use crate::model::{Applied, ClusterTime, NodeId, NodeName, Revision, Role};
 use crate::replica::{self, Writer};
 use crate::state::{
-    Admission, Command, Founding, Outcome, Proposal, Settings, SnapshotScope, Trust,
+    Admission, ClusterBootstrap, Command, Outcome, Proposal, Settings, SnapshotScope, Trust,
 };
 use crate::telemetry::Metrics;
 
@@ -117,9 +117,10 @@ impl Cluster {
             token: None,
         };
         let settings = Settings::default();
-        let founding = Founding { cluster: 1, lineage: 1, settings, founder, trust, acl: None };
+        let founding =
+            ClusterBootstrap { cluster: 1, lineage: 1, settings, founder, trust, acl: None };
         solo.decide([Command::Bootstrap(founding)]);
-        cluster.backend_slot.open(Backend::Solo(Arc::new(solo)));
+        cluster.backend_slot.open(Backend::SingleNode(Arc::new(solo)));
         cluster
     }
 
@@ -145,7 +146,7 @@ impl Cluster {
 
     fn alone(&self) -> &SingleNode {
         match self.backend_slot.backend() {
-            Some(Backend::Solo(solo)) => solo,
+            Some(Backend::SingleNode(solo)) => solo,
             _ => panic!("a cluster of more than one"),
         }
     }

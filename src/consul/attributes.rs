@@ -10,7 +10,7 @@ use super::http::decode::{DecodeError, Fields};
 #[derive(Debug, Clone, Default)]
 pub struct Attributes {
     pub ports: Vec<NamedPort>,
-    pub locality: Place,
+    pub locality: RawLocality,
     pub socket_path: String,
 }
 
@@ -27,7 +27,7 @@ pub struct NamedPort {
 /// `Locality`, of an instance or a node.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Place {
+pub struct RawLocality {
     region: String,
     zone: String,
 }
@@ -43,7 +43,7 @@ impl Attributes {
             });
             port.finish()?;
         }
-        let locality = Place::read(fields)?;
+        let locality = RawLocality::read(fields)?;
         Ok(Attributes { ports, locality, socket_path: fields.string(&["SocketPath"])? })
     }
 
@@ -66,12 +66,13 @@ impl Attributes {
     }
 }
 
-impl Place {
-    pub fn read(fields: &mut Fields) -> Result<Place, DecodeError> {
+impl RawLocality {
+    pub fn read(fields: &mut Fields) -> Result<RawLocality, DecodeError> {
         let Some(mut given) = fields.object(&["Locality"], "structs.Locality")? else {
-            return Ok(Place::default());
+            return Ok(RawLocality::default());
         };
-        let place = Place { region: given.string(&["Region"])?, zone: given.string(&["Zone"])? };
+        let place =
+            RawLocality { region: given.string(&["Region"])?, zone: given.string(&["Zone"])? };
         given.finish()?;
         Ok(place)
     }

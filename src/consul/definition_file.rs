@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_a_service_can_have_is_taken() {
+    fn every_field_of_a_service_is_read() {
         let text = r#"service {
             id = "web-1"
             name = "web"
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line_and_its_key() {
+    fn errors_name_the_line_and_the_key() {
         for (text, line, expected) in [
             ("service {\n  name = \"web\"\n  port = \"x\"\n}", 3, "service.port: must be a whole"),
             ("service {\n  name = \"web\"\n  prot = 80\n}", 3, "service.prot: unknown key"),

@@ -52,7 +52,7 @@ mod tests {
 
     /// The expected values are those of Consul 1.8.7.
     #[test]
-    fn base64_is_what_go_takes_for_it() {
+    fn base64_is_decoded_as_in_go() {
         for (text, read) in [("", ""), ("dm==", "v"), ("dmFs\ndWU=", "value"), ("dg=\r\n=", "v")] {
             assert_eq!(decode(text), Ok(read.as_bytes().to_vec()), "{text:?}");
         }

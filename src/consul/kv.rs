@@ -66,8 +66,8 @@ async fn one(call: &ConsulRequest<'_>, options: &Options, key: Key) -> HttpResul
     }
     let key = query.key.clone();
     let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(query)) };
-    let told = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
-    Ok(shown(call, options, &key, &told.evaluated.content, &told.freshness))
+    let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
+    Ok(shown(call, options, &key, &cached.evaluated.content, &cached.freshness))
 }
 
 /// A query for a single key.
@@ -155,8 +155,8 @@ async fn prefix(
     let query = Keys { prefix: prefix.clone(), range, separator, pretty: call.pretty() };
     query.admit(&call.acl_filter(&call.front.cluster.snapshot())?)?;
     let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(query)) };
-    let told = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
-    Ok(shown(call, options, &prefix, &told.evaluated.content, &told.freshness))
+    let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
+    Ok(shown(call, options, &prefix, &cached.evaluated.content, &cached.freshness))
 }
 
 /// A query for the keys with a prefix.
@@ -263,12 +263,12 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         whole(body, limit).await.map_err(|error| Failure::of_body(error, "kv_max_value_size"))?;
     let command = match (call.params.get("acquire"), call.params.get("release")) {
         (Some(session), _) => {
-            let session = holder(session)?.map_err(Failure::internal)?;
+            let session = parse_session(session)?.map_err(Failure::internal)?;
             KvCommand::Acquire { key, value, flags, session }
         }
         (None, Some(session)) => {
             // An invalid session id holds no lock, and is not looked up.
-            let session = holder(session)?.unwrap_or(SessionId::NOBODY);
+            let session = parse_session(session)?.unwrap_or(SessionId::NOBODY);
             KvCommand::Release { key, value, flags, session }
         }
         (None, None) => KvCommand::Set { key, value, flags, cas },
@@ -277,7 +277,7 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 /// Parses a session id. The inner error is Consul's text for an invalid one.
-fn holder(text: &str) -> Result<Result<SessionId, &'static str>, Failure> {
+fn parse_session(text: &str) -> Result<Result<SessionId, &'static str>, Failure> {
     match text {
         "" => Err(Failure::internal("missing session")),
         text => Ok(session::id(text)),

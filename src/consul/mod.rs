@@ -44,7 +44,7 @@ use agent::user_events::UserEvents;
 use blocking::cached_query::ResponseCache;
 use blocking::leader_loss::LeaderLossNotifier;
 
-pub use attributes::{Attributes, NamedPort, Place};
+pub use attributes::{Attributes, NamedPort, RawLocality};
 pub use definition_file::{Definition, definitions, definitions_in};
 pub use http::decode::{DecodeError, UNKNOWN_KEY};
 
@@ -156,7 +156,7 @@ fn front(config: Config, handles: Handles) -> Arc<ConsulContext> {
     context.tasks.spawn("response cache", {
         let (cache, stop) = (cache.clone(), context.shutdown.clone());
         async move {
-            stop.or(cache.follow_rights()).await;
+            stop.or(cache.clear_on_permission_change()).await;
         }
     });
     let help = "Open streams of /v1/watch";

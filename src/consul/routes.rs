@@ -175,8 +175,8 @@ const fn operator(path: &'static str, methods: Methods, of: Operator) -> Route {
 }
 
 /// Returns a route of the service mesh. It has no data to protect.
-const fn meshed(path: &'static str, methods: Methods, of: Mesh) -> Route {
-    route(path, methods, Endpoint::Mesh(of), "mesh", Known)
+const fn mesh_route(path: &'static str, methods: Methods, of: Mesh) -> Route {
+    route(path, methods, Endpoint::Mesh(of), "mesh", ValidToken)
 }
 
 impl Route {
@@ -187,17 +187,17 @@ impl Route {
 
     /// Returns whether the endpoint supports blocking queries. If so, its errors have an index,
     /// too.
-    pub fn is_waited_for(&self) -> bool {
+    pub fn supports_blocking(&self) -> bool {
         ["acl", "catalog", "coordinate", "health", "query", "session"].contains(&self.class)
     }
 
     /// Returns the allowed methods if `rest` follows the route's path.
-    pub fn methods_behind(&self, rest: &[u8]) -> Methods {
-        let is_look = [prepared_query::EXECUTE, prepared_query::EXPLAIN]
+    pub fn methods_for(&self, rest: &[u8]) -> Methods {
+        let is_read_only = [prepared_query::EXECUTE, prepared_query::EXPLAIN]
             .iter()
             .any(|end| rest.ends_with(end.as_bytes()));
         match self.endpoint {
-            Endpoint::Query if is_look => Methods::Get,
+            Endpoint::Query if is_read_only => Methods::Get,
             _ => self.methods,
         }
     }
@@ -209,7 +209,7 @@ impl Route {
             Endpoint::CatalogDatacenters | Endpoint::CatalogServices | Endpoint::CatalogService => {
                 true
             }
-            Endpoint::HealthService | Endpoint::Mesh(Mesh::Meshed(_)) => true,
+            Endpoint::HealthService | Endpoint::Mesh(Mesh::Instances(_)) => true,
             Endpoint::Query => rest.ends_with(prepared_query::EXECUTE.as_bytes()),
             _ => false,
         }
@@ -225,11 +225,11 @@ impl Route {
 }
 
 const fn reads(resource: Resource, of: NameSource) -> RoutePermission {
-    RoutePermission::Takes(resource, Level::Read, of)
+    RoutePermission::Requires(resource, Level::Read, of)
 }
 
 const fn writes(resource: Resource, of: NameSource) -> RoutePermission {
-    RoutePermission::Takes(resource, Level::Write, of)
+    RoutePermission::Requires(resource, Level::Write, of)
 }
 
 /// The path prefix of keys, which has its own rules.
@@ -242,7 +242,7 @@ use Methods as M;
 use NameSource::{Agent, Message, Path};
 use Operator as Op;
 use Resource as R;
-use RoutePermission::{Known, Management, Open, Rows};
+use RoutePermission::{Management, Open, Rows, ValidToken};
 
 /// The routes in the order of the search: frequent ones first, and longer paths before their
 /// prefixes.
@@ -346,7 +346,7 @@ pub const ROUTES: &[Route] = &[
     route("/v1/health/checks/", M::Get, E::HealthChecks, "health", Rows(R::Service)),
     route("/v1/health/node/", M::Get, E::HealthNode, "health", Rows(R::Node)),
     route("/v1/health/state/", M::Get, E::HealthState, "health", Rows(R::Node)),
-    route("/v1/catalog/datacenters", M::Get, E::CatalogDatacenters, "catalog", Known),
+    route("/v1/catalog/datacenters", M::Get, E::CatalogDatacenters, "catalog", ValidToken),
     route("/v1/catalog/nodes", M::Get, E::CatalogNodes, "catalog", Rows(R::Node)),
     route("/v1/catalog/node/", M::Get, E::CatalogNode, "catalog", Rows(R::Node)),
     route("/v1/catalog/node-services/", M::Get, E::CatalogNodeServices, "catalog", Rows(R::Node)),
@@ -361,21 +361,21 @@ pub const ROUTES: &[Route] = &[
     route(
         "/v1/catalog/connect/",
         M::Get,
-        E::Mesh(Mesh::Meshed(schema::SERVICE_NODE)),
+        E::Mesh(Mesh::Instances(schema::SERVICE_NODE)),
         "mesh",
         Rows(R::Service),
     ),
     route(
         "/v1/health/connect/",
         M::Get,
-        E::Mesh(Mesh::Meshed(schema::HEALTH)),
+        E::Mesh(Mesh::Instances(schema::HEALTH)),
         "mesh",
         Rows(R::Service),
     ),
     route(
         "/v1/health/ingress/",
         M::Get,
-        E::Mesh(Mesh::Meshed(schema::HEALTH)),
+        E::Mesh(Mesh::Instances(schema::HEALTH)),
         "mesh",
         Rows(R::Service),
     ),
@@ -407,7 +407,7 @@ pub const ROUTES: &[Route] = &[
         reads(R::Keyring, Path),
     )
     .changed_by(writes(R::Keyring, Path)),
-    route("/v1/coordinate/datacenters", M::Get, E::CoordinateDatacenters, "coordinate", Known),
+    route("/v1/coordinate/datacenters", M::Get, E::CoordinateDatacenters, "coordinate", ValidToken),
     route("/v1/coordinate/nodes", M::Get, E::CoordinateNodes, "coordinate", Rows(R::Node)),
     route("/v1/coordinate/node/", M::Get, E::CoordinateNode, "coordinate", reads(R::Node, Path)),
     route(
@@ -417,24 +417,24 @@ pub const ROUTES: &[Route] = &[
         "coordinate",
         writes(R::Node, Message),
     ),
-    meshed("/v1/config", M::Put, Mesh::Config),
-    meshed("/v1/config/", M::GetDelete, Mesh::Config),
-    meshed("/v1/connect/ca/roots", M::Get, Mesh::Disabled(true)),
-    meshed("/v1/connect/ca/configuration", M::GetPut, Mesh::Disabled(false)),
-    meshed("/v1/connect/intentions", M::Get, Mesh::Empty("", "[]")),
-    meshed("/v1/connect/intentions/match", M::Get, Mesh::IntentionMatch),
-    meshed("/v1/connect/intentions/check", M::Get, Mesh::IntentionCheck),
-    meshed("/v1/connect/intentions/", M::Get, Mesh::Intention),
-    meshed("/v1/agent/connect/authorize", M::Post, Mesh::Authorize),
-    meshed("/v1/agent/connect/ca/roots", M::Get, Mesh::Disabled(false)),
-    meshed("/v1/agent/connect/ca/leaf/", M::Get, Mesh::Disabled(false)),
-    meshed("/v1/discovery-chain/", M::GetPost, Mesh::Disabled(true)),
-    meshed("/v1/exported-services", M::Get, Mesh::Between("exported services")),
-    meshed("/v1/imported-services", M::Get, Mesh::Between("imported services")),
-    meshed("/v1/peerings", M::Get, Mesh::Between("peerings")),
-    meshed("/v1/peering/", M::Every, Mesh::Between("peerings")),
-    meshed("/v1/partitions", M::Get, Mesh::Between("partitions")),
-    meshed("/v1/partition/", M::Every, Mesh::Between("partitions")),
+    mesh_route("/v1/config", M::Put, Mesh::Config),
+    mesh_route("/v1/config/", M::GetDelete, Mesh::Config),
+    mesh_route("/v1/connect/ca/roots", M::Get, Mesh::Disabled(true)),
+    mesh_route("/v1/connect/ca/configuration", M::GetPut, Mesh::Disabled(false)),
+    mesh_route("/v1/connect/intentions", M::Get, Mesh::Empty("", "[]")),
+    mesh_route("/v1/connect/intentions/match", M::Get, Mesh::IntentionMatch),
+    mesh_route("/v1/connect/intentions/check", M::Get, Mesh::IntentionCheck),
+    mesh_route("/v1/connect/intentions/", M::Get, Mesh::Intention),
+    mesh_route("/v1/agent/connect/authorize", M::Post, Mesh::Authorize),
+    mesh_route("/v1/agent/connect/ca/roots", M::Get, Mesh::Disabled(false)),
+    mesh_route("/v1/agent/connect/ca/leaf/", M::Get, Mesh::Disabled(false)),
+    mesh_route("/v1/discovery-chain/", M::GetPost, Mesh::Disabled(true)),
+    mesh_route("/v1/exported-services", M::Get, Mesh::CrossCluster("exported services")),
+    mesh_route("/v1/imported-services", M::Get, Mesh::CrossCluster("imported services")),
+    mesh_route("/v1/peerings", M::Get, Mesh::CrossCluster("peerings")),
+    mesh_route("/v1/peering/", M::Every, Mesh::CrossCluster("peerings")),
+    mesh_route("/v1/partitions", M::Get, Mesh::CrossCluster("partitions")),
+    mesh_route("/v1/partition/", M::Every, Mesh::CrossCluster("partitions")),
     route("/v1/snapshot", M::GetPut, E::Snapshot, "snapshot", Management),
     route("/v1/txn", M::Put, E::Txn, "txn", writes(R::Key, Message)),
     route("/v1/session/create", M::Put, E::SessionCreate, "session", writes(R::Session, Message)),
@@ -449,10 +449,10 @@ pub const ROUTES: &[Route] = &[
     route("/v1/session/info/", M::Get, E::SessionInfo, "session", Rows(R::Session)),
     route("/v1/session/node/", M::Get, E::SessionNode, "session", Rows(R::Session)),
     route("/v1/session/list", M::Get, E::SessionList, "session", Rows(R::Session)),
-    tokens("/v1/acl/bootstrap", M::Put, P::Bootstrap, Known),
+    tokens("/v1/acl/bootstrap", M::Put, P::Bootstrap, ValidToken),
     tokens("/v1/acl/tokens", M::Get, P::Tokens, reads(R::Acl, Path)),
     tokens("/v1/acl/token", M::Put, P::TokenNew, writes(R::Acl, Path)),
-    tokens("/v1/acl/token/self", M::Get, P::TokenSelf, Known),
+    tokens("/v1/acl/token/self", M::Get, P::TokenSelf, ValidToken),
     tokens("/v1/acl/token/", M::GetPutDelete, P::Token, reads(R::Acl, Path))
         .changed_by(writes(R::Acl, Path)),
     tokens("/v1/acl/policies", M::Get, P::Policies, reads(R::Acl, Path)),
@@ -473,9 +473,9 @@ pub const ROUTES: &[Route] = &[
     tokens("/v1/acl/binding-rule", M::Put, P::BindingRule, writes(R::Acl, Path)),
     tokens("/v1/acl/binding-rule/", M::GetPutDelete, P::BindingRule, reads(R::Acl, Path))
         .changed_by(writes(R::Acl, Path)),
-    tokens("/v1/acl/login", M::Post, P::Login, Known),
-    tokens("/v1/acl/logout", M::Post, P::Logout, Known),
-    tokens("/v1/acl/replication", M::Get, P::Replication, Known),
+    tokens("/v1/acl/login", M::Post, P::Login, ValidToken),
+    tokens("/v1/acl/logout", M::Post, P::Logout, ValidToken),
+    tokens("/v1/acl/replication", M::Get, P::Replication, ValidToken),
     tokens("/v1/acl/list", M::Get, P::Legacy, reads(R::Acl, Path)),
     tokens("/v1/acl/info/", M::Get, P::Legacy, reads(R::Acl, Path)),
     tokens("/v1/acl/create", M::Put, P::Legacy, writes(R::Acl, Path)),
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_find_their_endpoint_and_what_stands_behind() {
+    fn paths_resolve_to_their_endpoint_and_suffix() {
         assert_eq!(found("/v1/kv/a/b"), Some((E::Kv, &b"a/b"[..])));
         assert_eq!(found("/v1/kv/"), Some((E::Kv, &b""[..])));
         assert_eq!(found("/v1/catalog/services"), Some((E::CatalogServices, &b""[..])));

@@ -43,7 +43,7 @@ const KINDS: [&str; 18] = [
 pub enum Mesh {
     /// The instances of a service in the mesh, of which there are none. A filter may use these
     /// fields.
-    Meshed(Fields),
+    Instances(Fields),
     /// A list that is always empty. The texts are the error for a missing name, and the response.
     Empty(&'static str, &'static str),
     /// An endpoint that is disabled. `true`: it is a read whose errors have an index.
@@ -56,12 +56,12 @@ pub enum Mesh {
     /// A single intention, by its id.
     Intention,
     /// Links to other clusters or partitions, which do not exist.
-    Between(&'static str),
+    CrossCluster(&'static str),
 }
 
 pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResult {
     match mesh {
-        Mesh::Meshed(fields) => {
+        Mesh::Instances(fields) => {
             call.options().map_err(Failure::with_index)?;
             call.required("Missing service name")?;
             Filter::of(&call.params, fields).map_err(Failure::with_index)?;
@@ -106,7 +106,7 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
                 "Bad request: failed intention lookup: index error: UUID must be 36 characters",
             ),
         }),
-        Mesh::Between(what) => Err(Failure::new(
+        Mesh::CrossCluster(what) => Err(Failure::new(
             StatusCode::NOT_IMPLEMENTED,
             format!("{what} are not supported: there is one cluster, and no service mesh"),
         )),

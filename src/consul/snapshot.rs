@@ -35,7 +35,7 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
         Mode::Default | Mode::Consistent => Consistency::Linearizable,
     };
     let backup = call.front.cluster.back_up_at(consistency, &call.requester).await;
-    let Backup { len, pieces } = backup.map_err(unsaved)?;
+    let Backup { len, pieces } = backup.map_err(save_failure)?;
     let mut response = Response::new(Body::from_stream(pieces));
     let headers = response.headers_mut();
     response::add_vary(headers);
@@ -46,7 +46,7 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
     Ok(response)
 }
 
-fn unsaved(error: ExportError) -> Failure {
+fn save_failure(error: ExportError) -> Failure {
     match error {
         ExportError::Read(error) => error.into(),
         ExportError::Refused(refusal) => refusal.into(),
@@ -66,16 +66,18 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         ));
     };
     let pieces = pieces(body, limits::HTTP_BODY_TIMEOUT);
-    cluster.restore(&call.requester, pieces).await?.map_err(unrestored)?;
+    cluster.restore(&call.requester, pieces).await?.map_err(restore_failure)?;
     Ok(response::empty(StatusCode::OK))
 }
 
 /// Converts an error. A file that is not a snapshot gets Consul's status too, which its clients
 /// know.
-fn unrestored(error: RestoreError) -> Failure {
+fn restore_failure(error: RestoreError) -> Failure {
     match error {
         RestoreError::Staging(error) | RestoreError::Cluster(error) => error.into(),
         RestoreError::Refused(refusal) => refusal.into(),
-        RestoreError::Backup(_) | RestoreError::Odd => Failure::internal(error.to_string()),
+        RestoreError::Backup(_) | RestoreError::UnexpectedResponse => {
+            Failure::internal(error.to_string())
+        }
     }
 }

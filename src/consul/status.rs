@@ -6,13 +6,13 @@ use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
 
 /// Validates the options of a read. Namespaces are ignored.
-fn asked(call: &ConsulRequest<'_>) -> Result<(), Failure> {
+fn check_options(call: &ConsulRequest<'_>) -> Result<(), Failure> {
     Options::parse(&call.params, call.cache_control(), &call.front.config.datacenter)?;
     Ok(())
 }
 
 pub fn leader(call: &ConsulRequest<'_>) -> HttpResult {
-    asked(call)?;
+    check_options(call)?;
     let leader = call.front.cluster.cluster_status().leader_addr;
     let leader = leader.map(|addr| addr.to_string()).unwrap_or_default();
     Ok(response::json(&leader, call.pretty()))
@@ -20,7 +20,7 @@ pub fn leader(call: &ConsulRequest<'_>) -> HttpResult {
 
 /// Returns the addresses at which agents reach the voters.
 pub fn peers(call: &ConsulRequest<'_>) -> HttpResult {
-    asked(call)?;
+    check_options(call)?;
     let state = call.front.cluster.snapshot();
     let voters = call.front.cluster.cluster_status().voters;
     let members = voters.iter().filter_map(|id| state.member(*id));

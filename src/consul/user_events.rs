@@ -69,7 +69,7 @@ pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     // Starts to collect events, so that this one is listed here even if no client has listed any
     // before.
     let state = call.front.cluster.read(Consistency::Local).await?;
-    call.front.user_events.take_in(&state, call.front.cluster.name());
+    call.front.user_events.collect_new(&state, call.front.cluster.name());
     let fired = Command::EventFire(event.clone());
     match call.front.cluster.propose_for(&call.requester, fired).await? {
         Outcome::Refused(CommandRejected::EventTooLarge { max, .. }) => {
@@ -100,19 +100,19 @@ fn check(event: &EventDef) -> Result<(), Failure> {
 pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
     let name = call.params.get("name").filter(|name| !name.is_empty());
-    let heard = |state: &State| {
-        call.front.user_events.take_in(state, call.front.cluster.name());
+    let matching_events = |state: &State| {
+        call.front.user_events.collect_new(state, call.front.cluster.name());
         call.front.user_events.named(name)
     };
     let mut state = call.front.cluster.read(Consistency::Local).await?;
     if options.index != 0 {
-        let changed = |state: &State| index(&heard(state)) != options.index;
+        let changed = |state: &State| index(&matching_events(state)) != options.index;
         let topics = || vec![Topic::Events];
         if let Some(later) = blocking::until(call.front, &options, topics, changed).await? {
             state = later;
         }
     }
-    let mut events = heard(&state);
+    let mut events = matching_events(&state);
     let index = index(&events);
     let acl_filter = call.acl_filter(&state)?;
     events.retain(|(_, event)| acl_filter.named(Resource::Event, &event.name));

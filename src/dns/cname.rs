@@ -7,11 +7,11 @@ use crate::model::{host_of, limits};
 
 use super::lookup::{Lookup, wanted};
 use super::name::{self, Labels, NameTarget};
-use super::record_set::{Bodies, Known, RecordSet};
+use super::record_set::{Bodies, HostNumbers, RecordSet};
 use super::wire::{self, WireName, rtype};
 
 /// Most names of our domains through which one host name is followed.
-const CHAIN: usize = 3;
+const MAX_CHAIN: usize = 3;
 /// A resolver that has cached a CNAME assumes that the name has no other records (RFC 1034, 3.6.2).
 /// Names of ours also have SRV or TXT records, so their CNAME must not be cached.
 const ALIAS_TTL: u32 = 0;
@@ -84,7 +84,7 @@ impl<'a> Aliases<'a> {
     pub fn host(
         &mut self,
         answers: &mut RecordSet,
-        known: &mut Known,
+        known: &mut HostNumbers,
         name: &str,
         qtype: u16,
         ttl: u32,
@@ -95,7 +95,7 @@ impl<'a> Aliases<'a> {
         let host = answers.host(known, wire, || {
             // A query for a CNAME needs no addresses.
             if qtype != rtype::CNAME {
-                self.resolve(name, CHAIN, &mut resolved);
+                self.resolve(name, MAX_CHAIN, &mut resolved);
             }
             let addresses = if ours { resolved.bodies(qtype, ttl) } else { Vec::new() };
             Bodies { addresses, ..Bodies::default() }

@@ -21,7 +21,7 @@ use crate::net::{
 
 use super::config::Forward;
 use super::forward_cache::{Cache, Key};
-use super::forward_response::{Unfinished, response_for};
+use super::forward_response::{IncompleteAnswer, response_for};
 use super::parse;
 use super::responder::{Channel, limit};
 
@@ -39,7 +39,7 @@ pub struct Forwarder {
 /// The servers to which other names are forwarded.
 #[derive(Clone)]
 enum Upstreams {
-    Nobody,
+    Disabled,
     Servers(Arc<NameServers>),
     /// The servers of the current `/etc/resolv.conf`.
     Host(Arc<HostDns>),
@@ -58,7 +58,7 @@ impl Forwarder {
     pub fn new(forward: &Forward, own: &[SocketAddr]) -> Forwarder {
         let time_limit = limits::DNS_FORWARD_TIMEOUT;
         let upstreams = match forward {
-            Forward::Off => Upstreams::Nobody,
+            Forward::Off => Upstreams::Disabled,
             Forward::Servers(servers) => {
                 let mut servers = servers.clone();
                 servers.retain(|server| !is_listener(own, *server));
@@ -76,7 +76,7 @@ impl Forwarder {
     /// Returns whether there is no server to forward to.
     pub fn is_empty(&self) -> bool {
         match &self.upstreams {
-            Upstreams::Nobody => true,
+            Upstreams::Disabled => true,
             Upstreams::Servers(servers) => servers.is_empty(),
             Upstreams::Host(host) => host.settings().servers.is_empty(),
         }
@@ -107,10 +107,10 @@ impl Forwarder {
     /// `limits::DNS_EXTRAS`.
     pub async fn complete(&self, client_query: ClientQuery<'_>, answer: Vec<u8>) -> Vec<u8> {
         let Ok(query) = parse::parse(client_query.packet) else { return answer };
-        let Some(mut unfinished) = Unfinished::read(&answer) else { return answer };
+        let Some(mut unfinished) = IncompleteAnswer::read(&answer) else { return answer };
         let needed = unfinished.needs_addresses();
         let time_limit = if needed { limits::DNS_FORWARD } else { limits::DNS_EXTRAS };
-        let types = Unfinished::types(query.question.qtype);
+        let types = IncompleteAnswer::types(query.question.qtype);
         let names = unfinished.missing().into_iter().take(limits::DNS_ALIASES);
         let wanted = names.flat_map(|name| types.iter().map(move |kind| (name.clone(), *kind)));
         let looked = wanted.map(|(name, kind)| {
@@ -145,7 +145,7 @@ impl Forwarder {
         if let Poll::Ready(done) = poll!(work.as_mut()) {
             return Some(done);
         }
-        let most = if is_loopback(from) { usize::MAX } else { limits::DNS_FORWARDS_OF_ONE };
+        let most = if is_loopback(from) { usize::MAX } else { limits::DNS_FORWARDS_PER_SOURCE };
         let _permit = self.permits.acquire(from.ip(), most)?;
         Some(work.await)
     }
@@ -167,7 +167,7 @@ impl Forwarder {
             query.set_edns(options);
         }
         let answer = match &self.upstreams {
-            Upstreams::Nobody => Err(AskError::NoServer),
+            Upstreams::Disabled => Err(AskError::NoServer),
             Upstreams::Servers(servers) => servers.ask(&query).await,
             Upstreams::Host(host) => host.settings().servers.ask(&query).await,
         };

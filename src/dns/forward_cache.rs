@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_kept_as_long_as_it_says_and_grows_older() {
+    fn an_answer_is_cached_for_its_ttl_which_counts_down() {
         let (cache, now) = (Cache::default(), Instant::now());
         let after = |seconds| now + Duration::from_secs(seconds);
         cache.put(key("a.test."), &answer(60), now);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn that_there_is_nothing_is_known_for_as_long_as_the_zone_says() {
+    fn a_negative_answer_is_cached_for_the_ttl_of_the_soa() {
         let (cache, now) = (Cache::default(), Instant::now());
         let mut nothing = Message::response(1, OpCode::Query);
         cache.put(key("a.test."), &nothing, now);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cache_gives_up_what_ends_first() {
+    fn a_full_cache_evicts_the_entry_that_expires_first() {
         let (cache, now) = (Cache::default(), Instant::now());
         let name = |nth: usize| key(&format!("{nth}.test."));
         for nth in 0..limits::DNS_FORWARD_CACHE {

@@ -21,7 +21,7 @@ pub fn response_for(query: &Query<'_>, channel: Channel, answer: Option<Foreign>
     };
     let queried = query.question.name;
     let whole = answer.answers.iter().all(|r| push(&mut message, Section::Answer, queried, r));
-    flags.truncated = !whole && channel.leaves_more() || answer.metadata.truncation;
+    flags.truncated = !whole && channel.can_retry_over_tcp() || answer.metadata.truncation;
     // A client that doesn't request the AD flag may not know it (RFC 6840, 5.8).
     flags.signed = query.edns.is_some_and(|edns| edns.dnssec_ok);
     let requests_ad = query.head.authentic_data || flags.signed;
@@ -68,13 +68,13 @@ fn name_len(record: &[u8]) -> Option<usize> {
 }
 
 /// An answer of ours that names hosts outside our domains.
-pub struct Unfinished {
+pub struct IncompleteAnswer {
     message: Foreign,
 }
 
-impl Unfinished {
-    pub fn read(answer: &[u8]) -> Option<Unfinished> {
-        Foreign::from_vec(answer).ok().map(|message| Unfinished { message })
+impl IncompleteAnswer {
+    pub fn read(answer: &[u8]) -> Option<IncompleteAnswer> {
+        Foreign::from_vec(answer).ok().map(|message| IncompleteAnswer { message })
     }
 
     /// Returns the hosts whose addresses are missing: targets of CNAME and SRV records.
@@ -144,7 +144,7 @@ impl Unfinished {
     pub fn finish(mut self, limit: usize, channel: Channel) -> Vec<u8> {
         if !shorten(&mut self.message, limit, |message| &mut message.additionals) {
             shorten(&mut self.message, limit, |message| &mut message.answers);
-            self.message.metadata.truncation |= channel.leaves_more();
+            self.message.metadata.truncation |= channel.can_retry_over_tcp();
         }
         self.message.to_vec().unwrap_or_default()
     }

@@ -9,7 +9,7 @@ use crate::state::{InstanceRow, InstanceView, NodeRow, State};
 
 use super::cname::{Aliases, Host};
 use super::name::NameTarget;
-use super::record_set::{Bodies, Known, RecordSet};
+use super::record_set::{Bodies, HostNumbers, RecordSet};
 use super::txt;
 use super::wire::{self, WireName, rtype};
 use super::zone::{Domain, Zone};
@@ -32,7 +32,7 @@ pub enum Found {
     /// NXDOMAIN.
     Absent,
     /// The caller or this agent may not know whether the name exists: REFUSED.
-    Closed,
+    Denied,
 }
 
 impl Found {
@@ -74,7 +74,7 @@ impl<'a> Lookup<'a> {
 
     fn found(&self, target: &NameTarget, qtype: u16) -> Found {
         match target {
-            target if self.is_closed(target, qtype) || !self.is_held(target) => Found::Closed,
+            target if self.is_denied(target, qtype) || !self.is_held(target) => Found::Denied,
             NameTarget::Apex => self.apex(qtype),
             NameTarget::NameServer => self.name_server(qtype),
             NameTarget::Service { name, tag, srv_only } => {
@@ -85,13 +85,13 @@ impl<'a> Lookup<'a> {
             NameTarget::Addr(ip) => {
                 Found::records(self.addresses(&[*ip], qtype, self.zone.node_ttl))
             }
-            NameTarget::Above => Found::Empty,
+            NameTarget::EmptyNonTerminal => Found::Empty,
             NameTarget::Unknown => Found::Absent,
         }
     }
 
     /// Returns whether ACLs forbid the caller to learn if the name exists.
-    fn is_closed(&self, target: &NameTarget, qtype: u16) -> bool {
+    fn is_denied(&self, target: &NameTarget, qtype: u16) -> bool {
         let open = || match target {
             // The servers are the instances of a service. The existence of the zone isn't secret.
             NameTarget::NameServer => self.visibility.service(SERVERS),
@@ -104,7 +104,7 @@ impl<'a> Lookup<'a> {
                 Some(query) => self.visibility.service(&query.def.target.service),
                 None => self.visibility.query(name),
             },
-            NameTarget::Addr(_) | NameTarget::Above | NameTarget::Unknown => true,
+            NameTarget::Addr(_) | NameTarget::EmptyNonTerminal | NameTarget::Unknown => true,
         };
         !self.visibility.is_open() && !open()
     }
@@ -236,7 +236,7 @@ impl<'a> Lookup<'a> {
             }));
         }
         let mut answers = RecordSet::default();
-        let mut known = Known::new();
+        let mut known = HostNumbers::new();
         for (name, ttl) in names {
             if !known.contains_key(&name) {
                 let host = answers.host(&mut known, name, Bodies::default);

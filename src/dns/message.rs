@@ -10,7 +10,7 @@ const OPT: usize = 11;
 const EXTENDED: usize = 6;
 const OPTION_EXTENDED: u8 = 15;
 /// Compression pointers reach only offsets below this (RFC 1035, 4.1.4).
-const POINTABLE: usize = 0x4000;
+const MAX_POINTER_OFFSET: usize = 0x4000;
 
 /// The flags of a finished message.
 #[derive(Debug, Clone, Copy, Default)]
@@ -55,7 +55,7 @@ pub struct Message<'a> {
     /// Extended error code, for clients with EDNS (RFC 8914).
     extended: Option<u16>,
     /// Clients in another subnet may get another answer (RFC 7871).
-    tailored: bool,
+    subnet_scoped: bool,
     counts: [u16; 4],
 }
 
@@ -88,12 +88,12 @@ impl<'a> Message<'a> {
         out.extend_from_slice(&[0; HEADER]);
         let opt = edns.map_or(0, |edns| opt_len(&edns));
         let limit = limit.saturating_sub(opt);
-        Message { out, limit, head, edns, extended: None, tailored: false, counts: [0; 4] }
+        Message { out, limit, head, edns, extended: None, subnet_scoped: false, counts: [0; 4] }
     }
 
     /// Marks the answer as valid for the client's subnet only.
-    pub fn tailor(&mut self) {
-        self.tailored = true;
+    pub fn set_subnet_scoped(&mut self) {
+        self.subnet_scoped = true;
     }
 
     /// Appends a record. Returns the offset of its body, or none if it doesn't fit.
@@ -194,7 +194,7 @@ impl<'a> Message<'a> {
             let len = 4 + address.len() as u16;
             self.out.extend_from_slice(&OPTION_SUBNET.to_be_bytes());
             self.out.extend_from_slice(&len.to_be_bytes());
-            let scope = if self.tailored { *source } else { 0 };
+            let scope = if self.subnet_scoped { *source } else { 0 };
             self.out.extend_from_slice(&[*family_high, *family_low, *source, scope]);
             self.out.extend_from_slice(address);
         }
@@ -218,6 +218,7 @@ fn opt_len(edns: &Edns<'_>) -> usize {
 
 /// Returns a compression pointer to the name at that offset; none for 0 or an offset out of reach.
 fn pointer(at: usize) -> Option<[u8; 2]> {
-    let at = u16::try_from(at).ok().filter(|at| *at != 0 && usize::from(*at) < POINTABLE)?;
+    let at =
+        u16::try_from(at).ok().filter(|at| *at != 0 && usize::from(*at) < MAX_POINTER_OFFSET)?;
     Some((0xc000 | at).to_be_bytes())
 }

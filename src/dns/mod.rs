@@ -56,7 +56,7 @@ pub use zone::{Soa, Zone, seconds};
 
 const LISTEN: &str = "dns.listen";
 /// Attempts to find a port that is free for both TCP and UDP.
-const PORTS: usize = 16;
+const BIND_ATTEMPTS: usize = 16;
 
 /// Why the DNS frontend cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -155,7 +155,7 @@ struct Listener {
 
 /// Binds TCP first: it fails if another program has the port, while a shared UDP port wouldn't.
 fn bind(addr: SocketAddr, all: &[SocketAddr], workers: usize) -> Result<Listener, Error> {
-    let mut tries = if addr.port() == 0 { PORTS } else { 1 };
+    let mut tries = if addr.port() == 0 { BIND_ATTEMPTS } else { 1 };
     loop {
         let tcp = bind_tcp(LISTEN, addr, all)?;
         let bound = tcp.local_addr().unwrap_or(addr);

@@ -90,7 +90,7 @@ pub enum NameTarget {
     /// A prepared query's name or id.
     Query(String),
     /// Has no records itself, but names below it exist: NODATA (RFC 8020).
-    Above,
+    EmptyNonTerminal,
     Unknown,
 }
 
@@ -100,33 +100,33 @@ pub fn target(labels: &[&str], datacenter: &str) -> NameTarget {
     let labels = match labels {
         [] => return NameTarget::Apex,
         ["ns"] => return NameTarget::NameServer,
-        [.., last] if is_form(last) => labels,
+        [.., last] if is_kind_label(last) => labels,
         // `<dc>` and `<dc>.dc`.
-        ["dc"] => return NameTarget::Above,
+        ["dc"] => return NameTarget::EmptyNonTerminal,
         [rest @ .., dc, "dc"] | [rest @ .., dc] if ours(dc) => rest,
         _ => return NameTarget::Unknown,
     };
     match labels {
-        [] | ["service" | "node" | "addr" | "query"] => NameTarget::Above,
+        [] | ["service" | "node" | "addr" | "query"] => NameTarget::EmptyNonTerminal,
         [rest @ .., "service"] => service(rest),
         [rest @ .., "node"] => NameTarget::Node(rest.join(".")),
         [hex, "addr"] => address(hex).map_or(NameTarget::Unknown, NameTarget::Addr),
         [rest @ .., "query"] => query(rest),
         // Has no records itself: names of services are below it.
-        [one] if one.starts_with('_') => NameTarget::Above,
+        [one] if one.starts_with('_') => NameTarget::EmptyNonTerminal,
         [name, protocol] => rfc2782(name, protocol, true).unwrap_or(NameTarget::Unknown),
         _ => NameTarget::Unknown,
     }
 }
 
 /// Returns whether the label states the kind of name. No datacenter follows such a label.
-fn is_form(label: &str) -> bool {
+fn is_kind_label(label: &str) -> bool {
     matches!(label, "service" | "node" | "addr" | "query") || label.starts_with('_')
 }
 
 fn service(labels: &[&str]) -> NameTarget {
     match labels {
-        ["_tcp"] => NameTarget::Above,
+        ["_tcp"] => NameTarget::EmptyNonTerminal,
         [name, protocol] if name.starts_with('_') && protocol.starts_with('_') => {
             rfc2782(name, protocol, false).unwrap_or(NameTarget::Unknown)
         }
@@ -135,14 +135,14 @@ fn service(labels: &[&str]) -> NameTarget {
             tag: (!tag.is_empty()).then(|| tag.join(".")),
             srv_only: false,
         },
-        [] => NameTarget::Above,
+        [] => NameTarget::EmptyNonTerminal,
     }
 }
 
 /// Parses the name of a query, which may contain dots. `_name._tcp` is the same query as `name`.
 fn query(labels: &[&str]) -> NameTarget {
     match labels {
-        ["_tcp"] => NameTarget::Above,
+        ["_tcp"] => NameTarget::EmptyNonTerminal,
         [name @ .., "_tcp"] if name.first().is_some_and(|first| first.starts_with('_')) => {
             NameTarget::Query(name.join(".").split_off(1))
         }
@@ -182,7 +182,7 @@ pub enum Reverse {
     /// The address whose reverse name it is.
     Address(IpAddr),
     /// A prefix of addresses: their names are below it.
-    Above,
+    EmptyNonTerminal,
 }
 
 /// Parses a reverse name; none if it isn't the name of an address or a prefix.
@@ -194,7 +194,7 @@ pub fn reverse(labels: &[&str]) -> Option<Reverse> {
             let octets: Vec<u8> = octets.iter().rev().map(octet).collect::<Option<_>>()?;
             match <[u8; 4]>::try_from(octets) {
                 Ok(octets) => Some(Reverse::Address(octets.into())),
-                Err(octets) => (octets.len() < 4).then_some(Reverse::Above),
+                Err(octets) => (octets.len() < 4).then_some(Reverse::EmptyNonTerminal),
             }
         }
         [nibbles @ .., "ip6", "arpa"] if nibbles.len() <= 32 => {
@@ -205,7 +205,7 @@ pub fn reverse(labels: &[&str]) -> Option<Reverse> {
             }
             match nibbles.len() {
                 32 => Some(Reverse::Address(Ipv6Addr::from_bits(bits).into())),
-                _ => Some(Reverse::Above),
+                _ => Some(Reverse::EmptyNonTerminal),
             }
         }
         _ => None,

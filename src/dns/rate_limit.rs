@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_has_what_it_saved_up_and_then_its_rate() {
+    fn a_source_gets_its_burst_and_then_its_rate() {
         let mut rates = RateLimit::new(100, 7);
         let start = Duration::from_secs(1000);
         assert_eq!(admitted(&mut rates, A, start, 500), 100);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_from_everywhere_does_not_free_who_asks_too_much() {
+    fn a_flood_of_sources_does_not_reset_a_limited_one() {
         let mut rates = RateLimit::new(10, 7);
         assert_eq!(admitted(&mut rates, A, Duration::ZERO, 50), 10);
         for nth in 0..1000 {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_nobody_is_held_up() {
+    fn without_a_limit_every_query_is_admitted() {
         assert_eq!(admitted(&mut RateLimit::new(0, 7), A, Duration::ZERO, 5000), 5000);
     }
 }

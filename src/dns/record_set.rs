@@ -75,11 +75,11 @@ struct Host {
     texts: Span,
     /// Offset of the name in the current message; 0: it isn't there.
     at: usize,
-    wanted: Wanted,
+    wanted: HostRecords,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Wanted {
+enum HostRecords {
     #[default]
     Nothing,
     Texts,
@@ -95,7 +95,7 @@ pub struct Bodies {
 }
 
 /// The numbers of hosts by name, while an answer is built.
-pub type Known = BTreeMap<WireName, u32>;
+pub type HostNumbers = BTreeMap<WireName, u32>;
 
 impl RecordSet {
     pub fn is_empty(&self) -> bool {
@@ -156,7 +156,7 @@ impl RecordSet {
     /// Returns the number of the host for use in records. A new host is added with `bodies`.
     pub fn host(
         &mut self,
-        known: &mut Known,
+        known: &mut HostNumbers,
         name: WireName,
         bodies: impl FnOnce() -> Bodies,
     ) -> u32 {
@@ -169,7 +169,7 @@ impl RecordSet {
             addresses: self.store(&[&addresses]),
             texts: self.store(&[&texts]),
             at: 0,
-            wanted: Wanted::Nothing,
+            wanted: HostRecords::Nothing,
         };
         let number = self.hosts.len() as u32;
         self.hosts.push(host);
@@ -273,14 +273,14 @@ impl RecordSet {
 
     /// Notes the hosts whose records are to follow, and the offset of the host's name.
     fn want(&mut self, record: Record, body_at: usize) {
-        for (number, want) in [(record.host, Wanted::All), (record.node, Wanted::Texts)] {
+        for (number, want) in [(record.host, HostRecords::All), (record.node, HostRecords::Texts)] {
             let Some(number) = number else { continue };
             let Some(host) = self.hosts.get_mut(number as usize) else { continue };
-            if host.wanted == Wanted::Nothing {
+            if host.wanted == HostRecords::Nothing {
                 self.wanted.push(number);
             }
             host.wanted = host.wanted.max(want);
-            if want == Wanted::All && host.at == 0 {
+            if want == HostRecords::All && host.at == 0 {
                 host.at = body_at + usize::from(record.name_at);
             }
         }
@@ -293,12 +293,12 @@ impl RecordSet {
         for number in self.wanted.drain(..) {
             let Some(host) = self.hosts.get_mut(number as usize) else { continue };
             let owner = Owner { at: host.at, name: host.name.of(&self.bytes) };
-            if host.wanted == Wanted::All {
+            if host.wanted == HostRecords::All {
                 whole = whole && push_all(message, section, owner, host.addresses.of(&self.bytes));
             }
             whole = whole && push_all(message, section, owner, host.texts.of(&self.bytes));
             host.at = 0;
-            host.wanted = Wanted::Nothing;
+            host.wanted = HostRecords::Nothing;
         }
         whole
     }

@@ -29,7 +29,7 @@ pub enum Channel {
 impl Channel {
     /// Returns whether the client can get more records over TCP. The TC flag says so, and has no
     /// meaning over TCP itself.
-    pub fn leaves_more(self) -> bool {
+    pub fn can_retry_over_tcp(self) -> bool {
         matches!(self, Channel::Udp { .. })
     }
 }
@@ -262,13 +262,13 @@ impl ActiveQuery<'_> {
         queried: &QueriedName<'_>,
         rng: &mut SmallRng,
     ) -> ResponseKind {
-        if matches!(found, Found::Closed) {
+        if matches!(found, Found::Denied) {
             return self.refuse(out, Rcode::Refused, false);
         }
         let mut message = self.message(out);
         // The result of a prepared query may depend on the client.
         if self.query.edns.is_some_and(|edns| edns.subnet.is_some()) && queried.is_query() {
-            message.tailor();
+            message.set_subnet_scoped();
         }
         let mut flags = self.flags(true);
         let (owner, soa) = (self.apex(queried), (&self.zone.soa, state.index() as u32));
@@ -280,7 +280,7 @@ impl ActiveQuery<'_> {
                 let of = if of_apex { owner } else { Owner::QUESTION };
                 let (section, most) = (Section::Answer, self.records());
                 let whole = answers.write_for(of, section, &mut message, most, rng);
-                flags.truncated = !whole && self.channel.leaves_more();
+                flags.truncated = !whole && self.channel.can_retry_over_tcp();
                 Rcode::NoError
             }
             Found::Zone(servers) => {
@@ -290,10 +290,10 @@ impl ActiveQuery<'_> {
                 Rcode::NoError
             }
             Found::Empty => {
-                message.soa(Section::Authority, self.near(owner), owner, soa);
+                message.soa(Section::Authority, self.nodata_soa_owner(owner), owner, soa);
                 Rcode::NoError
             }
-            Found::Absent | Found::Closed => {
+            Found::Absent | Found::Denied => {
                 message.soa(Section::Authority, owner, owner, soa);
                 Rcode::NxDomain
             }
@@ -319,7 +319,7 @@ impl ActiveQuery<'_> {
     /// Returns the owner of the SOA in a NODATA answer. BIND rejects an SOA whose owner is above
     /// the zone that it forwards to us, which may be a part of ours. BIND sets DO, as resolvers do:
     /// they get an SOA of the queried name itself.
-    fn near<'o>(&self, apex: Owner<'o>) -> Owner<'o> {
+    fn nodata_soa_owner<'o>(&self, apex: Owner<'o>) -> Owner<'o> {
         let resolver = self.query.edns.is_some_and(|edns| edns.dnssec_ok);
         if resolver { Owner::QUESTION } else { apex }
     }
@@ -351,7 +351,7 @@ impl ActiveQuery<'_> {
         let Some(reverse) = name::reverse(&labels) else { return self.foreign(out) };
         let mut names = match reverse {
             Reverse::Address(ip) => lookup.names_of(ip),
-            Reverse::Above => RecordSet::default(),
+            Reverse::EmptyNonTerminal => RecordSet::default(),
         };
         if names.is_empty() && zone.recursion && self.query.head.recursion_desired {
             return self.foreign(out);
@@ -370,9 +370,9 @@ impl ActiveQuery<'_> {
         } else if matches!(self.query.question.qtype, rtype::PTR | rtype::ANY) && !names.is_empty()
         {
             let whole = names.write(&mut message, usize::MAX, rng);
-            flags.truncated = !whole && self.channel.leaves_more();
+            flags.truncated = !whole && self.channel.can_retry_over_tcp();
         } else {
-            message.soa(Section::Authority, self.near(apex), apex, soa);
+            message.soa(Section::Authority, self.nodata_soa_owner(apex), apex, soa);
         }
         message.finish(rcode, flags);
         self.answered(rcode)

@@ -9,7 +9,7 @@ use crate::state::{self, InstanceView, NodeRow};
 use super::cname::{Aliases, Host};
 use super::lookup::{Found, Lookup, texts, wanted};
 use super::name::NameTarget;
-use super::record_set::{Bodies, Known, RecordSet, Weight};
+use super::record_set::{Bodies, HostNumbers, RecordSet, Weight};
 use super::wire::{self, rtype};
 use super::zone::seconds;
 
@@ -17,7 +17,7 @@ use super::zone::seconds;
 struct Srv<'a> {
     lookup: Lookup<'a>,
     answers: RecordSet,
-    known: Known,
+    known: HostNumbers,
     aliases: Aliases<'a>,
     ttl: u32,
 }
@@ -69,7 +69,7 @@ impl<'a> Lookup<'a> {
     /// Returns whether a query exists below the name. Names may contain dots: `b` is a parent of
     /// the query `a.b`.
     fn is_above_a_query(&self, name: &str) -> bool {
-        self.state.queries().any(|query| ends_behind_a_dot(&query.def.name, name))
+        self.state.queries().any(|query| is_subdomain_of(&query.def.name, name))
     }
 
     /// Returns the records of instances, however they were found. The first `first` instances come
@@ -98,7 +98,7 @@ impl<'a> Lookup<'a> {
     fn is_above_a_tag(&self, service: &str, tag: &str) -> bool {
         let views = self.healthy(service, None);
         let mut tags = views.iter().flat_map(|view| view.instance.def.tags.iter());
-        tags.any(|whole| ends_behind_a_dot(whole, tag))
+        tags.any(|whole| is_subdomain_of(whole, tag))
     }
 
     /// Returns the instance's own address, unless that is a name of the service itself.
@@ -161,7 +161,7 @@ impl<'a> Lookup<'a> {
     }
 
     fn srv(&self, views: &[InstanceView<'a>], first: usize, ttl: u32) -> RecordSet {
-        let (answers, known) = (RecordSet::default(), Known::new());
+        let (answers, known) = (RecordSet::default(), HostNumbers::new());
         let mut srv = Srv { lookup: *self, answers, known, aliases: Aliases::new(*self), ttl };
         let mut seen = BTreeSet::new();
         for (nth, view) in views.iter().enumerate() {
@@ -238,7 +238,7 @@ impl Srv<'_> {
 }
 
 /// Returns whether `whole` ends with a dot and `end`, in any case.
-fn ends_behind_a_dot(whole: &str, end: &str) -> bool {
+fn is_subdomain_of(whole: &str, end: &str) -> bool {
     let at = whole.len().checked_sub(end.len());
     at.and_then(|at| whole.split_at_checked(at))
         .is_some_and(|(head, tail)| head.ends_with('.') && tail.eq_ignore_ascii_case(end))

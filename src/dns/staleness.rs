@@ -11,7 +11,7 @@ use crate::model::limits;
 use super::metrics::DnsMetrics;
 
 /// How often the last contact is checked.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SUBJECT: &str = "dns/staleness";
 
 /// The age class of this agent's state.
@@ -87,7 +87,7 @@ pub async fn watch(
     context: TaskContext,
 ) {
     let look = async {
-        let mut ticks = tokio::time::interval(LOOK);
+        let mut ticks = tokio::time::interval(CHECK_INTERVAL);
         loop {
             ticks.tick().await;
             let cluster_status = cluster.cluster_status();
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_grows_stale_and_then_too_stale() {
+    fn the_state_becomes_stale_and_then_expires() {
         let second = Duration::from_secs(1);
         let bounded = Staleness::new(Some(30 * second));
         assert_eq!(bounded.now(|| false), Freshness::Nothing);

@@ -81,7 +81,7 @@ struct ConnectionSlot {
 impl ConnectionSlot {
     /// Returns none if this source has too many connections. Loopback may have them all.
     fn take(shared: &Arc<TcpConnections>, from: SocketAddr) -> Option<ConnectionSlot> {
-        let most = if is_loopback(from) { usize::MAX } else { limits::DNS_CONNECTIONS_OF_ONE };
+        let most = if is_loopback(from) { usize::MAX } else { limits::DNS_CONNECTIONS_PER_SOURCE };
         let permit = shared.sources.acquire(from.ip(), most)?;
         shared.front.counts.connections.inc();
         Some(ConnectionSlot { shared: shared.clone(), _permit: permit })

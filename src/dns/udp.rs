@@ -20,9 +20,9 @@ use super::udp_recv_batch::{ReceivedDatagram, RecvBatch};
 use super::udp_send_batch::{self, Datagram, SendBatch};
 
 /// The largest UDP payload of an answer on loopback, as in Consul.
-const MOST_LOCAL: usize = 65_467;
+const MAX_LOOPBACK_PAYLOAD: usize = 65_467;
 /// Largest UDP payload that passes the internet without fragments (DNS flag day 2020).
-const MOST_REMOTE: usize = 1232;
+const MAX_REMOTE_PAYLOAD: usize = 1232;
 
 /// Batches that a worker answers before it yields: some milliseconds.
 const BATCHES: usize = 16;
@@ -53,8 +53,8 @@ pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
     };
     while let Some(ready) = context.shutdown.or(worker.socket.readable()).await {
         match ready.and_then(|()| worker.answer_batches(&mut batch, &context)) {
-            Ok(Left::Nothing) => {}
-            Ok(Left::Perhaps) => tokio::task::yield_now().await,
+            Ok(Backlog::Nothing) => {}
+            Ok(Backlog::MaybePending) => tokio::task::yield_now().await,
             // Errors of the socket itself are temporary, such as ICMP errors of an unreachable
             // client.
             Err(error) => tracing::debug!(%error, "dns: cannot receive datagrams"),
@@ -64,24 +64,28 @@ pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
 
 /// The state of the socket's receive queue when a worker stops reading.
 #[derive(PartialEq, Eq)]
-enum Left {
+enum Backlog {
     Nothing,
-    Perhaps,
+    MaybePending,
 }
 
 impl Worker {
     /// Answers batches until the socket is empty or other tasks should run.
-    fn answer_batches(&mut self, batch: &mut RecvBatch, context: &TaskContext) -> io::Result<Left> {
+    fn answer_batches(
+        &mut self,
+        batch: &mut RecvBatch,
+        context: &TaskContext,
+    ) -> io::Result<Backlog> {
         for _ in 0..BATCHES {
             match batch.receive(&self.socket) {
                 Ok(count) => self.answer_batch(batch, count, context),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Ok(Left::Nothing);
+                    return Ok(Backlog::Nothing);
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(Left::Perhaps)
+        Ok(Backlog::MaybePending)
     }
 
     /// Answers a batch of queries from one state.
@@ -93,7 +97,7 @@ impl Worker {
         for (datagram, packet) in (0..count).filter_map(|nth| batch.get(nth)) {
             let local = is_loopback(datagram.from);
             if local || self.rate_limit.admit(datagram.from.ip(), now) {
-                let most = if local { MOST_LOCAL } else { MOST_REMOTE };
+                let most = if local { MAX_LOOPBACK_PAYLOAD } else { MAX_REMOTE_PAYLOAD };
                 self.answer(packet, datagram, Channel::Udp { most }, state_age, context);
             } else {
                 self.front.counts.limited.inc();

@@ -14,7 +14,7 @@ use tokio::net::UdpSocket;
 use crate::model::limits;
 
 /// Smallest batch. Its size doubles with the datagrams that arrive.
-const FEW: usize = 4;
+const MIN_BATCH: usize = 4;
 
 /// Reusable buffers for the datagrams of one receive call.
 pub struct RecvBatch {
@@ -46,7 +46,12 @@ impl RecvBatch {
             }
             _ => {}
         }
-        Ok(RecvBatch { packets: Vec::new(), datagrams: Vec::new(), batch_size: FEW, is_wildcard })
+        Ok(RecvBatch {
+            packets: Vec::new(),
+            datagrams: Vec::new(),
+            batch_size: MIN_BATCH,
+            is_wildcard,
+        })
     }
 
     /// Receives the waiting datagrams, up to a limit, and returns their number. Fails with
@@ -57,7 +62,7 @@ impl RecvBatch {
             self.packets.push(vec![0; limits::DNS_QUERY].into());
         }
         let count = socket.try_io(Interest::READABLE, || self.take(socket))?;
-        self.batch_size = (2 * count).clamp(FEW, limits::DNS_BATCH);
+        self.batch_size = (2 * count).clamp(MIN_BATCH, limits::DNS_BATCH);
         Ok(count)
     }
 

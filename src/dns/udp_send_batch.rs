@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_that_leave_together_come_apart() {
+    async fn batched_answers_arrive_as_separate_datagrams() {
         for has_gso in [true, false] {
             delivers("127.0.0.1", None, has_gso).await;
             delivers("[::1]", None, has_gso).await;

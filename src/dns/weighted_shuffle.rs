@@ -5,7 +5,7 @@ use rand::rngs::SmallRng;
 
 /// Bits by which a weight of 1 exceeds a weight of 0. Items of weight 0 come last, unless all have
 /// it.
-const LIGHTEST: u32 = 16;
+const WEIGHT_SHIFT: u32 = 16;
 
 /// A random order by weight. Drawing an item takes time logarithmic in the number of items, and
 /// putting the drawn items back takes as long as drawing them. The cost of an answer depends on its
@@ -23,7 +23,7 @@ pub struct WeightedShuffle {
 impl WeightedShuffle {
     pub fn new(weights: impl Iterator<Item = u16>) -> WeightedShuffle {
         let weights: Box<[u64]> =
-            weights.map(|weight| (u64::from(weight) << LIGHTEST).max(1)).collect();
+            weights.map(|weight| (u64::from(weight) << WEIGHT_SHIFT).max(1)).collect();
         let mut sums = weights.clone();
         for at in 1..=sums.len() {
             let parent = at + lowest_bit(at);

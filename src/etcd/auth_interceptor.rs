@@ -37,14 +37,14 @@ fn token(headers: &HeaderMap, name: &str) -> Option<Credential> {
 /// The URL of the loopback listener that received a request. Requests for the member list carry it
 /// in their extensions.
 #[derive(Clone)]
-pub(super) struct CallTransport(pub Arc<str>);
+pub(super) struct LoopbackUrl(pub Arc<str>);
 
 /// An authenticated call that has passed authorization.
 #[derive(Clone)]
 pub(super) struct CallContext {
     pub front: Arc<EtcdContext>,
     pub requester: AuthenticatedCaller,
-    pub via: Option<CallTransport>,
+    pub via: Option<LoopbackUrl>,
     /// The request's line in the audit log.
     pub entry: Option<AuditEntry>,
 }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn each_protocol_has_its_places_for_who_asks() {
+    fn grpc_and_gateway_have_their_own_credential_sources() {
         let token = |token: &str| Credential::Token(token.into());
         let nobody = Extensions::new();
         let mut known = Extensions::new();

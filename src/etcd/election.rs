@@ -96,11 +96,11 @@ pub(super) fn observe(
 ) -> BoxStream<'static, Result<LeaderResponse, Failure>> {
     let prefix = queue_prefix(&request.name);
     let watch = ctx.front.cluster.watch([Topic::Prefix(prefix.clone())]);
-    let told: Option<(Key, Revision)> = None;
-    let begin = Some((ctx, prefix, watch, told));
+    let last_sent: Option<(Key, Revision)> = None;
+    let begin = Some((ctx, prefix, watch, last_sent));
     let leaders = stream::unfold(begin, |rest| async move {
-        let (ctx, prefix, mut watch, told) = rest?;
-        if told.is_none()
+        let (ctx, prefix, mut watch, last_sent) = rest?;
+        if last_sent.is_none()
             && let Err(error) = ctx.front.cluster.read(Consistency::Linearizable).await
         {
             return Some((Err(error.into()), None));
@@ -114,13 +114,13 @@ pub(super) fn observe(
                 return Some((Err(without_code(denied)), None));
             }
             let leader = queue_holder(&state, &prefix).filter(|(key, row)| {
-                told.as_ref().is_none_or(|(was, at)| was != *key || *at != row.modified)
+                last_sent.as_ref().is_none_or(|(was, at)| was != *key || *at != row.modified)
             });
             if let Some((key, row)) = leader {
                 let header = Some(header(&ctx.front, &state));
                 let kv = Some(key_value(key, row, false));
-                let told = Some((key.clone(), row.modified));
-                let rest = Some((ctx, prefix, watch, told));
+                let last_sent = Some((key.clone(), row.modified));
+                let rest = Some((ctx, prefix, watch, last_sent));
                 return Some((Ok(LeaderResponse { header, kv }), rest));
             }
             tokio::select! {

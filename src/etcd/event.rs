@@ -13,11 +13,11 @@ use super::proto::event::Event;
 /// The newest events that were sent to watches. Bounded: the oldest revisions are evicted first.
 #[derive(Default)]
 pub(super) struct Events {
-    known: Mutex<Known>,
+    known: Mutex<EventCache>,
 }
 
 #[derive(Default)]
-struct Known {
+struct EventCache {
     /// By revision, key, whether it is a put, and whether it has the previous value. One revision
     /// may delete a key and put it.
     events: BTreeMap<(Revision, Key, bool, bool), Event>,
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn every_watch_is_told_the_same_bytes() {
+    fn watches_share_one_encoding_of_an_event() {
         let events = Events::default();
         let (one, other) = (events.of(&past(3, Some("v"))), events.of(&past(3, Some("v"))));
         assert_eq!(one.protobuf().as_ptr(), other.protobuf().as_ptr());
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_deleted_and_put_at_one_revision_is_told_as_both() {
+    fn a_delete_and_a_put_at_one_revision_are_distinct_events() {
         let events = Events::default();
         let is_put = |value| events.of(&past(3, value)).is_put();
         assert_eq!([is_put(None), is_put(Some("v")), is_put(None)], [false, true, false]);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_is_bounded() {
+    fn the_cache_is_bounded() {
         let events = Events::default();
         let value = "x".repeat(limits::EVENT_CACHE / 40);
         for revision in 0..100 {

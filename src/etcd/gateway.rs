@@ -53,7 +53,7 @@ async fn serve(
         GatewayRoute::Below(path) => {
             call_at(&path).inspect(|_| set_route("POST", || format!("/v3/{path}")))
         }
-        GatewayRoute::Elsewhere(path) => return Ok(redirect(&path, &request)),
+        GatewayRoute::Redirect(path) => return Ok(redirect(&path, &request)),
         GatewayRoute::Unknown => None,
     };
     let Some(call) = call else {
@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_place_is_found() {
+    fn every_route_is_found() {
         assert!(ROUTES.is_sorted_by_key(|(route, _)| *route));
         for (route, call) in ROUTES {
             assert_eq!(call_at(route), Some(call));

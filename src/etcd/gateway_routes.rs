@@ -10,14 +10,14 @@ pub(super) enum GatewayRoute<'a> {
     /// The decoded path below `/v3/`.
     Below(Cow<'a, str>),
     /// The canonical form of the path, to which the client is redirected.
-    Elsewhere(String),
+    Redirect(String),
     Unknown,
 }
 
 /// Parses a path. `/v3beta` is the same as `/v3`.
 pub(super) fn route_of(path: &str) -> GatewayRoute<'_> {
     if path == "/v3" || path == "/v3beta" {
-        return GatewayRoute::Elsewhere(format!("{path}/"));
+        return GatewayRoute::Redirect(format!("{path}/"));
     }
     if !path.contains(['%', '.']) && !path.contains("//") {
         let below = below(path);
@@ -26,7 +26,7 @@ pub(super) fn route_of(path: &str) -> GatewayRoute<'_> {
     }
     let Ok(decoded) = url::decode(path, false) else { return GatewayRoute::Unknown };
     if let Some(clean) = url::clean(&decoded) {
-        return GatewayRoute::Elsewhere(url::encode_path(&clean));
+        return GatewayRoute::Redirect(url::encode_path(&clean));
     }
     let text = std::str::from_utf8(&decoded).ok();
     let below = text.and_then(below).map(str::to_owned);
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn a_path_is_read_as_etcd_reads_it() {
         let here = |path| GatewayRoute::Below(Cow::Borrowed(path));
-        let moved = |path: &str| GatewayRoute::Elsewhere(path.to_owned());
+        let moved = |path: &str| GatewayRoute::Redirect(path.to_owned());
         let cases = [
             ("/v3/kv/range", here("kv/range")),
             ("/v3beta/kv/range", here("kv/range")),

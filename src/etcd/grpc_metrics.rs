@@ -31,7 +31,7 @@ impl GrpcMetrics {
     pub(super) fn new(metrics: &Metrics) -> GrpcMetrics {
         let handled = GrpcMetrics::default();
         let help = "Calls that have ended, over gRPC and through the gateway";
-        metrics.register_known("grpc_server_handled", help, handled.ended.clone());
+        metrics.register_unprefixed("grpc_server_handled", help, handled.ended.clone());
         handled
     }
 
@@ -49,24 +49,24 @@ impl GrpcMetrics {
         call: Call,
         answers: BoxStream<'static, Result<A, Failure>>,
     ) -> BoxStream<'static, Result<A, Failure>> {
-        let mut ending = Ending { handled: self.clone(), call, code: None };
+        let mut ending = CallEndGuard { handled: self.clone(), call, code: None };
         answers.inspect(move |answer| ending.note(answer)).boxed()
     }
 }
 
-struct Ending {
+struct CallEndGuard {
     handled: GrpcMetrics,
     call: Call,
     code: Option<Code>,
 }
 
-impl Ending {
+impl CallEndGuard {
     fn note<A>(&mut self, answer: &Result<A, Failure>) {
         self.code = answer.as_ref().err().map(|failure| failure.code);
     }
 }
 
-impl Drop for Ending {
+impl Drop for CallEndGuard {
     fn drop(&mut self) {
         self.handled.ended(self.call, self.code);
     }
@@ -128,16 +128,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_count_by_how_they_end_and_streams_once_they_have() {
+    async fn calls_are_counted_by_code_and_streams_when_they_end() {
         let handled = GrpcMetrics::default();
         for code in [None, None, Some(Code::Unavailable)] {
             handled.ended(Call::Range, code);
         }
         assert_eq!(counted(&handled, Call::Range, None), 2);
         assert_eq!(counted(&handled, Call::Range, Some(Code::Unavailable)), 1);
-        let told = [Ok(1), Err(Failure::no_leader())];
-        let code = told[1].as_ref().unwrap_err().code;
-        let mut answers = handled.count_stream(Call::Watch, stream::iter(told).boxed());
+        let responses = [Ok(1), Err(Failure::no_leader())];
+        let code = responses[1].as_ref().unwrap_err().code;
+        let mut answers = handled.count_stream(Call::Watch, stream::iter(responses).boxed());
         while answers.next().await.is_some() {}
         assert_eq!(counted(&handled, Call::Watch, Some(code)), 0);
         drop(answers);

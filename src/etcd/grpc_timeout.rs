@@ -46,7 +46,7 @@ pub(super) async fn within(
     answer: impl Future<Output = Result<Response<Body>, Failure>>,
 ) -> Result<Response<Body>, Failure> {
     let Some(at) = deadline else { return answer.await };
-    let response = timeout_at(at, answer).await.unwrap_or_else(|_| Err(overdue()))?;
+    let response = timeout_at(at, answer).await.unwrap_or_else(|_| Err(deadline_exceeded()))?;
     Ok(response.map(|body| until(body, at)))
 }
 
@@ -58,13 +58,13 @@ fn until(body: Body, at: Instant) -> Body {
         let mut rest = rest?;
         match timeout_at(at, rest.next()).await {
             Ok(line) => Some((line?, Some(rest))),
-            Err(_) => Some((Ok(overdue().line()), None)),
+            Err(_) => Some((Ok(deadline_exceeded().line()), None)),
         }
     });
     Body::from_stream(lines)
 }
 
-pub(super) fn overdue() -> Failure {
+pub(super) fn deadline_exceeded() -> Failure {
     Failure::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
@@ -90,6 +90,6 @@ mod tests {
         let at = Instant::now() + Duration::from_secs(1);
         let response = within(Some(at), async { Ok(response) }).await.unwrap();
         let body = axum::body::to_bytes(response.into_body(), 1000).await.unwrap();
-        assert_eq!(body, [b"one\n", &*overdue().line()].concat());
+        assert_eq!(body, [b"one\n", &*deadline_exceeded().line()].concat());
     }
 }

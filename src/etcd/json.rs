@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_unknown_choices_count_as_not_given() {
+    fn a_few_unknown_enum_names_count_as_unset() {
         let txn = |names: usize| {
             let compare: Vec<String> =
                 (0..names).map(|n| format!(r#"{{"key":"YQ==","result":"X{n}"}}"#)).collect();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named_with_its_place() {
+    fn parse_errors_name_the_field_and_position() {
         assert_eq!(
             refused::<RangeRequest>(r#"{"key":"YQ==","limit":"abc"}"#),
             "proto: (line 1:28): invalid value for field limit: invalid digit found in string"

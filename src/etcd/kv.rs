@@ -21,7 +21,7 @@ use super::proto::{
 use super::{EtcdContext, history, members, txn};
 
 /// Bytes that etcd's log adds to a request.
-const ENVELOPE: usize = 18;
+const LOG_OVERHEAD: usize = 18;
 
 /// Returns the header of a response: cluster, member, term, and the store's revision.
 pub(super) fn header(front: &EtcdContext, state: &State) -> ResponseHeader {
@@ -127,7 +127,7 @@ fn fits(front: &EtcdContext, len: usize) -> Result<(), Failure> {
         len if len > front.config.message_limit() => {
             Err(too_long(len as u64, front.config.message_limit()))
         }
-        len if len + ENVELOPE > front.config.request_limit => Err(Failure::too_large()),
+        len if len + LOG_OVERHEAD > front.config.request_limit => Err(Failure::too_large()),
         _ => Ok(()),
     }
 }

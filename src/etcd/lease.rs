@@ -22,7 +22,7 @@ use super::proto::{
 };
 
 /// Attempts to draw an unused lease id.
-const DRAWS: usize = 8;
+const ID_ATTEMPTS: usize = 8;
 
 /// Returns the TTL to grant, which is at least `limits::LEASE_TTL_MIN`.
 fn granted(seconds: i64) -> Result<Duration, Failure> {
@@ -45,7 +45,7 @@ pub(super) async fn grant(
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Failure> {
     let ttl = granted(request.ttl)?;
-    let mut draws = if request.id == 0 { DRAWS } else { 1 };
+    let mut draws = if request.id == 0 { ID_ATTEMPTS } else { 1 };
     loop {
         draws -= 1;
         let id = match request.id {
@@ -109,9 +109,9 @@ pub(super) fn answers(
         async move { keep_alive(&ctx, asked?).await }
     });
     let answers = answers.buffered(limits::KEEP_ALIVES).scan(true, |goes_on, answer| {
-        let told = goes_on.then_some(answer);
-        *goes_on = matches!(told, Some(Ok(_)));
-        ready(told)
+        let to_send = goes_on.then_some(answer);
+        *goes_on = matches!(to_send, Some(Ok(_)));
+        ready(to_send)
     });
     answers.boxed()
 }

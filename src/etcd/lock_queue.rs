@@ -30,7 +30,7 @@ const LEASE: Duration = Duration::from_secs(60);
 
 /// A waiter's entry that has reached the front of the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct QueueTurn {
+pub(super) struct QueueEntry {
     pub key: Key,
     /// The key's create revision: it increases with every new holder.
     pub created: Revision,
@@ -114,7 +114,7 @@ pub(super) async fn queue(
     name: &Bytes,
     lease: i64,
     value: &Bytes,
-) -> Result<QueueTurn, Failure> {
+) -> Result<QueueEntry, Failure> {
     let (lease, owns_lease) = match lease {
         0 => (grant_lease(ctx).await?, true),
         lease => (LeaseId(lease), false),
@@ -137,7 +137,7 @@ pub(super) async fn queue(
     }
     let known = state.key(&key).filter(|row| row.value == *value && row.lease == lease);
     if let Some(created) = known.map(|row| row.create) {
-        let turn = QueueTurn { key: key.clone(), created, lease, entered: state.revision() };
+        let turn = QueueEntry { key: key.clone(), created, lease, entered: state.revision() };
         // The entry reached the front in an earlier call, so a failure of this call must not remove
         // it.
         if predecessor(&state, &queue_prefix(name), &turn)?.is_none() {
@@ -145,7 +145,7 @@ pub(super) async fn queue(
         }
     }
     // A client that disconnects while its entry is being created leaves the queue, too.
-    let mut waiting = Waiting { ctx: ctx.clone(), leave: None };
+    let mut waiting = WaiterGuard { ctx: ctx.clone(), leave: None };
     if known.is_none() {
         waiting.leave = Some(leave_taken_after(&key, state.revision()));
     }
@@ -160,7 +160,7 @@ pub(super) async fn queue(
             other => return Err(unexpected(&other)),
         },
     };
-    let turn = QueueTurn { key, created, lease, entered };
+    let turn = QueueEntry { key, created, lease, entered };
     waiting.leave = Some(leave(&turn.key, created));
     tokio::select! {
         reached = wait_for_turn(ctx, name, &turn, owns_lease) => reached?,
@@ -176,7 +176,7 @@ pub(super) async fn queue(
 async fn wait_for_turn(
     ctx: &CallContext,
     name: &Bytes,
-    turn: &QueueTurn,
+    turn: &QueueEntry,
     owns_lease: bool,
 ) -> Result<(), Failure> {
     let (front, prefix) = (&ctx.front, queue_prefix(name));
@@ -207,7 +207,7 @@ async fn wait_for_turn(
 }
 
 /// Returns the key right before this one in the queue.
-fn predecessor(state: &State, prefix: &Key, turn: &QueueTurn) -> Result<Option<Key>, Failure> {
+fn predecessor(state: &State, prefix: &Key, turn: &QueueEntry) -> Result<Option<Key>, Failure> {
     if state.key(&turn.key).is_none_or(|row| row.create != turn.created) {
         return Err(expired());
     }
@@ -220,13 +220,13 @@ fn expired() -> Failure {
 }
 
 /// A waiter in the queue. It leaves the queue if it is dropped before it reaches the front.
-struct Waiting {
+struct WaiterGuard {
     ctx: CallContext,
     /// The command that leaves the queue; none if the entry is kept.
     leave: Option<Command>,
 }
 
-impl Drop for Waiting {
+impl Drop for WaiterGuard {
     fn drop(&mut self) {
         let Some(leave) = self.leave.take() else { return };
         let ctx = self.ctx.clone();

@@ -8,7 +8,7 @@ use crate::model::{NodeId, Role};
 use crate::state::State;
 
 use super::EtcdContext;
-use super::auth_interceptor::{CallContext, CallTransport};
+use super::auth_interceptor::{CallContext, LoopbackUrl};
 use super::error::{Code, Failure};
 use super::kv::header_at;
 use super::maintenance::needs_server;
@@ -56,7 +56,7 @@ fn edge_urls(ctx: &CallContext, state: &State) -> Option<Vec<String>> {
     let own = state.member(ctx.front.cluster.header_info().id);
     let own = own.filter(|member| member.role.follows())?;
     let urls = match &ctx.via {
-        Some(CallTransport(url)) => vec![url.to_string()],
+        Some(LoopbackUrl(url)) => vec![url.to_string()],
         None => own.client_urls.clone(),
     };
     (!urls.is_empty()).then_some(urls)
@@ -124,7 +124,7 @@ pub(super) async fn remove(
 ) -> Result<MemberRemoveResponse, Failure> {
     let front = &ctx.front;
     let id = server(front, request.id).await?;
-    operate(front, AdminRequest::RemoveServer(id), || {
+    admin_request(front, AdminRequest::RemoveServer(id), || {
         // etcd returns this error without a code.
         let text = "etcdserver: re-configuration failed due to not enough started members";
         Failure::new(Code::Unknown, text)
@@ -134,12 +134,12 @@ pub(super) async fn remove(
     Ok(MemberRemoveResponse { header, members })
 }
 
-async fn operate(
+async fn admin_request(
     front: &EtcdContext,
     operation: AdminRequest,
     refusal: impl FnOnce() -> Failure,
 ) -> Result<(), Failure> {
-    let done = front.cluster.operate(operation).await;
+    let done = front.cluster.admin_request(operation).await;
     done.map_err(|error| match error {
         AdminError::NotServer(_) => needs_server(error),
         AdminError::NoAgent(_) => not_found(),
@@ -187,7 +187,7 @@ pub(super) async fn promote(
     if front.cluster.cluster_status().voters.contains(&id) {
         return Err(failed_precondition("etcdserver: can only promote a learner member"));
     }
-    operate(front, AdminRequest::Promote(id), || {
+    admin_request(front, AdminRequest::Promote(id), || {
         let text = "etcdserver: can only promote a learner member which is in sync with leader";
         failed_precondition(text)
     })

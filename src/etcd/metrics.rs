@@ -26,19 +26,23 @@ pub struct EtcdMetrics {
 
 impl EtcdMetrics {
     pub(super) fn new(metrics: &Metrics) -> EtcdMetrics {
-        let count = |name, help| metrics.register_known(name, help, Counter::default());
-        let gauge =
-            |name, help| metrics.register_known(name, help, Gauge::<i64, AtomicI64>::default());
+        let count = |name, help| metrics.register_unprefixed(name, help, Counter::default());
+        let gauge = |name, help| {
+            metrics.register_unprefixed(name, help, Gauge::<i64, AtomicI64>::default())
+        };
         EtcdMetrics {
             ranges: count("etcd_mvcc_range", "Ranges that this agent has read for clients"),
             puts: count("etcd_mvcc_put", "Puts that this agent's clients have asked for"),
             deletes: count("etcd_mvcc_delete", "Deletions that this agent's clients asked for"),
-            txns: count("etcd_mvcc_txn", "Transactions of several operations, likewise"),
+            txns: count("etcd_mvcc_txn", "Client transactions with several operations"),
             granted: count("etcd_debugging_lease_granted", "Leases granted through this agent"),
             revoked: count("etcd_debugging_lease_revoked", "Leases revoked through this agent"),
             renewed: count("etcd_debugging_lease_renewed", "Leases renewed through this agent"),
-            streams: gauge("etcd_debugging_mvcc_watch_stream_total", "Open streams of watches"),
-            watchers: gauge("etcd_debugging_mvcc_watcher_total", "Watches on these streams"),
+            streams: gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams"),
+            watchers: gauge(
+                "etcd_debugging_mvcc_watcher_total",
+                "Open watches on all watch streams",
+            ),
             slow: gauge(
                 "etcd_debugging_mvcc_slow_watcher_total",
                 "Watchers whose client reads slower than events arrive",
@@ -67,14 +71,14 @@ impl EtcdMetrics {
 }
 
 /// A part of a gauge's value, which is subtracted on drop.
-pub(super) struct HeldCount {
+pub(super) struct GaugeGuard {
     gauge: Gauge,
     count: i64,
 }
 
-impl HeldCount {
-    pub(super) fn new(gauge: &Gauge, count: usize) -> HeldCount {
-        let mut held = HeldCount { gauge: gauge.clone(), count: 0 };
+impl GaugeGuard {
+    pub(super) fn new(gauge: &Gauge, count: usize) -> GaugeGuard {
+        let mut held = GaugeGuard { gauge: gauge.clone(), count: 0 };
         held.set(count);
         held
     }
@@ -86,7 +90,7 @@ impl HeldCount {
     }
 }
 
-impl Drop for HeldCount {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -97,10 +101,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_held_counts_until_it_is_let_go() {
+    fn a_guard_counts_until_it_is_dropped() {
         let gauge = Gauge::default();
-        let mut one = HeldCount::new(&gauge, 2);
-        let other = HeldCount::new(&gauge, 3);
+        let mut one = GaugeGuard::new(&gauge, 2);
+        let other = GaugeGuard::new(&gauge, 3);
         one.set(4);
         assert_eq!(gauge.get(), 7);
         drop(one);

@@ -60,10 +60,10 @@ fn pieces(
     stream::unfold(begun, move |rest| async move {
         let (mut rows, last) = rest?;
         let kvs = piece(&mut rows, keys_only);
-        let told = |answer| RangeStreamResponse { range_response: Some(answer) };
+        let streamed = |answer| RangeStreamResponse { range_response: Some(answer) };
         Some(match rows.peek() {
-            Some(_) => (told(RangeResponse { kvs, ..Default::default() }), Some((rows, last))),
-            None => (told(RangeResponse { kvs, ..last }), None),
+            Some(_) => (streamed(RangeResponse { kvs, ..Default::default() }), Some((rows, last))),
+            None => (streamed(RangeResponse { kvs, ..last }), None),
         })
     })
 }
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_pieces_are_together_what_a_range_answers() {
+    async fn the_pieces_add_up_to_the_range_response() {
         let ctx = ctx();
         for n in 0..60 {
             let (key, value) = (format!("k{n:02}").into(), vec![b'x'; 20_000].into());
@@ -118,22 +118,22 @@ mod tests {
         let empty = RangeRequest { key: "none".into(), ..Default::default() };
         let limited = RangeRequest { limit: 30, revision: 50, ..all() };
         for (request, least) in [(all(), 4), (limited, 2), (keys_only, 1), (empty, 1)] {
-            let told = range_stream(ctx.clone(), request.clone());
-            let told: Vec<_> = told.map(|piece| piece.unwrap()).collect().await;
-            assert!(told.len() >= least, "{} pieces of {request:?}", told.len());
+            let streamed = range_stream(ctx.clone(), request.clone());
+            let streamed: Vec<_> = streamed.map(|piece| piece.unwrap()).collect().await;
+            assert!(streamed.len() >= least, "{} pieces of {request:?}", streamed.len());
             let mut together = RangeStreamResponse::default();
-            for piece in &told {
+            for piece in &streamed {
                 together.merge(&*piece.encode_to_vec()).unwrap();
             }
             let whole = kv::range(ctx.clone(), request).await.unwrap();
             assert_eq!(together.range_response, Some(whole));
-            let headers = told.iter().filter_map(|piece| piece.range_response.as_ref()?.header);
+            let headers = streamed.iter().filter_map(|piece| piece.range_response.as_ref()?.header);
             assert_eq!(headers.count(), 1);
         }
     }
 
     #[tokio::test]
-    async fn what_is_not_streamed_is_said_to_be_unimplemented() {
+    async fn sorted_or_filtered_ranges_are_unimplemented() {
         let sorted = RangeRequest { sort_order: 2, ..all() };
         let filtered = RangeRequest { min_mod_revision: 2, ..all() };
         let nothing = RangeRequest::default();
@@ -142,9 +142,9 @@ mod tests {
             (filtered, Code::Unimplemented),
             (nothing, Code::InvalidArgument),
         ] {
-            let told: Vec<_> = range_stream(ctx(), request).collect().await;
-            assert_eq!(told.len(), 1);
-            assert_eq!(told[0].as_ref().unwrap_err().code, code);
+            let streamed: Vec<_> = range_stream(ctx(), request).collect().await;
+            assert_eq!(streamed.len(), 1);
+            assert_eq!(streamed[0].as_ref().unwrap_err().code, code);
         }
     }
 }

@@ -8,13 +8,13 @@ use super::{ETCD_VERSION, EtcdMetrics};
 /// Registers the metrics. Most of them are read when they are scraped; the returned ones are
 /// counted as calls happen.
 pub(super) fn register(metrics: &Metrics, cluster: Cluster) -> EtcdMetrics {
-    let version = metrics.register_known(
+    let version = metrics.register_unprefixed(
         "etcd_server_version",
         "The version of etcd whose interface is served",
         Family::<Labels, Gauge>::default(),
     );
     version.get_or_create(&vec![("server_version", ETCD_VERSION.to_owned())]).set(1);
-    metrics.read_known(move || readings(&cluster));
+    metrics.read_unprefixed(move || readings(&cluster));
     EtcdMetrics::new(metrics)
 }
 

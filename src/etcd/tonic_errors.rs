@@ -47,7 +47,7 @@ mod tests {
         status.into_http()
     }
 
-    fn said(response: &Response<Body>) -> (Option<Code>, Option<&[u8]>) {
+    fn status_of(response: &Response<Body>) -> (Option<Code>, Option<&[u8]>) {
         let message = response.headers().get(Status::GRPC_MESSAGE).map(HeaderValue::as_bytes);
         (code(response.headers()), message)
     }
@@ -56,19 +56,19 @@ mod tests {
     fn a_message_that_is_too_long_is_refused_as_etcd_refuses_it() {
         let text = "Error, decoded message length too large: found 3000008 bytes, \
                     the limit is: 2097152 bytes";
-        let told = reworded(answer(Status::out_of_range(text)), 2 << 20);
+        let rewritten = reworded(answer(Status::out_of_range(text)), 2 << 20);
         let expected = &b"grpc: received message larger than max (3000008 vs. 2097152)"[..];
-        assert_eq!(said(&told), (Some(Code::ResourceExhausted), Some(expected)));
+        assert_eq!(status_of(&rewritten), (Some(Code::ResourceExhausted), Some(expected)));
     }
 
     #[test]
-    fn what_a_call_refuses_itself_is_left_alone() {
+    fn errors_of_handlers_are_left_unchanged() {
         let future =
             Status::out_of_range("etcdserver: mvcc: required revision is a future revision");
         for status in [future, Status::unimplemented("by joining"), Status::not_found("no")] {
             let before = answer(status.clone());
             let after = reworded(answer(status), 2 << 20);
-            assert_eq!(said(&after), said(&before));
+            assert_eq!(status_of(&after), status_of(&before));
         }
     }
 }

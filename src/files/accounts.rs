@@ -51,7 +51,7 @@ mod tests {
     use crate::files::accounts::*;
 
     #[test]
-    fn a_name_is_that_of_a_whole_line() {
+    fn an_account_name_must_match_exactly() {
         let accounts = "root:x:0:0:root:/root:/bin/sh\n# www:x:1:\nwww-data:x:33:33::/:\nbad:x\n";
         assert_eq!(find("root", accounts), Some(0));
         assert_eq!(find("www-data", accounts), Some(33));

@@ -21,7 +21,7 @@ use super::accounts::Owner;
 const XATTR_MAX: usize = 64 * 1024;
 const ACL: &str = "system.posix_acl_access";
 /// These depend on the file's content, and are not copied.
-const OF_THE_CONTENTS: [&str; 3] = ["security.capability", "security.evm", "security.ima"];
+const CONTENT_XATTRS: [&str; 3] = ["security.capability", "security.evm", "security.ima"];
 /// Flags of `chattr` that do not prevent a rename.
 const FLAGS: IFlags = IFlags::NODUMP
     .union(IFlags::NOATIME)
@@ -128,7 +128,7 @@ fn copy_extended(old: &Path, new: &File) -> bool {
         let _ = fremovexattr(new, ACL);
     }
     let copied = |name: &&str| copy_value(old, new, name).is_ok();
-    names.iter().filter(|name| !OF_THE_CONTENTS.contains(name)).all(copied)
+    names.iter().filter(|name| !CONTENT_XATTRS.contains(name)).all(copied)
 }
 
 fn copy_value(old: &Path, new: &File, name: &str) -> rustix::io::Result<()> {

@@ -21,7 +21,7 @@ pub(super) struct Directory {
 
 /// All new files, staged beside their destinations. No file has changed yet.
 #[derive(Default)]
-pub(super) struct Prepared {
+pub(super) struct StagedUpdate {
     pub(super) staged: Vec<(String, StagedFile)>,
     pub(super) refused: BTreeMap<String, LayoutError>,
     /// Errors that a retry may resolve.
@@ -32,7 +32,7 @@ pub(super) struct Prepared {
 
 /// The result of updating a directory.
 #[derive(Default)]
-pub(super) struct Finished {
+pub(super) struct UpdateResult {
     pub(super) written: u64,
     pub(super) removed: u64,
     /// Why a file was overwritten in place and not replaced.
@@ -64,8 +64,8 @@ impl Directory {
         cluster: String,
         layout: Layout,
         required: RequiredAttributes,
-    ) -> Prepared {
-        let mut prepared = Prepared { refused: layout.refused, ..Prepared::default() };
+    ) -> StagedUpdate {
+        let mut prepared = StagedUpdate { refused: layout.refused, ..StagedUpdate::default() };
         let moved = self.owned.cluster.as_ref().is_some_and(|before| *before != cluster);
         if moved && layout.files.is_empty() && !self.owned.files.is_empty() {
             prepared.wanted = self.owned.clone();
@@ -133,11 +133,11 @@ impl Directory {
     /// Replaces files, and then removes old ones. Marks `pending_reload` before the first change.
     pub(super) fn finish(
         &mut self,
-        prepared: Prepared,
+        prepared: StagedUpdate,
         pending_reload: Option<&PendingReload>,
-    ) -> Finished {
-        let Prepared { staged, wanted, kept, problems, refused: _ } = prepared;
-        let mut finished = Finished { kept, problems, ..Finished::default() };
+    ) -> UpdateResult {
+        let StagedUpdate { staged, wanted, kept, problems, refused: _ } = prepared;
+        let mut finished = UpdateResult { kept, problems, ..UpdateResult::default() };
         let gone: Vec<String> = self.owned.files.difference(&wanted.files).cloned().collect();
         if let Some(pending_reload) = pending_reload
             && !(staged.is_empty() && gone.is_empty())
@@ -174,7 +174,7 @@ impl Directory {
         finished
     }
 
-    fn remove(&mut self, gone: Vec<String>, finished: &mut Finished) {
+    fn remove(&mut self, gone: Vec<String>, finished: &mut UpdateResult) {
         for file in gone {
             match self.remove_one(&file) {
                 Ok(removed) => {

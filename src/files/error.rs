@@ -4,13 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::lifecycle::Signal;
-use crate::net::words;
+use crate::net::os_error_text;
 use crate::render;
 
 /// An invalid configuration of templates or files.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("templates: cannot read the source {}: {}", path.display(), words(error))]
+    #[error("templates: cannot read the source {}: {}", path.display(), os_error_text(error))]
     Source { path: PathBuf, error: io::Error },
     #[error("templates: {0}")]
     Template(#[from] render::Error),
@@ -23,9 +23,9 @@ pub enum Error {
 /// A file could not be written. It still has its old content, unless the error says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
-    #[error("cannot {action} {}: {}", path.display(), words(error))]
+    #[error("cannot {action} {}: {}", path.display(), os_error_text(error))]
     Io { action: &'static str, path: PathBuf, error: io::Error },
-    #[error("{} is no regular file", path.display())]
+    #[error("{} is not a regular file", path.display())]
     NotRegular { path: PathBuf },
     #[error(
         "{}: cannot replace this file, as some of its readers could not read a new one, and the \
@@ -52,13 +52,13 @@ impl WriteError {
 /// A check or reload command failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommandError {
-    #[error("{program} cannot be started: {}", words(error))]
+    #[error("{program} cannot be started: {}", os_error_text(error))]
     Start { program: String, error: io::Error },
     #[error("{command} ended with {status}{}", after(output))]
     Status { command: String, status: String, output: String },
     #[error("{command} was stopped after {seconds} s{}", after(output))]
     TimedOut { command: String, seconds: u64, output: String },
-    #[error("cannot send {signal} to the process of {}: {}", path.display(), words(error))]
+    #[error("cannot send {signal} to the process of {}: {}", path.display(), os_error_text(error))]
     Signal { signal: Signal, path: PathBuf, error: io::Error },
 }
 

@@ -44,11 +44,11 @@ impl ShrinkGuard {
     }
 
     /// Records that the new text is too small. Returns when it will be written anyway.
-    pub(super) fn is_too_small(&mut self, limit: ShrinkLimit, now: Instant) -> Instant {
+    pub(super) fn record_too_small(&mut self, limit: ShrinkLimit, now: Instant) -> Instant {
         *self.since.get_or_insert(now) + limit.wait
     }
 
-    pub(super) fn is_large_enough(&mut self) {
+    pub(super) fn record_large_enough(&mut self) {
         self.since = None;
     }
 }
@@ -92,12 +92,12 @@ mod tests {
         let (limit, start) = (ShrinkLimit { percent: 50, wait: MINUTE }, Instant::now());
         let mut guard = ShrinkGuard::default();
         assert!(!guard.accepts(limit, start));
-        assert_eq!(guard.is_too_small(limit, start), start + MINUTE);
-        assert_eq!(guard.is_too_small(limit, start + MINUTE / 2), start + MINUTE);
+        assert_eq!(guard.record_too_small(limit, start), start + MINUTE);
+        assert_eq!(guard.record_too_small(limit, start + MINUTE / 2), start + MINUTE);
         assert!(!guard.accepts(limit, start + MINUTE / 2));
         assert!(guard.accepts(limit, start + MINUTE));
-        guard.is_large_enough();
+        guard.record_large_enough();
         assert!(!guard.accepts(limit, start + MINUTE));
-        assert_eq!(guard.is_too_small(limit, start + MINUTE), start + MINUTE * 2);
+        assert_eq!(guard.record_too_small(limit, start + MINUTE), start + MINUTE * 2);
     }
 }

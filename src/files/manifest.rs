@@ -45,7 +45,7 @@ pub(super) fn load(directory: &Path) -> Result<Manifest, WriteError> {
     let content: ManifestFile = serde_json::from_slice(&text)
         .map_err(|error| WriteError::io("understand", &path)(error.into()))?;
     if content.version != VERSION {
-        let what = format!("version {} is not known here", content.version);
+        let what = format!("version {} is not supported", content.version);
         return Err(WriteError::io("understand", &path)(io::Error::other(what)));
     }
     // A manipulated manifest must not make the agent remove files outside of the directory.

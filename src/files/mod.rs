@@ -153,7 +153,7 @@ impl Files {
     /// Starts the entries that are not running yet.
     fn run_all(&mut self, wanted: BTreeMap<PathBuf, Definition>) {
         // Held so that the gate stays closed until all entries are counted.
-        let _counting = self.readiness.one_more();
+        let _counting = self.readiness.guard_entry();
         for (path, definition) in wanted {
             if !self.running.contains_key(&path) {
                 let running = self.run(definition);
@@ -212,7 +212,7 @@ impl Files {
             status_board: self.context.status_board.clone(),
             readiness_gates: self.context.readiness_gates.clone(),
             metrics: self.file_metrics.of(&file),
-            unwritten: Some(self.readiness.one_more()),
+            unwritten: Some(self.readiness.guard_entry()),
             writes: self.writes.clone(),
             render: self.renders.add(&file),
             reload_handle,

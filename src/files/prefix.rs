@@ -14,7 +14,7 @@ use crate::state::{NotHeld, State};
 use super::atomic_write::RequiredAttributes;
 use super::command;
 use super::config::PrefixSpec;
-use super::directory::{Directory, Finished, Prepared};
+use super::directory::{Directory, StagedUpdate, UpdateResult};
 use super::error::WriteError;
 use super::host::ReadFiles;
 use super::layout::{LayoutError, lay_out};
@@ -64,13 +64,16 @@ impl PrefixJob {
         let changed = finished.written + finished.removed;
         if changed > 0 {
             let directory = self.spec.directory.display();
-            let Finished { written, removed, .. } = finished;
+            let UpdateResult { written, removed, .. } = finished;
             tracing::info!(%directory, written, removed, "files updated");
         }
         Ok(Some((changed, run_result(&finished, &refused))))
     }
 
-    async fn prepare(&mut self, state: &Arc<State>) -> Result<(Directory, Prepared), WriteError> {
+    async fn prepare(
+        &mut self,
+        state: &Arc<State>,
+    ) -> Result<(Directory, StagedUpdate), WriteError> {
         let (state, prefix) = (state.clone(), self.prefix.clone());
         let (root, attributes): (PathBuf, _) =
             (self.spec.directory.clone(), self.spec.attributes.clone());
@@ -92,7 +95,7 @@ impl PrefixJob {
     }
 
     /// Runs the check command, and drops the files that it rejects.
-    async fn check(&self, prepared: &mut Prepared) {
+    async fn check(&self, prepared: &mut StagedUpdate) {
         let Some(check) = &self.spec.check else { return };
         for (file, staged) in std::mem::take(&mut prepared.staged) {
             match command::run(check, Some(staged.path()), limits::CHECK_TIMEOUT).await {
@@ -107,8 +110,8 @@ impl PrefixJob {
     async fn finish(
         &mut self,
         mut directory: Directory,
-        prepared: Prepared,
-    ) -> Result<Finished, WriteError> {
+        prepared: StagedUpdate,
+    ) -> Result<UpdateResult, WriteError> {
         let pending_reload = self.pending_reload.clone();
         let (directory, finished) = writers::run(move || {
             let finished = directory.finish(prepared, pending_reload.as_ref());
@@ -145,7 +148,7 @@ impl FileJob for PrefixJob {
     }
 }
 
-fn run_result(finished: &Finished, refused: &BTreeMap<String, LayoutError>) -> RunResult {
+fn run_result(finished: &UpdateResult, refused: &BTreeMap<String, LayoutError>) -> RunResult {
     if let Some(first) = finished.problems.first() {
         return RunResult::Failed(and_more(first, finished.problems.len()));
     }

@@ -16,7 +16,7 @@ pub(super) struct Readiness {
 
 /// A template or prefix that has not succeeded yet. Dropped once its job succeeds, or is removed
 /// from the configuration. Dropping the last one opens the gate.
-pub(super) struct Unwritten(Readiness);
+pub(super) struct ReadinessGuard(Readiness);
 
 impl Readiness {
     pub(super) fn new(readiness_gates: &ReadinessGates, shutdown: &Shutdown) -> Readiness {
@@ -24,15 +24,15 @@ impl Readiness {
         Readiness { unwritten: Arc::default(), readiness_gates, shutdown }
     }
 
-    pub(super) fn one_more(&self) -> Unwritten {
+    pub(super) fn guard_entry(&self) -> ReadinessGuard {
         self.unwritten.fetch_add(1, Ordering::Relaxed);
-        Unwritten(self.clone())
+        ReadinessGuard(self.clone())
     }
 }
 
-impl Drop for Unwritten {
+impl Drop for ReadinessGuard {
     fn drop(&mut self) {
-        let Unwritten(readiness) = self;
+        let ReadinessGuard(readiness) = self;
         let last = readiness.unwritten.fetch_sub(1, Ordering::Relaxed) == 1;
         if last && !readiness.shutdown.has_begun() {
             readiness.readiness_gates.open(Gate::Rendered);

@@ -22,9 +22,9 @@ use super::reload_slots::{self, Slot};
 /// Delay of a reload that several files share, so that files which change together need one run.
 /// The delay repeats while any of these files is about to be written.
 const SETTLE: Duration = Duration::from_millis(100);
-const SETTLE_MOST: Duration = Duration::from_secs(5);
-const RETRY_LEAST: Duration = Duration::from_secs(1);
-const RETRY_MOST: Duration = Duration::from_secs(30);
+const SETTLE_MAX: Duration = Duration::from_secs(5);
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// The reloads in use. Files with equal settings share one entry.
 pub(super) struct Reloads {
@@ -169,7 +169,7 @@ impl Reload {
         if !shared() {
             return;
         }
-        let latest = Instant::now() + SETTLE_MOST;
+        let latest = Instant::now() + SETTLE_MAX;
         tokio::time::sleep(SETTLE).await;
         while self.unwritten.load(Ordering::Relaxed) > 0 && shared() && Instant::now() < latest {
             tokio::time::sleep(SETTLE).await;
@@ -198,7 +198,7 @@ impl ReloadTask {
     /// as no other task would do so before the next start.
     async fn run_on_request(&mut self) {
         let mut demand = self.reload.demand.subscribe();
-        let mut backoff = Backoff::new(RETRY_LEAST, RETRY_MOST);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut handled = 0;
         loop {
             let is_due = |demand: &Demand| demand.requests > handled || demand.files == 0;

@@ -42,7 +42,7 @@ fn send(signal: Signal, pid_file: &Path) -> Result<String, CommandError> {
     };
     match kill_process(pid, signal.raw()) {
         Ok(()) => Ok(format!("{signal} sent to process {pid}")),
-        Err(Errno::SRCH) => not_running("names one that has ended"),
+        Err(Errno::SRCH) => not_running("names a process that has ended"),
         Err(error) => Err(failed(error.into())),
     }
 }

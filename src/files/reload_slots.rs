@@ -23,9 +23,9 @@ const RENEWAL: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
 /// After this time without an answer of the cluster, the reload runs without a slot: a program must
 /// not keep an old configuration because the cluster is lost.
-const LOST: Duration = Duration::from_secs(30);
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to try to give a slot back. It ends with its lease anyway.
-const RELEASE: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A place in the queue, or a slot.
 pub(super) struct Slot {
@@ -56,7 +56,7 @@ pub(super) async fn acquire(
             }
             Err(error) => error,
         };
-        if lost_since.get_or_insert_with(Instant::now).elapsed() >= LOST {
+        if lost_since.get_or_insert_with(Instant::now).elapsed() >= CLUSTER_TIMEOUT {
             tracing::warn!(lock = slots.lock, error, "reloading without waiting for a slot");
             return None;
         }
@@ -171,6 +171,6 @@ impl Slot {
     }
 
     async fn release(&self) {
-        let _ = timeout(RELEASE, self.propose(Command::LeaseRevoke(self.lease))).await;
+        let _ = timeout(RELEASE_TIMEOUT, self.propose(Command::LeaseRevoke(self.lease))).await;
     }
 }

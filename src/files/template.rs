@@ -156,16 +156,16 @@ impl FileJob for TemplateJob {
         let (result, written) = match outcome {
             WriteOutcome::Committed(method) => {
                 tracing::info!(file = %self.spec.destination.display(), "written");
-                self.shrink_guard.is_large_enough();
+                self.shrink_guard.record_large_enough();
                 (write_result(method), 1)
             }
             WriteOutcome::Unchanged => {
-                self.shrink_guard.is_large_enough();
+                self.shrink_guard.record_large_enough();
                 (RunResult::Done, 0)
             }
             WriteOutcome::TooFewInstances(missing) => (RunResult::Waiting(missing), 0),
             WriteOutcome::TooSmall { old, new, limit } => {
-                let until = self.shrink_guard.is_too_small(limit, Instant::now());
+                let until = self.shrink_guard.record_too_small(limit, Instant::now());
                 (RunResult::Held { why: too_small(old, new, limit), until }, 0)
             }
             WriteOutcome::Waiting(keys) => (RunResult::Waiting(missing(&keys)), 0),
@@ -239,7 +239,7 @@ fn write_result(method: WriteMethod) -> RunResult {
     match method {
         WriteMethod::Renamed => RunResult::Done,
         WriteMethod::InPlace(why) => RunResult::Warned(format!(
-            "written in place, not replaced: {why}; a crash during the write leaves a mixture"
+            "written in place, not replaced: {why}; a crash during the write can corrupt the file"
         )),
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::cluster::{Cluster, Consistency};
 use crate::lifecycle::{Backoff, Gate, Level, ReadinessGates, Shutdown, StatusBoard};
 use crate::model::Folded;
-use crate::registration::is_proven;
+use crate::registration::have_probes_run;
 use crate::replica::{Topic, Watch};
 use crate::state::State;
 
@@ -20,18 +20,18 @@ use super::debounce::Debounce;
 use super::error::WriteError;
 use super::host::ReadFiles;
 use super::metrics::FileMetric;
-use super::readiness::Unwritten;
+use super::readiness::ReadinessGuard;
 use super::reload::{PendingWrite, ReloadHandle, Rollback};
 use super::renders::Render;
 
-const RETRY_LEAST: Duration = Duration::from_secs(1);
-const RETRY_MOST: Duration = Duration::from_secs(60);
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Polling interval while the agent waits for its first sync or its own instances.
 const SYNC_POLL: Duration = Duration::from_millis(50);
 /// Interval at which to check whether an operator has removed a file that the shrink guard holds.
 const HELD_POLL: Duration = Duration::from_secs(5);
 /// Maximum wait at the start for this agent's own instances to be back in the catalog.
-const RETURN: Duration = Duration::from_secs(10);
+const OWN_INSTANCES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A job that keeps files up to date.
 pub(super) trait FileJob: Send + 'static {
@@ -86,7 +86,7 @@ pub(super) struct Runner {
     pub(super) readiness_gates: ReadinessGates,
     pub(super) metrics: FileMetric,
     /// Held until the job has succeeded once.
-    pub(super) unwritten: Option<Unwritten>,
+    pub(super) unwritten: Option<ReadinessGuard>,
     pub(super) reload_handle: Option<ReloadHandle>,
     /// Counts the writes of all files.
     pub(super) writes: Arc<watch::Sender<u64>>,
@@ -104,14 +104,14 @@ impl Runner {
         // The last shutdown has deregistered this agent's instances. But the app kept running, and
         // the existing files still contain them.
         if job.may_name_instances() {
-            let returned = tokio::time::timeout(RETURN, self.returned());
+            let returned = tokio::time::timeout(OWN_INSTANCES_TIMEOUT, self.returned());
             if stop.or(returned).await.is_none() {
                 return;
             }
         }
         let mut last = None;
         let mut debounce = Debounce::new(self.wait);
-        let mut backoff = Backoff::new(RETRY_LEAST, RETRY_MOST);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut topics = BTreeSet::new();
         let mut watch = self.cluster.watch([]);
         // The reload for a change before the restart may still be pending.
@@ -267,7 +267,7 @@ impl Runner {
     async fn returned(&self) {
         self.readiness_gates.wait(Gate::Registered).await;
         let node = Folded::new(self.cluster.name().as_str());
-        while !is_proven(&node, &self.cluster.snapshot()) {
+        while !have_probes_run(&node, &self.cluster.snapshot()) {
             tokio::time::sleep(SYNC_POLL).await;
         }
     }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use crate::model::{TaggedAddress, given_meta};
 
-use super::typecheck::{Ask, Question, Test};
+use super::typecheck::{CheckedFilter, FieldTest, Test};
 
 /// The value of a field.
 pub enum Datum<'a> {
     Text(&'a str),
     Number(i64),
-    Truth(bool),
+    Bool(bool),
     Texts(&'a [Arc<str>]),
-    Words(&'a BTreeMap<String, String>),
+    TextMap(&'a BTreeMap<String, String>),
     Addresses(&'a BTreeMap<String, TaggedAddress>),
     Lists(&'a BTreeMap<String, Vec<Arc<str>>>),
     Part(Box<dyn Row + 'a>),
@@ -27,22 +27,22 @@ pub trait Row {
     fn field(&self, name: &str) -> Datum<'_>;
 }
 
-impl Question {
+impl CheckedFilter {
     /// Returns whether the row matches the filter.
     pub fn holds(&self, row: &dyn Row) -> bool {
         match self {
-            Question::Any(parts) => parts.iter().any(|part| part.holds(row)),
-            Question::All(parts) => parts.iter().all(|part| part.holds(row)),
-            Question::Not(of) => !of.holds(row),
-            Question::Ask(ask) => match ask.path.split_first() {
-                Some((first, rest)) => ask.of(row.field(first), rest),
+            CheckedFilter::Any(parts) => parts.iter().any(|part| part.holds(row)),
+            CheckedFilter::All(parts) => parts.iter().all(|part| part.holds(row)),
+            CheckedFilter::Not(of) => !of.holds(row),
+            CheckedFilter::FieldTest(field_test) => match field_test.path.split_first() {
+                Some((first, rest)) => field_test.of(row.field(first), rest),
                 None => false,
             },
         }
     }
 }
 
-impl Ask {
+impl FieldTest {
     /// Evaluates the test for the value at `path` in the datum.
     fn of(&self, datum: Datum<'_>, path: &[String]) -> bool {
         let Some((name, rest)) = path.split_first() else { return self.of_value(&datum) };
@@ -51,7 +51,7 @@ impl Ask {
             // One matching part is sufficient, even for a negated test. Without parts, the result
             // is false.
             Datum::Parts(parts) => parts.iter().any(|part| self.of(part.field(name), rest)),
-            Datum::Words(words) => match words.get(name) {
+            Datum::TextMap(words) => match words.get(name) {
                 Some(word) => self.of(Datum::Text(word), rest),
                 None => self.of_absent(),
             },
@@ -84,16 +84,16 @@ impl Ask {
             (Test::Text(text), _) => text.is_empty(),
             (Test::Number(number), Datum::Number(value)) => number == value,
             (Test::Number(number), _) => *number == 0,
-            (Test::Truth(truth), Datum::Truth(value)) => truth == value,
-            (Test::Truth(truth), _) => !truth,
+            (Test::Bool(expected), Datum::Bool(value)) => expected == value,
+            (Test::Bool(expected), _) => !expected,
             (Test::Contains(text), Datum::Text(value)) => value.contains(text),
             (Test::Contains(text), Datum::Texts(texts)) => texts.iter().any(|t| **t == **text),
-            (Test::Contains(text), Datum::Words(words)) => words.contains_key(text),
+            (Test::Contains(text), Datum::TextMap(words)) => words.contains_key(text),
             (Test::Contains(text), Datum::Addresses(names)) => names.contains_key(text),
             (Test::Contains(text), Datum::Lists(lists)) => lists.contains_key(text),
             (Test::Contains(text), _) => text.is_empty(),
             (Test::Empty, Datum::Texts(texts)) => texts.is_empty(),
-            (Test::Empty, Datum::Words(words)) => given_meta(words).next().is_none(),
+            (Test::Empty, Datum::TextMap(words)) => given_meta(words).next().is_none(),
             (Test::Empty, Datum::Addresses(addresses)) => addresses.is_empty(),
             (Test::Empty, Datum::Parts(parts)) => parts.is_empty(),
             (Test::Empty, Datum::Lists(lists)) => lists.is_empty(),

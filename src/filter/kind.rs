@@ -7,7 +7,7 @@ use super::ast::Operator;
 pub enum Kind {
     Text,
     Number,
-    Truth,
+    Bool,
     /// A list of texts.
     Texts,
     /// Fields of one kind, with arbitrary names.
@@ -20,7 +20,7 @@ pub enum Kind {
 /// The schema of a row: the names and types of its fields.
 pub type Fields = &'static [(&'static str, Kind)];
 
-use Kind::{Map, Number, Part, Parts, Text, Texts, Truth};
+use Kind::{Bool, Map, Number, Part, Parts, Text, Texts};
 
 impl Kind {
     /// Returns whether the operator is valid for a field of this type.
@@ -28,7 +28,7 @@ impl Kind {
         use Operator as O;
         match self {
             Text => !matches!(operator, O::IsEmpty | O::IsNotEmpty),
-            Number | Truth => matches!(operator, O::Equal | O::NotEqual),
+            Number | Bool => matches!(operator, O::Equal | O::NotEqual),
             Texts | Map(_) => {
                 matches!(operator, O::In | O::NotIn | O::IsEmpty | O::IsNotEmpty)
             }

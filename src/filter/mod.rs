@@ -12,6 +12,6 @@ mod typecheck;
 pub use evaluate::{Datum, Row};
 pub use kind::{Fields, Kind};
 pub use parse::parse;
-pub use typecheck::{Question, select, truth};
+pub use typecheck::{CheckedFilter, parse_bool, typecheck};
 
 pub use ast::{Expression, Match, Operator, is_name};

@@ -15,10 +15,10 @@ use super::quoting::unquote;
 pub fn parse(text: &str) -> Result<Expression, String> {
     let mut parser = Parser::new(text);
     let tree = parser.input();
-    match (parser.flaws.is_empty(), tree) {
+    match (parser.errors.is_empty(), tree) {
         (true, Some(tree)) => Ok(tree),
         (true, None) => Err(parser.nothing_matched()),
-        (false, _) => Err(parser.flaws.join("\n")),
+        (false, _) => Err(parser.errors.join("\n")),
     }
 }
 
@@ -27,12 +27,12 @@ struct Parser<'a> {
     at: usize,
     /// The farthest position at which something else was expected.
     farthest: usize,
-    awaited: BTreeSet<String>,
-    end_awaited: bool,
+    expected: BTreeSet<String>,
+    end_expected: bool,
     /// Set during a negative lookahead, in which failures are not recorded.
-    doubting: bool,
+    in_lookahead: bool,
     /// Errors that are reported whatever the alternatives are.
-    flaws: Vec<String>,
+    errors: Vec<String>,
     depth: usize,
 }
 
@@ -45,10 +45,10 @@ impl<'a> Parser<'a> {
             text,
             at: 0,
             farthest: 0,
-            awaited: BTreeSet::new(),
-            end_awaited: false,
-            doubting: false,
-            flaws: Vec::new(),
+            expected: BTreeSet::new(),
+            end_expected: false,
+            in_lookahead: false,
+            errors: Vec::new(),
             depth: 0,
         }
     }
@@ -73,17 +73,17 @@ impl<'a> Parser<'a> {
         format!("{line}:{column} ({offset})")
     }
 
-    fn flaw(&mut self, offset: usize, rule: &str, what: &str) {
-        let flaw = format!("{}: rule \"{rule}\": {what}", self.place(offset));
-        if !self.flaws.contains(&flaw) {
-            self.flaws.push(flaw);
+    fn add_error(&mut self, offset: usize, rule: &str, what: &str) {
+        let error = format!("{}: rule \"{rule}\": {what}", self.place(offset));
+        if !self.errors.contains(&error) {
+            self.errors.push(error);
         }
     }
 
     fn nothing_matched(&self) -> String {
-        let mut awaited: Vec<&str> = self.awaited.iter().map(String::as_str).collect();
-        awaited.extend(self.end_awaited.then_some("EOF"));
-        let list = match awaited.split_last() {
+        let mut expected: Vec<&str> = self.expected.iter().map(String::as_str).collect();
+        expected.extend(self.end_expected.then_some("EOF"));
+        let list = match expected.split_last() {
             None => String::new(),
             Some((last, [])) => (*last).to_owned(),
             Some((last, others)) => format!("{} or {last}", others.join(", ")),
@@ -93,14 +93,14 @@ impl<'a> Parser<'a> {
 
     /// Returns whether to record a failure at the current position. False during a lookahead, or if
     /// the parser has been farther.
-    fn reaches(&mut self) -> bool {
-        if self.doubting || self.at < self.farthest {
+    fn should_record(&mut self) -> bool {
+        if self.in_lookahead || self.at < self.farthest {
             return false;
         }
         if self.at > self.farthest {
             self.farthest = self.at;
-            self.awaited.clear();
-            self.end_awaited = false;
+            self.expected.clear();
+            self.end_expected = false;
         }
         true
     }
@@ -110,8 +110,8 @@ impl<'a> Parser<'a> {
             self.at += word.len();
             return Some(());
         }
-        if self.reaches() {
-            self.awaited.insert(format!("{word:?}"));
+        if self.should_record() {
+            self.expected.insert(format!("{word:?}"));
         }
         None
     }
@@ -121,8 +121,8 @@ impl<'a> Parser<'a> {
             self.at += next.len_utf8();
             return Some(());
         }
-        if self.reaches() && !self.awaited.contains(class) {
-            self.awaited.insert(class.to_owned());
+        if self.should_record() && !self.expected.contains(class) {
+            self.expected.insert(class.to_owned());
         }
         None
     }
@@ -131,8 +131,8 @@ impl<'a> Parser<'a> {
         if self.rest().is_empty() {
             return Some(());
         }
-        if self.reaches() {
-            self.end_awaited = true;
+        if self.should_record() {
+            self.end_expected = true;
         }
         None
     }
@@ -148,9 +148,9 @@ impl<'a> Parser<'a> {
     }
 
     /// Tries a rule, and resets the position if it fails.
-    fn attempt<T>(&mut self, way: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+    fn attempt<T>(&mut self, rule: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         let from = self.at;
-        let found = way(self);
+        let found = rule(self);
         if found.is_none() {
             self.at = from;
         }
@@ -158,11 +158,11 @@ impl<'a> Parser<'a> {
     }
 
     /// Returns whether a rule fails here, without consuming input.
-    fn lacks<T>(&mut self, way: impl FnOnce(&mut Self) -> Option<T>) -> bool {
-        let (from, doubting) = (self.at, self.doubting);
-        self.doubting = true;
-        let found = way(self).is_some();
-        (self.at, self.doubting) = (from, doubting);
+    fn not_followed_by<T>(&mut self, rule: impl FnOnce(&mut Self) -> Option<T>) -> bool {
+        let (from, in_lookahead) = (self.at, self.in_lookahead);
+        self.in_lookahead = true;
+        let found = rule(self).is_some();
+        (self.at, self.in_lookahead) = (from, in_lookahead);
         !found
     }
 
@@ -204,7 +204,7 @@ impl<'a> Parser<'a> {
 
     fn negation(&mut self) -> Option<Expression> {
         if self.depth >= limits::FILTER_DEPTH {
-            self.flaw(self.at, "grouping", "Nested too deep");
+            self.add_error(self.at, "grouping", "Nested too deep");
             return None;
         }
         self.depth += 1;
@@ -227,7 +227,7 @@ impl<'a> Parser<'a> {
         let inside = self.any()?;
         self.space_if_any();
         if self.literal(")").is_none() {
-            self.flaw(self.at, "grouping", "Unmatched parentheses");
+            self.add_error(self.at, "grouping", "Unmatched parentheses");
             return None;
         }
         Some(inside)
@@ -267,8 +267,8 @@ impl<'a> Parser<'a> {
         let operator = self
             .word(&["in"], Operator::In)
             .or_else(|| self.word(&["not", "in"], Operator::NotIn))?;
-        if self.lacks(Self::selector) {
-            self.flaw(self.at, "match", "Invalid selector");
+        if self.not_followed_by(Self::selector) {
+            self.add_error(self.at, "match", "Invalid selector");
             return None;
         }
         let selector = self.selector()?;
@@ -330,12 +330,12 @@ impl<'a> Parser<'a> {
         self.literal("[")?;
         self.space_if_any();
         let Some(name) = self.attempt(Self::string) else {
-            self.flaw(self.at, "index", "Invalid index");
+            self.add_error(self.at, "index", "Invalid index");
             return None;
         };
         self.space_if_any();
         if self.literal("]").is_none() {
-            self.flaw(self.at, "index", "Unclosed index expression");
+            self.add_error(self.at, "index", "Unclosed index expression");
             return None;
         }
         Some(name)
@@ -363,7 +363,7 @@ impl<'a> Parser<'a> {
         });
         let (number, ends) = (self.text.get(from..self.at), self.at);
         if self.space().or_else(|| self.end()).or_else(|| self.literal(")")).is_none() {
-            self.flaw(self.at, "number", "Invalid number literal");
+            self.add_error(self.at, "number", "Invalid number literal");
             return None;
         }
         self.at = ends;
@@ -380,14 +380,14 @@ impl<'a> Parser<'a> {
             Some(len) => self.at += len + 1,
             None => {
                 self.at = self.text.len();
-                self.flaw(self.at, "string", "Unterminated string literal");
+                self.add_error(self.at, "string", "Unterminated string literal");
                 return None;
             }
         }
         let quoted = self.text.get(from..self.at).unwrap_or_default();
         let text = unquote(quoted);
         if text.is_none() {
-            self.flaw(from, "string", "invalid syntax");
+            self.add_error(from, "string", "invalid syntax");
         }
         text
     }

@@ -7,16 +7,16 @@ use super::kind::{Fields, Kind};
 
 /// A type-checked filter, ready to be evaluated.
 #[derive(Debug)]
-pub enum Question {
-    Any(Vec<Question>),
-    All(Vec<Question>),
-    Not(Box<Question>),
-    Ask(Ask),
+pub enum CheckedFilter {
+    Any(Vec<CheckedFilter>),
+    All(Vec<CheckedFilter>),
+    Not(Box<CheckedFilter>),
+    FieldTest(FieldTest),
 }
 
 /// A test of one field.
 #[derive(Debug)]
-pub struct Ask {
+pub struct FieldTest {
     pub path: Vec<String>,
     pub test: Test,
     /// True if the result is negated, separately for each value that is tested.
@@ -28,7 +28,7 @@ pub struct Ask {
 pub enum Test {
     Text(String),
     Number(i64),
-    Truth(bool),
+    Bool(bool),
     /// Matches a substring of a text, an item of a list, or a key of a map.
     Contains(String),
     Empty,
@@ -36,19 +36,19 @@ pub enum Test {
 }
 
 /// Type-checks an expression against the fields of the rows. The error names the mismatch.
-pub fn select(tree: &Expression, fields: Fields) -> Result<Question, String> {
-    let all = |parts: &[Expression]| -> Result<Vec<Question>, String> {
-        parts.iter().map(|part| select(part, fields)).collect()
+pub fn typecheck(tree: &Expression, fields: Fields) -> Result<CheckedFilter, String> {
+    let all = |parts: &[Expression]| -> Result<Vec<CheckedFilter>, String> {
+        parts.iter().map(|part| typecheck(part, fields)).collect()
     };
     Ok(match tree {
-        Expression::Any(parts) => Question::Any(all(parts)?),
-        Expression::All(parts) => Question::All(all(parts)?),
-        Expression::Not(of) => Question::Not(Box::new(select(of, fields)?)),
-        Expression::Match(of) => Question::Ask(ask(of, fields)?),
+        Expression::Any(parts) => CheckedFilter::Any(all(parts)?),
+        Expression::All(parts) => CheckedFilter::All(all(parts)?),
+        Expression::Not(of) => CheckedFilter::Not(Box::new(typecheck(of, fields)?)),
+        Expression::Match(of) => CheckedFilter::FieldTest(field_test(of, fields)?),
     })
 }
 
-fn ask(of: &Match, fields: Fields) -> Result<Ask, String> {
+fn field_test(of: &Match, fields: Fields) -> Result<FieldTest, String> {
     let kind = kind_of(&of.selector, fields)?;
     let selector = of.selector.join(".");
     if !kind.takes(of.operator) {
@@ -62,7 +62,7 @@ fn ask(of: &Match, fields: Fields) -> Result<Ask, String> {
     let test = match of.operator {
         Operator::Equal | Operator::NotEqual => match kind {
             Kind::Number => Test::Number(number(&of.value).map_err(uncoerced)?),
-            Kind::Truth => Test::Truth(truth(&of.value).map_err(uncoerced)?),
+            Kind::Bool => Test::Bool(parse_bool(&of.value).map_err(uncoerced)?),
             _ => Test::Text(of.value.clone()),
         },
         Operator::In | Operator::NotIn => Test::Contains(of.value.clone()),
@@ -78,7 +78,7 @@ fn ask(of: &Match, fields: Fields) -> Result<Ask, String> {
         of.operator,
         Operator::NotEqual | Operator::NotIn | Operator::IsNotEmpty | Operator::NotMatches
     );
-    Ok(Ask { path: of.selector.clone(), test, negated })
+    Ok(FieldTest { path: of.selector.clone(), test, negated })
 }
 
 fn kind_of(selector: &[String], fields: Fields) -> Result<&'static Kind, String> {
@@ -95,7 +95,7 @@ fn kind_of(selector: &[String], fields: Fields) -> Result<&'static Kind, String>
             None => field(fields, name),
             Some(Kind::Part(fields) | Kind::Parts(fields)) => field(fields, name),
             Some(Kind::Map(kind)) => Some(kind),
-            Some(Kind::Text | Kind::Number | Kind::Truth | Kind::Texts) => None,
+            Some(Kind::Text | Kind::Number | Kind::Bool | Kind::Texts) => None,
         };
         if found.is_none() {
             return Err(invalid(at));
@@ -105,7 +105,7 @@ fn kind_of(selector: &[String], fields: Fields) -> Result<&'static Kind, String>
 }
 
 /// Parses a boolean as Go does.
-pub fn truth(text: &str) -> Result<bool, String> {
+pub fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),

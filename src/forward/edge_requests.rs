@@ -57,7 +57,7 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         // Any other request concerns the agent that handles it, and is never forwarded.
         if routes::Subject::of(request.uri()).is_none() {
-            let why = "an agent passes on only requests about keys, sessions and the catalog";
+            let why = "an agent forwards only requests about keys, sessions and the catalog";
             let mut refused = Response::new(Body::from(why));
             *refused.status_mut() = StatusCode::FORBIDDEN;
             return std::future::ready(Ok(refused)).boxed();

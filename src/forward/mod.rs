@@ -86,11 +86,12 @@ impl Forwarder {
         let protocol = Protocol::of(&request);
         self.audit(&request).await;
         // The keys that this agent holds are enough for a client that accepts old data.
-        let answers_alone =
+        let may_serve_locally =
             subject == Subject::Keys && protocol == Protocol::Consul && accepts_stale(&request);
-        let patience = if answers_alone { Duration::ZERO } else { limits::LEADER_TIMEOUT };
+        let server_timeout =
+            if may_serve_locally { Duration::ZERO } else { limits::LEADER_TIMEOUT };
         if routes::is_range(request.uri()) && self.tunnel.sender(Duration::ZERO).await.is_err() {
-            request = match self.look_into(request).await {
+            request = match self.inspect_range_request(request).await {
                 Ok((request, true)) => return Err(request),
                 Ok((request, false)) => request,
                 Err(_) => return Ok(protocol.no_server()),
@@ -100,15 +101,15 @@ impl Forwarder {
         let repeated = (parts.method == Method::GET).then(|| parts.clone());
         let mut next = Request::from_parts(parts, body);
         for _ in 0..ATTEMPTS {
-            let Ok(mut sender) = self.tunnel.sender(patience).await else {
-                return if answers_alone { Err(next) } else { Ok(protocol.no_server()) };
+            let Ok(mut sender) = self.tunnel.sender(server_timeout).await else {
+                return if may_serve_locally { Err(next) } else { Ok(protocol.no_server()) };
             };
             let (parts, body) = next.into_parts();
             let uri = parts.uri.clone();
             let mut request = Request::from_parts(parts, body);
             self.adapt(&mut request, &subject, protocol);
             let error = match sender.send(request).await {
-                Ok(response) => return Ok(received(response, protocol)),
+                Ok(response) => return Ok(to_client_response(response, protocol)),
                 Err(error) => error,
             };
             tracing::debug!(%uri, %error, "the server has not answered a request");
@@ -122,7 +123,10 @@ impl Forwarder {
 
     /// Reads the body of a request for a range. Returns the request, and whether it accepts stale
     /// keys.
-    async fn look_into(&self, request: Request<Body>) -> Result<(Request<Body>, bool), BodyError> {
+    async fn inspect_range_request(
+        &self,
+        request: Request<Body>,
+    ) -> Result<(Request<Body>, bool), BodyError> {
         let (parts, body) = request.into_parts();
         // The gateway's bodies are in base64.
         let most = 2 * (limits::ETCD_REQUEST + limits::ETCD_MESSAGE_ROOM);
@@ -180,7 +184,7 @@ fn accepts_stale(request: &Request<Body>) -> bool {
 
 /// Converts a server's response for the client. A gRPC stream that breaks off ends with a status
 /// that makes clients retry.
-fn received(
+fn to_client_response(
     response: Response<impl HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static>,
     protocol: Protocol,
 ) -> Response<Body> {

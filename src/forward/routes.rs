@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_about_the_catalog_names_what_it_reads() {
+    fn catalog_requests_map_to_their_subject() {
         let services =
             |names: &[&str]| Subject::Services(names.iter().map(|&it| it.into()).collect());
         for (uri, expected) in [
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_depends_on_keys_is_told_by_its_path_however_it_is_written() {
+    fn key_requests_are_recognized_in_any_path_encoding() {
         let about_keys = |uri: &str| Subject::of(&uri.parse().unwrap()) == Some(Subject::Keys);
         for uri in [
             "/v1/kv/a?recurse",

@@ -21,16 +21,16 @@ pub struct Tunnel {
     context: TaskContext,
     open: Arc<Mutex<Option<TunnelSender<Body>>>>,
     /// Held by the request that opens the connection.
-    turn: tokio::sync::Mutex<()>,
+    connect_lock: tokio::sync::Mutex<()>,
 }
 
 impl Tunnel {
     pub fn new(cluster: Cluster, context: TaskContext) -> Tunnel {
-        let (open, turn) = Default::default();
-        Tunnel { cluster, context, open, turn }
+        let (open, connect_lock) = Default::default();
+        Tunnel { cluster, context, open, connect_lock }
     }
 
-    fn known(&self) -> Option<TunnelSender<Body>> {
+    fn open_sender(&self) -> Option<TunnelSender<Body>> {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.clone().filter(|sender| !sender.is_closed())
     }
@@ -40,22 +40,22 @@ impl Tunnel {
         if self.context.shutdown.has_begun() {
             return Err(io::ErrorKind::NotConnected.into());
         }
-        if let Some(known) = self.known() {
-            return Ok(known);
+        if let Some(sender) = self.open_sender() {
+            return Ok(sender);
         }
-        let _turn = match self.turn.try_lock() {
-            Ok(turn) => turn,
-            Err(_) => timeout(within, self.turn.lock()).await?,
+        let _guard = match self.connect_lock.try_lock() {
+            Ok(guard) => guard,
+            Err(_) => timeout(within, self.connect_lock.lock()).await?,
         };
-        if let Some(known) = self.known() {
-            return Ok(known);
+        if let Some(sender) = self.open_sender() {
+            return Ok(sender);
         }
-        let (stream, is_left) = self.cluster.connect_to_server(within).await?;
+        let (stream, abandoned) = self.cluster.connect_to_server(within).await?;
         let (sender, connection) = TunnelSender::open(stream).await.map_err(io::Error::other)?;
         *self.open.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender.clone());
         let (stop, open) = (self.context.shutdown.clone(), self.open.clone());
         let ended = async move {
-            stop.or(is_left).await;
+            stop.or(abandoned).await;
             // Later requests use another connection.
             open.lock().unwrap_or_else(PoisonError::into_inner).take();
             sleep(DRAIN).await;

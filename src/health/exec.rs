@@ -12,7 +12,7 @@ const WARNING: i32 = 1;
 pub(super) async fn run(argv: &[String], limit: Duration, keep: usize) -> (Health, String) {
     let ended = match process::run(argv, limit, keep).await {
         Ok(ended) => ended,
-        Err(error) => return (Health::Critical, unable(argv, &error)),
+        Err(error) => return (Health::Critical, spawn_error(argv, &error)),
     };
     let Some(status) = ended.status else { return (Health::Critical, timed_out(limit)) };
     let health = match status.code() {
@@ -29,22 +29,22 @@ pub(super) fn timed_out(limit: Duration) -> String {
 }
 
 /// Returns the output. If its beginning is missing, the total size comes first (Consul's format).
-fn captured(said: process::Tail) -> String {
-    if !said.is_cut() {
-        return said.into_text();
+fn captured(tail: process::Tail) -> String {
+    if !tail.is_cut() {
+        return tail.into_text();
     }
-    let (total, kept) = (said.total(), said.kept());
-    format!("Captured {kept} of {total} bytes\n...\n{}", said.into_text())
+    let (total, kept) = (tail.total(), tail.kept());
+    format!("Captured {kept} of {total} bytes\n...\n{}", tail.into_text())
 }
 
 /// Returns the error in the words of Go's runtime, as Consul does.
-fn unable(argv: &[String], error: &io::Error) -> String {
+fn spawn_error(argv: &[String], error: &io::Error) -> String {
     let program = argv.first().map_or("", String::as_str);
     let searched = !program.contains('/');
     match error.kind() {
         io::ErrorKind::NotFound if searched => {
             format!("exec: {program:?}: executable file not found in $PATH")
         }
-        _ => format!("fork/exec {program}: {}", crate::net::words(error)),
+        _ => format!("fork/exec {program}: {}", crate::net::os_error_text(error)),
     }
 }

@@ -18,13 +18,13 @@ pub struct FlapFilter {
 
 /// The effect of one result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ruling {
+pub enum FlapOutcome {
     /// The status has changed to this.
-    Turned(Health),
+    Changed(Health),
     /// The result agrees with the status.
     Confirmed,
     /// The result contradicts the status, but hasn't occurred often enough yet.
-    Doubted,
+    BelowThreshold,
 }
 
 impl FlapFilter {
@@ -34,7 +34,7 @@ impl FlapFilter {
         FlapFilter { flaps, status: None, is_failing: false, good: 0, bad: 0 }
     }
 
-    pub fn observe(&mut self, result: Health) -> Ruling {
+    pub fn observe(&mut self, result: Health) -> FlapOutcome {
         let Some(status) = self.status else {
             return self.set_status(result, result == Health::Critical);
         };
@@ -46,7 +46,7 @@ impl FlapFilter {
             self.bad = 0;
             self.good = self.good.saturating_add(1);
             if self.is_failing && self.good < self.flaps.rise {
-                Ruling::Doubted
+                FlapOutcome::BelowThreshold
             } else {
                 self.set_status(result, false)
             }
@@ -54,19 +54,19 @@ impl FlapFilter {
     }
 
     /// Handles one more bad result, which never improves the status.
-    fn observe_bad(&mut self, status: Health) -> Ruling {
+    fn observe_bad(&mut self, status: Health) -> FlapOutcome {
         if status == Health::Critical || self.bad >= self.flaps.fall {
             self.set_status(Health::Critical, true)
         } else if self.flaps.warn.is_some_and(|warn| self.bad >= warn) {
             self.set_status(Health::Warning, true)
         } else {
-            Ruling::Doubted
+            FlapOutcome::BelowThreshold
         }
     }
 
-    fn set_status(&mut self, status: Health, is_failing: bool) -> Ruling {
+    fn set_status(&mut self, status: Health, is_failing: bool) -> FlapOutcome {
         self.is_failing = is_failing;
         let was = self.status.replace(status);
-        if was == Some(status) { Ruling::Confirmed } else { Ruling::Turned(status) }
+        if was == Some(status) { FlapOutcome::Confirmed } else { FlapOutcome::Changed(status) }
     }
 }

@@ -20,13 +20,13 @@ use url::Url;
 
 use crate::lifecycle::process::Tail;
 use crate::model::{Health, HttpTarget};
-use crate::net::words;
+use crate::net::os_error_text;
 
 use super::tcp_udp::{Tls, while_driven};
 
 /// Most redirects to follow, as in Go's clients, and so in Consul's.
 const REDIRECTS: usize = 10;
-const LATE: &str = "no response within the timeout";
+const TIMEOUT_TEXT: &str = "no response within the timeout";
 
 /// Runs an HTTP check. The status has to arrive by `until`. The output has what arrived of the body
 /// by then, up to the last `keep` bytes.
@@ -82,7 +82,7 @@ async fn fetch(
         // Each request has a connection of its own: connecting is part of the check.
         let with = (current.url.scheme() == "https").then_some(&target.tls);
         let io = timeout_at(until, tls.open(&current.address(), with, &[])).await;
-        let io = io.map_err(|_| LATE.to_owned())??;
+        let io = io.map_err(|_| TIMEOUT_TEXT.to_owned())??;
         let (mut client, connection) = http1::Builder::new()
             // Header names are capitalized as in Go's clients: an app may look for `X-Token` and
             // not for `x-token`.
@@ -93,7 +93,8 @@ async fn fetch(
         let request = current.request()?;
         let exchange = async {
             let answer = timeout_at(until, client.send_request(request)).await;
-            let answer = answer.map_err(|_| LATE.to_owned())?.map_err(|error| why(&error))?;
+            let answer =
+                answer.map_err(|_| TIMEOUT_TEXT.to_owned())?.map_err(|error| why(&error))?;
             if target.redirects
                 && let Some(next) = current.redirected(&answer)
             {
@@ -268,7 +269,7 @@ fn headers(wanted: &BTreeMap<String, Vec<String>>) -> Result<HeaderMap, String> 
 fn why(error: &hyper::Error) -> String {
     let io = error.source().and_then(|source| source.downcast_ref::<io::Error>());
     match io {
-        Some(io) => words(io),
+        Some(io) => os_error_text(io),
         None if error.is_incomplete_message() => "EOF".to_owned(),
         None if error.is_parse() => "malformed HTTP response".to_owned(),
         None => error.to_string(),
@@ -282,25 +283,25 @@ mod tests {
 
     use super::*;
 
-    fn heard(sent: &[u8], gzip: bool, keep: usize) -> String {
+    fn tail_of(sent: &[u8], gzip: bool, keep: usize) -> String {
         let mut tail = BodyTail::new(keep, gzip);
         sent.chunks(7).for_each(|chunk| tail.push(chunk));
         tail.into_text()
     }
 
     #[test]
-    fn the_end_of_what_is_said_is_kept_whether_it_comes_compressed_or_not() {
+    fn the_tail_of_a_plain_or_gzip_body_is_kept() {
         let text = "all is well, ".repeat(1000) + "but for the disk";
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(text.as_bytes()).unwrap();
         let sent = encoder.finish().unwrap();
         assert!(sent.len() < text.len() / 10);
-        assert_eq!(heard(&sent, true, 8), "the disk");
-        assert_eq!(heard(&sent, true, 1 << 20), text);
-        assert_eq!(heard(text.as_bytes(), false, 8), "the disk");
+        assert_eq!(tail_of(&sent, true, 8), "the disk");
+        assert_eq!(tail_of(&sent, true, 1 << 20), text);
+        assert_eq!(tail_of(text.as_bytes(), false, 8), "the disk");
         // A wrong header costs only the output.
-        assert_eq!(heard(b"no gzip at all, whatever the header says", true, 8), "");
-        let torn = heard(&sent[..sent.len() - 9], true, 1 << 20);
+        assert_eq!(tail_of(b"no gzip at all, whatever the header says", true, 8), "");
+        let torn = tail_of(&sent[..sent.len() - 9], true, 1 << 20);
         assert!(text.starts_with(&torn), "{torn}");
     }
 }

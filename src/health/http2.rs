@@ -11,7 +11,7 @@ use super::tcp_udp::{Io, Tls, while_driven};
 
 const ALPN: &[&[u8]] = &[b"h2"];
 /// Most bytes of a response that are kept. One of `grpc.health.v1` has a few bytes.
-const ANSWER: usize = 1024;
+const MAX_RESPONSE: usize = 1024;
 /// The value `SERVING` of `grpc.health.v1`'s `ServingStatus`.
 const SERVING: u64 = 1;
 /// The names of gRPC's codes, by number.
@@ -122,7 +122,7 @@ async fn read_message(mut body: RecvStream) -> Result<(Vec<u8>, HeaderMap), h2::
     while let Some(chunk) = body.data().await {
         let chunk = chunk?;
         body.flow_control().release_capacity(chunk.len())?;
-        let room = ANSWER.saturating_sub(message.len());
+        let room = MAX_RESPONSE.saturating_sub(message.len());
         message.extend_from_slice(chunk.get(..room.min(chunk.len())).unwrap_or_default());
     }
     Ok((message, body.trailers().await?.unwrap_or_default()))

@@ -17,11 +17,11 @@ mod timers;
 #[cfg(test)]
 mod tests;
 
-pub use flap_filter::{FlapFilter, Ruling};
+pub use flap_filter::{FlapFilter, FlapOutcome};
 pub use http::document;
-pub use output::{cut_note, expired};
+pub use output::{expired, truncate_note};
 pub use probe_times::{ProbeTime, ProbeTimes};
-pub use runner::{Finding, Runner, log_status_change};
+pub use runner::{CheckUpdate, Runner, log_status_change};
 pub use timers::Deadlines;
 
 /// Why no checks can run.

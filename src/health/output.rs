@@ -4,14 +4,14 @@ use crate::model::limits;
 
 /// Truncates the note of an app's TTL update to its beginning, and appends the total size (Consul's
 /// format).
-pub fn cut_note(note: String) -> String {
-    const MOST: usize = limits::CHECK_OUTPUT;
-    if note.len() <= MOST {
+pub fn truncate_note(note: String) -> String {
+    const MAX: usize = limits::CHECK_OUTPUT;
+    if note.len() <= MAX {
         return note;
     }
-    let end = (0..=MOST).rev().find(|end| note.is_char_boundary(*end)).unwrap_or(0);
+    let end = (0..=MAX).rev().find(|end| note.is_char_boundary(*end)).unwrap_or(0);
     let head = note.get(..end).unwrap_or_default();
-    format!("{head} ... (captured {MOST} of {} bytes)", note.len())
+    format!("{head} ... (captured {MAX} of {} bytes)", note.len())
 }
 
 /// Returns the output of a TTL check whose app didn't report in time (Consul's text).

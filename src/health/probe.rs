@@ -35,7 +35,7 @@ impl Probe {
     }
 
     /// Returns the output for a target that exceeded its timeout.
-    fn late(&self) -> String {
+    fn timeout_output(&self) -> String {
         match &self.target {
             Target::Tcp { address, .. }
             | Target::Udp { address }
@@ -72,7 +72,7 @@ impl Prober {
             Target::Http(target) => http::run(&self.tls, target, probe.keep, until).await,
             _ => timeout_at(until, self.probe_network(probe))
                 .await
-                .unwrap_or_else(|_| Err(probe.late())),
+                .unwrap_or_else(|_| Err(probe.timeout_output())),
         };
         result.unwrap_or_else(|output| (Health::Critical, output))
     }

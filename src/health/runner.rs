@@ -12,7 +12,7 @@ use crate::model::{CheckDef, Health, limits};
 use crate::telemetry::{Counter, Metrics};
 
 use super::HealthError;
-use super::flap_filter::{FlapFilter, Ruling};
+use super::flap_filter::{FlapFilter, FlapOutcome};
 use super::probe::{Probe, Prober};
 use super::probe_times::ProbeTimes;
 
@@ -21,7 +21,7 @@ const STARTUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A check update: a status that has changed, or new output for one that hasn't.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct CheckUpdate {
     pub check: Arc<str>,
     pub status: Health,
     pub output: String,
@@ -45,7 +45,7 @@ struct Running {
 #[derive(Clone)]
 struct Shared {
     prober: Prober,
-    findings: mpsc::Sender<Finding>,
+    findings: mpsc::Sender<CheckUpdate>,
     permits: Arc<Semaphore>,
     shutdown: Shutdown,
     tasks: Tasks,
@@ -60,7 +60,7 @@ impl Runner {
     pub fn new(
         context: &TaskContext,
         metrics: &Metrics,
-    ) -> Result<(Runner, mpsc::Receiver<Finding>), HealthError> {
+    ) -> Result<(Runner, mpsc::Receiver<CheckUpdate>), HealthError> {
         let (findings, received) = mpsc::channel(limits::PROBE_RESULTS);
         let shared = Shared {
             prober: Prober::new()?,
@@ -111,7 +111,7 @@ impl Runner {
     }
 
     /// Returns false for a finding of a probe that has been stopped or redefined since.
-    pub fn is_current(&self, finding: &Finding) -> bool {
+    pub fn is_current(&self, finding: &CheckUpdate) -> bool {
         self.running.get(&finding.check).is_some_and(|running| running.start == finding.start)
     }
 }
@@ -158,7 +158,7 @@ async fn watch(shared: Shared, def: CheckDef, probe: Probe, start: u64) {
             tracing::debug!(check = %def.id, %output, "probe result: {result}");
         }
         let to_report = match filter.observe(result) {
-            Ruling::Turned(status) => {
+            FlapOutcome::Changed(status) => {
                 starting &= status == Health::Critical;
                 shared.status_changes.inc();
                 log_status_change(
@@ -169,10 +169,10 @@ async fn watch(shared: Shared, def: CheckDef, probe: Probe, start: u64) {
                 );
                 Some(status)
             }
-            Ruling::Confirmed => {
+            FlapOutcome::Confirmed => {
                 reported.as_ref().filter(|(_, said)| *said != output).map(|(status, _)| *status)
             }
-            Ruling::Doubted => None,
+            FlapOutcome::BelowThreshold => None,
         };
         next = probed + if starting { gap.min(startup_interval(started.elapsed())) } else { gap };
         gap = probe.interval();
@@ -180,7 +180,7 @@ async fn watch(shared: Shared, def: CheckDef, probe: Probe, start: u64) {
         // The status may differ from the result: a bad result may cause only a warning.
         let Some(status) = to_report else { continue };
         reported = Some((status, output.clone()));
-        let finding = Finding { check: def.id.clone(), status, output, start };
+        let finding = CheckUpdate { check: def.id.clone(), status, output, start };
         if shared.findings.send(finding).await.is_err() {
             return;
         }

@@ -13,7 +13,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::model::TlsTarget;
 use crate::net::pki_types::ServerName;
-use crate::net::{self, ConnectError, Trust, client_tls, tls_error_text, words};
+use crate::net::{self, ConnectError, Trust, client_tls, os_error_text, tls_error_text};
 
 /// A connection to an app, with or without TLS.
 pub(super) type Io = net::Connection;
@@ -27,7 +27,7 @@ const ERROR_WAIT: f64 = 0.9;
 pub(super) async fn tcp(address: &str) -> Result<TcpStream, String> {
     let connected = net::connect(&resolve(address).await?).await;
     connected.map_err(|ConnectError { addr, source }| {
-        format!("dial tcp {addr}: connect: {}", words(&source))
+        format!("dial tcp {addr}: connect: {}", os_error_text(&source))
     })
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn udp(address: &str, timeout: Duration) -> Result<(), String> 
 /// Sends a datagram. A missing reply is as good as a reply: only an error from the network, such as
 /// an unreachable port, is a failure.
 async fn probe_udp(to: SocketAddr, until: Instant) -> Result<(), String> {
-    let failed = |error: io::Error| format!("dial udp {to}: connect: {}", words(&error));
+    let failed = |error: io::Error| format!("dial udp {to}: connect: {}", os_error_text(&error));
     let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any).await.map_err(failed)?;
     socket.connect(to).await.map_err(failed)?;
@@ -56,7 +56,7 @@ async fn probe_udp(to: SocketAddr, until: Instant) -> Result<(), String> {
     let mut reply = [0; 1];
     match timeout_at(until, socket.recv(&mut reply)).await {
         Ok(Ok(_)) | Err(_) => Ok(()),
-        Ok(Err(error)) => Err(format!("read udp {to}: read: {}", words(&error))),
+        Ok(Err(error)) => Err(format!("read udp {to}: read: {}", os_error_text(&error))),
     }
 }
 
@@ -142,7 +142,9 @@ impl Tls {
         let connected = connector.connect(name, stream).await;
         connected.map_err(|error| match &error {
             error if is_no_tls(error) => NO_TLS.to_owned(),
-            error => format!("tls: {}", tls_error_text(error).unwrap_or_else(|| words(error))),
+            error => {
+                format!("tls: {}", tls_error_text(error).unwrap_or_else(|| os_error_text(error)))
+            }
         })
     }
 }

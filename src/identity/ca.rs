@@ -74,7 +74,7 @@ struct BootstrapCertificates {
 impl CertificateAuthority {
     /// Creates the authority of a new cluster. `bootstrap` certifies it for agents that know only
     /// an offline token.
-    pub fn found(
+    pub fn generate(
         cluster: u128,
         bootstrap: Option<&BootstrapAuthority>,
     ) -> Result<CertificateAuthority, IdentityError> {
@@ -310,7 +310,8 @@ fn leaf_params(
 ) -> Result<CertificateParams, IdentityError> {
     let failed = |why: &str| IdentityError::Crypto(format!("no certificate can be issued: {why}"));
     let begins = now.checked_sub(lifetimes.skew).ok_or_else(|| failed("the clock is at 0"))?;
-    let ends = now.checked_add(lifetimes.leaf).ok_or_else(|| failed("the clock is at its end"))?;
+    let ends =
+        now.checked_add(lifetimes.leaf).ok_or_else(|| failed("the expiry date overflows"))?;
     let mut serial = [0; 16];
     random(&mut serial)?;
     // Makes the number positive, and gives it a fixed length.

@@ -43,7 +43,7 @@ pub struct Identity {
     /// True if the agent has not asked to join as a server, or has last asked to join as an edge.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub surplus: bool,
-    pub admitted: Option<Admitted>,
+    pub admitted: Option<LocalMember>,
     /// The cluster's root key, pinned at the first join.
     pub root: Option<Digest>,
     /// The mark of the agent's log, once that was created. A log that does not match it was lost.
@@ -56,7 +56,7 @@ pub struct Identity {
     pub expects: u32,
     /// The former membership of a server that has lost its log. Until it has joined again, it never
     /// bootstraps a cluster.
-    pub lost: Option<Lost>,
+    pub lost: Option<LostMembership>,
     /// The last known addresses of the other servers. A server that has lost its log asks them to
     /// join again.
     pub peers: Vec<SocketAddr>,
@@ -65,7 +65,7 @@ pub struct Identity {
 /// The cluster that has admitted this agent, and the agent's id in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Admitted {
+pub struct LocalMember {
     #[serde(with = "hex")]
     pub cluster: u128,
     pub node: NodeId,
@@ -97,7 +97,7 @@ pub struct BootstrapPledge {
 /// The membership that a server had before it lost its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Lost {
+pub struct LostMembership {
     #[serde(with = "hex")]
     pub cluster: u128,
     pub node: NodeId,
@@ -123,7 +123,8 @@ impl Identity {
     /// Resets the identity after the log was lost. The agent keeps its name and gets a new nonce,
     /// like one that never joined. The root stays pinned.
     pub fn forget(&mut self, nonce: u128) {
-        let was = self.admitted.take().map(|was| Lost { cluster: was.cluster, node: was.node });
+        let was =
+            self.admitted.take().map(|was| LostMembership { cluster: was.cluster, node: was.node });
         self.lost = was.or(self.lost);
         self.nonce = nonce;
         self.log = None;
@@ -137,7 +138,7 @@ fn is_zero(number: &u32) -> bool {
 }
 
 /// The path and the content of a file.
-type Found = (PathBuf, Zeroizing<Vec<u8>>);
+type FileContent = (PathBuf, Zeroizing<Vec<u8>>);
 
 /// The identity files in an agent's data directory.
 #[derive(Clone)]
@@ -296,7 +297,7 @@ impl DataDir {
 
     /// Reads an identity file. If other users can access it, restricts it to the owner again:
     /// Kubernetes gives all files of a volume to a group whenever it mounts the volume.
-    fn read(&self, name: &str) -> Result<Option<Found>, IdentityError> {
+    fn read(&self, name: &str) -> Result<Option<FileContent>, IdentityError> {
         match self.read_private(name) {
             Err(IdentityError::InsecurePermissions { path, mode })
                 if self.disk.close_to_others(&path).is_ok() =>
@@ -310,7 +311,7 @@ impl DataDir {
     }
 
     /// Reads a file, and fails if any user but the owner can access it.
-    fn read_private(&self, name: &str) -> Result<Option<Found>, IdentityError> {
+    fn read_private(&self, name: &str) -> Result<Option<FileContent>, IdentityError> {
         let path = self.dir.join(name);
         let read = self.disk.mode(&path).and_then(|mode| match mode & 0o077 {
             0 => self.disk.read(&path).map(|bytes| Ok(Zeroizing::new(bytes))),

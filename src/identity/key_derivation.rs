@@ -66,9 +66,9 @@ impl Secret {
             let number = self.derive::<32>(&[b"P-256 key: ", purpose.as_bytes(), &[attempt]])?;
             match PrivateKey::from_private_key(&ECDH_P256, number.as_slice()) {
                 Ok(private) => {
-                    let public = private
-                        .compute_public_key()
-                        .map_err(|error| IdentityError::crypto("no public half", error))?;
+                    let public = private.compute_public_key().map_err(|error| {
+                        IdentityError::crypto("cannot compute the public key", error)
+                    })?;
                     return Key::from_halves(number.as_slice(), public.as_ref());
                 }
                 Err(error) => last = IdentityError::crypto("no key can be derived", error),

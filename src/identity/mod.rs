@@ -27,7 +27,9 @@ use std::time::Duration;
 
 pub use agent_cert::{AgentCertificate, is_due};
 pub use ca::{BootstrapAuthority, CertificateAuthority, requested_spki};
-pub use data_dir::{Admitted, BootstrapPledge, BootstrapPromise, DataDir, Identity, Lost};
+pub use data_dir::{
+    BootstrapPledge, BootstrapPromise, DataDir, Identity, LocalMember, LostMembership,
+};
 pub use error::IdentityError;
 pub use join_proof::{Proof, prove, verify_proof};
 pub use join_token::{JoinToken, OfflineTokens, TokenError};

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_opened_by_its_own_key_as_it_was_sealed() {
+    fn a_secret_decrypts_only_unchanged_and_with_its_own_key() {
         let [ours, theirs] = [b"ours", b"them"].map(|key| SealingKey::derive(key).unwrap());
         let sealed = ours.seal("b0d5", [7; 12]).unwrap();
         assert_eq!(ours.open(&sealed).as_deref().map(String::as_str), Some("b0d5"));

@@ -33,7 +33,7 @@ mod tests {
 
     /// The hash of "abc" is from FIPS 180-2.
     #[test]
-    fn pieces_come_to_the_sum_of_the_whole() {
+    fn incremental_hashing_equals_hashing_at_once() {
         let mut sum = Sha256::default();
         sum.update(b"a");
         sum.update(b"bc");

@@ -39,7 +39,7 @@ pub enum CertificateRejected {
     Nothing,
     #[error("the certificates cannot be read: {0}")]
     Unreadable(String),
-    #[error("the certificates do not lead up to the authority that is trusted here")]
+    #[error("the certificates do not chain to the trusted CA")]
     UnknownAuthority,
     #[error("the certificate is not valid yet: are the clocks right?")]
     NotYetValid,
@@ -163,11 +163,11 @@ fn root_of(
     match (issuers.as_slice(), is_candidate) {
         ([_bootstrap], true) => Ok(None),
         ([_, root] | [_, root, _], false) => Ok(Some(*root)),
-        ([_bootstrap], false) => {
-            Err(CertificateRejected::UnexpectedPath("a member's, but not issued by a signing key"))
-        }
+        ([_bootstrap], false) => Err(CertificateRejected::UnexpectedPath(
+            "a member's certificate, but not issued by a signing key",
+        )),
         _ => Err(CertificateRejected::UnexpectedPath(
-            "a candidate's, but not issued by the bootstrap key",
+            "a candidate's certificate, but not issued by the bootstrap key",
         )),
     }
 }

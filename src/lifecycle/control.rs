@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_order_is_answered_by_who_takes_it() {
+    async fn a_control_request_gets_the_receivers_result() {
         let (agent_control, mut requests) = AgentControl::new();
         let agent = async {
             while let Some(pending) = requests.recv().await {
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_an_agent_that_is_gone() {
+    async fn a_request_fails_once_the_receiver_is_dropped() {
         let (agent_control, requests) = AgentControl::new();
         drop(requests);
         assert!(agent_control.send(ControlRequest::Leave).await.unwrap_err().contains("stopping"));

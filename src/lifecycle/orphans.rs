@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// Ids of the processes whose exit status a task of this agent waits for.
 static CLAIMED: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
 /// Notifies the reaper that a claimed process was waited for.
-static SETTLED: Notify = Notify::const_new();
+static CLAIM_RELEASED: Notify = Notify::const_new();
 
 /// Keeps the reaper from collecting the exit status of a process until this is dropped.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl Drop for ChildClaim {
         if let Some(id) = self.0 {
             claimed().remove(&id);
         }
-        SETTLED.notify_one();
+        CLAIM_RELEASED.notify_one();
     }
 }
 
@@ -49,7 +49,7 @@ pub fn reap() -> io::Result<()> {
             while reap_one() {}
             tokio::select! {
                 _ = ended.recv() => {}
-                () = SETTLED.notified() => {}
+                () = CLAIM_RELEASED.notified() => {}
             }
         }
     });

@@ -30,7 +30,7 @@ static FILE_LIMIT: OnceLock<Rlimit> = OnceLock::new();
 const OUTPUT_GRACE: Duration = Duration::from_millis(100);
 
 /// Limits the pipes that are still drained after `OUTPUT_GRACE`.
-static LEFT_RUNNING: Semaphore = Semaphore::const_new(limits::LEFT_RUNNING);
+static BACKGROUND_PROCESSES: Semaphore = Semaphore::const_new(limits::BACKGROUND_PROCESSES);
 
 /// The result of a program. `status` is none if it was killed at the time limit.
 #[derive(Debug)]
@@ -154,7 +154,7 @@ async fn wait_with_output(
 /// Reads and discards the output of processes that a program left running. A write to a pipe
 /// without a reader would kill them (SIGPIPE).
 fn drain_output(mut reader: pipe::Receiver) {
-    let Ok(permit) = LEFT_RUNNING.try_acquire() else {
+    let Ok(permit) = BACKGROUND_PROCESSES.try_acquire() else {
         tracing::debug!(
             "output of a program in the background is not read: too many such programs"
         );

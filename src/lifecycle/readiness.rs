@@ -79,7 +79,7 @@ impl ReadinessGates {
     }
 
     /// Returns the gates that are still closed.
-    pub fn shut(&self) -> Vec<Gate> {
+    pub fn closed(&self) -> Vec<Gate> {
         Gate::ALL.into_iter().filter(|gate| !self.is_open(*gate)).collect()
     }
 }

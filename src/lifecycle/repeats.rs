@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_lasts_is_said_once_and_what_comes_back_again() {
+    async fn a_repeated_message_is_suppressed_until_it_pauses() {
         let mut repeats = Repeats::default();
         assert!(repeats.is_new("refused"));
         for _ in 0..100 {
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_remembered_is_bounded() {
+    async fn tracked_messages_are_bounded() {
         let mut repeats = Repeats::default();
         for n in 0..=limits::REPEATS {
             assert!(repeats.is_new(&n.to_string()));

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_fixes_what_is_drawn() {
+    fn a_seed_makes_values_deterministic() {
         let draw = |with| {
             let thread = std::thread::spawn(move || {
                 seed(with);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_seed_chance_is_the_machines() {
+    fn without_a_seed_values_come_from_the_system() {
         assert!(!is_seeded());
         assert_ne!(random::<u128>(), random::<u128>());
     }

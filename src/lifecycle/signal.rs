@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_signal_is_read_as_it_is_written() {
+    fn signal_names_round_trip() {
         for (name, signal) in SIGNALS {
             assert_eq!(signal.to_string(), format!("SIG{name}"));
             for text in [name.to_owned(), signal.to_string(), name.to_lowercase()] {

@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_in_a_url_is_shown_to_nobody() {
+    fn a_password_in_a_url_is_masked() {
         for (url, shown) in [
             ("http://monitor:hunter2@h:80/a@b:c", "http://monitor:***@h:80/a@b:c"),
             ("https://u:p@ss@h?x", "https://u:***@h?x"),

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_is_found_in_what_clients_send_as_an_address() {
+    fn host_is_extracted_from_urls_and_addresses() {
         for (address, host) in [
             ("10.0.0.7", "10.0.0.7"),
             ("fd00::7", "fd00::7"),

@@ -22,7 +22,7 @@ pub const TXN_OPS: usize = 128;
 pub const TXN_OPS_MAX: usize = 16 * 1024;
 /// Maximum size of the keys and values in a transaction's response, counted as for the quota. The
 /// response has to fit into a [`PEER_FRAME`].
-pub const TXN_ANSWER: u64 = (PEER_FRAME - 1024 * 1024) as u64;
+pub const TXN_RESPONSE: u64 = (PEER_FRAME - 1024 * 1024) as u64;
 /// Default quota for the logical size of the current keys, values, leases and sessions (etcd's
 /// default).
 pub const QUOTA: u64 = 2 * 1024 * 1024 * 1024;
@@ -38,7 +38,7 @@ pub const EXPORT_CATCH_UP: Duration = Duration::from_secs(1);
 /// Chunk size of a backup that is streamed to a client (as in etcd).
 pub const BACKUP_CHUNK: usize = 32 * 1024;
 /// Timeout for the next chunk of a backup that an agent receives from a server.
-pub const BACKUP_PAUSE: Duration = Duration::from_secs(10);
+pub const BACKUP_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of active alarms.
 pub const ALARMS: usize = 1024;
 /// Minimum TTL of a lease, so that the lease survives a leader election (as in etcd).
@@ -47,7 +47,7 @@ pub const LEASE_TTL_MIN: Duration = Duration::from_secs(2);
 pub const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
 /// Grace period for an agent to return after a clean shutdown. The sessions that depend on its node
 /// end afterwards.
-pub const AGENT_RETURN: Duration = Duration::from_secs(15);
+pub const AGENT_RESTART_GRACE: Duration = Duration::from_secs(15);
 /// Allowed range of a session's TTL (Consul's limits). The config can change the minimum.
 pub const SESSION_TTL: (Duration, Duration) =
     (Duration::from_secs(10), Duration::from_secs(24 * 3600));
@@ -78,7 +78,7 @@ pub const HTTP2_STREAMS: u32 = 16 * 1024;
 pub const HTTP2_FRAME: usize = 16 * 1024;
 /// Timeout for the response after a client has half-closed its connection. The client may still be
 /// reading. It may also be gone, and then must not win an election.
-pub const HTTP_LISTENER: Duration = Duration::from_secs(1);
+pub const HTTP_HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a client to send the request headers.
 pub const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle timeout of a client's HTTP connection.
@@ -113,7 +113,7 @@ pub const MONITOR_TEXT: usize = 4 * 1024;
 /// Capacity of an agent's queue of control requests (leave, reload).
 pub const CONTROL_REQUESTS: usize = 8;
 /// Minimum size of a Consul API response that is compressed (as in Consul).
-pub const GZIP_LEAST: usize = 1400;
+pub const GZIP_MIN: usize = 1400;
 /// Response size above which compression runs on a blocking thread.
 pub const GZIP_BLOCKING: usize = 64 * 1024;
 /// Maximum blocking queries and stream subscriptions that wait on one agent.
@@ -142,7 +142,7 @@ pub const PEER_CONNECTIONS: usize = 32 * 1024;
 /// a certificate are counted separately, with the same limit.
 pub const PEER_HANDSHAKES: usize = 1024;
 /// Per-address limit within [`PEER_HANDSHAKES`].
-pub const PEER_HANDSHAKES_FROM_ONE: usize = 256;
+pub const PEER_HANDSHAKES_PER_SOURCE: usize = 256;
 /// Maximum addresses with rejected joins that the join rate limit tracks.
 pub const REJECTED_JOINS: usize = 4096;
 /// Maximum size of a frame from a peer without a certificate. Such a peer only discovers the
@@ -150,7 +150,7 @@ pub const REJECTED_JOINS: usize = 4096;
 pub const PEER_UNAUTHENTICATED_FRAME: usize = 64 * 1024;
 /// Maximum lifetime of a connection from a peer without a certificate. A joining agent times out
 /// earlier.
-pub const PEER_UNAUTHENTICATED_TIMEOUT: Duration = ADMISSION.saturating_add(PEER_HELLO);
+pub const PEER_UNAUTHENTICATED_TIMEOUT: Duration = JOIN_TIMEOUT.saturating_add(PEER_HELLO);
 /// Timeout for connecting to a peer.
 pub const PEER_CONNECT: Duration = Duration::from_secs(1);
 /// Timeout for a connecting peer to send its hello message.
@@ -162,9 +162,9 @@ pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of relays between a server and an edge.
 pub const RELAY_DEPTH: usize = 3;
 /// Maximum connections to servers that pass through one relay.
-pub const PASSED_CONNECTIONS: usize = 16 * 1024;
-/// Per-edge limit within [`PASSED_CONNECTIONS`].
-pub const PASSED_CONNECTIONS_OF_ONE: usize = 16;
+pub const RELAYED_CONNECTIONS: usize = 16 * 1024;
+/// Per-edge limit within [`RELAYED_CONNECTIONS`].
+pub const RELAYED_CONNECTIONS_PER_EDGE: usize = 16;
 /// Maximum servers of a cluster.
 pub const SERVERS: usize = 64;
 /// Maximum lease keep-alives of one stream that wait for the leader concurrently.
@@ -177,7 +177,7 @@ pub const READ_INDEX_REQUESTS: usize = 4096;
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(7);
 /// Timeout of a join request. The server waits for a leader, checks whether another agent has the
 /// name, and waits for the leader again.
-pub const ADMISSION: Duration =
+pub const JOIN_TIMEOUT: Duration =
     LEADER_TIMEOUT.saturating_mul(3).saturating_add(Duration::from_secs(5));
 /// Maximum proposals on one server that wait for the log.
 pub const PROPOSALS_IN_FLIGHT: usize = 16 * 1024;
@@ -200,7 +200,7 @@ pub const BACKUP: usize = 2 * 1024 * 1024 * 1024;
 /// Maximum concurrent restores through Consul's `/v1/snapshot` on one agent.
 pub const RESTORES: usize = 2;
 /// Chunk size of a backup that is being restored. Each chunk is one command in the log.
-pub const BACKUP_PIECE: usize = 1024 * 1024;
+pub const RESTORE_CHUNK: usize = 1024 * 1024;
 /// Idle timeout of a restore. Another restore or the leader then discards the staged data.
 pub const STAGING_IDLE: Duration = Duration::from_secs(60);
 /// Chunk size of a snapshot that is sent to another server.
@@ -250,10 +250,10 @@ pub const PROBES_IN_FLIGHT: usize = 1024;
 /// Capacity of the queue of probe results.
 pub const PROBE_RESULTS: usize = 1024;
 /// Capacity of an agent's queue of registrations and check reports from clients.
-pub const PRESENCE_QUEUE: usize = 1024;
+pub const REGISTRATION_QUEUE: usize = 1024;
 /// Size at which an agent closes a batch of catalog changes and proposes it. A single registration
 /// may be larger.
-pub const PRESENCE_COMMAND: usize = 512 * 1024;
+pub const REGISTRATION_COMMAND: usize = 512 * 1024;
 /// Maximum checks that one agent runs.
 pub const CHECKS_PER_AGENT: usize = 8192;
 /// Maximum size of a DNS query. It fits a name, and options far longer than any in use.
@@ -266,7 +266,7 @@ pub const ACCEPT_RETRY: (Duration, Duration) = (Duration::from_millis(10), Durat
 /// Read and write timeout of a DNS connection over TCP.
 pub const DNS_IDLE: Duration = Duration::from_secs(10);
 /// Per-source limit within [`DNS_CONNECTIONS`]. Loopback is exempt.
-pub const DNS_CONNECTIONS_OF_ONE: usize = 128;
+pub const DNS_CONNECTIONS_PER_SOURCE: usize = 128;
 /// Maximum forwarded DNS queries in flight for one TCP connection.
 pub const DNS_PIPELINE: usize = 32;
 /// Maximum recent catalog changes whose affected services are recorded. With [`CHANGED_SERVICES`],
@@ -287,7 +287,7 @@ pub const DNS_STALE: Duration = Duration::from_secs(10);
 /// Maximum forwarded DNS queries in flight.
 pub const DNS_FORWARDS: usize = 1024;
 /// Per-source limit within [`DNS_FORWARDS`]. Loopback is exempt.
-pub const DNS_FORWARDS_OF_ONE: usize = 256;
+pub const DNS_FORWARDS_PER_SOURCE: usize = 256;
 /// Timeout of a forwarded DNS query at one name server.
 pub const DNS_FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Total timeout of a forwarded DNS query across all name servers.
@@ -338,7 +338,7 @@ pub const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default timeout of a `reload` command.
 pub const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum background processes, left by commands and checks, whose output is still drained.
-pub const LEFT_RUNNING: usize = 256;
+pub const BACKGROUND_PROCESSES: usize = 256;
 /// Maximum characters of a check's output that are logged when its status changes.
 pub const LOGGED_OUTPUT: usize = 200;
 /// Maximum messages that one component tracks to suppress repeated log lines.
@@ -350,7 +350,7 @@ pub const STATUS_ENTRIES: usize = 4096;
 /// Number of recent health changes that an agent keeps for `/status/changes`.
 pub const HEALTH_CHANGES: usize = 50;
 /// Maximum size of an agent's response that the CLI reads.
-pub const CLI_ANSWER: usize = 256 * 1024 * 1024;
+pub const CLI_RESPONSE: usize = 256 * 1024 * 1024;
 /// Maximum certificates in the chain that an agent presents.
 pub const CHAIN: usize = 8;
 /// Maximum size of a certificate or a certificate signing request.
@@ -371,7 +371,7 @@ pub const USERS: usize = 10_000;
 /// Maximum etcd roles of a cluster.
 pub const ROLES: usize = 10_000;
 /// Maximum roles of one etcd user.
-pub const ROLES_OF_USER: usize = 256;
+pub const ROLES_PER_USER: usize = 256;
 /// Maximum permissions of one etcd role.
 pub const PERMISSIONS: usize = 1024;
 /// Maximum length of the name of an etcd user or role.
@@ -383,7 +383,7 @@ pub const ACCESS_TOKEN_TTL: Duration = Duration::from_secs(300);
 /// Maximum length of a login token or an ACL token that a client presents.
 pub const ACCESS_TOKEN: usize = 1024;
 /// Maximum login tokens in an agent's cache.
-pub const TOKENS_KNOWN: usize = 4096;
+pub const LOGIN_TOKEN_CACHE: usize = 4096;
 /// Maximum passwords that one agent hashes or verifies concurrently.
 pub const HASHES_AT_ONCE: usize = 2;
 /// Maximum passwords that are queued for hashing on one agent.

@@ -22,7 +22,7 @@ mod tests {
     use crate::model::lock_key::*;
 
     #[test]
-    fn a_key_names_the_lease_that_it_was_made_of() {
+    fn lock_key_round_trips_its_lease() {
         for lease in [1, 7937, -5, i64::MAX, i64::MIN].map(LeaseId) {
             for name in ["job", "", "a/b/"] {
                 let key = lock_key(name.as_bytes(), lease);

@@ -7,7 +7,9 @@ use std::borrow::Cow;
 pub enum TextError {
     #[error("line {line} has a byte (0x{byte:02X}) that is not UTF-8: save it as UTF-8")]
     Utf8 { line: usize, byte: u8 },
-    #[error("line {line} is not UTF-16, which the text begins as: save it as UTF-8")]
+    #[error(
+        "line {line} is not valid UTF-16, although the text begins as UTF-16: save it as UTF-8"
+    )]
     Utf16 { line: usize },
 }
 
@@ -66,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_however_it_was_saved() {
+    fn decodes_utf8_and_utf16_with_or_without_bom() {
         let text = "näme: a\r\n# \u{1f41f}\r\n";
         let marked = format!("\u{feff}{text}");
         for bytes in [
@@ -83,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_said_with_its_line() {
+    fn invalid_encoding_is_reported_with_its_line() {
         assert_eq!(read_text(b"a\nb\xe9"), Err(TextError::Utf8 { line: 2, byte: 0xe9 }));
         assert_eq!(read_text(b"\xff\xfea\0\n\0b"), Err(TextError::Utf16 { line: 2 }));
         assert_eq!(read_text(b"\xff\xfe\x00\xd8a\0"), Err(TextError::Utf16 { line: 1 }));

@@ -11,14 +11,14 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use super::os_error::words;
+use super::os_error::os_error_text;
 
 /// How long an address is tried alone before the next one is tried, too.
 pub(super) const HEAD_START: Duration = Duration::from_millis(250);
 
 /// No address could be connected to. Contains the error of the first address.
 #[derive(Debug, thiserror::Error)]
-#[error("{addr}: {}", words(.source))]
+#[error("{addr}: {}", os_error_text(.source))]
 pub struct ConnectError {
     pub addr: SocketAddr,
     pub source: io::Error,
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_those_that_fail_the_first_says_why() {
+    async fn if_all_addresses_fail_the_first_error_is_returned() {
         let (reached, log) = tried(&[2, 2]).await;
         assert_eq!(reached, Err("10.0.0.1:0: connection refused".to_owned()));
         assert_eq!(log, [(2, 0), (2, 0)]);

@@ -8,7 +8,7 @@ use if_addrs::{IfAddr, Interface};
 /// Destination for finding the source address of a route. Connecting a UDP socket sends nothing;
 /// the kernel only picks a route, and with it a source. The address is reserved for documentation
 /// (RFC 5737).
-const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+const ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// Why this machine's own address cannot be determined.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ pub enum RouteError {
 pub fn default_route_ip() -> Result<IpAddr, RouteError> {
     let ask = || {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-        socket.connect(ELSEWHERE)?;
+        socket.connect(ROUTE_PROBE)?;
         socket.local_addr()
     };
     ask().map(|addr| addr.ip()).map_err(RouteError::NoRoute)
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interface_has_no_address_while_its_only_one_is_that_of_the_link() {
+    fn an_interface_with_only_a_link_local_address_has_none() {
         let first =
             |ips: &[&str]| first(ips.iter().map(|ip| ip.parse().unwrap())).map(|ip| ip.to_string());
         assert_eq!(first(&["fe80::1"]), None);

@@ -64,7 +64,7 @@ pub struct UnixBindError {
 fn explain_unix(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => "another program listens there".to_owned(),
-        io::ErrorKind::AlreadyExists => "something that is no socket has this name".to_owned(),
+        io::ErrorKind::AlreadyExists => "the path exists and is not a socket".to_owned(),
         io::ErrorKind::NotFound => "its directory is not there".to_owned(),
         _ => error.to_string(),
     }
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_address_of_ipv6_is_every_address_unless_ipv4_has_its_own() {
+    async fn the_ipv6_wildcard_includes_ipv4_unless_ipv4_has_its_own_listener() {
         let every: SocketAddr = "[::]:0".parse().unwrap();
         let both = bind_tcp("k", every, &[every]).unwrap();
         let port = both.local_addr().unwrap().port();

@@ -32,7 +32,7 @@ pub use tls::client_files::ClientFiles;
 pub use tls::connector::TlsConnector;
 pub use tls::pem::PemError;
 
-pub use os_error::{reason, tls_error_text, words};
+pub use os_error::{os_error_text, reason, tls_error_text};
 /// Data types of keys and certificates, independent of any TLS session.
 pub use rustls::pki_types;
 pub use tls::certificate::{expiry_warning, validity};

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::model::limits;
 
-use super::os_error::words;
+use super::os_error::os_error_text;
 
 /// After this time without an answer a query is sent again, then after twice as long.
 const RESEND: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ impl NameServers {
                     Err(error) => {
                         failure = match error.kind() {
                             io::ErrorKind::TimedOut => AskError::Silent(server.addr),
-                            _ => AskError::Unreachable(server.addr, words(&error)),
+                            _ => AskError::Unreachable(server.addr, os_error_text(&error)),
                         };
                         silent.push(server);
                     }

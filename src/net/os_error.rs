@@ -9,11 +9,11 @@ use rustls::pki_types::UnixTime;
 
 /// Describes why a connection failed: by the wrapped error, or else by the system's error.
 pub fn reason(error: &io::Error) -> String {
-    if error.get_ref().is_some() { error.to_string() } else { words(error) }
+    if error.get_ref().is_some() { error.to_string() } else { os_error_text(error) }
 }
 
 /// Describes an error as Go does, whose texts Consul's users know.
-pub fn words(error: &io::Error) -> String {
+pub fn os_error_text(error: &io::Error) -> String {
     use io::ErrorKind as K;
     let known = match error.kind() {
         K::ConnectionRefused => "connection refused",
@@ -36,7 +36,7 @@ pub fn tls_error_text(error: &(dyn Error + 'static)) -> Option<String> {
     let mut at = Some(error);
     while let Some(error) = at {
         if let Some(trouble) = error.downcast_ref::<rustls::Error>() {
-            return Some(tls_words(trouble));
+            return Some(tls_text(trouble));
         }
         // `source` of an I/O error skips the error that it wraps.
         let io = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
@@ -49,7 +49,7 @@ pub fn tls_error_text(error: &(dyn Error + 'static)) -> Option<String> {
 }
 
 /// Describes a TLS error. For an invalid certificate the text includes the dates or hosts.
-fn tls_words(error: &rustls::Error) -> String {
+fn tls_text(error: &rustls::Error) -> String {
     use CertificateError as C;
     let date = |time: &UnixTime| {
         let date = UNIX_EPOCH.checked_add(Duration::from_secs(time.as_secs()));
@@ -78,7 +78,7 @@ fn tls_words(error: &rustls::Error) -> String {
             "the certificate has a critical extension that is not understood here".to_owned()
         }
         C::BadEncoding => "the certificate cannot be read".to_owned(),
-        C::BadSignature => "the signature does not fit to the certificate".to_owned(),
+        C::BadSignature => "the signature does not match the certificate".to_owned(),
         _ => error.to_string(),
     }
 }

@@ -17,16 +17,16 @@ const MARKED: [u8; 8] = [0x06, 0x03, 0x55, 0x1d, 0x20, 0x01, 0x01, 0xff];
 
 /// A copy of a certificate, without the critical flag.
 #[derive(Debug)]
-struct Unmarked {
+struct NonCriticalCopy {
     der: CertificateDer<'static>,
     /// The signed part of the copy, and the same part of the original.
     signed: Vec<u8>,
     original: Vec<u8>,
 }
 
-impl Unmarked {
+impl NonCriticalCopy {
     /// Returns none if the certificate has no critical policies.
-    fn of(der: &[u8]) -> Option<Unmarked> {
+    fn of(der: &[u8]) -> Option<NonCriticalCopy> {
         let (_, cert) = X509Certificate::from_der(der).ok()?;
         let policies = cert.get_extension_unique(&OID_X509_EXT_CERTIFICATE_POLICIES).ok()??;
         let place = |part: &[u8]| (part.as_ptr() as usize).checked_sub(der.as_ptr() as usize);
@@ -38,18 +38,18 @@ impl Unmarked {
         let original = cert.tbs_certificate.as_ref();
         let begin = place(original)?;
         let signed = copy.get(begin..begin + original.len())?.to_vec();
-        Some(Unmarked { der: copy.into(), signed, original: original.to_vec() })
+        Some(NonCriticalCopy { der: copy.into(), signed, original: original.to_vec() })
     }
 }
 
 /// An algorithm that verifies the signatures of copies over their originals.
 #[derive(Debug)]
-struct OverOriginals<'c> {
+struct VerifyOriginals<'c> {
     algorithm: &'c dyn SignatureVerificationAlgorithm,
-    unmarked: &'c [Unmarked],
+    unmarked: &'c [NonCriticalCopy],
 }
 
-impl SignatureVerificationAlgorithm for OverOriginals<'_> {
+impl SignatureVerificationAlgorithm for VerifyOriginals<'_> {
     fn verify_signature(
         &self,
         key: &[u8],
@@ -85,15 +85,15 @@ pub(super) fn verify_chain(
     rules: Rules<'_>,
 ) -> Result<(), webpki::Error> {
     let Rules { anchors, algorithms, usage, now } = rules;
-    let unmarked: Vec<Unmarked> =
-        std::iter::once(cert).chain(others).filter_map(|der| Unmarked::of(der)).collect();
+    let unmarked: Vec<NonCriticalCopy> =
+        std::iter::once(cert).chain(others).filter_map(|der| NonCriticalCopy::of(der)).collect();
     let cert = readable(cert);
     let others: Vec<_> = others.iter().map(readable).collect();
-    let over = |algorithm: &&'static dyn SignatureVerificationAlgorithm| OverOriginals {
+    let over = |algorithm: &&'static dyn SignatureVerificationAlgorithm| VerifyOriginals {
         algorithm: *algorithm,
         unmarked: &unmarked,
     };
-    let algorithms: Vec<OverOriginals<'_>> = algorithms.iter().map(over).collect();
+    let algorithms: Vec<VerifyOriginals<'_>> = algorithms.iter().map(over).collect();
     let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
         algorithms.iter().map(|algorithm| algorithm as _).collect();
     let cert = EndEntityCert::try_from(&cert)?;
@@ -110,7 +110,7 @@ pub(super) fn verify_name(
 }
 
 fn readable<'c>(cert: &'c CertificateDer<'_>) -> CertificateDer<'c> {
-    match Unmarked::of(cert) {
+    match NonCriticalCopy::of(cert) {
         Some(unmarked) => unmarked.der,
         None => CertificateDer::from(&cert[..]),
     }

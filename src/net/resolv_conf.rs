@@ -14,7 +14,7 @@ use super::name_servers::{NameServers, QueryTimeouts};
 const FILE: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
 /// glibc's limits for `timeout` (seconds), `attempts` and `ndots`.
-const MOST: (u32, u32, u32) = (30, 5, 15);
+const LIMITS: (u32, u32, u32) = (30, 5, 15);
 
 /// The settings of resolv.conf(5) that this resolver uses.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl HostDns {
         for error in errors {
             tracing::debug!(file = %self.file.display(), %error, "line ignored");
         }
-        let (timeout, attempts, ndots) = MOST;
+        let (timeout, attempts, ndots) = LIMITS;
         let timings = QueryTimeouts {
             timeout: Duration::from_secs(config.timeout.clamp(1, timeout).into())
                 .min(self.max_timeout),

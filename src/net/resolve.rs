@@ -38,7 +38,7 @@ pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, ResolveError> {
     }
     let (host, port) =
         name.rsplit_once(':').ok_or_else(|| failed("it has no port: use host:port".to_owned()))?;
-    let port: u16 = port.parse().map_err(|_| failed(format!("{port:?} is no port")))?;
+    let port: u16 = port.parse().map_err(|_| failed(format!("{port:?} is not a port")))?;
     let found = HOST.addresses(host).await.map_err(failed)?;
     Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }

@@ -98,7 +98,7 @@ impl SocketStore {
         }
         let text = [IoSlice::new(message.as_bytes())];
         if let Err(error) = sendmsg(manager, &text, &mut control, SendFlags::NOSIGNAL) {
-            tracing::warn!(%error, "the service manager was not told about a socket");
+            tracing::warn!(%error, "cannot notify the service manager about a socket");
         }
     }
 }

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_source_has_so_much_and_all_together_have_so_much() {
+    fn permits_are_limited_per_source_and_in_total() {
         let limit = SourceLimit::new(200);
         let take = |ip: &str, most| limit.acquire(ip.parse().unwrap(), most);
         let mut all: Vec<SourcePermit> =

@@ -16,10 +16,10 @@ use super::stream::Stream;
 
 /// The longest header of the PROXY protocol that is accepted, in bytes: its addresses, and the TLVs
 /// that cloud load balancers add.
-const PROXY_HEADER: usize = 4096;
+const MAX_PROXY_HEADER: usize = 4096;
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// The longest header of version 1, in bytes.
-const V1_LONGEST: usize = 107;
+const V1_MAX_LEN: usize = 107;
 
 /// Clients of a unix socket count as local.
 const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -100,14 +100,14 @@ async fn read_header(stream: &mut Stream) -> io::Result<Option<ClientAddr>> {
         stream.read_exact(&mut rest).await?;
         header.extend(rest);
         let length = usize::from(u16::from_be_bytes([rest[2], rest[3]]));
-        if length > PROXY_HEADER {
+        if length > MAX_PROXY_HEADER {
             return Err(invalid("it is too long".to_owned()));
         }
         let begin = header.len();
         header.resize(begin + length, 0);
         stream.read_exact(header.get_mut(begin..).unwrap_or_default()).await?;
     } else {
-        while header.starts_with(b"PROXY ") && !header.ends_with(b"\n") && header.len() < V1_LONGEST
+        while header.starts_with(b"PROXY ") && !header.ends_with(b"\n") && header.len() < V1_MAX_LEN
         {
             header.push(stream.read_u8().await?);
         }

@@ -8,9 +8,9 @@ use crate::model::limits;
 use super::connect::{Alpn, ClientAddr};
 use super::endpoint::EndpointTarget;
 use super::failure::{Attempt, Failure};
-use super::retry::{Broken, Retries, Stage};
+use super::retry::{AttemptError, Retries, Stage};
 use super::stream::Stream;
-use super::upstream::{Picked, Preference, Upstream};
+use super::upstream::{PickedInstance, Preference, Upstream};
 
 /// The instances that were tried, with the reasons of their failures.
 pub(super) struct Attempts<'u> {
@@ -31,9 +31,9 @@ impl<'u> Attempts<'u> {
     }
 
     /// Picks the next instance to try. Returns an error if none is left, or enough were tried.
-    pub(super) async fn next(&mut self) -> Result<Picked, Failure> {
+    pub(super) async fn next(&mut self) -> Result<PickedInstance, Failure> {
         self.upstream.settled().await;
-        if self.tried.len() < self.most()
+        if self.tried.len() < self.max_tries()
             && let Some(picked) = self.upstream.pick(&self.tried, self.preference).await?
         {
             return Ok(picked);
@@ -43,13 +43,13 @@ impl<'u> Attempts<'u> {
 
     /// Returns how many instances may be tried. Even without retries, a request that was not sent
     /// goes to another instance.
-    fn most(&self) -> usize {
+    fn max_tries(&self) -> usize {
         limits::PROXY_TRIES.max(self.upstream.config.retries + 1)
     }
 
     /// Returns whether there is an instance that was not tried yet, besides the current one.
     pub(super) fn has_other(&self) -> bool {
-        self.tried.len() + 1 < self.upstream.len().min(self.most())
+        self.tried.len() + 1 < self.upstream.len().min(self.max_tries())
     }
 
     /// Returns whether the request is sent again after a failed attempt, and charges the retry.
@@ -61,15 +61,15 @@ impl<'u> Attempts<'u> {
         is_reused: bool,
         retries: &mut Retries<'_>,
     ) -> bool {
-        stage.is_paid()
+        stage.is_retry_charged()
             || ((was_stale || self.has_other())
                 && retries.take(stage, is_reused, self.upstream.now()))
     }
 
     /// Returns the failure that the client gets if the request is not retried.
-    pub(super) fn failure(&self, target: &EndpointTarget, broken: Broken) -> Failure {
+    pub(super) fn failure(&self, target: &EndpointTarget, attempt_error: AttemptError) -> Failure {
         let address = target.address();
-        match broken.stage {
+        match attempt_error.stage {
             Stage::Malformed => Failure::Malformed("a chunk of its body is malformed"),
             Stage::Slow | Stage::SlowAttempt | Stage::Failing | Stage::Hung => {
                 Failure::Slow { address, after: self.upstream.config.timeouts.response }
@@ -78,7 +78,9 @@ impl<'u> Attempts<'u> {
             | Stage::Refused
             | Stage::Sent { .. }
             | Stage::Unavailable
-            | Stage::Ended => Failure::BrokeOff(Attempt { address, reason: broken.reason }),
+            | Stage::Ended => {
+                Failure::NoResponse(Attempt { address, reason: attempt_error.reason })
+            }
         }
     }
 
@@ -90,7 +92,7 @@ impl<'u> Attempts<'u> {
 
     /// Connects to an instance. On a failure, records it and returns none; no request has been
     /// sent.
-    pub(super) async fn connect(&mut self, picked: &Picked, alpn: Alpn) -> Option<Stream> {
+    pub(super) async fn connect(&mut self, picked: &PickedInstance, alpn: Alpn) -> Option<Stream> {
         let target = &picked.target;
         match self.upstream.connector.connect(&target.endpoint, self.client, alpn).await {
             Ok(stream) => Some(stream),
@@ -106,7 +108,7 @@ impl<'u> Attempts<'u> {
     }
 
     /// Returns a connection to one of the instances. Its latency counts for the load balancing.
-    pub(super) async fn connection(&mut self) -> Result<(Picked, Stream), Failure> {
+    pub(super) async fn connection(&mut self) -> Result<(PickedInstance, Stream), Failure> {
         loop {
             let picked = self.next().await?;
             let begun = Instant::now();

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_that_two_programs_could_read_differently_are_refused() {
+    fn ambiguous_chunks_are_rejected() {
         for wrong in [
             "\r\n",
             "x\r\n",

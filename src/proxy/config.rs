@@ -129,7 +129,7 @@ impl UpstreamConfig {
     }
 
     /// Returns whether both upstreams connect to the same instances.
-    pub(super) fn has_the_instances_of(&self, other: &UpstreamConfig) -> bool {
+    pub(super) fn has_same_instances(&self, other: &UpstreamConfig) -> bool {
         let of = |one: &UpstreamConfig| (one.service.clone(), one.tag.clone(), one.protocol);
         of(self) == of(other)
     }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 
 use crate::model::{Endpoint, limits};
-use crate::net::{TlsConnector, connect, resolve, words};
+use crate::net::{TlsConnector, connect, os_error_text, resolve};
 
 use super::endpoint::address;
 use super::stream::Stream;
@@ -69,23 +69,23 @@ impl Connector {
         client: &ClientAddr,
         alpn: Alpn,
     ) -> Result<Stream, String> {
-        let most = self.timeout;
+        let limit = self.timeout;
         if let Some(path) = &endpoint.socket {
-            let connected = timeout(most, UnixStream::connect(&**path)).await;
-            let connected = connected.map_err(|_| late(most))?;
-            let mut stream = Stream::Unix(connected.map_err(|error| words(&error))?);
+            let connected = timeout(limit, UnixStream::connect(&**path)).await;
+            let connected = connected.map_err(|_| timeout_text(limit))?;
+            let mut stream = Stream::Unix(connected.map_err(|error| os_error_text(&error))?);
             self.begin(&mut stream, client).await?;
             return Ok(stream);
         }
         let addrs = addresses(endpoint).await?;
-        let connected = timeout(most, connect(&addrs)).await.map_err(|_| late(most))?;
+        let connected = timeout(limit, connect(&addrs)).await.map_err(|_| timeout_text(limit))?;
         let mut stream = connected.map_err(|error| error.to_string())?;
         set_options(&stream);
         self.begin(&mut stream, client).await?;
         let Some(tls) = &self.tls else { return Ok(Stream::Tcp(stream)) };
         let name = self.server_name.as_deref().unwrap_or(&endpoint.host);
-        let secured = timeout(most, tls.connect(name, alpn.protocols(), stream)).await;
-        let secured = secured.map_err(|_| format!("no TLS handshake within {most:?}"))??;
+        let secured = timeout(limit, tls.connect(name, alpn.protocols(), stream)).await;
+        let secured = secured.map_err(|_| format!("no TLS handshake within {limit:?}"))??;
         Ok(Stream::Tls(Box::new(TlsStream::Client(secured))))
     }
 
@@ -97,7 +97,7 @@ impl Connector {
     ) -> Result<(), String> {
         if self.send_proxy {
             let header = proxy_header(client).map_err(|error| error.to_string())?;
-            stream.write_all(&header).await.map_err(|error| words(&error))?;
+            stream.write_all(&header).await.map_err(|error| os_error_text(&error))?;
         }
         Ok(())
     }
@@ -113,8 +113,8 @@ pub(super) async fn addresses(endpoint: &Endpoint) -> Result<Vec<SocketAddr>, St
     found.map_err(|error| error.to_string())
 }
 
-fn late(most: Duration) -> String {
-    format!("no connection within {most:?}")
+fn timeout_text(limit: Duration) -> String {
+    format!("no connection within {limit:?}")
 }
 
 fn set_options(stream: &TcpStream) {

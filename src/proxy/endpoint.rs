@@ -31,7 +31,7 @@ pub(super) struct EndpointTarget {
     /// When the instance joined the set.
     joined: Duration,
     /// When the instance last began a response, in milliseconds of the upstream's clock.
-    heard: AtomicU64,
+    last_response: AtomicU64,
     /// The reason of the last ejection.
     reason: Mutex<String>,
 }
@@ -54,14 +54,14 @@ impl<'e> EndpointKey<'e> {
 }
 
 /// A target in one endpoint set. Its weight may differ in the next one.
-pub(super) struct Choice {
+pub(super) struct WeightedTarget {
     pub target: Arc<EndpointTarget>,
     pub weight: u16,
     /// The time over which a new instance's share of the traffic rises to its full weight.
     pub slow_start: Duration,
 }
 
-impl SetMember for Choice {
+impl SetMember for WeightedTarget {
     fn weight(&self) -> u16 {
         self.weight
     }
@@ -92,7 +92,8 @@ impl EndpointTarget {
         meter: InstanceMetrics,
     ) -> EndpointTarget {
         let identity = format!("{}/{}", endpoint.node, endpoint.id);
-        let (load, health, pool, http2, failing, removed, heard, reason) = Default::default();
+        let (load, health, pool, http2, failing, removed, last_response, reason) =
+            Default::default();
         EndpointTarget {
             endpoint,
             load,
@@ -104,7 +105,7 @@ impl EndpointTarget {
             removed,
             identity,
             joined,
-            heard,
+            last_response,
             reason,
         }
     }
@@ -115,7 +116,7 @@ impl EndpointTarget {
     }
 
     /// Records why the instance was ejected.
-    pub(super) fn explain(&self, reason: &str) {
+    pub(super) fn set_ejection_reason(&self, reason: &str) {
         reason.clone_into(&mut self.reason.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -125,13 +126,13 @@ impl EndpointTarget {
     }
 
     /// Records that the instance has begun a response.
-    pub(super) fn hear(&self, now: Duration) {
-        self.heard.store(millis(now), Ordering::Relaxed);
+    pub(super) fn record_response(&self, now: Duration) {
+        self.last_response.store(millis(now), Ordering::Relaxed);
     }
 
     /// Returns when the instance last began a response, to any client.
-    pub(super) fn heard(&self) -> Duration {
-        Duration::from_millis(self.heard.load(Ordering::Relaxed))
+    pub(super) fn last_response(&self) -> Duration {
+        Duration::from_millis(self.last_response.load(Ordering::Relaxed))
     }
 }
 

@@ -18,7 +18,7 @@ use super::starter::Starter;
 use super::upstream::{Instances, Upstream};
 
 /// Interval at which the watch polls for the agent's sync.
-const UNSYNCED_LOOK: Duration = Duration::from_millis(100);
+const SYNC_POLL: Duration = Duration::from_millis(100);
 
 /// The task that updates an upstream's endpoint set and prunes its idle connections.
 pub(super) struct EndpointWatch {
@@ -45,7 +45,7 @@ impl EndpointWatch {
         let watch = cluster.watch([Topic::Service(Folded::new(&upstream.config.service))]);
         let mut endpoint_watch =
             EndpointWatch { upstream, cluster, context, leaving, replaced, watch, last: None };
-        endpoint_watch.look();
+        endpoint_watch.refresh();
         endpoint_watch
     }
 
@@ -57,11 +57,11 @@ impl EndpointWatch {
         let mut prune = interval(period.max(Duration::from_millis(1)));
         prune.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let synced = self.look();
+            let synced = self.refresh();
             tokio::select! {
                 () = self.context.shutdown.begun() => return,
                 () = self.watch.changed() => {}
-                () = sleep(UNSYNCED_LOOK), if !synced => {}
+                () = sleep(SYNC_POLL), if !synced => {}
                 _ = prune.tick() => {
                     self.upstream.prune();
                     // Only this task still holds the upstream.
@@ -74,18 +74,18 @@ impl EndpointWatch {
     }
 
     /// Updates the endpoint set from the state. Returns false while the agent has not synced.
-    fn look(&mut self) -> bool {
+    fn refresh(&mut self) -> bool {
         let synced = self.cluster.cluster_status().synced;
         let state = self.cluster.snapshot();
         let own = state.node(self.cluster.name().as_str());
         let own = own.and_then(|node| Locality::of(&node.def.meta));
-        let mut seen = seen(synced, &state, &self.upstream.config, own);
-        if let Some(instances) = &mut seen
+        let mut current = healthy_instances(synced, &state, &self.upstream.config, own);
+        if let Some(instances) = &mut current
             && self.leaving.has_begun()
         {
             self.keep_own(instances);
         }
-        if let Some(instances) = seen
+        if let Some(instances) = current
             && self.last.as_ref() != Some(&instances)
         {
             self.upstream.replace(&instances, |gone| is_failing(&state, gone));
@@ -113,7 +113,7 @@ impl EndpointWatch {
 
 /// Returns the instances to balance over. Returns none if the agent has not synced; the last set
 /// then stays, so that losing the cluster never empties a set. `own`: where this agent runs.
-pub(super) fn seen(
+pub(super) fn healthy_instances(
     synced: bool,
     state: &State,
     upstream: &config::UpstreamConfig,

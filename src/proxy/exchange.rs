@@ -13,17 +13,17 @@ use super::body::{BadChunk, Body};
 use super::endpoint::EndpointTarget;
 use super::head::{self, Framing, Request, Response};
 use super::idle_timeout::{IdleTimeout, Timer};
-use super::observation::{Observation, Verdict};
+use super::observation::{Observation, RequestOutcome};
 use super::response_timeout::ResponseTimeout;
-use super::retry::{Broken, Retries, Stage};
-use super::socket::{NoHead, Socket, consume, fill, read_head};
+use super::retry::{AttemptError, Retries, Stage};
+use super::socket::{HeadError, Socket, consume, fill, read_head};
 use super::stream::{ReadHalf, WriteHalf};
 use super::upstream::Upstream;
 
 /// Delay before a client's half-close is passed on to the instance. Many servers treat a half-close
 /// as a disconnect. But busybox' wget and `nc -N`, for example, only mean that the request is
 /// complete.
-const HALF_CLOSED: Duration = Duration::from_secs(1);
+const HALF_CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 /// One request, with its connections to the client and to the instance.
 pub(super) struct Exchange<'x, 'b> {
@@ -42,7 +42,7 @@ pub(super) struct Exchange<'x, 'b> {
 }
 
 /// The result of an exchange that had a response.
-pub(super) struct End {
+pub(super) struct ExchangeEnd {
     pub status: u16,
     /// The client has received the whole response.
     pub is_complete: bool,
@@ -55,7 +55,7 @@ pub(super) struct End {
 }
 
 /// Why sending a request has stopped.
-enum Stopped {
+enum SendEnd {
     /// Not a byte was written.
     Unsent(String),
     /// The client has closed its connection.
@@ -84,7 +84,7 @@ impl Progress {
 
 impl Exchange<'_, '_> {
     /// Runs the exchange. Returns none if the client has closed its connection before the response.
-    pub(super) async fn run(self) -> Result<Option<End>, Broken> {
+    pub(super) async fn run(self) -> Result<Option<ExchangeEnd>, AttemptError> {
         let Exchange { upstream, target, request, client, instance, activity, timer, .. } = self;
         let (mut from_client, to_client) = client.stream.split();
         let (from_instance, mut to_instance) = instance.stream.split();
@@ -97,8 +97,12 @@ impl Exchange<'_, '_> {
             activity,
         );
         let mut sending = pin!(sending);
-        let mut answer =
-            Answer { from: from_instance, input: &mut instance.input, to: to_client, activity };
+        let mut forwarder = ResponseForwarder {
+            from: from_instance,
+            input: &mut instance.input,
+            to: to_client,
+            activity,
+        };
 
         let observation = Observation::new(upstream, target);
         let timeout = ResponseTimeout {
@@ -111,16 +115,18 @@ impl Exchange<'_, '_> {
         };
         let result = tokio::select! {
             biased;
-            response = answer.head(request, &progress) => response,
+            response = forwarder.head(request, &progress) => response,
             stopped = &mut sending => Err(match stopped {
-                Stopped::Unsent(reason) => Broken { stage: Stage::Unsent, reason },
-                Stopped::Malformed => Broken { stage: Stage::Malformed, reason: String::new() },
-                Stopped::Gone => return Ok(None),
+                SendEnd::Unsent(reason) => AttemptError { stage: Stage::Unsent, reason },
+                SendEnd::Malformed => {
+                    AttemptError { stage: Stage::Malformed, reason: String::new() }
+                }
+                SendEnd::Gone => return Ok(None),
             }),
-            broken = timeout.expired(timer, self.retries) => Err(broken),
+            attempt_error = timeout.expired(timer, self.retries) => Err(attempt_error),
         };
         let mut response =
-            judge(result, observation, self.is_reused, self.has_other, self.retries)?;
+            evaluate_attempt(result, observation, self.is_reused, self.has_other, self.retries)?;
 
         let idle = upstream.config.timeouts.idle;
         let silent = || {
@@ -130,7 +136,7 @@ impl Exchange<'_, '_> {
         };
         let complete = tokio::select! {
             biased;
-            complete = answer.body(&mut response) => complete,
+            complete = forwarder.body(&mut response) => complete,
             _ = sending => false,
             () = timer.past(silent) => false,
             () = upstream.cutoff.begun() => false,
@@ -138,12 +144,12 @@ impl Exchange<'_, '_> {
         };
         let is_sent = progress.is_sent();
         let reusable = response.reusable && is_sent && !progress.is_half_closed();
-        Ok(Some(End {
+        Ok(Some(ExchangeEnd {
             status: response.status,
             is_complete: complete,
             keep_alive: response.keep_alive && is_sent,
             is_read: is_sent,
-            reusable: complete && reusable && answer.input.is_empty(),
+            reusable: complete && reusable && forwarder.input.is_empty(),
         }))
     }
 }
@@ -155,10 +161,10 @@ async fn send(
     to: &mut WriteHalf<'_>,
     progress: &Progress,
     activity: &IdleTimeout,
-) -> Stopped {
+) -> SendEnd {
     let mut body = request.body.clone();
     // The part of the body that has arrived is sent together with the head.
-    let Ok(used) = body.take(input, |_| {}) else { return Stopped::Malformed };
+    let Ok(used) = body.take(input, |_| {}) else { return SendEnd::Malformed };
     let joined;
     let first = match input.get(..used) {
         Some(begun @ [_, ..]) => {
@@ -169,7 +175,7 @@ async fn send(
     };
     let rest = match to.write(first).await {
         Ok(written) => first.get(written..).unwrap_or_default(),
-        Err(error) => return Stopped::Unsent(error.to_string()),
+        Err(error) => return SendEnd::Unsent(error.to_string()),
     };
     if to.send(rest).await.is_err() {
         // The instance may have sent a response before it closed the connection.
@@ -179,9 +185,9 @@ async fn send(
     while !body.is_complete() {
         match fill(from, input).await {
             Ok(1..) => activity.touch(),
-            _ => return Stopped::Gone,
+            _ => return SendEnd::Gone,
         }
-        let Ok(used) = body.take(input, |_| {}) else { return Stopped::Malformed };
+        let Ok(used) = body.take(input, |_| {}) else { return SendEnd::Malformed };
         if to.send(input.get(..used).unwrap_or_default()).await.is_err() {
             return pending().await;
         }
@@ -192,9 +198,9 @@ async fn send(
         // The client has sent its next request early.
         Ok(1..) => return pending().await,
         Ok(0) => {}
-        Err(_) => return Stopped::Gone,
+        Err(_) => return SendEnd::Gone,
     }
-    sleep(HALF_CLOSED).await;
+    sleep(HALF_CLOSE_DELAY).await;
     progress.half_closed.store(true, Ordering::Relaxed);
     let _ = to.shutdown().await;
     pending().await
@@ -202,23 +208,23 @@ async fn send(
 
 /// Records the result of the attempt for the instance's health and latency. A 502, 503 or 504
 /// becomes an error if the request can be retried on another instance.
-fn judge(
-    result: Result<Response, Broken>,
+fn evaluate_attempt(
+    result: Result<Response, AttemptError>,
     observation: Observation<'_>,
     is_reused: bool,
     has_other: bool,
     retries: &mut Retries<'_>,
-) -> Result<Response, Broken> {
+) -> Result<Response, AttemptError> {
     let response = match result {
         Ok(response) => response,
-        Err(broken) => {
-            if is_fault(broken.stage, is_reused) {
+        Err(attempt_error) => {
+            if is_fault(attempt_error.stage, is_reused) {
                 observation.failed();
             }
-            return Err(broken);
+            return Err(attempt_error);
         }
     };
-    let now = observation.responded(Verdict::of_status(response.status));
+    let now = observation.responded(RequestOutcome::of_status(response.status));
     match retries.replace_response(response.status, has_other, is_reused, now) {
         Some(given_up) => Err(given_up),
         None => Ok(response),
@@ -229,24 +235,28 @@ fn judge(
 /// connection at the moment of the next request, which is no fault.
 fn is_fault(stage: Stage, is_reused: bool) -> bool {
     match stage {
-        Stage::Unsent | Stage::Sent { heard: false } => !is_reused,
+        Stage::Unsent | Stage::Sent { got_bytes: false } => !is_reused,
         Stage::Malformed | Stage::Ended => false,
         _ => true,
     }
 }
 
 /// Forwards the response from the instance to the client.
-struct Answer<'x> {
+struct ResponseForwarder<'x> {
     from: ReadHalf<'x>,
     input: &'x mut BytesMut,
     to: WriteHalf<'x>,
     activity: &'x IdleTimeout,
 }
 
-impl Answer<'_> {
+impl ResponseForwarder<'_> {
     /// Reads the head of the final response. Passes interim responses to the client at once.
-    async fn head(&mut self, request: &Request, progress: &Progress) -> Result<Response, Broken> {
-        let mut heard = false;
+    async fn head(
+        &mut self,
+        request: &Request,
+        progress: &Progress,
+    ) -> Result<Response, AttemptError> {
+        let mut got_bytes = false;
         loop {
             let parse = |input: &[u8]| head::response(input, request, progress.is_sent());
             let read = read_head(&mut self.from, self.input, self.activity, parse).await;
@@ -258,7 +268,7 @@ impl Answer<'_> {
                     return Ok(response);
                 }
                 Ok(interim) => {
-                    heard = true;
+                    got_bytes = true;
                     if request.is_http11 {
                         // An error is ignored here: it shows again when the final response is
                         // written.
@@ -266,13 +276,13 @@ impl Answer<'_> {
                     }
                     continue;
                 }
-                Err(NoHead::End(None)) => "it closed the connection".to_owned(),
-                Err(NoHead::End(Some(error))) => error.to_string(),
-                Err(NoHead::TooLarge) => "the head of its response is too large".to_owned(),
-                Err(NoHead::Malformed(why)) => why.to_owned(),
+                Err(HeadError::End(None)) => "it closed the connection".to_owned(),
+                Err(HeadError::End(Some(error))) => error.to_string(),
+                Err(HeadError::TooLarge) => "the head of its response is too large".to_owned(),
+                Err(HeadError::Malformed(why)) => why.to_owned(),
             };
-            heard |= !self.input.is_empty();
-            return Err(Broken { stage: Stage::Sent { heard }, reason });
+            got_bytes |= !self.input.is_empty();
+            return Err(AttemptError { stage: Stage::Sent { got_bytes }, reason });
         }
     }
 
@@ -283,7 +293,7 @@ impl Answer<'_> {
             let Ok(used) = response.pass(self.input, &mut out) else { return false };
             // The beginning of the body is sent together with the head. The rest needs no copy.
             let piece = match self.input.get(..used) {
-                Some(piece) if out.is_empty() && response.framing == Framing::AsItIs => piece,
+                Some(piece) if out.is_empty() && response.framing == Framing::Unchanged => piece,
                 _ => out.as_slice(),
             };
             if self.to.send(piece).await.is_err() {
@@ -319,7 +329,7 @@ impl Response {
     /// to the body.
     fn pass(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, BadChunk> {
         match self.framing {
-            Framing::AsItIs => {
+            Framing::Unchanged => {
                 let used = self.body.take(input, |_| {})?;
                 if !out.is_empty() {
                     out.extend_from_slice(input.get(..used).unwrap_or_default());

@@ -36,7 +36,7 @@ pub(super) enum Failure {
     /// No connection could be made. Nothing was sent.
     Unreachable(Vec<Attempt>),
     /// The connection broke before a response. The instance may have processed the request.
-    BrokeOff(Attempt),
+    NoResponse(Attempt),
     /// No response came in time. The instance may have processed the request.
     Slow { address: String, after: Duration },
     /// The request is invalid, and cannot be forwarded.
@@ -60,7 +60,7 @@ impl Failure {
                 StatusCode::SERVICE_UNAVAILABLE
             }
             Failure::UnknownService(_) => StatusCode::NOT_FOUND,
-            Failure::Unreachable(_) | Failure::BrokeOff(_) => StatusCode::BAD_GATEWAY,
+            Failure::Unreachable(_) | Failure::NoResponse(_) => StatusCode::BAD_GATEWAY,
             Failure::Slow { .. } => StatusCode::GATEWAY_TIMEOUT,
             Failure::Malformed(_) => StatusCode::BAD_REQUEST,
             Failure::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
@@ -79,7 +79,7 @@ impl Failure {
             Failure::Busy => "connection_limit_reached",
             Failure::UnknownService(_) => "destination_not_found",
             Failure::Unreachable(_) => "connection_refused",
-            Failure::BrokeOff(_) => "connection_terminated",
+            Failure::NoResponse(_) => "connection_terminated",
             Failure::Slow { .. } => "http_response_timeout",
             Failure::Malformed(_) | Failure::Unsupported(_) | Failure::TooLarge => {
                 "http_request_error"
@@ -132,7 +132,7 @@ impl fmt::Display for Failure {
                 "the policies of this agent's join token do not let it read the service",
             ),
             Failure::NoInstance => f.write_str("no healthy instance"),
-            Failure::Busy => f.write_str("all instances handle as many requests as they may"),
+            Failure::Busy => f.write_str("all instances are at their request limit"),
             Failure::UnknownService(host) => write!(
                 f,
                 "{host:?} is no service: name one like web.service.remora, and list other hosts \
@@ -146,15 +146,13 @@ impl fmt::Display for Failure {
                 }
                 Ok(())
             }
-            Failure::BrokeOff(attempt) => write!(f, "no response from {attempt}"),
+            Failure::NoResponse(attempt) => write!(f, "no response from {attempt}"),
             Failure::Slow { address, after } => {
                 write!(f, "no response from {address} within {after:?}")
             }
             Failure::Malformed(why) | Failure::Unsupported(why) => f.write_str(why),
             Failure::TooLarge => f.write_str("the request's head is too large"),
-            Failure::Loop => f.write_str(
-                "the request has been here before: an instance has this listener's address",
-            ),
+            Failure::Loop => f.write_str("request loop: an instance has this listener's address"),
             Failure::LastHop(_) => f.write_str("the request ends here, as Max-Forwards says"),
         }
     }

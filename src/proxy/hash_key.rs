@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_is_found_among_others_or_made() {
+    fn a_cookie_is_found_or_generated() {
         let on = HashOn::Cookie("id".to_owned());
         for field in ["id=7", "a=1; id=7", "a=1;id=7; b=2", "xid=8; id=7"] {
             let expected = HashKey { hash: Some(hash(b"7")), set_cookie: None };
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_known_by_its_address_or_a_header() {
+    fn the_hash_key_is_the_address_or_a_header() {
         let header = HashOn::Header("X-User".to_owned());
         assert_eq!(key(&header, &[("x-user", "ann")]).hash, Some(hash(b"ann")));
         assert_eq!(key(&header, &[]), HashKey::default(), "any instance");

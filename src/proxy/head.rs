@@ -79,7 +79,7 @@ pub(super) struct Response {
 /// How a response's body is passed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Framing {
-    AsItIs,
+    Unchanged,
     /// The instance ends the body by closing its connection. Chunks let the client's connection
     /// stay open.
     IntoChunks,
@@ -92,7 +92,7 @@ pub(super) enum Framing {
 pub(super) fn request(input: &[u8], hop: &Hop<'_>) -> Result<Option<(usize, Request)>, Failure> {
     let word = input.trim_ascii_start().split(|byte| *byte == b' ').next().unwrap_or_default();
     if !word.iter().all(u8::is_ascii_graphic) {
-        return Err(Failure::Malformed("this is no HTTP/1 request"));
+        return Err(Failure::Malformed("this is not an HTTP/1 request"));
     }
     let Some((line, begin)) = first_line(input) else { return Ok(None) };
     let line = RequestLine::read(line)?;
@@ -139,7 +139,7 @@ pub(super) fn response(
 ) -> Result<Option<(usize, Response)>, &'static str> {
     let version = input.get(..8).unwrap_or(input);
     if !b"HTTP/1.1".starts_with(version) && !b"HTTP/1.0".starts_with(version) {
-        return Err("its response is no HTTP/1");
+        return Err("its response is not HTTP/1");
     }
     let Some((line, begin)) = first_line(input) else { return Ok(None) };
     let (status, is_http11) = status(line).ok_or("the first line of its response is malformed")?;
@@ -192,7 +192,7 @@ impl<'i> RequestLine<'i> {
         let is_http11 = match version {
             b"HTTP/1.1" => true,
             b"HTTP/1.0" => false,
-            _ => return Err(Failure::Malformed("only HTTP/1.0 and HTTP/1.1 are spoken here")),
+            _ => return Err(Failure::Malformed("only HTTP/1.0 and HTTP/1.1 are supported")),
         };
         if method == b"CONNECT" {
             return Err(Failure::Unsupported(
@@ -200,7 +200,7 @@ impl<'i> RequestLine<'i> {
             ));
         }
         if target.is_empty() || target.iter().any(u8::is_ascii_control) {
-            return Err(Failure::Malformed("its target has a character that none may have"));
+            return Err(Failure::Malformed("its target has an invalid character"));
         }
         Ok(RequestLine { method, target, is_http11 })
     }
@@ -241,7 +241,9 @@ impl<'i> RequestLine<'i> {
         let body = match summary.codings {
             // RFC 9112, section 6.3.
             codings if codings.any && !(codings.chunked && self.is_http11) => {
-                return Err(Failure::Malformed("its Transfer-Encoding does not say where it ends"));
+                return Err(Failure::Malformed(
+                    "its Transfer-Encoding does not end with chunked, or needs HTTP/1.1",
+                ));
             }
             codings if codings.any => Body::CHUNKED,
             _ => Body::Length(summary.length.unwrap_or(0)),
@@ -302,7 +304,7 @@ impl<'i> RequestLine<'i> {
                     continue;
                 }
                 Field::Expect if !self.is_http11 => continue,
-                Field::Connection | Field::Upgrade | Field::OneHop | Field::ForwardedFor => {
+                Field::Connection | Field::Upgrade | Field::HopByHop | Field::ForwardedFor => {
                     continue;
                 }
                 Field::Any if summary.is_named(fields, one.name) => continue,
@@ -375,14 +377,16 @@ fn status(line: &[u8]) -> Option<(u16, bool)> {
 fn frame(status: u16, summary: &Summary<'_>, request: &Request) -> Response {
     let is_empty = request.is_head || matches!(status, 100..=199 | 204 | 304);
     let (body, framing, keep_alive) = match summary.codings {
-        _ if is_empty => (Body::EMPTY, Framing::AsItIs, true),
-        codings if codings.chunked && request.is_http11 => (Body::CHUNKED, Framing::AsItIs, true),
+        _ if is_empty => (Body::EMPTY, Framing::Unchanged, true),
+        codings if codings.chunked && request.is_http11 => {
+            (Body::CHUNKED, Framing::Unchanged, true)
+        }
         codings if codings.chunked => (Body::CHUNKED, Framing::OutOfChunks, false),
-        codings if codings.any => (Body::UntilClose, Framing::AsItIs, false),
+        codings if codings.any => (Body::UntilClose, Framing::Unchanged, false),
         _ => match summary.length {
-            Some(length) => (Body::Length(length), Framing::AsItIs, true),
+            Some(length) => (Body::Length(length), Framing::Unchanged, true),
             None if request.is_http11 => (Body::UntilClose, Framing::IntoChunks, true),
-            None => (Body::UntilClose, Framing::AsItIs, false),
+            None => (Body::UntilClose, Framing::Unchanged, false),
         },
     };
     Response { status, head: Vec::new(), body, framing, reusable: false, keep_alive }
@@ -392,14 +396,14 @@ fn frame(status: u16, summary: &Summary<'_>, request: &Request) -> Response {
 /// client's connection.
 fn finish(response: &mut Response, fields: &[Header<'_>], summary: &Summary<'_>, to: &Request) {
     let head = &mut response.head;
-    let has_chunks = response.body == Body::CHUNKED && response.framing == Framing::AsItIs;
+    let has_chunks = response.body == Body::CHUNKED && response.framing == Framing::Unchanged;
     let mut has_length = false;
     for one in fields {
         match field(one.name) {
             Field::Length if summary.codings.any || has_length => continue,
             Field::Length => has_length = true,
             Field::Codings if has_chunks || response.body == Body::UntilClose => {}
-            Field::Codings | Field::Connection | Field::Upgrade | Field::OneHop => continue,
+            Field::Codings | Field::Connection | Field::Upgrade | Field::HopByHop => continue,
             Field::Any if summary.is_named(fields, one.name) => continue,
             _ => {}
         }

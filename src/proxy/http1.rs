@@ -13,23 +13,23 @@ use super::attempts::Attempts;
 use super::config::Protocol;
 use super::connect::{Alpn, ClientAddr};
 use super::endpoint::EndpointTarget;
-use super::exchange::{End, Exchange};
+use super::exchange::{Exchange, ExchangeEnd};
 use super::failure::Failure;
 use super::head::{self, Destination, Hop, Request};
 use super::http2;
 use super::idle_timeout::{IdleTimeout, Timer};
 use super::listener::Listener;
 use super::retry::{Repeatable, Retries, Stage};
-use super::socket::{NoHead, Socket, fill, read_head};
+use super::socket::{HeadError, Socket, fill, read_head};
 use super::stream::Stream;
 use super::tcp;
 use super::traced;
-use super::upstream::{Picked, Preference, Upstream};
+use super::upstream::{PickedInstance, Preference, Upstream};
 
 /// Grace period for one more request of a recently served client, once the listener closes. The
 /// response to that request announces the close. Closing at once would lose a request that is in
 /// flight.
-const LAST_REQUEST: Duration = Duration::from_millis(500);
+const LAST_REQUEST_GRACE: Duration = Duration::from_millis(500);
 
 struct Client {
     socket: Socket,
@@ -45,7 +45,7 @@ enum Next {
     /// The rest of the client's data is read and discarded, without a response.
     End,
     /// Both ends have switched to another protocol.
-    Tunnel(Arc<Upstream>, Socket, Picked),
+    Tunnel(Arc<Upstream>, Socket, PickedInstance),
     Gone,
 }
 
@@ -113,7 +113,7 @@ impl Client {
         };
         let ends = async {
             // A busy client never gets past this line, so its task need not watch the listener.
-            timer.past(|| activity.touched() + most.min(LAST_REQUEST)).await;
+            timer.past(|| activity.touched() + most.min(LAST_REQUEST_GRACE)).await;
             listener.closing.or(timer.past(|| activity.touched() + most)).await;
         };
         tokio::select! {
@@ -191,9 +191,9 @@ impl Client {
         };
         match read {
             Ok(found) => Ok(Some(found)),
-            Err(NoHead::End(_)) => Ok(None),
-            Err(NoHead::TooLarge) => Err(Failure::TooLarge),
-            Err(NoHead::Malformed(failure)) => Err(failure),
+            Err(HeadError::End(_)) => Ok(None),
+            Err(HeadError::TooLarge) => Err(Failure::TooLarge),
+            Err(HeadError::Malformed(failure)) => Err(failure),
         }
     }
 
@@ -240,9 +240,9 @@ impl Client {
                 has_other: attempts.has_other(),
                 retries: &mut retries,
             };
-            let broken = match exchange.run().await {
+            let attempt_error = match exchange.run().await {
                 Ok(None) => return Ok(Next::Gone),
-                Ok(Some(End { status, is_complete, keep_alive, is_read, reusable })) => {
+                Ok(Some(ExchangeEnd { status, is_complete, keep_alive, is_read, reusable })) => {
                     upstream.meter.request(status);
                     if let Some(span) = &request.span {
                         traced::record(span, status, Some(&target.address()));
@@ -266,18 +266,19 @@ impl Client {
                         false => Next::End,
                     });
                 }
-                Err(broken) => broken,
+                Err(attempt_error) => attempt_error,
             };
-            let was_stale = is_reused && matches!(broken.stage, Stage::Unsent | Stage::Sent { .. });
-            if !attempts.may_retry(broken.stage, was_stale, is_reused, &mut retries) {
-                return Err(attempts.failure(target, broken));
+            let was_stale =
+                is_reused && matches!(attempt_error.stage, Stage::Unsent | Stage::Sent { .. });
+            if !attempts.may_retry(attempt_error.stage, was_stale, is_reused, &mut retries) {
+                return Err(attempts.failure(target, attempt_error));
             }
             needs_fresh = true;
             if was_stale {
                 // Connections that have been idle for longer are probably dead too.
                 target.pool.clear();
             } else {
-                attempts.give_up(target, broken.reason);
+                attempts.give_up(target, attempt_error.reason);
             }
         }
     }
@@ -323,7 +324,7 @@ impl Client {
 async fn connection(
     attempts: &mut Attempts<'_>,
     fresh: bool,
-) -> Result<(Stream, bool, Picked), Failure> {
+) -> Result<(Stream, bool, PickedInstance), Failure> {
     loop {
         let picked = attempts.next().await?;
         if !fresh && let Some(stream) = picked.target.pool.take() {

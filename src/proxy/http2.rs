@@ -24,7 +24,7 @@ use crate::model::limits;
 use crate::net::http::Rewind;
 
 use super::connect::ClientAddr;
-use super::idle_timeout::{IdleTimeout, Watched};
+use super::idle_timeout::{ActivityStream, IdleTimeout};
 use super::listener::Listener;
 use super::socket::Socket;
 use super::stream::Stream;
@@ -79,7 +79,8 @@ pub(super) async fn serve(listener: &Listener, socket: Socket, addr: ClientAddr)
         is_secure: matches!(socket.stream, Stream::Tls(_)),
         open: AtomicUsize::new(0),
     });
-    let stream = Rewind::new(socket.input, Watched { stream: socket.stream, activity: &activity });
+    let stream =
+        Rewind::new(socket.input, ActivityStream { stream: socket.stream, activity: &activity });
     let timeouts = listener.upstream.load().config.timeouts;
     let handshake = server::Builder::new()
         .max_header_list_size(u32::try_from(limits::HTTP_HEADERS).unwrap_or(u32::MAX))

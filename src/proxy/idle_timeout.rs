@@ -61,31 +61,31 @@ impl Timer {
 }
 
 /// A stream that records the time of every read and write.
-pub(super) struct Watched<'a, T> {
+pub(super) struct ActivityStream<'a, T> {
     pub stream: T,
     pub activity: &'a IdleTimeout,
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Watched<'_, T> {
+impl<T: AsyncRead + Unpin> AsyncRead for ActivityStream<'_, T> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Watched { stream, activity } = self.get_mut();
+        let ActivityStream { stream, activity } = self.get_mut();
         ready!(Pin::new(stream).poll_read(cx, buf))?;
         activity.touch();
         Poll::Ready(Ok(()))
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Watched<'_, T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for ActivityStream<'_, T> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Watched { stream, activity } = self.get_mut();
+        let ActivityStream { stream, activity } = self.get_mut();
         let count = ready!(Pin::new(stream).poll_write(cx, buf))?;
         activity.touch();
         Poll::Ready(Ok(count))

@@ -26,9 +26,9 @@ use super::{http1, tcp};
 /// The pause after an error of accept, which is nearly always a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The time for requests to end when the agent stops, before all connections are closed.
-const ENDING: Duration = Duration::from_millis(1500);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(1500);
 /// The time for connection tasks to end after that. The agent waits for the sum of both times.
-const CLOSING: Duration = Duration::from_millis(400);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(400);
 
 const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\n\
     content-length: 40\r\nconnection: close\r\n\r\nremora: too many connections, try later\n";
@@ -92,11 +92,11 @@ impl Listener {
             () = sleep(upstream.config.timeouts.drain) => {}
             () = async {
                 context.shutdown.begun().await;
-                sleep(ENDING).await;
+                sleep(SHUTDOWN_GRACE).await;
             } => {}
         }
         upstream.cutoff.begin();
-        let _ = timeout(CLOSING, ended).await;
+        let _ = timeout(CLOSE_TIMEOUT, ended).await;
     }
 
     fn serve_client(&self, client: Accepted, clients: &mut JoinSet<()>, context: &TaskContext) {

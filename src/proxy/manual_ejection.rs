@@ -15,7 +15,7 @@ type Member = (Arc<Upstream>, Arc<EndpointTarget>);
 pub enum EjectionError {
     #[error("no upstream of this agent has a healthy instance {id:?} of the service {service:?}")]
     NoInstance { service: String, id: String },
-    #[error("{id:?} is the last instance that is left: it would get the requests all the same")]
+    #[error("{id:?} is the last instance, so it would get requests even if ejected")]
     LastInstance { id: String },
 }
 
@@ -38,7 +38,7 @@ impl Proxy {
         }
         for (upstream, target) in found {
             target.health.hold(upstream.now() + period);
-            target.explain("an operator has ejected it");
+            target.set_ejection_reason("an operator has ejected it");
             let instance = target.address();
             tracing::info!(service, %instance, ?period, "instance ejected by an operator");
         }

@@ -128,19 +128,19 @@ impl ProxyMetrics {
 }
 
 /// Counts a connection as open until dropped.
-pub(super) struct Open(Gauge);
+pub(super) struct ConnectionGuard(Gauge);
 
-impl Drop for Open {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
 impl UpstreamMetrics {
-    pub(super) fn open(&self) -> Open {
+    pub(super) fn open(&self) -> ConnectionGuard {
         self.connections.inc();
         self.active.inc();
-        Open(self.active.clone())
+        ConnectionGuard(self.active.clone())
     }
 
     /// Returns how many connections were accepted, and how many are open.

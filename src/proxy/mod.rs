@@ -50,5 +50,5 @@ pub use config::{
 };
 pub use error::Error;
 pub use manual_ejection::EjectionError;
-pub use reload::{Bound, Proxy, Shared, bind, start};
+pub use reload::{BoundUpstreams, ListenerResources, Proxy, bind, start};
 pub use status::{InstanceStatus, UpstreamTotal};

@@ -16,7 +16,7 @@ pub(super) struct Observation<'u> {
 
 /// The result of a request, as the passive health check counts it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum RequestOutcome {
     Good,
     /// The instance failed, or takes no more requests now.
     Bad,
@@ -25,9 +25,9 @@ pub(super) enum Verdict {
     Open,
 }
 
-impl Verdict {
-    pub(super) fn of_status(status: u16) -> Verdict {
-        if status >= 500 || status == 429 { Verdict::Bad } else { Verdict::Good }
+impl RequestOutcome {
+    pub(super) fn of_status(status: u16) -> RequestOutcome {
+        if status >= 500 || status == 429 { RequestOutcome::Bad } else { RequestOutcome::Good }
     }
 }
 
@@ -37,20 +37,20 @@ impl<'u> Observation<'u> {
     }
 
     /// Records that the response has begun. Returns the time on the upstream's clock.
-    pub(super) fn responded(mut self, verdict: Verdict) -> Duration {
+    pub(super) fn responded(mut self, outcome: RequestOutcome) -> Duration {
         self.has_ended = true;
         let (now, latency) = (self.upstream.now(), self.begun.elapsed());
-        self.target.hear(now);
+        self.target.record_response(now);
         self.target.meter.responded(now, latency);
         // Late responses of an instance that was hung do not show the service's usual latency.
         if !self.target.health.is_ejected() {
             self.upstream.slowest.record(now, latency);
         }
-        match verdict {
-            Verdict::Good | Verdict::Open => self.target.load.observe(now, latency),
-            Verdict::Bad => self.target.load.observe_error(now, latency),
+        match outcome {
+            RequestOutcome::Good | RequestOutcome::Open => self.target.load.observe(now, latency),
+            RequestOutcome::Bad => self.target.load.observe_error(now, latency),
         }
-        self.upstream.judge(self.target, verdict);
+        self.upstream.record_outcome(self.target, outcome);
         now
     }
 
@@ -58,7 +58,7 @@ impl<'u> Observation<'u> {
     pub(super) fn failed(mut self) {
         self.has_ended = true;
         self.target.load.observe_failure(self.upstream.now());
-        self.upstream.judge(self.target, Verdict::Bad);
+        self.upstream.record_outcome(self.target, RequestOutcome::Bad);
     }
 
     /// Waits until the instance counts as hung: it has responded to no request for much longer than
@@ -67,13 +67,13 @@ impl<'u> Observation<'u> {
         let begun = self.upstream.now().saturating_sub(self.begun.elapsed());
         loop {
             let now = self.upstream.now();
-            let silent = now.saturating_sub(begun.max(self.target.heard()));
+            let silent = now.saturating_sub(begun.max(self.target.last_response()));
             let Some(rest) = self.upstream.slowest.longest_silence(now).checked_sub(silent) else {
                 break;
             };
             tokio::time::sleep(rest).await;
         }
-        self.upstream.eject(self.target, "it responds to no request");
+        self.upstream.eject(self.target, "its requests get no response");
     }
 }
 
@@ -88,16 +88,16 @@ impl Drop for Observation<'_> {
 impl Upstream {
     /// Records a result. Ejects an instance after too many errors in a row, and readmits one that
     /// works again.
-    pub(super) fn judge(&self, target: &EndpointTarget, verdict: Verdict) {
-        match verdict {
-            Verdict::Open if !target.health.is_ejected() => {}
-            Verdict::Good | Verdict::Open => {
+    pub(super) fn record_outcome(&self, target: &EndpointTarget, outcome: RequestOutcome) {
+        match outcome {
+            RequestOutcome::Open if !target.health.is_ejected() => {}
+            RequestOutcome::Good | RequestOutcome::Open => {
                 if target.health.record_success(self.now()) {
                     let (service, instance) = (&self.label, target.address());
                     tracing::info!(%service, %instance, "ejected instance works again");
                 }
             }
-            Verdict::Bad => {
+            RequestOutcome::Bad => {
                 target.meter.failed(self.now());
                 if target.health.record_error() {
                     self.eject(target, "errors in a row");

@@ -31,7 +31,7 @@ impl Pool {
     pub(super) fn take(&self) -> Option<Stream> {
         loop {
             let (_, mut stream) = self.idle().streams.pop_back()?;
-            if stream.is_silent() {
+            if stream.is_reusable() {
                 return Some(stream);
             }
         }

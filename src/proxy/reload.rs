@@ -25,18 +25,18 @@ use super::udp;
 use super::upstream::Upstream;
 
 /// A stopping agent goes on serving until no client has connected for this long.
-const QUIET: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(50);
+const DRAIN_QUIET_TIME: Duration = Duration::from_secs(1);
+const DRAIN_POLL: Duration = Duration::from_millis(50);
 
 /// The upstreams of a config, with the sockets of those that are new. They are not served yet.
-pub struct Bound {
+pub struct BoundUpstreams {
     upstreams: Vec<BoundUpstream>,
-    shared: Shared,
+    shared: ListenerResources,
 }
 
 /// Resources shared by all listeners.
 #[derive(Clone, Default)]
-pub struct Shared {
+pub struct ListenerResources {
     /// The agent's own certificate, for listeners with TLS.
     pub tls: Option<ServerTls>,
     /// The sockets of the process that ran before this one.
@@ -44,9 +44,9 @@ pub struct Shared {
     pub tracer: Tracer,
 }
 
-impl Shared {
-    pub fn of_this_process(tls: Option<ServerTls>, tracer: Tracer) -> Shared {
-        Shared { tls, sockets: SocketStore::of_this_process(), tracer }
+impl ListenerResources {
+    pub fn of_this_process(tls: Option<ServerTls>, tracer: Tracer) -> ListenerResources {
+        ListenerResources { tls, sockets: SocketStore::of_this_process(), tracer }
     }
 }
 
@@ -66,7 +66,7 @@ enum OpenSocket {
 #[derive(Clone)]
 pub struct Proxy {
     starter: Starter,
-    shared: Shared,
+    shared: ListenerResources,
     /// In the order of the config.
     running: Arc<Mutex<Vec<Running>>>,
 }
@@ -81,14 +81,18 @@ struct Running {
 }
 
 /// Opens the sockets of all upstreams. Clients may connect from now on, and wait until `start`.
-pub fn bind(config: Config, shared: Shared) -> Result<Bound, Error> {
+pub fn bind(config: Config, shared: ListenerResources) -> Result<BoundUpstreams, Error> {
     let bound = bind_beside(&[], config, &shared)?;
     shared.sockets.forget_rest();
     Ok(bound)
 }
 
 /// Like [`bind`], but skips the upstreams whose sockets are among `open`.
-fn bind_beside(open: &[Listen], config: Config, shared: &Shared) -> Result<Bound, Error> {
+fn bind_beside(
+    open: &[Listen],
+    config: Config,
+    shared: &ListenerResources,
+) -> Result<BoundUpstreams, Error> {
     let all: Vec<Listen> = config.upstreams.iter().map(|one| one.listen.clone()).collect();
     let bound = config.upstreams.into_iter().enumerate().map(|(position, config)| {
         let setting = format!("upstreams[{position}].listen");
@@ -106,14 +110,14 @@ fn bind_beside(open: &[Listen], config: Config, shared: &Shared) -> Result<Bound
             config.tls.as_ref().map(|tls| TlsConnector::new(tls.files.clone())).transpose()?;
         Ok(BoundUpstream { tls: tls.map(Arc::new), config, socket })
     });
-    Ok(Bound { upstreams: bound.collect::<Result<_, Error>>()?, shared: shared.clone() })
+    Ok(BoundUpstreams { upstreams: bound.collect::<Result<_, Error>>()?, shared: shared.clone() })
 }
 
 fn open_socket(
     setting: &str,
     listen: &Listen,
     all: &[Listen],
-    shared: &Shared,
+    shared: &ListenerResources,
 ) -> Result<OpenSocket, Error> {
     let all: Vec<SocketAddr> = all.iter().filter_map(Listen::addr).collect();
     let open = |addr: SocketAddr| -> Result<TcpListener, Error> {
@@ -140,7 +144,12 @@ fn open_socket(
 }
 
 /// Serves the upstreams until the shutdown.
-pub fn start(bound: Bound, cluster: Cluster, context: TaskContext, metrics: &Metrics) -> Proxy {
+pub fn start(
+    bound: BoundUpstreams,
+    cluster: Cluster,
+    context: TaskContext,
+    metrics: &Metrics,
+) -> Proxy {
     let (meters, leaving) = (Arc::new(ProxyMetrics::new(metrics)), Shutdown::default());
     let starter = Starter { cluster, context, meters, leaving };
     let proxy = Proxy { starter, shared: bound.shared.clone(), running: Arc::default() };
@@ -187,7 +196,7 @@ impl Proxy {
 
     /// Opens the sockets that a new config needs in addition to the open ones. Changes nothing
     /// else.
-    pub fn bind(&self, config: Config) -> Result<Bound, Error> {
+    pub fn bind(&self, config: Config) -> Result<BoundUpstreams, Error> {
         let open: Vec<Listen> = self.running().iter().map(Running::configured).collect();
         bind_beside(&open, config, &self.shared)
     }
@@ -195,7 +204,7 @@ impl Proxy {
     /// Replaces the running upstreams by these. Unchanged ones are not interrupted. If the upstream
     /// of a listener has changed, the listener stays, and the next request or connection uses the
     /// new upstream. Connections through a removed upstream have its `drain` time to end.
-    pub fn apply(&self, bound: Bound) {
+    pub fn apply(&self, bound: BoundUpstreams) {
         let mut running = self.running();
         let mut before = std::mem::take(&mut *running);
         let labels: Vec<String> = before.iter().map(Running::label).collect();
@@ -267,7 +276,7 @@ impl Proxy {
             return running;
         }
         running.replaced.begin();
-        let changes_instances = !config.has_the_instances_of(&old.config);
+        let changes_instances = !config.has_same_instances(&old.config);
         // Connections through the old upstream end together with those of the new one, if both have
         // the same instances.
         let cutoff = if changes_instances { Shutdown::default() } else { old.cutoff.clone() };
@@ -313,10 +322,10 @@ impl Proxy {
             if is_used || before.replace(uses.clone()).is_some_and(|before| before != uses) {
                 quiet = Instant::now();
             }
-            if quiet.elapsed() >= QUIET {
+            if quiet.elapsed() >= DRAIN_QUIET_TIME {
                 return;
             }
-            sleep(LOOK).await;
+            sleep(DRAIN_POLL).await;
         }
     }
 }

@@ -14,7 +14,7 @@ pub(super) enum Stage {
     /// The request was written, at least in part, and the connection broke.
     Sent {
         /// A byte of the response had arrived.
-        heard: bool,
+        got_bytes: bool,
     },
     /// No response came in time.
     Slow,
@@ -33,7 +33,7 @@ pub(super) enum Stage {
 }
 
 /// Why an attempt got no response.
-pub(super) struct Broken {
+pub(super) struct AttemptError {
     pub stage: Stage,
     pub reason: String,
 }
@@ -45,12 +45,12 @@ pub(super) enum Decision {
     /// The instance has not processed the request.
     Always,
     /// Processing the request twice does no harm, but adds load. The retry budget must allow it.
-    IfAffordable,
+    IfBudgetAllows,
 }
 
 impl Stage {
     /// Returns whether the attempt was given up for a retry that is already charged.
-    pub(super) fn is_paid(self) -> bool {
+    pub(super) fn is_retry_charged(self) -> bool {
         matches!(self, Stage::SlowAttempt | Stage::Failing | Stage::Hung | Stage::Unavailable)
     }
 }
@@ -60,18 +60,18 @@ impl Stage {
 pub(super) fn decide(stage: Stage, repeatable: Repeatable, reused: bool) -> Decision {
     match stage {
         Stage::Unsent | Stage::Refused => Decision::Always,
-        Stage::Sent { heard: true } | Stage::Slow | Stage::Malformed | Stage::Ended => {
+        Stage::Sent { got_bytes: true } | Stage::Slow | Stage::Malformed | Stage::Ended => {
             Decision::Never
         }
         _ if repeatable == Repeatable::No => Decision::Never,
-        Stage::Sent { heard: false } if reused => Decision::Always,
+        Stage::Sent { got_bytes: false } if reused => Decision::Always,
         // The instance may still be at work. A second DELETE would find nothing to delete.
         Stage::SlowAttempt | Stage::Hung if repeatable != Repeatable::Safe => Decision::Never,
-        Stage::Sent { heard: false }
+        Stage::Sent { got_bytes: false }
         | Stage::SlowAttempt
         | Stage::Failing
         | Stage::Hung
-        | Stage::Unavailable => Decision::IfAffordable,
+        | Stage::Unavailable => Decision::IfBudgetAllows,
     }
 }
 
@@ -123,7 +123,7 @@ impl<'b> Retries<'b> {
             && match decide(stage, self.repeatable, reused) {
                 Decision::Never => false,
                 Decision::Always => true,
-                Decision::IfAffordable => self.budget.withdraw(now),
+                Decision::IfBudgetAllows => self.budget.withdraw(now),
             };
         self.left -= usize::from(paid);
         paid
@@ -137,9 +137,9 @@ impl<'b> Retries<'b> {
         has_other: bool,
         reused: bool,
         now: Duration,
-    ) -> Option<Broken> {
+    ) -> Option<AttemptError> {
         let stage = Stage::Unavailable;
         let is_given_up = matches!(status, 502..=504) && has_other && self.take(stage, reused, now);
-        is_given_up.then(|| Broken { stage, reason: format!("it responded with {status}") })
+        is_given_up.then(|| AttemptError { stage, reason: format!("it responded with {status}") })
     }
 }

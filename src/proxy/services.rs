@@ -13,7 +13,7 @@ use super::starter::{Started, Starter};
 use super::upstream::Upstream;
 
 /// An upstream that no request has used for this long is stopped.
-const UNUSED: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The upstreams that a wildcard listener has started on demand.
 pub(super) struct ServiceUpstreams {
@@ -71,7 +71,7 @@ impl ServiceUpstreams {
             return Err(Failure::UnknownService(host.to_owned()));
         }
         running.retain(|other, one| {
-            let stays = one.used.elapsed() < UNUSED && *other != name;
+            let stays = one.used.elapsed() < IDLE_TIMEOUT && *other != name;
             if !stays {
                 self.starter.stop(&one.started);
             }

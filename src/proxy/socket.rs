@@ -17,9 +17,9 @@ use super::idle_timeout::IdleTimeout;
 use super::stream::Stream;
 
 /// The size of a read, in bytes.
-const PIECE: usize = 16 * 1024;
+const READ_SIZE: usize = 16 * 1024;
 /// The size of a read while a large body streams through, which saves most system calls.
-const LARGE_PIECE: usize = 128 * 1024;
+const LARGE_READ_SIZE: usize = 128 * 1024;
 
 /// A stream with the bytes that were read from it and not consumed yet.
 pub(super) struct Socket {
@@ -29,7 +29,7 @@ pub(super) struct Socket {
 
 /// Why no head could be read.
 #[derive(Debug)]
-pub(super) enum NoHead<E> {
+pub(super) enum HeadError<E> {
     /// The stream has ended or broken.
     End(Option<io::Error>),
     TooLarge,
@@ -72,12 +72,12 @@ pub(super) async fn fill<R: AsyncRead + Unpin>(
     from: &mut R,
     input: &mut BytesMut,
 ) -> io::Result<usize> {
-    if input.capacity() - input.len() >= PIECE {
+    if input.capacity() - input.len() >= READ_SIZE {
         return from.read_buf(input).await;
     }
     // The bytes arrive on the stack, so a connection that waits needs no buffer for them.
     poll_fn(|cx| {
-        let mut room = [MaybeUninit::uninit(); PIECE];
+        let mut room = [MaybeUninit::uninit(); READ_SIZE];
         let mut piece = ReadBuf::uninit(&mut room);
         ready!(Pin::new(&mut *from).poll_read(cx, &mut piece))?;
         input.extend_from_slice(piece.filled());
@@ -89,8 +89,8 @@ pub(super) async fn fill<R: AsyncRead + Unpin>(
 /// Removes a forwarded piece of a body from the buffer. After a large piece, grows the buffer.
 pub(super) fn consume(input: &mut BytesMut, used: usize) {
     input.advance(used);
-    if used >= PIECE {
-        input.reserve(LARGE_PIECE);
+    if used >= READ_SIZE {
+        input.reserve(LARGE_READ_SIZE);
     }
 }
 
@@ -100,26 +100,26 @@ pub(super) async fn read_head<R: AsyncRead + Unpin, T, E>(
     input: &mut BytesMut,
     activity: &IdleTimeout,
     parse: impl Fn(&[u8]) -> Result<Option<(usize, T)>, E>,
-) -> Result<T, NoHead<E>> {
+) -> Result<T, HeadError<E>> {
     let mut seen = 0;
     loop {
         // Most heads arrive at once. One that arrives byte by byte is not parsed again for each
         // byte.
         if !input.is_empty()
             && (seen == 0 || has_blank_line(input, seen))
-            && let Some((len, head)) = parse(input).map_err(NoHead::Malformed)?
+            && let Some((len, head)) = parse(input).map_err(HeadError::Malformed)?
         {
             input.advance(len);
             return Ok(head);
         }
         if input.len() > limits::HTTP_HEADERS {
-            return Err(NoHead::TooLarge);
+            return Err(HeadError::TooLarge);
         }
         seen = input.len();
         match fill(from, input).await {
-            Ok(0) => return Err(NoHead::End(None)),
+            Ok(0) => return Err(HeadError::End(None)),
             Ok(_) => activity.touch(),
-            Err(error) => return Err(NoHead::End(Some(error))),
+            Err(error) => return Err(HeadError::End(Some(error))),
         }
     }
 }
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_head_is_read_whole_however_it_comes() {
+    async fn a_head_is_read_in_pieces_of_any_size() {
         let activity = IdleTimeout::new();
         let parse = |input: &[u8]| -> Result<_, ()> {
             let end = input.windows(4).position(|four| four == b"\r\n\r\n");

@@ -20,12 +20,12 @@ pub struct InstanceStatus {
     /// `ok`; `ejected` because its requests failed; or `none`: there is no healthy instance.
     pub state: &'static str,
     #[serde(flatten)]
-    pub instance: Option<Observed>,
+    pub instance: Option<InstanceDetails>,
 }
 
 /// An instance with the load and errors that the proxy has observed.
 #[derive(Debug, Clone, Serialize)]
-pub struct Observed {
+pub struct InstanceDetails {
     pub node: String,
     pub id: String,
     pub address: String,
@@ -117,7 +117,7 @@ pub(super) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<InstanceSta
         let is_ejected = target.health.is_ejected() || until.is_some();
         let state = if is_ejected { "ejected" } else { "ok" };
         let recent = [&target.meter.recent].into_iter();
-        let observed = Observed {
+        let observed = InstanceDetails {
             node: target.endpoint.node.to_string(),
             id: target.endpoint.id.to_string(),
             address: target.address(),

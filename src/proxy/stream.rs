@@ -64,7 +64,7 @@ impl Stream {
 
     /// Returns whether an idle connection can be reused. It cannot if the other end has closed it,
     /// or has sent data without a request. No system call is made if nothing has arrived.
-    pub(super) fn is_silent(&mut self) -> bool {
+    pub(super) fn is_reusable(&mut self) -> bool {
         let mut byte = [0];
         let mut cx = Context::from_waker(Waker::noop());
         Pin::new(self).poll_read(&mut cx, &mut ReadBuf::new(&mut byte)).is_pending()

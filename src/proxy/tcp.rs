@@ -6,7 +6,7 @@ use super::attempts::Attempts;
 use super::connect::ClientAddr;
 use super::endpoint::EndpointTarget;
 use super::hash_key;
-use super::idle_timeout::{IdleTimeout, Timer, Watched};
+use super::idle_timeout::{ActivityStream, IdleTimeout, Timer};
 use super::retry::Repeatable;
 use super::stream::Stream;
 use super::upstream::{Preference, Upstream};
@@ -38,7 +38,7 @@ pub(super) async fn join(
 ) {
     let activity = IdleTimeout::new();
     let mut timer = Timer::new();
-    let mut client = Watched { stream: client, activity: &activity };
+    let mut client = ActivityStream { stream: client, activity: &activity };
     let copying = copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER, BUFFER);
     tokio::select! {
         // An error concerns only the two ends. Both connections are closed now.

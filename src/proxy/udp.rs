@@ -21,9 +21,9 @@ use super::retry::Repeatable;
 use super::upstream::{Preference, Upstream};
 
 /// The largest datagram, in bytes.
-const LARGEST: usize = 65_535;
+const MAX_DATAGRAM: usize = 65_535;
 /// Maximum number of queued datagrams per client. More are dropped, as the network would do.
-const WAITING: usize = 64;
+const QUEUE_LEN: usize = 64;
 
 /// A client, and the instance that its datagrams go to.
 struct Session {
@@ -39,7 +39,7 @@ pub(super) async fn run(listener: Listener, socket: UdpSocket) {
     let socket = Arc::new(socket);
     let mut clients: HashMap<SocketAddr, Sender<Vec<u8>>> = HashMap::new();
     let mut sessions = JoinSet::new();
-    let mut datagram = vec![0; LARGEST];
+    let mut datagram = vec![0; MAX_DATAGRAM];
     loop {
         let received = tokio::select! {
             () = listener.closing.begun() => return,
@@ -63,7 +63,7 @@ pub(super) async fn run(listener: Listener, socket: UdpSocket) {
             upstream.meter.refused.inc();
             continue;
         }
-        let (sender, datagrams) = mpsc::channel(WAITING);
+        let (sender, datagrams) = mpsc::channel(QUEUE_LEN);
         // The channel is new, so it has room.
         let _ = sender.try_send(datagram);
         clients.insert(client, sender);
@@ -106,7 +106,7 @@ impl Session {
     /// Forwards datagrams in both directions until the instance cannot be reached.
     async fn forward(&mut self, endpoint: &Endpoint, activity: &IdleTimeout) -> io::Result<()> {
         let instance = connect(endpoint).await?;
-        let mut response = vec![0; LARGEST];
+        let mut response = vec![0; MAX_DATAGRAM];
         loop {
             tokio::select! {
                 datagram = self.datagrams.recv() => {

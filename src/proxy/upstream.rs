@@ -15,16 +15,16 @@ use crate::model::Endpoint;
 
 use super::config;
 use super::connect::Connector;
-use super::endpoint::{Choice, EndpointKey, EndpointTarget};
+use super::endpoint::{EndpointKey, EndpointTarget, WeightedTarget};
 use super::failure::Failure;
 use super::metrics::UpstreamMetrics;
 use super::retry::Repeatable;
 
 /// Interval at which a client that connects during the agent's start checks for an instance.
-const EARLY_LOOK: Duration = Duration::from_millis(20);
+const STARTUP_POLL: Duration = Duration::from_millis(20);
 /// Time after the start in which healthy instances may be missing. In particular, the agent's own
 /// instances are critical until the cluster has heard from the agent again.
-const SETTLING: Duration = Duration::from_secs(3);
+const STARTUP_GRACE: Duration = Duration::from_secs(3);
 
 /// A running upstream: the set of its instances, and the state of the load balancer.
 pub(super) struct Upstream {
@@ -39,7 +39,7 @@ pub(super) struct Upstream {
     pub retry_budget: RetryBudget,
     pub slowest: SlowestResponse,
     /// None until the agent has received the state.
-    set: ArcSwapOption<LocalitySet<Choice>>,
+    set: ArcSwapOption<LocalitySet<WeightedTarget>>,
     flags: SetFlags,
     pending: Pending,
     epoch: Instant,
@@ -101,13 +101,13 @@ pub(super) struct Preference {
 }
 
 /// A picked instance. It counts as busy until this is dropped.
-pub(super) struct Picked {
+pub(super) struct PickedInstance {
     pub target: Arc<EndpointTarget>,
     outstanding: Option<InFlight>,
     freed: Option<Arc<Notify>>,
 }
 
-impl Drop for Picked {
+impl Drop for PickedInstance {
     fn drop(&mut self) {
         self.outstanding = None;
         if let Some(freed) = &self.freed {
@@ -150,10 +150,10 @@ impl Upstream {
     pub(super) async fn settled(&self) {
         let begun = Instant::now();
         while !self.flags.settled.load(Ordering::Relaxed)
-            && (self.set.load().is_none() || self.epoch.elapsed() < SETTLING)
+            && (self.set.load().is_none() || self.epoch.elapsed() < STARTUP_GRACE)
             && begun.elapsed() < self.config.timeouts.connect
         {
-            sleep(EARLY_LOOK).await;
+            sleep(STARTUP_POLL).await;
         }
     }
 
@@ -193,7 +193,7 @@ impl Upstream {
         &self,
         tried: &[Arc<EndpointTarget>],
         preference: Preference,
-    ) -> Result<Option<Picked>, Failure> {
+    ) -> Result<Option<PickedInstance>, Failure> {
         if let Some(result) = self.pick_now(tried, preference) {
             return result;
         }
@@ -217,7 +217,7 @@ impl Upstream {
         &self,
         tried: &[Arc<EndpointTarget>],
         preference: Preference,
-    ) -> Option<Result<Option<Picked>, Failure>> {
+    ) -> Option<Result<Option<PickedInstance>, Failure>> {
         let set = self.set.load();
         let Some(set) = set.as_ref() else { return Some(Err(Failure::NotSynced)) };
         if set.is_empty() && tried.is_empty() {
@@ -226,21 +226,22 @@ impl Upstream {
         }
         let (now, most) = (self.now(), self.config.instance_requests);
         let is_fresh =
-            |choice: &Choice| !tried.iter().any(|done| Arc::ptr_eq(done, &choice.target));
-        let is_free = |choice: &Choice| is_fresh(choice) && choice.target.load.outstanding() < most;
-        let is_sound = |choice: &Choice| {
+            |choice: &WeightedTarget| !tried.iter().any(|done| Arc::ptr_eq(done, &choice.target));
+        let is_free =
+            |choice: &WeightedTarget| is_fresh(choice) && choice.target.load.outstanding() < most;
+        let is_eligible = |choice: &WeightedTarget| {
             is_free(choice)
                 && choice.target.health.accepts(now, preference.repeatable == Repeatable::Safe)
         };
         let (key, mut rng) = (preference.key, rand::rng());
-        let picked = set.pick(now, key, &mut rng, is_sound);
+        let picked = set.pick(now, key, &mut rng, is_eligible);
         // An ejected instance is better than none.
         let Some(choice) = picked.or_else(|| set.pick(now, key, &mut rng, is_free)) else {
             let all_tried = !set.members().any(is_fresh);
             return all_tried.then_some(Ok(None));
         };
         choice.target.health.begin(now);
-        Some(Ok(Some(Picked {
+        Some(Ok(Some(PickedInstance {
             target: choice.target.clone(),
             outstanding: Some(InFlight::new(choice.target.load.clone())),
             freed: (most < u32::MAX).then(|| self.pending.freed.clone()),
@@ -263,7 +264,7 @@ impl Upstream {
         }
         let Some(period) = target.health.eject(now) else { return };
         target.meter.ejections.inc();
-        target.explain(reason);
+        target.set_ejection_reason(reason);
         let (service, instance) = (&self.label, target.address());
         tracing::warn!(%service, %instance, reason, ?period, "instance ejected: its requests fail");
     }
@@ -298,7 +299,7 @@ impl Upstream {
                 let meter = self.meter.instance(endpoint);
                 Arc::new(EndpointTarget::new(endpoint.clone(), joined, meter))
             });
-            (*distance, Choice { target, weight: endpoint.weight, slow_start })
+            (*distance, WeightedTarget { target, weight: endpoint.weight, slow_start })
         });
         let (policy, registered) = (self.config.balance, instances.registered);
         let set = LocalitySet::new(policy, choices.collect(), registered, rand::random());

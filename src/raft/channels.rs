@@ -76,54 +76,54 @@ impl<T: OptionalSend> MpscReceiver<T> for QueueReceiver<T> {
 }
 
 /// A channel for a single message.
-pub struct Once;
+pub struct OneshotChannel;
 
 /// The sending half of a oneshot channel.
-pub struct OnceSender<T>(oneshot::Sender<T>);
+pub struct OneshotTx<T>(oneshot::Sender<T>);
 
-impl Oneshot for Once {
-    type Sender<T: OptionalSend> = OnceSender<T>;
+impl Oneshot for OneshotChannel {
+    type Sender<T: OptionalSend> = OneshotTx<T>;
     type Receiver<T: OptionalSend> = oneshot::Receiver<T>;
     type ReceiverError = oneshot::error::RecvError;
 
-    fn channel<T: OptionalSend>() -> (OnceSender<T>, oneshot::Receiver<T>) {
+    fn channel<T: OptionalSend>() -> (OneshotTx<T>, oneshot::Receiver<T>) {
         let (sender, receiver) = oneshot::channel();
-        (OnceSender(sender), receiver)
+        (OneshotTx(sender), receiver)
     }
 }
 
-impl<T: OptionalSend> OneshotSender<T> for OnceSender<T> {
+impl<T: OptionalSend> OneshotSender<T> for OneshotTx<T> {
     fn send(self, message: T) -> Result<(), T> {
         self.0.send(message)
     }
 }
 
 /// A channel that keeps only the newest value.
-pub struct Watched;
+pub struct WatchChannel;
 
 /// The sending half of a watch channel.
-pub struct WatchedSender<T>(watch::Sender<T>);
+pub struct WatchTx<T>(watch::Sender<T>);
 /// The receiving half of a watch channel.
-pub struct WatchedReceiver<T>(watch::Receiver<T>);
+pub struct WatchRx<T>(watch::Receiver<T>);
 
-impl Watch for Watched {
-    type Sender<T: OptionalSend + OptionalSync> = WatchedSender<T>;
-    type Receiver<T: OptionalSend + OptionalSync> = WatchedReceiver<T>;
+impl Watch for WatchChannel {
+    type Sender<T: OptionalSend + OptionalSync> = WatchTx<T>;
+    type Receiver<T: OptionalSend + OptionalSync> = WatchRx<T>;
     type Ref<'a, T: OptionalSend + 'a> = watch::Ref<'a, T>;
 
-    fn channel<T: OptionalSend + OptionalSync>(first: T) -> (WatchedSender<T>, WatchedReceiver<T>) {
+    fn channel<T: OptionalSend + OptionalSync>(first: T) -> (WatchTx<T>, WatchRx<T>) {
         let (sender, receiver) = watch::channel(first);
-        (WatchedSender(sender), WatchedReceiver(receiver))
+        (WatchTx(sender), WatchRx(receiver))
     }
 }
 
-impl<T> Clone for WatchedSender<T> {
+impl<T> Clone for WatchTx<T> {
     fn clone(&self) -> Self {
-        WatchedSender(self.0.clone())
+        WatchTx(self.0.clone())
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchSender<Watched, T> for WatchedSender<T> {
+impl<T: OptionalSend + OptionalSync> WatchSender<WatchChannel, T> for WatchTx<T> {
     fn send(&self, value: T) -> Result<(), rt::SendError<T>> {
         self.0.send(value).map_err(|error| rt::SendError(error.0))
     }
@@ -136,18 +136,18 @@ impl<T: OptionalSend + OptionalSync> WatchSender<Watched, T> for WatchedSender<T
         self.0.borrow()
     }
 
-    fn subscribe(&self) -> WatchedReceiver<T> {
-        WatchedReceiver(self.0.subscribe())
+    fn subscribe(&self) -> WatchRx<T> {
+        WatchRx(self.0.subscribe())
     }
 }
 
-impl<T> Clone for WatchedReceiver<T> {
+impl<T> Clone for WatchRx<T> {
     fn clone(&self) -> Self {
-        WatchedReceiver(self.0.clone())
+        WatchRx(self.0.clone())
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<Watched, T> for WatchedReceiver<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<WatchChannel, T> for WatchRx<T> {
     async fn changed(&mut self) -> Result<(), rt::RecvError> {
         self.0.changed().await.map_err(|_| rt::RecvError(()))
     }

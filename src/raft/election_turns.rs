@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_stands_while_it_is_anothers_turn() {
+    fn election_turns_do_not_overlap() {
         for voters in 1..=7 {
             let turns = (0..ROUNDS).flat_map(|round| (0..voters).map(move |at| (at, round)));
             let turns: Vec<_> =

@@ -12,7 +12,7 @@ use crate::state::{Command, Outcome, Proposal, SnapshotScope, State};
 use super::config::Config;
 use super::error::OpenError;
 use super::storage::fs::Disk;
-use super::storage::open::{Opened, open};
+use super::storage::open::{Storage, open};
 use super::storage::wal::Position;
 use super::types::{Membership, SnapshotMeta, StoredMembership, Vote, applied, log_id, position};
 
@@ -22,7 +22,7 @@ const INDEX_GAP: u64 = 1 << 20;
 
 /// The log and state of a stopped server. The data directory is locked against other processes.
 pub struct RecoveredLog {
-    opened: Opened,
+    opened: Storage,
     id: NodeId,
     state: State,
     last: Position,

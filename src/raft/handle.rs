@@ -29,14 +29,14 @@ use super::feature_level::FeatureLevelGuard;
 use super::maintenance::{Maintenance, take_snapshot};
 use super::metrics::{RaftMetrics, publish_status};
 use super::network::client::{Network, Transport};
-use super::network::lost_log::Acknowledged;
+use super::network::lost_log::AckTracker;
 use super::network::server::RaftService;
 use super::propose::Proposer;
 use super::status::Status;
 use super::status_signals::{StatusSignal, StatusSignals};
 use super::storage::fs::{Disk, RealDisk};
 use super::storage::log_store::LogStore;
-use super::storage::open::{Opened, open};
+use super::storage::open::{Storage, open};
 use super::storage::state_machine::StateMachine;
 use super::types::{Types, applied};
 
@@ -50,12 +50,12 @@ pub struct RaftHandle {
 }
 
 /// The open files of a server whose Raft is not running yet.
-pub struct Ready {
+pub struct PreparedRaft {
     config: Config,
-    opened: Opened,
+    opened: Storage,
 }
 
-impl Ready {
+impl PreparedRaft {
     /// Starts Raft with the log's entries. When this returns, the writer has applied everything
     /// that was known to be committed. Raft runs until `shutdown`.
     pub async fn run(
@@ -64,7 +64,7 @@ impl Ready {
         transport: Arc<dyn Transport>,
         metrics: &Metrics,
     ) -> Result<RaftHandle, OpenError> {
-        let Ready { config, opened } = self;
+        let PreparedRaft { config, opened } = self;
         let clock = Arc::new(ClusterClock::default());
         let replica = writer.replica();
         let store = opened.snapshots.clone();
@@ -72,7 +72,7 @@ impl Ready {
         let (level_guard, cluster_clock) = (feature_level_guard.clone(), clock.clone());
         let machine = StateMachine::new(writer, store.clone(), cluster_clock, metrics, level_guard);
         let signals = machine.signals();
-        let acknowledged = Arc::new(Acknowledged::default());
+        let acknowledged = Arc::new(AckTracker::default());
         let chunk_size = config.sizes.snapshot_chunk;
         let network = Network::new(transport.clone(), acknowledged.clone(), chunk_size, metrics);
         let settings = settings(&config)?;
@@ -127,8 +127,8 @@ impl Ready {
 }
 
 /// Registers the histograms of the log's storage.
-fn register_log_times(metrics: &Metrics, opened: &Opened) {
-    metrics.register_known(
+fn register_log_times(metrics: &Metrics, opened: &Storage) {
+    metrics.register_unprefixed(
         "etcd_disk_wal_fsync_duration_seconds",
         "Duration of fsync of the write-ahead log",
         opened.pressure.syncs(),
@@ -150,7 +150,7 @@ struct Inner {
     core: Core,
     proposer: Proposer,
     service: RaftService,
-    acknowledged: Arc<Acknowledged>,
+    acknowledged: Arc<AckTracker>,
     log: LogStore,
     status: watch::Receiver<Status>,
     feature_level_guard: Arc<FeatureLevelGuard>,
@@ -190,12 +190,12 @@ impl RaftHandle {
     }
 
     /// Opens the files, and checks that they hold everything that this server has acknowledged.
-    pub async fn prepare(disk: Arc<dyn Disk>, config: Config) -> Result<Ready, OpenError> {
+    pub async fn prepare(disk: Arc<dyn Disk>, config: Config) -> Result<PreparedRaft, OpenError> {
         let opening = config.clone();
         let opened = run_blocking(move || open(&disk, &opening))
             .await
             .map_err(|error| OpenError::Raft(error.to_string()))??;
-        Ok(Ready { config, opened })
+        Ok(PreparedRaft { config, opened })
     }
 
     /// Starts an election at once if this server is the only voter. There is no other leader to
@@ -217,7 +217,7 @@ impl RaftHandle {
 
     /// Starts a log with this server as the only member. Leaves a log that has already started
     /// unchanged. Returns when a leader is known.
-    pub async fn found(&self) -> Result<(), MembershipError> {
+    pub async fn bootstrap(&self) -> Result<(), MembershipError> {
         let id = self.inner.config.id.0;
         match self.inner.core.initialize(BTreeSet::from([id])).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}

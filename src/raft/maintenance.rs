@@ -20,7 +20,7 @@ use super::status::Status;
 use super::storage::log_store::LogStore;
 use super::storage::retention::snapshot_due;
 use super::storage::snapshot_store::SnapshotStore;
-use super::storage::wal::Pressure;
+use super::storage::wal::FillLevel;
 
 /// Interval of the checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ pub(super) struct Maintenance {
     pub(super) core: Core,
     pub(super) store: SnapshotStore,
     pub(super) log: LogStore,
-    pub(super) pressure: Arc<Pressure>,
+    pub(super) pressure: Arc<FillLevel>,
     pub(super) status: watch::Receiver<Status>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) sizes: LogSizes,

@@ -34,7 +34,7 @@ impl RaftMetrics {
                 "Index of the last applied log entry",
                 Gauge::default(),
             ),
-            leader_changes: metrics.register_known(
+            leader_changes: metrics.register_unprefixed(
                 "etcd_server_leader_changes_seen",
                 "Leader changes seen by this server",
                 Counter::default(),

@@ -27,7 +27,7 @@ mod types;
 pub use config::{Config, LogSizes};
 pub use error::{MembershipError, OpenError, ProposeError, ReadIndexError};
 pub use force_recovery::RecoveredLog;
-pub use handle::{RaftHandle, Ready};
+pub use handle::{PreparedRaft, RaftHandle};
 pub use network::client::Transport;
 pub use status::{Role, Status};
 pub use status_signals::StatusSignal;

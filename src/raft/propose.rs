@@ -16,8 +16,8 @@ use crate::state::{Command, Effect, Proposal};
 use super::clock::ClusterClock;
 use super::error::ProposeError;
 use super::handle::Core;
-use super::storage::wal::Pressure;
-use super::types::{Logged, Types, applied};
+use super::storage::wal::FillLevel;
+use super::types::{EncodedProposal, Types, applied};
 
 /// How long a proposal is retried while no quorum answers this leader. It may just have been
 /// elected.
@@ -29,7 +29,7 @@ pub(super) struct Proposer {
     pub(super) core: Core,
     pub(super) replica: Replica,
     pub(super) clock: Arc<ClusterClock>,
-    pub(super) pressure: Arc<Pressure>,
+    pub(super) pressure: Arc<FillLevel>,
     pub(super) permits: Arc<Semaphore>,
     pub(super) timeout: Duration,
     /// Proposals are not retried once no quorum has answered this leader for this long.
@@ -49,7 +49,7 @@ impl Proposer {
         loop {
             let term = self.leading()?;
             proposal.stamp = self.clock.stamp(term, proposal.stamp, Instant::now());
-            let logged = Logged::encode(&proposal);
+            let logged = EncodedProposal::encode(&proposal);
             let (len, max) = (logged.0.len(), limits::LOG_COMMAND);
             if len > max {
                 return Err(ProposeError::TooLarge { len, max });
@@ -105,7 +105,7 @@ impl Proposer {
 
     async fn write(
         &self,
-        logged: Logged,
+        logged: EncodedProposal,
         deadline: Instant,
     ) -> Result<(Effect, Applied), WriteError> {
         let unknown = |why: String| WriteError::Other(ProposeError::Unknown(why));

@@ -14,7 +14,7 @@ use tokio::time::{self, Instant, Sleep, Timeout, error::Elapsed};
 use crate::lifecycle::rng::Rng;
 use crate::lifecycle::run_blocking;
 
-use super::channels::{Once, Queue, Watched};
+use super::channels::{OneshotChannel, Queue, WatchChannel};
 
 /// openraft's runtime on tokio, with the clock and the random numbers that a simulation controls.
 #[derive(Debug)]
@@ -29,8 +29,8 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
     type ThreadLocalRng = Rng;
     type Mpsc = Queue;
-    type Watch = Watched;
-    type Oneshot = Once;
+    type Watch = WatchChannel;
+    type Oneshot = OneshotChannel;
     type Mutex<T: OptionalSend + 'static> = Lock<T>;
 
     fn spawn<T>(future: T) -> JoinHandle<T::Output>

@@ -16,7 +16,7 @@ use super::storage::wal::Position;
 openraft::declare_raft_types!(
     /// Standard Raft with one leader per term. Members are known by id alone.
     pub Types:
-        D = Logged,
+        D = EncodedProposal,
         R = Reply,
         NodeId = u64,
         Node = EmptyNode,
@@ -48,12 +48,12 @@ pub type LeaderTerm = alias::CommittedLeaderIdOf<Types>;
 /// network. Each server decodes it once, to apply it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Logged(pub(super) Bytes);
+pub struct EncodedProposal(pub(super) Bytes);
 
-impl Logged {
-    pub fn encode(proposal: &Proposal) -> Logged {
+impl EncodedProposal {
+    pub fn encode(proposal: &Proposal) -> EncodedProposal {
         match postcard::to_stdvec(proposal) {
-            Ok(bytes) => Logged(bytes.into()),
+            Ok(bytes) => EncodedProposal(bytes.into()),
             Err(error) => unreachable!("a proposal is plain data: {error}"),
         }
     }
@@ -63,13 +63,13 @@ impl Logged {
     }
 }
 
-impl fmt::Debug for Logged {
+impl fmt::Debug for EncodedProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Logged({} bytes)", self.0.len())
     }
 }
 
-impl fmt::Display for Logged {
+impl fmt::Display for EncodedProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }

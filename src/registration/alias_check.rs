@@ -13,7 +13,7 @@ pub(super) fn subject(def: &CheckDef, own: &Folded) -> Option<Folded> {
 
 /// Returns the status and output of an alias in this state, in Consul's words. The alias itself
 /// does not count.
-pub(super) fn look(def: &CheckDef, own: &Folded, state: &State) -> (Health, String) {
+pub(super) fn evaluate(def: &CheckDef, own: &Folded, state: &State) -> (Health, String) {
     let Some(node) = subject(def, own) else { return (def.initial, String::new()) };
     let CheckKind::Alias { node: named, service } = &def.kind else {
         return (def.initial, String::new());

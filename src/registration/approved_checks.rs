@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_disk_does_not_know_is_not_run_and_programs_never_without_one() {
+    fn only_persisted_checks_run_and_programs_need_a_disk() {
         let program = probe("p", Target::Exec { argv: vec!["true".to_owned()] });
         let call = probe("c", Target::Udp { address: "127.0.0.1:1".to_owned() });
         let silence = CheckDef::new("s", "s", CheckKind::Static);
@@ -81,7 +81,7 @@ mod tests {
         approved.registered("p");
         assert_eq!(allowed(&approved), [false, true, true]);
         let other = |port| probe("c", Target::Udp { address: format!("127.0.0.1:{port}") });
-        assert!(!approved.allows(&other(2)), "it calls somebody else");
+        assert!(!approved.allows(&other(2)), "the check has another target");
         approved.note(&other(2));
         assert!(
             approved.allows(&call) && approved.allows(&other(2)),

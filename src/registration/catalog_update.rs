@@ -54,7 +54,7 @@ enum Subject {
 
 impl CatalogUpdate {
     pub(super) fn is_full(&self) -> bool {
-        self.weight >= limits::PRESENCE_COMMAND
+        self.weight >= limits::REGISTRATION_COMMAND
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -123,7 +123,7 @@ impl CatalogUpdate {
                 self.push(CatalogOp::RemoveNode(local.folded.clone()));
             }
             if stops && state.sessions_on(&local.folded).next().is_some() {
-                let presence_ttl = local.node.presence_ttl.max(limits::AGENT_RETURN);
+                let presence_ttl = local.node.presence_ttl.max(limits::AGENT_RESTART_GRACE);
                 self.push(CatalogOp::PutNode(NodeDef { presence_ttl, ..local.node.clone() }));
             }
         }

@@ -16,12 +16,12 @@ use super::local_state::Check;
 
 /// If only the output of a check changes, it is written once, and then not again for this time. An
 /// app that puts the time into every report must not fill the log.
-pub(super) const OUTPUT_REST: Duration = Duration::from_secs(60);
+pub(super) const OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum of `deregister_after`.
-const GIVE_UP_LEAST: Duration = Duration::from_secs(1);
+const MIN_DEREGISTER_AFTER: Duration = Duration::from_secs(1);
 /// The minimum of `deregister_after` for a check that has been critical ever since it was
 /// registered. Apps register before they listen, and Consul's minimum is one minute.
-const GIVE_UP_UNPROVEN: Duration = Duration::from_secs(60);
+const MIN_DEREGISTER_AFTER_NEVER_HEALTHY: Duration = Duration::from_secs(60);
 
 /// The deadlines of all checks of this agent.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(super) struct CheckTimers {
     /// By check: until when a changed output is deferred.
     output_pauses: Deadlines,
     /// Checks that have had another status than critical since they were registered.
-    proven: BTreeSet<Arc<str>>,
+    ever_healthy: BTreeSet<Arc<str>>,
     deferred: DeferredOutput,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Due {
     /// Checks that were critical for so long that their instance is deregistered.
     pub(super) to_deregister: Vec<Arc<str>>,
     /// Outputs that are no longer deferred.
-    pub(super) rested: Vec<(Arc<str>, String)>,
+    pub(super) released_outputs: Vec<(Arc<str>, String)>,
 }
 
 impl CheckTimers {
@@ -57,13 +57,13 @@ impl CheckTimers {
     /// just have started.
     pub(super) fn watch(&mut self, check: &Check, now: Instant) {
         let id = &check.def.id;
-        self.proven.remove(id);
+        self.ever_healthy.remove(id);
         match check.def.kind {
             CheckKind::Ttl { ttl } => {
                 self.ttls.set(id, now + ttl);
                 // The status of a TTL check comes from the app itself, so the initial status
                 // counts, too.
-                self.prove(id, check.status);
+                self.record_status(id, check.status);
             }
             _ => self.ttls.clear(id),
         }
@@ -71,9 +71,9 @@ impl CheckTimers {
         self.update_deregistration(check, now);
     }
 
-    fn prove(&mut self, id: &Arc<str>, status: Health) {
-        if status != Health::Critical && !self.proven.contains(id) {
-            self.proven.insert(id.clone());
+    fn record_status(&mut self, id: &Arc<str>, status: Health) {
+        if status != Health::Critical && !self.ever_healthy.contains(id) {
+            self.ever_healthy.insert(id.clone());
         }
     }
 
@@ -82,7 +82,7 @@ impl CheckTimers {
         for deadlines in [&mut self.ttls, &mut self.deregistrations, &mut self.output_pauses] {
             deadlines.clear(id);
         }
-        self.proven.remove(id);
+        self.ever_healthy.remove(id);
         self.deferred.take(id);
     }
 
@@ -100,7 +100,7 @@ impl CheckTimers {
         now: Instant,
     ) -> bool {
         let id = check.def.id.clone();
-        self.prove(&id, status);
+        self.record_status(&id, status);
         if check.status != status {
             self.deferred.take(&id);
             check.status = status;
@@ -116,7 +116,7 @@ impl CheckTimers {
             self.deferred.put(id, output);
             return false;
         }
-        self.output_pauses.set(&id, now + OUTPUT_REST);
+        self.output_pauses.set(&id, now + OUTPUT_INTERVAL);
         check.output = output;
         true
     }
@@ -134,11 +134,13 @@ impl CheckTimers {
     }
 
     pub(super) fn take_due(&mut self, now: Instant) -> Due {
-        let rested = self.output_pauses.take_due(now).into_iter();
+        let released_outputs = self.output_pauses.take_due(now).into_iter();
         Due {
             expired: self.ttls.take_due(now),
             to_deregister: self.deregistrations.take_due(now),
-            rested: rested.filter_map(|id| Some((id.clone(), self.deferred.take(&id)?))).collect(),
+            released_outputs: released_outputs
+                .filter_map(|id| Some((id.clone(), self.deferred.take(&id)?)))
+                .collect(),
         }
     }
 
@@ -166,8 +168,9 @@ impl CheckTimers {
     /// ever.
     fn critical_limit(&self, check: &Check) -> Option<Duration> {
         let after = check.def.deregister_after?;
-        let is_proven = self.proven.contains(&check.def.id);
-        let least = if is_proven { GIVE_UP_LEAST } else { GIVE_UP_UNPROVEN };
+        let was_healthy = self.ever_healthy.contains(&check.def.id);
+        let least =
+            if was_healthy { MIN_DEREGISTER_AFTER } else { MIN_DEREGISTER_AFTER_NEVER_HEALTHY };
         let is_critical = check.status == Health::Critical && check.def.service_id.is_some();
         is_critical.then(|| after.max(least))
     }

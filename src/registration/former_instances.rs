@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_are_known() {
+    fn the_latest_instances_are_remembered() {
         let mut former_instances = FormerInstances::default();
         let id = |nth: usize| Arc::from(nth.to_string());
         for nth in 0..=limits::FORMER_INSTANCES {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::ProposeError;
-use crate::health::{ProbeTime, ProbeTimes, cut_note};
+use crate::health::{ProbeTime, ProbeTimes, truncate_note};
 use crate::lifecycle::{Backoff, Gate, ReadinessGates};
 use crate::model::{CheckDef, Health, ServiceDef};
 
@@ -109,7 +109,7 @@ impl Registration {
         output: String,
     ) -> Result<(), RegistrationError> {
         let (answer, answered) = oneshot::channel();
-        let output = cut_note(output);
+        let output = truncate_note(output);
         self.send(Request::Report { check: check.into(), status, output, answer }, answered).await
     }
 

@@ -13,8 +13,8 @@ pub(super) struct RegistrationMetrics {
 impl RegistrationMetrics {
     pub(super) fn new(metrics: &Metrics) -> RegistrationMetrics {
         let services = "Instances that this agent runs, those of Remora itself included";
-        let failures = "Changes of the catalog that this agent proposed in vain";
-        let missed = "Heartbeats of this agent that nobody acknowledged";
+        let failures = "Failed catalog updates of this agent";
+        let missed = "Heartbeats of this agent that were not acknowledged";
         RegistrationMetrics {
             services: metrics.register("presence_services", services, Gauge::default()),
             failures: metrics.register("presence_failures", failures, Counter::default()),

@@ -8,6 +8,7 @@ mod check_timers;
 mod config;
 mod deferred_output;
 mod error;
+mod first_probes;
 mod former_instances;
 mod handle;
 mod heartbeat;
@@ -15,7 +16,6 @@ mod local_state;
 mod metrics;
 mod persist;
 mod plan;
-mod proven;
 mod reload;
 mod sync;
 mod validate;
@@ -37,8 +37,8 @@ use crate::telemetry::Metrics;
 pub use check_ids::name_checks;
 pub use config::Config;
 pub use error::RegistrationError;
+pub use first_probes::have_probes_run;
 pub use handle::Registration;
-pub use proven::is_proven;
 
 /// Registers this agent's node and its configured services as soon as the cluster is available.
 /// Keeps them in the catalog until `withdraw` or the shutdown. Opens `Gate::Registered`.
@@ -55,7 +55,7 @@ pub fn start(
     local.approved_checks = persisted.approved_checks();
     let (runner, findings) = Runner::new(&context, metrics)?;
     let probe_times = runner.times();
-    let (requests, received) = mpsc::channel(limits::PRESENCE_QUEUE);
+    let (requests, received) = mpsc::channel(limits::REGISTRATION_QUEUE);
     let gone = Arc::new(Notify::new());
     // The heartbeats stop with the worker. After a withdrawal nothing may register the node again.
     let heartbeat_context = TaskContext { shutdown: context.shutdown.child(), ..context.clone() };

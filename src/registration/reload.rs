@@ -22,7 +22,7 @@ pub(super) fn configure(
     state: &State,
     services: &Configured,
 ) -> Result<Vec<Edit>, RegistrationError> {
-    let (mut edits, mut named) = (Vec::new(), Named::default());
+    let (mut edits, mut named) = (Vec::new(), ConfiguredIds::default());
     for (def, checks) in services {
         validate::service(def)?;
         let field = format!("services[{}]", def.id);
@@ -71,7 +71,7 @@ pub(super) fn configure(
 
 /// The ids in the config file.
 #[derive(Default)]
-struct Named {
+struct ConfiguredIds {
     services: BTreeSet<Arc<str>>,
     checks: BTreeSet<Arc<str>>,
 }

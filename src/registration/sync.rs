@@ -14,10 +14,10 @@ use super::local_state::{Check, Edit, LocalState, Service};
 use super::plan::{has_dependent_session, runs_program};
 
 /// The output of a check without a result since the agent started.
-pub(super) const UNPROVEN: &str = "Not checked yet since the agent started";
+pub(super) const NOT_CHECKED_YET: &str = "Not checked yet since the agent started";
 
 /// The output of a check that the catalog assigns to this agent, but that the agent does not run.
-pub(super) const UNASKED: &str =
+pub(super) const NOT_APPROVED: &str =
     "Not checked: this agent was not asked for it, or may not run it. Register it again";
 
 /// Returns the edits of the local state that follow from the catalog. Instances that were
@@ -73,7 +73,7 @@ pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
 
 /// Returns whether the catalog has everything that apps registered here. Only then does a row that
 /// is missing later mean that it was deregistered.
-pub(super) fn is_whole(local: &LocalState, state: &State) -> bool {
+pub(super) fn has_all_api_rows(local: &LocalState, state: &State) -> bool {
     let node = &local.folded;
     let mut services = local.services().filter(|service| service.source == Source::Api);
     let mut checks = local.checks().filter(|check| check.source == Source::Api);
@@ -94,7 +94,7 @@ fn adopt(local: &LocalState, state: &State, edits: &mut Vec<Edit>) {
         let subject = row.def.service_id.as_ref();
         let ours = subject.is_none_or(|id| adopted.contains(id) || local.service(id).is_some());
         if ours && may_run(local, row) && local.check(&row.def.id).is_none() {
-            edits.push(Edit::PutCheck(unproven(row, state)));
+            edits.push(Edit::PutCheck(adopted_check(row, state)));
         }
     }
 }
@@ -105,7 +105,7 @@ fn may_run(local: &LocalState, row: &CheckRow) -> bool {
 
 /// Returns a check of an earlier run. It is critical until its first result. It keeps its status if
 /// no agent runs it, if a session depends on it, or if it has a TTL, which then starts anew.
-fn unproven(row: &CheckRow, state: &State) -> Check {
+fn adopted_check(row: &CheckRow, state: &State) -> Check {
     if has_dependent_session(state, &row.node, &row.def.id) {
         let (status, output) = (row.status, row.output.clone());
         return Check { def: row.def.clone(), source: row.source, status, output };
@@ -115,7 +115,7 @@ fn unproven(row: &CheckRow, state: &State) -> Check {
         | CheckKind::Maintenance
         | CheckKind::Presence
         | CheckKind::Ttl { .. } => (row.status, row.output.clone()),
-        _ => (Health::Critical, UNPROVEN.to_owned()),
+        _ => (Health::Critical, NOT_CHECKED_YET.to_owned()),
     };
     Check { def: row.def.clone(), source: row.source, status, output }
 }
@@ -147,12 +147,12 @@ pub(super) fn diff(local: &LocalState, state: &State) -> Vec<CatalogOp> {
     // No agent runs these checks. They must neither pass for ever nor keep an outdated reason of
     // failure.
     let left = state.checks_on_node(node).filter(|row| {
-        let is_reported = row.status == Health::Critical && row.output == UNASKED;
+        let is_reported = row.status == Health::Critical && row.output == NOT_APPROVED;
         row.source == Source::Api && !is_reported && !may_run(local, row)
     });
     ops.extend(left.filter(|row| local.check(&row.def.id).is_none()).map(|row| {
         let (node, check) = (node.clone(), row.def.id.clone());
-        CatalogOp::Report { node, check, status: Health::Critical, output: UNASKED.to_owned() }
+        CatalogOp::Report { node, check, status: Health::Critical, output: NOT_APPROVED.to_owned() }
     }));
     ops
 }

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, ProposeError};
-use crate::health::{Finding, Runner, expired, log_status_change};
+use crate::health::{CheckUpdate, Runner, expired, log_status_change};
 use crate::lifecycle::{Backoff, Gate, Level, TaskContext};
 use crate::model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
 use crate::replica::{Topic, Watch};
@@ -23,7 +23,7 @@ use super::local_state::{Check, Edit, LocalState};
 use super::metrics::RegistrationMetrics;
 use super::persist::PersistedState;
 use super::plan::LocalRequest;
-use super::sync::{adopt_catalog, check_op, diff, is_whole, restore_statuses};
+use super::sync::{adopt_catalog, check_op, diff, has_all_api_rows, restore_statuses};
 use super::{RegistrationError, alias_check};
 
 const SUBJECT: &str = "presence";
@@ -32,14 +32,14 @@ const SUBJECT: &str = "presence";
 const PAUSE_PER_ROW: Duration = Duration::from_micros(20);
 /// The maximum number of requests that are received before the next command, so that a burst shares
 /// one.
-const AT_ONCE: usize = 512;
+const MAX_BATCH: usize = 512;
 
 type PendingProposal = Pin<Box<dyn Future<Output = Result<Outcome, ProposeError>> + Send>>;
 
 /// The channels that the worker reads.
 pub(super) struct Inputs {
     pub(super) requests: mpsc::Receiver<Request>,
-    pub(super) findings: mpsc::Receiver<Finding>,
+    pub(super) findings: mpsc::Receiver<CheckUpdate>,
     pub(super) gone: Arc<Notify>,
 }
 
@@ -160,13 +160,13 @@ impl Worker {
                     let Some((catalog_update, _)) = in_flight.take() else { continue };
                     self.handle_outcome(catalog_update, result);
                 }
-                heard = inputs.requests.recv_many(&mut requests, AT_ONCE), if self.has_room() => {
+                heard = inputs.requests.recv_many(&mut requests, MAX_BATCH), if self.has_room() => {
                     if heard == 0 {
                         return;
                     }
                     requests.drain(..).for_each(|request| self.handle_request(request));
                 }
-                _ = inputs.findings.recv_many(&mut findings, AT_ONCE) => {
+                _ = inputs.findings.recv_many(&mut findings, MAX_BATCH) => {
                     findings.drain(..).for_each(|finding| self.handle_finding(finding));
                 }
                 () = watch.changed() => {
@@ -196,11 +196,11 @@ impl Worker {
     /// Updates the alias checks from the current state.
     fn update_aliases(&mut self) {
         let (state, own) = (self.cluster.snapshot(), &self.local.folded);
-        let look = |check: &Check| {
-            let (status, output) = alias_check::look(&check.def, own, &state);
+        let evaluate = |check: &Check| {
+            let (status, output) = alias_check::evaluate(&check.def, own, &state);
             (check.def.id.clone(), status, output)
         };
-        let results: Vec<_> = self.local.aliases().map(look).collect();
+        let results: Vec<_> = self.local.aliases().map(evaluate).collect();
         for (id, status, output) in results {
             let Some(check) = self.local.check_mut(&id) else { continue };
             if self.timers.take(check, status, output, Instant::now()) {
@@ -253,7 +253,7 @@ impl Worker {
     }
 
     /// Processes a new status or output of a probe.
-    fn handle_finding(&mut self, finding: Finding) {
+    fn handle_finding(&mut self, finding: CheckUpdate) {
         if !self.runner.is_current(&finding) {
             return;
         }
@@ -265,16 +265,20 @@ impl Worker {
 
     /// Returns whether the queue has room. If not, further requests wait in the channel.
     fn has_room(&self) -> bool {
-        self.queue.len() + self.unsent.reports.len() < limits::PRESENCE_QUEUE
+        self.queue.len() + self.unsent.reports.len() < limits::REGISTRATION_QUEUE
     }
 
     /// Returns when the next timer expires.
     fn next_timer(&self, is_in_flight: bool) -> Option<Instant> {
         let sync = &self.sync;
-        let look =
+        let next_comparison =
             (sync.is_dirty && !is_in_flight).then(|| sync.compare_after.max(sync.retry_after));
-        let tell = (!self.unsent.checks.is_empty() && !is_in_flight).then_some(sync.retry_after);
-        [self.timers.next(), look, tell, self.persisted.due()].into_iter().flatten().min()
+        let next_report =
+            (!self.unsent.checks.is_empty() && !is_in_flight).then_some(sync.retry_after);
+        [self.timers.next(), next_comparison, next_report, self.persisted.due()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn tick(&mut self, now: Instant) {
@@ -292,7 +296,7 @@ impl Worker {
                 self.unsent.checks.insert(id);
             }
         }
-        for (id, output) in due.rested {
+        for (id, output) in due.released_outputs {
             let Some(check) = self.local.check_mut(&id) else { continue };
             let status = check.status;
             if self.timers.take(check, status, output, now) {
@@ -388,7 +392,7 @@ impl Worker {
         self.sync.compared = true;
         // From now on, checks are persisted before they are sent to the catalog.
         self.local.approved_checks.complete |= self.persisted.has_disk();
-        if node_create.is_some() && is_whole(&self.local, state) {
+        if node_create.is_some() && has_all_api_rows(&self.local, state) {
             self.set_node_create(node_create);
         }
         let mut ops = diff(&self.local, state);

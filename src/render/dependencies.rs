@@ -31,12 +31,12 @@ pub(super) struct Session {
     pub(super) state: Arc<State>,
     pub(super) environment: Arc<BTreeMap<String, String>>,
     pub(super) host: Arc<dyn Host>,
-    seen: Mutex<Seen>,
+    recorded: Mutex<RecordedReads>,
 }
 
 /// The reads and the missing keys of one rendering.
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct RecordedReads {
     pub(super) reads: BTreeSet<Dependency>,
     /// Keys that the template requires and that don't exist.
     pub(super) missing: BTreeSet<String>,
@@ -74,12 +74,12 @@ impl Session {
             state: state.clone(),
             environment: environment.clone(),
             host: host.clone(),
-            seen: Mutex::default(),
+            recorded: Mutex::default(),
         })
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn recorded(&self) -> MutexGuard<'_, RecordedReads> {
+        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a read before it happens. An agent with policies replicates keys only once something
@@ -92,16 +92,16 @@ impl Session {
             // Lists are filtered by the policies, as Consul filters them by the token.
             Dependency::Services | Dependency::Nodes => Ok(()),
         };
-        let mut seen = self.seen();
-        if seen.reads.len() >= limits::TEMPLATE_READS && !seen.reads.contains(&read) {
+        let mut recorded = self.recorded();
+        if recorded.reads.len() >= limits::TEMPLATE_READS && !recorded.reads.contains(&read) {
             return Err(ReadRejected::TooMany);
         }
         if let (Err(NotHeld::Pending(_)), Dependency::Key(name) | Dependency::Prefix(name)) =
             (&held, &read)
         {
-            seen.missing.insert(name.clone());
+            recorded.missing.insert(name.clone());
         }
-        seen.reads.insert(read);
+        recorded.reads.insert(read);
         match held {
             Ok(()) | Err(NotHeld::Pending(_)) => Ok(()),
             Err(why) => Err(ReadRejected::NotHeld(why)),
@@ -122,10 +122,10 @@ impl Session {
     }
 
     pub(super) fn miss(&self, key: &str) {
-        self.seen().missing.insert(key.to_owned());
+        self.recorded().missing.insert(key.to_owned());
     }
 
-    pub(super) fn take(&self) -> Seen {
-        std::mem::take(&mut *self.seen())
+    pub(super) fn take(&self) -> RecordedReads {
+        std::mem::take(&mut *self.recorded())
     }
 }

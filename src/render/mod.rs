@@ -18,13 +18,13 @@ mod host_functions;
 mod include;
 mod names;
 mod objects;
+mod output;
 mod scan;
 mod syntax;
 mod template;
 #[cfg(test)]
 mod tests;
 mod whitespace;
-mod written;
 
 pub use dependencies::Dependency;
 pub use error::{Error, Place};

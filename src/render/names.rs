@@ -4,7 +4,7 @@ use minijinja::machinery::{Instruction, Instructions, get_compiled_template};
 use minijinja::{Environment, Template, Value, context};
 
 /// An undefined name.
-pub(super) struct Unknown {
+pub(super) struct UnknownName {
     pub(super) line: Option<usize>,
     /// A message with its kind and the name.
     pub(super) what: String,
@@ -18,7 +18,10 @@ enum Kind {
 }
 
 /// Returns the first undefined name in a template of `engine`, which has all functions.
-pub(super) fn unknown(engine: &Environment<'_>, template: &Template<'_, '_>) -> Option<Unknown> {
+pub(super) fn unknown(
+    engine: &Environment<'_>,
+    template: &Template<'_, '_>,
+) -> Option<UnknownName> {
     let own = template.undeclared_variables(false);
     let is_known = |kind: Kind, name: &str| match kind {
         // A name that the template itself declares may be a macro.
@@ -34,7 +37,7 @@ pub(super) fn unknown(engine: &Environment<'_>, template: &Template<'_, '_>) -> 
             Kind::Filter => "filter",
             Kind::Test => "test",
         };
-        Unknown { line, what: format!("there is no {kind} {name:?}") }
+        UnknownName { line, what: format!("there is no {kind} {name:?}") }
     })
 }
 
@@ -45,9 +48,9 @@ fn is_true_for(engine: &Environment<'_>, expression: &str, name: &str) -> bool {
     answer.is_ok_and(|answer| answer.is_true())
 }
 
-type Named = (Option<usize>, Kind, String);
+type NameUse = (Option<usize>, Kind, String);
 
-fn named(instructions: &Instructions<'_>) -> Vec<Named> {
+fn named(instructions: &Instructions<'_>) -> Vec<NameUse> {
     let mut named = Vec::new();
     for at in 0.. {
         let mut add = |kind, name: &str| {

@@ -15,8 +15,8 @@ use super::go::GoTemplate;
 use super::host::Host;
 use super::syntax::{Engine, Syntax};
 use super::{
-    Error, Place, collections, filters, formats, functions, host_functions, include, names,
-    whitespace, written,
+    Error, Place, collections, filters, formats, functions, host_functions, include, names, output,
+    whitespace,
 };
 
 /// A compiled template. It is rendered again whenever something that it reads changes.
@@ -97,7 +97,7 @@ impl Template {
         filters::install(&mut engine);
         formats::install(&mut engine);
         collections::install(&mut engine);
-        written::install(&mut engine);
+        output::install(&mut engine);
         include::install(&mut engine);
         engine.add_template_owned(name.to_owned(), whitespace::prepare(source)).map_err(fail)?;
         let (name, source) = (name.to_owned(), source.to_owned());
@@ -129,7 +129,7 @@ impl Template {
             };
             let template = engine.get_template(&name);
             let template = template.map_err(|e| Error::from_engine(&name, &source(), &e))?;
-            if let Some(names::Unknown { line, what }) = names::unknown(&engine, &template) {
+            if let Some(names::UnknownName { line, what }) = names::unknown(&engine, &template) {
                 let place = Place::of(&name, &source(), line);
                 return Err(Error::Syntax { place, what });
             }
@@ -159,24 +159,24 @@ impl Template {
         let session = Session::new(state, environment, host);
         if let Some(template) = &self.go {
             let result = template.render(&self.name, &self.source, &session);
-            let seen = session.take();
+            let recorded = session.take();
             let outcome = match result {
-                _ if !seen.missing.is_empty() => Outcome::Waiting(seen.missing),
+                _ if !recorded.missing.is_empty() => Outcome::Waiting(recorded.missing),
                 Ok(text) => Outcome::Text(text),
                 Err(error) => Outcome::Failed(error),
             };
-            return Rendering { outcome, reads: seen.reads };
+            return Rendering { outcome, reads: recorded.reads };
         }
         let engine = self.engine_for(&session);
-        let mut text = Bounded::default();
+        let mut text = BoundedBuffer::default();
         let result = engine
             .get_template(&self.name)
             .and_then(|template| template.render_captured_to((), &mut text).map(|_| ()));
-        let seen = session.take();
+        let recorded = session.take();
         let outcome = match (result, String::from_utf8(text.bytes)) {
             // A missing key reads as empty, so that one rendering finds all of them. Its text or
             // error is meaningless then.
-            _ if !seen.missing.is_empty() => Outcome::Waiting(seen.missing),
+            _ if !recorded.missing.is_empty() => Outcome::Waiting(recorded.missing),
             (Ok(()), Ok(text)) => Outcome::Text(text),
             (Err(error), _) => {
                 Outcome::Failed(Error::from_engine(&self.name, &self.source, &error))
@@ -186,17 +186,17 @@ impl Template {
                 max: limits::RENDERED_FILE,
             }),
         };
-        Rendering { outcome, reads: seen.reads }
+        Rendering { outcome, reads: recorded.reads }
     }
 }
 
 /// A buffer of at most `limits::RENDERED_FILE` bytes.
 #[derive(Default)]
-struct Bounded {
+struct BoundedBuffer {
     bytes: Vec<u8>,
 }
 
-impl io::Write for Bounded {
+impl io::Write for BoundedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.bytes.len() + bytes.len() > limits::RENDERED_FILE {
             return Err(io::ErrorKind::FileTooLarge.into());

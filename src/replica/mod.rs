@@ -63,7 +63,7 @@ pub struct Writer {
     pending: Vec<Arc<Published>>,
     /// Topics that the pending changes touched.
     touched: BTreeSet<Topic>,
-    keeps_tail: bool,
+    feed_enabled: bool,
 }
 
 /// Creates an empty state, and returns its writer and its readers' side.
@@ -79,7 +79,7 @@ pub fn new(part: SnapshotScope) -> (Writer, Replica) {
         views: ViewSubscriptions::default(),
     });
     let (pending, touched) = (Vec::new(), BTreeSet::new());
-    let writer = Writer { state, shared: shared.clone(), pending, touched, keeps_tail: true };
+    let writer = Writer { state, shared: shared.clone(), pending, touched, feed_enabled: true };
     (writer, Replica { shared })
 }
 
@@ -213,19 +213,19 @@ impl Writer {
     /// Applies the changes of this agent's view, and shows them to readers.
     pub fn apply_view_changes(&mut self, changes: ViewChanges) {
         self.touched.extend(self.state.apply_view_changes(changes));
-        self.show(&[]);
+        self.publish_state(&[]);
     }
 
     /// Replaces the keys that this edge holds, if its policies restrict them, and shows them to
     /// readers. The log position stays the same.
     pub fn hold_keys(&mut self, held: &HeldKeys) {
         self.touched.extend(self.state.hold_keys(held));
-        self.show(&[]);
+        self.publish_state(&[]);
     }
 
     /// Stops keeping recent changes. For a replica from which no agent replicates.
     pub fn disable_feed(&mut self) {
-        self.keeps_tail = false;
+        self.feed_enabled = false;
     }
 
     /// Shows readers all entries applied since the last call, and wakes the subscribers.
@@ -239,14 +239,14 @@ impl Writer {
             // The state was restored: receivers need a snapshot, and all subscribers read again.
             return self.install(self.state.clone());
         }
-        self.show(&pending);
+        self.publish_state(&pending);
     }
 
     /// Shows readers the state, and wakes the subscribers. `entries` have led to it.
-    fn show(&mut self, entries: &[Arc<Published>]) {
+    fn publish_state(&mut self, entries: &[Arc<Published>]) {
         let state = Arc::new(self.state.clone());
         let before = self.shared.root.swap(state.clone()).revision();
-        if self.keeps_tail {
+        if self.feed_enabled {
             self.shared.feed.push(entries);
         }
         self.shared.views.advance(&state);

@@ -18,7 +18,7 @@ pub struct Watch {
     id: u64,
     signal: Arc<Wakeup>,
     topics: BTreeSet<Topic>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<SharedTable>,
 }
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ struct Wakeup {
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct SharedTable {
     table: Mutex<Table>,
     /// All subscribers have been woken for the changes up to this revision.
     settled: AtomicI64,
@@ -52,7 +52,7 @@ struct Table {
 /// All subscriptions of a replica.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
-    waiting: Arc<Waiting>,
+    waiting: Arc<SharedTable>,
 }
 
 impl Wakeup {
@@ -214,7 +214,7 @@ impl Table {
     }
 }
 
-impl Waiting {
+impl SharedTable {
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }

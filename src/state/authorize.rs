@@ -58,7 +58,7 @@ impl State {
             return Ok(());
         }
         if is_open(command) {
-            return self.permits_openly(&self.authorizer_or_anonymous(caller)?, command);
+            return self.permits_by_acl(&self.authorizer_or_anonymous(caller)?, command);
         }
         let authorizer = &match (self.authorizer(caller), command) {
             // Its operations are authorized one by one, and some may be open to anonymous callers.
@@ -150,7 +150,7 @@ impl State {
     }
 
     /// Checks commands that etcd's users and roles don't cover. ACL tokens may still restrict them.
-    fn permits_openly(&self, authorizer: &Authorizer<'_>, command: &Command) -> Result<(), Denied> {
+    fn permits_by_acl(&self, authorizer: &Authorizer<'_>, command: &Command) -> Result<(), Denied> {
         // Query rules match names. A query without a name belongs to a session and ends with it,
         // and only its creator knows its id.
         let query = |def: &QueryDef| match def.is_named() || def.session.is_none() {

@@ -12,15 +12,15 @@ use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef};
 
 /// Authorizes catalog operations in order. Each check takes into account the services that earlier
 /// operations registered.
-pub(super) struct CatalogSteps<'a> {
+pub(super) struct CatalogAuthorizer<'a> {
     state: &'a State,
     authorizer: &'a Authorizer<'a>,
     put: BTreeMap<InstanceKey, Arc<str>>,
 }
 
-impl<'a> CatalogSteps<'a> {
-    pub(super) fn new(state: &'a State, authorizer: &'a Authorizer<'a>) -> CatalogSteps<'a> {
-        CatalogSteps { state, authorizer, put: BTreeMap::new() }
+impl<'a> CatalogAuthorizer<'a> {
+    pub(super) fn new(state: &'a State, authorizer: &'a Authorizer<'a>) -> CatalogAuthorizer<'a> {
+        CatalogAuthorizer { state, authorizer, put: BTreeMap::new() }
     }
 
     pub(super) fn may(&mut self, op: &CatalogOp) -> Result<(), Denied> {
@@ -108,25 +108,26 @@ impl State {
         authorizer: &Authorizer<'_>,
         ops: &[CatalogOp],
     ) -> Result<(), Denied> {
-        let mut steps = CatalogSteps::new(self, authorizer);
+        let mut steps = CatalogAuthorizer::new(self, authorizer);
         ops.iter().try_for_each(|op| steps.may(op))
     }
 
     /// Returns true if the caller may see an instance: both its service and its node.
-    pub fn shows_instance(&self, authorizer: &Authorizer<'_>, row: &InstanceRow) -> bool {
+    pub fn is_instance_visible(&self, authorizer: &Authorizer<'_>, row: &InstanceRow) -> bool {
         authorizer.sees(Resource::Service, &row.def.name)
             && authorizer.sees(Resource::Node, row.node.as_str())
     }
 
     /// Returns true if the caller may see a check: both its node and the service that it belongs
     /// to.
-    pub fn shows_check(&self, authorizer: &Authorizer<'_>, row: &CheckRow) -> bool {
-        authorizer.sees(Resource::Node, row.node.as_str()) && self.shows_own_check(authorizer, row)
+    pub fn is_check_visible(&self, authorizer: &Authorizer<'_>, row: &CheckRow) -> bool {
+        authorizer.sees(Resource::Node, row.node.as_str())
+            && self.is_own_check_visible(authorizer, row)
     }
 
     /// Returns true if the caller may see a check on a node that is visible already. For a check of
     /// a service, only the service's permission is required.
-    pub fn shows_own_check(&self, authorizer: &Authorizer<'_>, row: &CheckRow) -> bool {
+    pub fn is_own_check_visible(&self, authorizer: &Authorizer<'_>, row: &CheckRow) -> bool {
         let id = row.def.service_id.as_deref();
         match id.and_then(|id| self.instance(&row.node, id)) {
             Some(instance) => authorizer.sees(Resource::Service, &instance.def.name),
@@ -136,6 +137,6 @@ impl State {
 
     /// Checks that the caller may write the service or node that a check belongs to.
     pub fn permits_check(&self, authorizer: &Authorizer<'_>, key: &CheckKey) -> Result<(), Denied> {
-        CatalogSteps::new(self, authorizer).may_touch_check(&key.node, &key.id)
+        CatalogAuthorizer::new(self, authorizer).may_touch_check(&key.node, &key.id)
     }
 }

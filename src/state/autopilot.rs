@@ -48,7 +48,7 @@ pub struct AutopilotRow {
 
 impl Autopilot {
     /// Returns how long a healthy server may have been out of contact with the leader.
-    pub fn patience(&self) -> Duration {
+    pub fn contact_threshold(&self) -> Duration {
         Duration::from_nanos(u64::try_from(self.last_contact_threshold).unwrap_or_default())
     }
 }

@@ -35,7 +35,7 @@ pub struct Proposal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Creates the cluster with its first member. The first command in the log.
-    Bootstrap(Founding),
+    Bootstrap(ClusterBootstrap),
     /// Adds an agent to the cluster, or updates it if it joins again. Idempotent by its nonce.
     AddMember(Admission),
     /// Updates a member's address or release, or brings back one that was removed after it failed.
@@ -194,7 +194,7 @@ impl Command {
 
 /// A new cluster and its first member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct ClusterBootstrap {
     pub cluster: u128,
     pub lineage: u64,
     pub settings: Settings,
@@ -204,9 +204,9 @@ pub struct Founding {
     pub acl: Option<Box<AclCommand>>,
 }
 
-impl Founding {
+impl ClusterBootstrap {
     /// Returns the bootstrap data of a single server without peers, for a standalone state.
-    pub fn unshared(name: NodeName) -> Founding {
+    pub fn unshared(name: NodeName) -> ClusterBootstrap {
         let founder = Admission {
             name,
             nonce: 1,
@@ -218,7 +218,7 @@ impl Founding {
             token: None,
         };
         let (settings, trust) = (Settings::default(), Trust::default());
-        Founding { cluster: 1, lineage: 1, settings, founder, trust, acl: None }
+        ClusterBootstrap { cluster: 1, lineage: 1, settings, founder, trust, acl: None }
     }
 }
 

@@ -191,8 +191,11 @@ impl<'a> Translation<'a> {
                 Ok(())
             }
             _ => {
-                let odd = rest.chars().take(flags + 1).collect::<String>();
-                Err(BadRegex { what: "invalid or unsupported Perl syntax", at: format!("({odd}") })
+                let unsupported = rest.chars().take(flags + 1).collect::<String>();
+                Err(BadRegex {
+                    what: "invalid or unsupported Perl syntax",
+                    at: format!("({unsupported}"),
+                })
             }
         }
     }
@@ -230,7 +233,7 @@ impl<'a> Translation<'a> {
                 format!("\\{kind}{}", self.take(len))
             }
             '0'..='7' => self.octal(kind),
-            odd if odd.is_ascii_punctuation() => format!("\\{odd}"),
+            unsupported if unsupported.is_ascii_punctuation() => format!("\\{unsupported}"),
             _ => {
                 let at = self.text.get(from..self.at).unwrap_or_default().to_owned();
                 return Err(BadRegex { what: "invalid escape sequence", at });
@@ -326,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_matches_what_go_matches() {
+    fn matches_like_go() {
         let yes = [
             ("f.", "xfa"),
             ("^p", "prod"),
@@ -356,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused_in_gos_words() {
+    fn invalid_patterns_have_gos_error_texts() {
         let bad = [
             ("(", "missing closing ): `(`"),
             ("a(b", "missing closing ): `a(b`"),
@@ -379,7 +382,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn nothing_makes_it_panic(text in r"[\[\](){}|*+?\\^$.a-c0-3dDwWsSQExp&~:é-]{0,24}") {
+        fn no_input_panics(text in r"[\[\](){}|*+?\\^$.a-c0-3dDwWsSQExp&~:é-]{0,24}") {
             let _ = GoRegex::new(&text).map(|pattern| pattern.groups("abc-é[1]"));
         }
     }

@@ -55,8 +55,8 @@ pub use catalog::health_view::InstanceView;
 pub use catalog::user_events::EventDef;
 pub use change::{Change, Changes};
 pub use command::{
-    Admission, CatalogOp, Command, CommandRejected, DeleteRange, Effect, Founding, KvCommand,
-    OnBehalfOf, Outcome, Proposal, Put, TokenDef, TokenPut, Trust,
+    Admission, CatalogOp, ClusterBootstrap, Command, CommandRejected, DeleteRange, Effect,
+    KvCommand, OnBehalfOf, Outcome, Proposal, Put, TokenDef, TokenPut, Trust,
 };
 pub use go_regex::{BadRegex, GoRegex};
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
@@ -77,7 +77,7 @@ pub use snapshot::format::{Decoder, SnapshotError, SnapshotScope};
 pub use snapshot::restore_staging::{Piece, Staging};
 pub use topic::Topic;
 pub use txn_consul::{
-    CheckPut, ConsulTxnOp, ConsulTxnResult, KeyOp, KeyPut, OpError, OpFailure, RowOp, Shown,
+    CheckPut, ConsulTxnOp, ConsulTxnResult, ConsulTxnRow, KeyOp, KeyPut, OpError, OpFailure, RowOp,
 };
 pub use txn_etcd::{Compare, Relation, Target, Txn, TxnAnswer, TxnDone, TxnOp};
 pub use view::{StateDiff, View, ViewChanges};

@@ -71,7 +71,7 @@ pub struct CheckPut {
 
 /// An item that an operation returns. A key that was written is returned without its value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Shown {
+pub enum ConsulTxnRow {
     Key(Key, Arc<KeyRow>),
     Node(Arc<NodeRow>),
     Instance(Arc<InstanceRow>),
@@ -113,7 +113,7 @@ pub enum OpError {
 }
 
 /// The items that all operations return, or every operation that failed.
-pub type ConsulTxnResult = Result<Vec<Shown>, Vec<OpFailure>>;
+pub type ConsulTxnResult = Result<Vec<ConsulTxnRow>, Vec<OpFailure>>;
 
 impl ConsulTxnOp {
     /// Returns true if the operation only reads.

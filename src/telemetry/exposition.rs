@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_registered_comes_out_as_samples() {
+    fn registered_metrics_parse_as_samples() {
         let found = samples(&metrics().encode());
         let labels = BTreeMap::from([
             ("of".to_owned(), "a\"b\\c\nd".to_owned()),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn prometheus_own_format_names_counters_as_they_are() {
+    fn prometheus_format_names_counters_with_total() {
         let text = prometheus(&metrics().encode());
         assert!(text.contains("# TYPE remora_asked_total counter\nremora_asked_total{"), "{text}");
         assert!(text.contains("# TYPE remora_size gauge\nremora_size -3\n"), "{text}");

@@ -99,7 +99,7 @@ struct Shared {
     lines: broadcast::Sender<Arc<LogLine>>,
     filter: Handle,
     /// The verbosity of each subscriber.
-    wanted: Mutex<Vec<Verbosity>>,
+    verbosities: Mutex<Vec<Verbosity>>,
 }
 
 static LOGS: OnceLock<Logs> = OnceLock::new();
@@ -117,25 +117,25 @@ impl Logs {
             return Some(LogWatch { verbosity, lines, shared: None });
         };
         let lines = shared.lines.subscribe();
-        let mut wanted = shared.wanted();
-        if wanted.len() >= limits::MONITORS {
+        let mut verbosities = shared.verbosities();
+        if verbosities.len() >= limits::MONITORS {
             return None;
         }
-        wanted.push(verbosity);
-        shared.set(&wanted);
-        drop(wanted);
+        verbosities.push(verbosity);
+        shared.set(&verbosities);
+        drop(verbosities);
         Some(LogWatch { verbosity, lines, shared: Some(shared) })
     }
 }
 
 impl Shared {
-    fn wanted(&self) -> MutexGuard<'_, Vec<Verbosity>> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn verbosities(&self) -> MutexGuard<'_, Vec<Verbosity>> {
+        self.verbosities.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the filter to the greatest verbosity that a subscriber wants.
-    fn set(&self, wanted: &[Verbosity]) {
-        let filter = match wanted.iter().max() {
+    fn set(&self, verbosities: &[Verbosity]) {
+        let filter = match verbosities.iter().max() {
             None => EnvFilter::new("off"),
             Some(most) => EnvFilter::new(format!("{QUIET},{}", most.word())),
         };
@@ -155,11 +155,11 @@ pub struct LogWatch {
 impl Drop for LogWatch {
     fn drop(&mut self) {
         let Some(shared) = &self.shared else { return };
-        let mut wanted = shared.wanted();
-        if let Some(at) = wanted.iter().position(|other| *other == self.verbosity) {
-            wanted.swap_remove(at);
+        let mut verbosities = shared.verbosities();
+        if let Some(at) = verbosities.iter().position(|other| *other == self.verbosity) {
+            verbosities.swap_remove(at);
         }
-        shared.set(&wanted);
+        shared.set(&verbosities);
     }
 }
 
@@ -195,7 +195,7 @@ pub(super) fn tap() -> (impl Layer<Registry> + Send + Sync + 'static, Logs) {
     let (lines, _) = broadcast::channel(limits::MONITOR_LINES);
     let off = EnvFilter::new("off");
     let (filter, handle) = reload::Layer::new(off);
-    let shared = Shared { lines: lines.clone(), filter: handle, wanted: Mutex::default() };
+    let shared = Shared { lines: lines.clone(), filter: handle, verbosities: Mutex::default() };
     (Tap { lines }.with_filter(filter), Logs { shared: Some(Arc::new(shared)) })
 }
 
@@ -206,32 +206,32 @@ pub(super) fn publish(logs: Logs) {
 
 impl<S: Subscriber> Layer<S> for Tap {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let mut seen = Seen::default();
-        event.record(&mut seen);
+        let mut recorded = EventFields::default();
+        event.record(&mut recorded);
         let meta = event.metadata();
         // There may be no subscribers left.
         let _ = self.lines.send(Arc::new(LogLine {
             verbosity: Verbosity::of(*meta.level()),
             at: SystemTime::now(),
             module: module(meta),
-            message: seen.message,
-            fields: seen.fields,
+            message: recorded.message,
+            fields: recorded.fields,
         }));
     }
 }
 
 fn module(meta: &Metadata<'_>) -> String {
-    log_target::shown(meta.target()).trim_start_matches("remora::").replace("::", ".")
+    log_target::display_name(meta.target()).trim_start_matches("remora::").replace("::", ".")
 }
 
 /// The message and the fields of an event. Long texts are truncated.
 #[derive(Default)]
-struct Seen {
+struct EventFields {
     message: String,
     fields: Vec<(&'static str, String)>,
 }
 
-impl Visit for Seen {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let mut text = format!("{value:?}");
         if text.len() > limits::MONITOR_TEXT {
@@ -253,16 +253,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn lines_come_as_verbose_as_they_are_wanted() {
+    async fn each_subscriber_gets_lines_up_to_its_verbosity() {
         let (layer, logs) = tap();
         let _set = tracing::subscriber::set_default(Registry::default().with(layer));
         tracing::info!("nobody watches yet");
-        let mut curious = logs.watch(Verbosity::Debug).unwrap();
-        let mut calm = logs.watch(Verbosity::Warn).unwrap();
+        let mut debug_watch = logs.watch(Verbosity::Debug).unwrap();
+        let mut warn_watch = logs.watch(Verbosity::Warn).unwrap();
         tracing::debug!(target: "remora::cluster::roster", a = 1, b = "two", "hello");
         tracing::trace!("too much for both");
         tracing::warn!("mind this");
-        let line = curious.next().await.unwrap();
+        let line = debug_watch.next().await.unwrap();
         let text = line.text();
         assert!(text.ends_with("Z [DEBUG] cluster.roster: hello: a=1 b=\"two\""), "{text}");
         let json: Value = serde_json::from_str(&line.json()).unwrap();
@@ -270,18 +270,18 @@ mod tests {
             [&json["@level"], &json["@message"], &json["@module"], &json["a"]],
             ["debug", "hello", "cluster.roster", "1"]
         );
-        assert_eq!(curious.next().await.unwrap().message, "mind this");
-        let line = calm.next().await.unwrap();
+        assert_eq!(debug_watch.next().await.unwrap().message, "mind this");
+        let line = warn_watch.next().await.unwrap();
         assert!(line.text().contains(" [WARN]  telemetry.log_stream.tests: mind this"), "{line:?}");
-        drop((curious, calm));
+        drop((debug_watch, warn_watch));
         let mut later = logs.watch(Verbosity::Error).unwrap();
-        tracing::warn!("not for who wants errors");
+        tracing::warn!("below the error level");
         tracing::error!("for them");
         assert_eq!(later.next().await.unwrap().message, "for them");
     }
 
     #[tokio::test]
-    async fn who_is_slow_is_told_how_much_it_missed_and_the_watchers_are_bounded() {
+    async fn dropped_lines_are_reported_and_subscribers_are_bounded() {
         let (layer, logs) = tap();
         let _set = tracing::subscriber::set_default(Registry::default().with(layer));
         let mut slow = logs.watch(Verbosity::Info).unwrap();
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_logging_there_is_nothing_to_wait_for() {
+    async fn without_logging_the_stream_ends_at_once() {
         let logs = Logs { shared: None };
         assert!(logs.watch(Verbosity::Trace).unwrap().next().await.is_none());
     }

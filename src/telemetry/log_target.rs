@@ -24,7 +24,7 @@ const PACKAGES: [(&str, &[&str]); 3] = [
 ];
 
 /// Replaces the packages' names in a log text: `remora_backend::net` becomes `remora::net`.
-pub fn shown(text: &str) -> Cow<'_, str> {
+pub fn display_name(text: &str) -> Cow<'_, str> {
     let mut text = Cow::Borrowed(text);
     for (package, _) in PACKAGES {
         let prefix = format!("{package}::");
@@ -63,9 +63,9 @@ mod tests {
     #[test]
     fn a_name_from_the_log_works_as_a_filter() {
         let here = module_path!();
-        assert_eq!(shown(here), "remora::telemetry::log_target::tests");
-        assert_eq!(compiled(&shown(here)), here);
-        assert_eq!(shown("remora::dns: x"), "remora::dns: x");
+        assert_eq!(display_name(here), "remora::telemetry::log_target::tests");
+        assert_eq!(compiled(&display_name(here)), here);
+        assert_eq!(display_name("remora::dns: x"), "remora::dns: x");
         assert_eq!(
             compiled("info,remora=debug,remora::dns=warn"),
             "info,remora=debug,remora::dns=warn"

@@ -42,14 +42,14 @@ pub fn init_logging(config: &LogConfig) -> Result<(), String> {
     let renamed = RENAMED.iter().fold(wanted.to_owned(), |text, (old, new)| text.replace(old, new));
     let filter = EnvFilter::try_new(format!("{QUIET},{}", log_target::compiled(&renamed)))
         .map_err(|error| format!("log filter {wanted:?}: {error}"))?;
-    let shown = tracing_subscriber::fmt::layer()
+    let stderr_layer = tracing_subscriber::fmt::layer()
         .with_writer(|| StandardError)
         .with_ansi(io::stderr().is_terminal());
     let (tap, logs) = log_stream::tap();
     let watched = Registry::default().with(tap);
     let first = match config.format {
-        LogFormat::Text => watched.with(shown.with_filter(filter)).try_init(),
-        LogFormat::Json => watched.with(shown.json().with_filter(filter)).try_init(),
+        LogFormat::Text => watched.with(stderr_layer.with_filter(filter)).try_init(),
+        LogFormat::Json => watched.with(stderr_layer.json().with_filter(filter)).try_init(),
     };
     // A second initialisation in one process (tests) keeps the first.
     if first.is_ok() {
@@ -64,7 +64,7 @@ struct StandardError;
 impl Write for StandardError {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         match str::from_utf8(line) {
-            Ok(text) => io::stderr().write_all(log_target::shown(text).as_bytes())?,
+            Ok(text) => io::stderr().write_all(log_target::display_name(text).as_bytes())?,
             Err(_) => io::stderr().write_all(line)?,
         }
         Ok(line.len())

@@ -23,7 +23,7 @@ pub type Labels = Vec<(&'static str, String)>;
 pub struct Metrics {
     registry: Arc<Mutex<Registry>>,
     /// Metrics with the names of another product, without a prefix.
-    known: Arc<Mutex<Registry>>,
+    unprefixed: Arc<Mutex<Registry>>,
 }
 
 /// A metric whose value is read at every scrape.
@@ -55,7 +55,7 @@ impl Default for Metrics {
     fn default() -> Self {
         Metrics {
             registry: Arc::new(Mutex::new(Registry::with_prefix("remora"))),
-            known: Arc::default(),
+            unprefixed: Arc::default(),
         }
     }
 }
@@ -69,23 +69,23 @@ impl Metrics {
     }
 
     /// Adds a metric with the name that another product uses, without a prefix.
-    pub fn register_known<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.register(name, help, metric.clone());
+    pub fn register_unprefixed<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
+        let mut unprefixed = self.unprefixed.lock().unwrap_or_else(PoisonError::into_inner);
+        unprefixed.register(name, help, metric.clone());
         metric
     }
 
     /// Adds metrics without a prefix, whose values are read at every scrape.
-    pub fn read_known(&self, readings: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.register_collector(Box::new(Readings(readings)));
+    pub fn read_unprefixed(&self, readings: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
+        let mut unprefixed = self.unprefixed.lock().unwrap_or_else(PoisonError::into_inner);
+        unprefixed.register_collector(Box::new(Readings(readings)));
     }
 
     /// Returns the OpenMetrics text exposition.
     pub fn encode(&self) -> String {
         let mut out = String::new();
         // Writing into a String cannot fail.
-        for registry in [&self.registry, &self.known] {
+        for registry in [&self.registry, &self.unprefixed] {
             let registry = registry.lock().unwrap_or_else(PoisonError::into_inner);
             let _ = text::encode_registry(&mut out, &registry);
         }
@@ -127,11 +127,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_are_known_come_out_as_they_are() {
+    fn metrics_of_other_products_have_no_prefix() {
         let metrics = Metrics::default();
         metrics.register("own", "Ours", Counter::<u64>::default()).inc();
-        metrics.register_known("other_product", "Theirs", Gauge::<i64>::default()).set(7);
-        metrics.read_known(|| {
+        metrics.register_unprefixed("other_product", "Theirs", Gauge::<i64>::default()).set(7);
+        metrics.read_unprefixed(|| {
             vec![
                 Reading { name: "a_size", help: "A size", value: Value::Gauge(-1) },
                 Reading { name: "a_count", help: "A count", value: Value::Counter(3) },

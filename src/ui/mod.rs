@@ -18,7 +18,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use crate::net::http::HttpMetrics;
 
 /// The content security policy: no resources of other origins, no inline code, and no framing.
-const POLICY: HeaderValue = HeaderValue::from_static(
+const SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
 );
@@ -77,7 +77,7 @@ pub fn router(requests: &HttpMetrics) -> Router {
         }
     }
     let requests = requests.clone();
-    router.route("/ui", get(async move || counted(&requests, to_page())))
+    router.route("/ui", get(async move || counted(&requests, redirect_to_index())))
 }
 
 fn file(at: usize, headers: &HeaderMap) -> Response<Body> {
@@ -91,7 +91,7 @@ fn file(at: usize, headers: &HeaderMap) -> Response<Body> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(asset.kind));
-    headers.insert(CONTENT_SECURITY_POLICY, POLICY);
+    headers.insert(CONTENT_SECURITY_POLICY, SECURITY_POLICY);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     // The agent may be upgraded, so browsers must revalidate the files.
@@ -103,7 +103,7 @@ fn file(at: usize, headers: &HeaderMap) -> Response<Body> {
     response
 }
 
-fn to_page() -> Response<Body> {
+fn redirect_to_index() -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     response.headers_mut().insert(LOCATION, HeaderValue::from_static("/ui/"));

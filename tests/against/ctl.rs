@@ -80,9 +80,9 @@ impl Side {
         let mut command = Command::new("etcdctl");
         command.env("ETCDCTL_API", "3").current_dir(self.dir.path());
         command.arg(format!("--endpoints={}", self.endpoint)).arg("--command-timeout=15s");
-        let own =
+        let substitute =
             |arg: &String| arg.replace("$L", &self.lease).replace("$ENDPOINT", &self.endpoint);
-        command.args(args.iter().map(own));
+        command.args(args.iter().map(substitute));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
@@ -105,13 +105,13 @@ impl Side {
         let error = error.lines().filter(|line| line.starts_with("Error: "));
         CommandOutput {
             code: output.status.code(),
-            out: self.own(&String::from_utf8_lossy(&output.stdout)),
+            out: self.mask_own_values(&String::from_utf8_lossy(&output.stdout)),
             error: error.collect::<Vec<_>>().join("\n"),
         }
     }
 
     /// Replaces this server's endpoint and lease id by placeholders.
-    fn own(&self, text: &str) -> String {
+    fn mask_own_values(&self, text: &str) -> String {
         let text = text.replace(&self.endpoint, "$ENDPOINT");
         if self.lease.is_empty() { text } else { text.replace(&self.lease, "$L") }
     }
@@ -135,7 +135,7 @@ impl Side {
         assert!(killed.unwrap().success());
         child.wait().unwrap();
         let json = lines.first().is_some_and(|line| line.starts_with('{'));
-        let output = self.own(&lines.join("\n"));
+        let output = self.mask_own_values(&lines.join("\n"));
         let out = if json { format!("{:?}", masked_json(&output)) } else { masked_ids(&output) };
         CommandOutput { code: None, out, error: String::new() }
     }
@@ -164,10 +164,10 @@ fn masked_ids(text: &str) -> String {
 /// Masks words with digits, and units.
 fn masked_words(text: &str) -> String {
     let word = |word: &str| {
-        let own = word.contains(|c: char| c.is_ascii_digit())
+        let varies = word.contains(|c: char| c.is_ascii_digit())
             || matches!(word, "kB" | "MB" | "B")
             || word.bytes().all(|byte| matches!(byte, b'+' | b'-'));
-        if own { "_".to_owned() } else { word.to_owned() }
+        if varies { "_".to_owned() } else { word.to_owned() }
     };
     let line = |line: &str| {
         let words = line.split([' ', ',']).filter(|word| !word.is_empty());
@@ -336,7 +336,7 @@ fn check_results(text: &str) -> String {
 fn compare(table: &str) {
     let etcd = Etcd::start();
     let mut spec = in_memory();
-    let address = spec.place.http();
+    let address = spec.loopback.http();
     spec.http = format!("listen: [\"{address}\"]");
     let _agent = Agent::start(spec);
     let mut sides =

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Client, Place, Process, eventually};
+use crate::harness::{Agent, Client, Loopback, Process, eventually};
 
 const START: Duration = Duration::from_secs(20);
 
@@ -14,7 +14,7 @@ const START: Duration = Duration::from_secs(20);
 pub struct Etcd {
     child: Process,
     dir: TempDir,
-    pub place: Place,
+    pub loopback: Loopback,
 }
 
 /// Environment variable with the path of another etcd than the installed one.
@@ -34,10 +34,10 @@ pub fn version() -> String {
 
 impl Etcd {
     pub fn start() -> Etcd {
-        let place = Place::new();
+        let loopback = Loopback::new();
         let dir = tempfile::tempdir_in(Agent::memory()).unwrap();
-        let client = format!("http://{}:2379", place.0);
-        let peer = format!("http://{}:2380", place.0);
+        let client = format!("http://{}:2379", loopback.0);
+        let peer = format!("http://{}:2380", loopback.0);
         let log = std::fs::File::create(dir.path().join("log")).unwrap();
         let mut etcd = Command::new(program());
         etcd.arg("--data-dir").arg(dir.path().join("data"));
@@ -46,28 +46,28 @@ impl Etcd {
         etcd.args(["--initial-advertise-peer-urls", &peer]);
         etcd.args(["--initial-cluster", &format!("server={peer}")]);
         etcd.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        let etcd = Etcd { child: Process::spawn(&mut etcd), dir, place };
+        let etcd = Etcd { child: Process::spawn(&mut etcd), dir, loopback };
         let health = Client::new(&etcd.authority());
         eventually("etcd is healthy", START, || {
-            let answer = health.get("/health").map_err(|error| etcd.complain(&error))?;
-            if answer.status == 200 { Ok(()) } else { Err(etcd.complain(&answer.text())) }
+            let answer = health.get("/health").map_err(|error| etcd.error_with_log(&error))?;
+            if answer.status == 200 { Ok(()) } else { Err(etcd.error_with_log(&answer.text())) }
         });
         etcd
     }
 
     pub fn authority(&self) -> String {
-        format!("{}:2379", self.place.0)
+        format!("{}:2379", self.loopback.0)
     }
 
     /// Returns the last lines of etcd's log if the process has ended.
     pub fn has_ended(&mut self) -> Option<String> {
         let ended = self.child.try_wait().unwrap();
-        let log = ended.map(|status| self.complain(&status.to_string()))?;
+        let log = ended.map(|status| self.error_with_log(&status.to_string()))?;
         let lines: Vec<&str> = log.lines().collect();
         Some(lines[lines.len().saturating_sub(60)..].join("\n"))
     }
 
-    fn complain(&self, why: &str) -> String {
+    fn error_with_log(&self, why: &str) -> String {
         let log = std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
         format!("{why}\n{log}")
     }

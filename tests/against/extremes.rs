@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::etcd::Etcd;
 use crate::harness::{Agent, AgentSpec};
-use crate::normal::{Normal, number};
+use crate::normalize::{Normalizer, number};
 use crate::proto::request_op::Request;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{
@@ -22,7 +22,7 @@ use crate::wire::{self, Answer, Call, Protocol, Server};
 
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(20);
 
-fn shown(answer: Answer) -> Value {
+fn to_json(answer: Answer) -> Value {
     answer.unwrap_or_else(|refused| json!({ "refused": refused }))
 }
 
@@ -36,7 +36,7 @@ async fn sizes(server: &Server) -> Vec<Value> {
     let mut results = Vec::new();
     for protocol in [Protocol::Grpc, Protocol::Json] {
         for len in [1_572_830, 1_572_850, 2_097_140, 2_097_152, 2_200_000, 3_000_000] {
-            results.push(shown(
+            results.push(to_json(
                 server.unary::<_, PutResponse>(protocol, wire::PUT, put("k", len)).await,
             ));
         }
@@ -44,18 +44,18 @@ async fn sizes(server: &Server) -> Vec<Value> {
             let key = vec![0xfe; len];
             let stored =
                 server.unary::<_, PutResponse>(protocol, wire::PUT, put(key.clone(), 1)).await;
-            results.push(shown(stored));
+            results.push(to_json(stored));
             let range = RangeRequest { key: key.into(), keys_only: true, ..Default::default() };
             let found = server.unary::<_, RangeResponse>(protocol, wire::RANGE, range).await;
             let found = found.map(|found| {
                 json!({ "count": found["count"], "key": found["kvs"][0]["key"].as_str().map(str::len) })
             });
-            results.push(shown(found));
+            results.push(to_json(found));
         }
     }
     let (key, range_end) = (Bytes::from_static(b"\xfe"), Bytes::from_static(b"\0"));
     let all = DeleteRangeRequest { key, range_end, ..Default::default() };
-    results.push(shown(
+    results.push(to_json(
         server.unary::<_, DeleteRangeResponse>(Protocol::Grpc, wire::DELETE, all).await,
     ));
     results
@@ -69,7 +69,7 @@ async fn many(server: &Server) -> Vec<Value> {
         let success = (0..128).map(|nth| RequestOp { request: Some(put(nth)) }).collect();
         let txn = TxnRequest { success, ..Default::default() };
         let done = server.unary::<_, TxnResponse>(Protocol::Grpc, wire::TXN, txn).await;
-        results.push(shown(done));
+        results.push(to_json(done));
     }
     let (key, range_end) = ("many/".into(), "many0".into());
     let all = RangeRequest { key, range_end, ..RangeRequest::default() };
@@ -77,13 +77,13 @@ async fn many(server: &Server) -> Vec<Value> {
     let page = RangeRequest { limit: 1000, keys_only: true, ..all.clone() };
     for protocol in [Protocol::Grpc, Protocol::Json] {
         for range in [&all, &page] {
-            results.push(shown(
+            results.push(to_json(
                 server.unary::<_, RangeResponse>(protocol, wire::RANGE, range.clone()).await,
             ));
         }
         let few = server.unary::<_, RangeResponse>(protocol, wire::RANGE, sorted.clone()).await;
         // The order of equal items is not defined.
-        results.push(json!({ "more": shown(few)["more"] }));
+        results.push(json!({ "more": to_json(few)["more"] }));
     }
     results
 }
@@ -104,7 +104,7 @@ async fn watches(server: &Server) -> Vec<Value> {
     }
     let mut results = Vec::new();
     for _ in 0..WATCHES {
-        results.push(shown(answers.next(DEADLINE).await.unwrap()));
+        results.push(to_json(answers.next(DEADLINE).await.unwrap()));
     }
     drop(sender);
     for nth in 0..3 {
@@ -112,7 +112,7 @@ async fn watches(server: &Server) -> Vec<Value> {
         server.unary::<_, PutResponse>(Protocol::Json, wire::PUT, put).await.unwrap();
         let mut events = Vec::new();
         for _ in 0..WATCHES / 3 {
-            events.push(shown(answers.next(DEADLINE).await.unwrap()));
+            events.push(to_json(answers.next(DEADLINE).await.unwrap()));
         }
         // Events of different watches have no order.
         events.sort_by_key(|event| event.get("watch_id").and_then(number));
@@ -126,26 +126,26 @@ async fn renewals(server: &Server) -> Vec<Value> {
     let grant = LeaseGrantRequest { ttl: 600, id: 5 };
     let granted = server.unary::<_, LeaseGrantResponse>(Protocol::Grpc, wire::GRANT, grant).await;
     let (sender, receiver) = mpsc::unbounded();
-    let talk = server.open_stream::<_, LeaseKeepAliveResponse>(
+    let opening = server.open_stream::<_, LeaseKeepAliveResponse>(
         Protocol::Grpc,
         wire::KEEP_ALIVE,
         receiver.boxed(),
     );
-    let mut answers = talk.await;
-    let mut results = vec![shown(granted)];
+    let mut answers = opening.await;
+    let mut results = vec![to_json(granted)];
     for nth in 0..50 {
         sender.unbounded_send(LeaseKeepAliveRequest { id: 5 + nth % 2 }).unwrap();
-        results.push(shown(answers.next(DEADLINE).await.unwrap()));
+        results.push(to_json(answers.next(DEADLINE).await.unwrap()));
     }
     drop(sender);
-    results.push(json!(answers.next(DEADLINE).await.map(shown)));
+    results.push(json!(answers.next(DEADLINE).await.map(to_json)));
     results
 }
 
 /// Calls a method that doesn't exist.
 async fn unknown(server: &Server) -> Vec<Value> {
     let call = Call("/etcdserverpb.KV/Nothing", "");
-    vec![shown(
+    vec![to_json(
         server.unary::<_, RangeResponse>(Protocol::Grpc, call, RangeRequest::default()).await,
     )]
 }
@@ -158,17 +158,17 @@ async fn all(server: &Server) -> Vec<Value> {
     results.extend(renewals(server).await);
     results.extend(unknown(server).await);
     // Both servers are new, so their revisions are the same.
-    let mut normal = Normal { base: crate::script::ORIGIN, server_leases: Vec::new() };
+    let mut normal = Normalizer { base: crate::script::ORIGIN, server_leases: Vec::new() };
     results.iter_mut().for_each(|answer| normal.answer(answer));
     results
 }
 
 #[tokio::test]
-async fn what_is_large_or_many_is_answered_alike() {
+async fn etcd_and_remora_answer_extreme_requests_alike() {
     let etcd = Etcd::start();
     let agent = Agent::start(AgentSpec::server("server"));
     let etcd = Server::at(&etcd.authority());
-    let remora = Server::at(&agent.spec.place.http());
+    let remora = Server::at(&agent.spec.loopback.http());
     let (theirs, ours) = tokio::join!(all(&etcd), all(&remora));
     assert_eq!(theirs.len(), ours.len());
     let short = |value: &Value| value.to_string().chars().take(400).collect::<String>();

@@ -1,6 +1,6 @@
 //! Generates a script from a seed: few keys and few revisions, so that requests interact.
 
-mod holds;
+mod locks;
 mod messages;
 
 use rand::rngs::SmallRng;
@@ -34,7 +34,7 @@ struct Generator {
     watches: bool,
     /// A transaction may have deleted a key and put it again. If a compaction leaves this as the
     /// last revision, etcd crashes at the next read.
-    fragile: bool,
+    may_crash_etcd: bool,
 }
 
 pub fn script(seed: u64) -> Script {
@@ -50,7 +50,7 @@ pub fn script(seed: u64) -> Script {
         leases: Vec::new(),
         server_leases: 0,
         watches: false,
-        fragile: false,
+        may_crash_etcd: false,
     };
     match generator.rng.random_range(0..100) {
         0..45 => generator.keys(),
@@ -99,7 +99,7 @@ impl Generator {
     }
 
     fn compact(&mut self) {
-        if self.fragile {
+        if self.may_crash_etcd {
             return;
         }
         // A compaction may or may not cancel a watch that lags behind. So all watches catch up

@@ -13,7 +13,7 @@ mod generate;
 #[allow(dead_code, unused_imports, reason = "shared: another binary uses the rest")]
 #[path = "../it/harness/mod.rs"]
 mod harness;
-mod normal;
+mod normalize;
 mod play;
 mod rules;
 mod script;
@@ -68,7 +68,7 @@ impl Pair {
     /// Remora's.
     async fn differ(&self, script: &Script, rules: &mut Rules) -> Option<(usize, Value, Value)> {
         let etcd = Server::at(&self.etcd.authority());
-        let remora = Server::at(&self.agent.spec.place.http());
+        let remora = Server::at(&self.agent.spec.loopback.http());
         let (mut theirs, ours) = tokio::join!(play(&etcd, script), play(&remora, script));
         rules.apply(script, &mut theirs);
         let differ = |n: &usize| theirs.get(*n) != ours.get(*n);
@@ -98,15 +98,15 @@ impl Pair {
         small
     }
 
-    async fn complain(&self, script: &Script, first: (usize, Value, Value)) -> String {
+    async fn failure_report(&self, script: &Script, first: (usize, Value, Value)) -> String {
         let small = self.shrink(script.clone()).await;
         let again = self.differ(&small, &mut Rules::of(&self.version)).await;
-        let small = again.map(|again| shown(&small, &again)).unwrap_or_default();
-        format!("{}made smaller, {small}", shown(script, &first))
+        let small = again.map(|again| format_difference(&small, &again)).unwrap_or_default();
+        format!("{}made smaller, {small}", format_difference(script, &first))
     }
 }
 
-fn shown(script: &Script, (n, theirs, ours): &(usize, Value, Value)) -> String {
+fn format_difference(script: &Script, (n, theirs, ours): &(usize, Value, Value)) -> String {
     format!("{script}at {n}\n  etcd    {theirs}\n  Remora  {ours}\n")
 }
 
@@ -128,8 +128,10 @@ async fn work(next: &AtomicU64, end: u64, most: usize) -> (Vec<String>, Rules) {
         if let Some(difference) = differ {
             let crashed = pair.etcd.has_ended();
             complaints.push(match &crashed {
-                Some(log) => format!("{}etcd is gone: {log}", shown(&script, &difference)),
-                None => pair.complain(&script, difference).await,
+                Some(log) => {
+                    format!("{}etcd is gone: {log}", format_difference(&script, &difference))
+                }
+                None => pair.failure_report(&script, difference).await,
             });
             if crashed.is_some() || pair.etcd.has_ended().is_some() {
                 pair = Pair::start();
@@ -166,5 +168,5 @@ fn etcd_and_remora_answer_random_scripts_alike() {
     rules.print_hits();
     assert!(complaints.is_empty(), "\n{}", complaints.join("\n"));
     let unused = rules.unused();
-    assert!(alone.is_some() || unused.is_empty(), "rules that nothing needs: {unused:?}");
+    assert!(alone.is_some() || unused.is_empty(), "unused rules: {unused:?}");
 }

@@ -6,7 +6,7 @@ mod watches;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 
-use crate::normal::{Normal, number};
+use crate::normalize::{Normalizer, number};
 use crate::proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, LeaderKey,
     LeaderResponse, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -14,7 +14,7 @@ use crate::proto::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ProclaimResponse, PutRequest, PutResponse,
     RangeResponse, ResignResponse, TxnResponse, UnlockResponse,
 };
-use crate::script::{ANSWERED_REVISION, Anchor, ORIGIN, Script, Step};
+use crate::script::{ANSWERED_REVISION, ORIGIN, Script, ScriptMapping, Step};
 use crate::wire::{self, Answer, Protocol, Server};
 
 use queues::Queues;
@@ -31,10 +31,10 @@ pub async fn play(server: &Server, script: &Script) -> Transcript {
         Ok(base) => base,
         Err(broken) => return vec![broken],
     };
-    let mut play = Play {
+    let mut play = Player {
         server: server.clone(),
         protocol: script.protocol,
-        anchor: Anchor { base, server_leases: Vec::new() },
+        mapping: ScriptMapping { base, server_leases: Vec::new() },
         compacted: base,
         watches: Watches::default(),
         queues: Queues::default(),
@@ -45,7 +45,7 @@ pub async fn play(server: &Server, script: &Script) -> Transcript {
     }
     transcript.push(play.settle().await);
     transcript.extend(play.watches.results());
-    let mut normal = Normal { base, server_leases: Vec::new() };
+    let mut normal = Normalizer { base, server_leases: Vec::new() };
     transcript.iter_mut().for_each(|answer| normal.answer(answer));
     transcript
 }
@@ -75,17 +75,17 @@ async fn reset(server: &Server) -> Answer<i64> {
     Ok(revision)
 }
 
-struct Play {
+struct Player {
     server: Server,
     protocol: Protocol,
-    anchor: Anchor,
+    mapping: ScriptMapping,
     /// The server's revision up to which history is compacted.
     compacted: i64,
     watches: Watches,
     queues: Queues,
 }
 
-fn shown(answer: Answer) -> Value {
+fn to_json(answer: Answer) -> Value {
     match answer {
         Ok(answer) => json!({ "ok": answer }),
         Err(refused) => json!({ "refused": refused }),
@@ -94,21 +94,21 @@ fn shown(answer: Answer) -> Value {
 
 macro_rules! unary {
     ($play:expr, $call:expr, $request:expr, $answer:ty) => {
-        shown($play.server.unary::<_, $answer>($play.protocol, $call, $request).await)
+        to_json($play.server.unary::<_, $answer>($play.protocol, $call, $request).await)
     };
 }
 
-impl Play {
+impl Player {
     async fn step(&mut self, step: &Step) -> Value {
         match step.clone() {
             Step::Range(range) => {
-                unary!(self, wire::RANGE, self.anchor.range(range), RangeResponse)
+                unary!(self, wire::RANGE, self.mapping.range(range), RangeResponse)
             }
-            Step::Put(put) => unary!(self, wire::PUT, self.anchor.put(put), PutResponse),
+            Step::Put(put) => unary!(self, wire::PUT, self.mapping.put(put), PutResponse),
             Step::Delete(delete) => unary!(self, wire::DELETE, delete, DeleteRangeResponse),
-            Step::Txn(txn) => unary!(self, wire::TXN, self.anchor.txn(txn), TxnResponse),
+            Step::Txn(txn) => unary!(self, wire::TXN, self.mapping.txn(txn), TxnResponse),
             Step::Compact(compact) => {
-                let revision = self.anchor.revision(compact.revision);
+                let revision = self.mapping.revision(compact.revision);
                 let compact = CompactionRequest { revision, ..compact };
                 let answer = unary!(self, wire::COMPACT, compact, CompactionResponse);
                 if answer.get("ok").is_some() {
@@ -119,17 +119,17 @@ impl Play {
             Step::Grant(grant) => {
                 let answer = unary!(self, wire::GRANT, grant, LeaseGrantResponse);
                 if let Some(id) = number(&answer["ok"]["ID"]).filter(|_| grant.id == 0) {
-                    self.anchor.server_leases.push(id);
+                    self.mapping.server_leases.push(id);
                 }
                 answer
             }
             Step::Revoke(revoke) => {
-                let revoke = LeaseRevokeRequest { id: self.anchor.lease(revoke.id) };
+                let revoke = LeaseRevokeRequest { id: self.mapping.lease(revoke.id) };
                 unary!(self, wire::REVOKE, revoke, LeaseRevokeResponse)
             }
             Step::TimeToLive(time_to_live) => {
                 let time_to_live = LeaseTimeToLiveRequest {
-                    id: self.anchor.lease(time_to_live.id),
+                    id: self.mapping.lease(time_to_live.id),
                     ..time_to_live
                 };
                 unary!(self, wire::TIME_TO_LIVE, time_to_live, LeaseTimeToLiveResponse)
@@ -162,25 +162,25 @@ impl Play {
     fn leader(&self, leader: LeaderKey) -> LeaderKey {
         let rev = match leader.rev {
             ANSWERED_REVISION => self.queues.won(&leader.key).unwrap_or(ANSWERED_REVISION),
-            rev => self.anchor.revision(rev),
+            rev => self.mapping.revision(rev),
         };
         LeaderKey { rev, ..leader }
     }
 
     async fn keep_alive(&self, ids: &[i64]) -> Value {
         let requests: Vec<LeaseKeepAliveRequest> =
-            ids.iter().map(|id| LeaseKeepAliveRequest { id: self.anchor.lease(*id) }).collect();
+            ids.iter().map(|id| LeaseKeepAliveRequest { id: self.mapping.lease(*id) }).collect();
         let requests = futures::stream::iter(requests).boxed();
-        let talk = self.server.open_stream::<_, LeaseKeepAliveResponse>(
+        let opening = self.server.open_stream::<_, LeaseKeepAliveResponse>(
             self.protocol,
             wire::KEEP_ALIVE,
             requests,
         );
-        let mut answers = talk.await;
+        let mut answers = opening.await;
         let mut responses = Vec::new();
         loop {
             match answers.next(DEADLINE).await {
-                Ok(answer) => responses.push(shown(answer)),
+                Ok(answer) => responses.push(to_json(answer)),
                 Err(end) => {
                     responses.push(json!(end));
                     return responses.into();

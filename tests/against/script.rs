@@ -126,14 +126,14 @@ impl fmt::Display for Step {
 
 /// Maps a script's revisions and leases to those of one server.
 #[derive(Debug, Default, Clone)]
-pub struct Anchor {
+pub struct ScriptMapping {
     /// The server's revision at which the script begins.
     pub base: i64,
     /// Lease ids that the server chose.
     pub server_leases: Vec<i64>,
 }
 
-impl Anchor {
+impl ScriptMapping {
     pub fn revision(&self, revision: i64) -> i64 {
         if revision > 0 { revision + self.base - ORIGIN } else { revision }
     }

@@ -117,7 +117,7 @@ impl Server {
                 let path = PathAndQuery::from_static(call.0);
                 let codec = ProstCodec::<Q, A>::default();
                 let answer = grpc.unary(tonic::Request::new(request), path, codec).await;
-                answer.map(|answer| value(answer.get_ref())).map_err(|status| refused(&status))
+                answer.map(|answer| value(answer.get_ref())).map_err(|status| status_error(&status))
             }
             Protocol::Json => {
                 let body = Bytes::from(serde_json::to_vec(&request).unwrap());
@@ -129,14 +129,14 @@ impl Server {
     async fn send(&self, call: Call, body: Bytes) -> Result<http::Response<Incoming>, Value> {
         let request = http::Request::post(format!("{}{}", self.origin, &call.1[1..]));
         let request = request.header("content-type", "application/json").body(Full::new(body));
-        self.json.request(request.unwrap()).await.map_err(broken)
+        self.json.request(request.unwrap()).await.map_err(transport_error)
     }
 
     /// Sends a call with any body through the gateway.
     pub async fn post(&self, call: Call, body: Bytes) -> Answer {
         let answer = self.send(call, body).await?;
         let status = answer.status().as_u16();
-        let body = answer.into_body().collect().await.map_err(broken)?.to_bytes();
+        let body = answer.into_body().collect().await.map_err(transport_error)?.to_bytes();
         parse_response(status, &body)
     }
 
@@ -185,10 +185,11 @@ impl Server {
         let begun = grpc.streaming(tonic::Request::new(requests), path, codec).await;
         let mut answers = match begun {
             Ok(answers) => answers.into_inner(),
-            Err(status) => return drop(sender.unbounded_send(Err(refused(&status)))),
+            Err(status) => return drop(sender.unbounded_send(Err(status_error(&status)))),
         };
         while let Some(answer) = answers.next().await {
-            let answer = answer.map(|answer| value(&answer)).map_err(|status| refused(&status));
+            let answer =
+                answer.map(|answer| value(&answer)).map_err(|status| status_error(&status));
             if sender.unbounded_send(answer).is_err() {
                 return;
             }
@@ -198,7 +199,7 @@ impl Server {
     async fn lines(self, call: Call, body: Bytes, sender: mpsc::UnboundedSender<Answer>) {
         let answer = match self.send(call, body).await {
             Ok(answer) => answer,
-            Err(broken) => return drop(sender.unbounded_send(Err(broken))),
+            Err(error) => return drop(sender.unbounded_send(Err(error))),
         };
         let status = answer.status().as_u16();
         let mut body = answer.into_body();
@@ -222,11 +223,11 @@ fn value(message: &impl Serialize) -> Value {
 }
 
 /// Returns an error for a missing response.
-fn broken(error: impl std::error::Error) -> Value {
+fn transport_error(error: impl std::error::Error) -> Value {
     json!({ "broken": format!("{error:?}") })
 }
 
-fn refused(status: &tonic::Status) -> Value {
+fn status_error(status: &tonic::Status) -> Value {
     json!({ "code": status.code() as i32, "message": status.message() })
 }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::ask::{Answer, RequestError, decode, encode, number};
-use super::history::{Deed, End, Seen};
+use super::history::{Action, OpResult, ReadResult};
+use super::http_client::{Answer, RequestError, decode, encode, number};
 use super::load::{Client, Shared};
 
 /// Prefix of the keys that the checks read.
@@ -16,11 +16,11 @@ pub const PREFIX: &str = "chaos/";
 /// Number of keys that all clients write.
 const SHARED: usize = 6;
 /// Number of keys that are written by compare-and-set only.
-const COMPARED: usize = 2;
+const CAS_KEYS: usize = 2;
 /// Wait time of a blocking query. Its client waits twice as long.
 const WAIT: Duration = Duration::from_secs(2);
 /// Error texts which say that a write was not applied and never will be.
-const NEVER: [&str; 6] = [
+const NOT_APPLIED_ERRORS: [&str; 6] = [
     "no cluster leader",
     "no leader",
     "not synced",
@@ -30,116 +30,116 @@ const NEVER: [&str; 6] = [
 ];
 
 /// Returns `Failed` if the error rules out that the write was applied, otherwise `Unknown`.
-fn end_after_rejection(answer: &Answer) -> End {
-    if was_not_applied(&answer.text()) { End::Failed } else { End::Unknown }
+fn end_after_rejection(answer: &Answer) -> OpResult {
+    if was_not_applied(&answer.text()) { OpResult::Failed } else { OpResult::Unknown }
 }
 
 /// Returns whether an error says that nothing was applied, nor ever will be.
 pub fn was_not_applied(message: &str) -> bool {
     let text = message.to_lowercase();
-    NEVER.iter().any(|words| text.contains(words)) && !text.contains("unknown")
+    NOT_APPLIED_ERRORS.iter().any(|words| text.contains(words)) && !text.contains("unknown")
 }
 
-fn end_without_response(error: &RequestError) -> End {
+fn end_without_response(error: &RequestError) -> OpResult {
     match error {
-        RequestError::NotSent(_) => End::Failed,
-        RequestError::Unknown(_) => End::Unknown,
+        RequestError::NotSent(_) => OpResult::Failed,
+        RequestError::Unknown(_) => OpResult::Unknown,
     }
 }
 
 /// Puts and ranges through etcd's gateway.
 pub async fn etcd(mut client: Client) {
     let shared = client.shared.clone();
-    while client.goes_on().await {
+    while client.next_iteration().await {
         let (agent, value) = (client.agent(), client.next());
         let key = format!("{PREFIX}shared/{}", rand::random_range(0..SHARED));
         match rand::random_range(0..10) {
             0..6 => {
-                let deed = Deed::Put { key: key.clone(), value: value.clone() };
-                client.record(deed, put(&shared, &agent, &key, &value)).await;
+                let action = Action::Put { key: key.clone(), value: value.clone() };
+                client.record(action, put(&shared, &agent, &key, &value)).await;
             }
             6..9 => {
-                let deed = Deed::Get { key: key.clone() };
-                client.record(deed, range(&shared, &agent, &key, false)).await;
+                let action = Action::Get { key: key.clone() };
+                client.record(action, range(&shared, &agent, &key, false)).await;
             }
             _ => {
-                let deed = Deed::StaleGet { key: key.clone() };
-                client.record(deed, range(&shared, &agent, &key, true)).await;
+                let action = Action::StaleGet { key: key.clone() };
+                client.record(action, range(&shared, &agent, &key, true)).await;
             }
         }
     }
 }
 
 /// Writes a key without retries. Returns the revision if the write was acknowledged.
-pub async fn put_through(client: &mut Client, key: String) -> Option<u64> {
+pub async fn put_once(client: &mut Client, key: String) -> Option<u64> {
     let (shared, agent, value) = (client.shared.clone(), client.agent(), client.next());
-    let deed = Deed::Put { key: key.clone(), value: value.clone() };
-    match client.record(deed, put(&shared, &agent, &key, &value)).await {
-        End::Wrote(revision) => revision,
+    let action = Action::Put { key: key.clone(), value: value.clone() };
+    match client.record(action, put(&shared, &agent, &key, &value)).await {
+        OpResult::Wrote(revision) => revision,
         _ => None,
     }
 }
 
-async fn put(shared: &Shared, agent: &str, key: &str, value: &str) -> End {
+async fn put(shared: &Shared, agent: &str, key: &str, value: &str) -> OpResult {
     let body = json!({ "key": encode(key), "value": encode(value) });
     match shared.http.post(agent, "/v3/kv/put", &body).await {
-        Ok(answer) => match answer.good() {
-            Ok(body) => End::Wrote(Some(number(&body["header"]["revision"]))),
+        Ok(answer) => match answer.ok_json() {
+            Ok(body) => OpResult::Wrote(Some(number(&body["header"]["revision"]))),
             Err(_) => end_after_rejection(&answer),
         },
         Err(error) => end_without_response(&error),
     }
 }
 
-async fn range(shared: &Shared, agent: &str, key: &str, stale: bool) -> End {
+async fn range(shared: &Shared, agent: &str, key: &str, stale: bool) -> OpResult {
     let body = json!({ "key": encode(key), "serializable": stale });
     let answer = shared.http.post(agent, "/v3/kv/range", &body).await;
-    let Some(body) = answer.ok().and_then(|answer| answer.good().ok()) else {
-        return End::Failed;
+    let Some(body) = answer.ok().and_then(|answer| answer.ok_json().ok()) else {
+        return OpResult::Failed;
     };
     let row = &body["kvs"][0];
     let value = decode(&row["value"]).map(|value| (value, number(&row["mod_revision"])));
-    End::Read(Seen { revision: number(&body["header"]["revision"]), value })
+    OpResult::Read(ReadResult { revision: number(&body["header"]["revision"]), value })
 }
 
 /// Reads a key through Consul's API, and writes it unless it has changed meanwhile.
 pub async fn compare_and_set(mut client: Client) {
     let shared = client.shared.clone();
-    while client.goes_on().await {
+    while client.next_iteration().await {
         let (agent, value) = (client.agent(), client.next());
-        let key = format!("{PREFIX}compared/{}", rand::random_range(0..COMPARED));
+        let key = format!("{PREFIX}compared/{}", rand::random_range(0..CAS_KEYS));
         // Consul returns the key's own index here, not the store's. It does not order this read
         // among operations on other keys.
-        let deed = Deed::StaleGet { key: key.clone() };
-        let End::Read(seen) = client.record(deed, get(&shared, &agent, &key)).await else {
+        let action = Action::StaleGet { key: key.clone() };
+        let OpResult::Read(seen) = client.record(action, get(&shared, &agent, &key)).await else {
             continue;
         };
         let expected = seen.value.map_or(0, |(_, revision)| revision);
-        let deed = Deed::Cas { key: key.clone(), expected, value: value.clone() };
+        let action = Action::Cas { key: key.clone(), expected, value: value.clone() };
         let path = format!("/v1/kv/{key}?cas={expected}");
-        client.record(deed, set(&shared, &agent, &path, value)).await;
+        client.record(action, set(&shared, &agent, &path, value)).await;
     }
 }
 
-async fn get(shared: &Shared, agent: &str, key: &str) -> End {
+async fn get(shared: &Shared, agent: &str, key: &str) -> OpResult {
     let Ok(answer) = shared.http.get(agent, &format!("/v1/kv/{key}?consistent")).await else {
-        return End::Failed;
+        return OpResult::Failed;
     };
-    let Some(revision) = answer.index else { return End::Failed };
+    let Some(revision) = answer.index else { return OpResult::Failed };
     if answer.status == http::StatusCode::NOT_FOUND {
-        return End::Read(Seen { revision, value: None });
+        return OpResult::Read(ReadResult { revision, value: None });
     }
-    let Ok(rows) = answer.good() else { return End::Failed };
+    let Ok(rows) = answer.ok_json() else { return OpResult::Failed };
     let row = &rows[0];
     let value = decode(&row["Value"]).map(|value| (value, number(&row["ModifyIndex"])));
-    End::Read(Seen { revision, value })
+    OpResult::Read(ReadResult { revision, value })
 }
 
-async fn set(shared: &Shared, agent: &str, path: &str, value: String) -> End {
+async fn set(shared: &Shared, agent: &str, path: &str, value: String) -> OpResult {
     match shared.http.put(agent, path, value).await {
-        Ok(answer) => match answer.good() {
-            Ok(Value::Bool(true)) => End::Wrote(None),
-            Ok(Value::Bool(false)) => End::Failed,
+        Ok(answer) => match answer.ok_json() {
+            Ok(Value::Bool(true)) => OpResult::Wrote(None),
+            Ok(Value::Bool(false)) => OpResult::Failed,
             _ => end_after_rejection(&answer),
         },
         Err(error) => end_without_response(&error),
@@ -149,12 +149,12 @@ async fn set(shared: &Shared, agent: &str, path: &str, value: String) -> End {
 /// Writes keys through Consul's API, each of them once.
 pub async fn consul(mut client: Client) {
     let shared = client.shared.clone();
-    while client.goes_on().await {
+    while client.next_iteration().await {
         let (agent, value) = (client.agent(), client.next());
         let key = format!("{PREFIX}once/{value}");
-        let deed = Deed::Put { key: key.clone(), value: value.clone() };
+        let action = Action::Put { key: key.clone(), value: value.clone() };
         let path = format!("/v1/kv/{key}");
-        client.record(deed, set(&shared, &agent, &path, value)).await;
+        client.record(action, set(&shared, &agent, &path, value)).await;
     }
 }
 
@@ -164,16 +164,16 @@ pub async fn watcher(mut client: Client) {
     let shared = client.shared.clone();
     let prefix = format!("{PREFIX}shared/");
     let (mut index, mut seen) = (0, BTreeSet::new());
-    while client.goes_on().await {
+    while client.next_iteration().await {
         let path = format!("/v1/kv/{prefix}?recurse&index={index}&wait={}s", WAIT.as_secs());
         let agent = client.agent();
         let answer =
             shared.http.send_with_timeout(Method::GET, &agent, &path, Bytes::new(), WAIT * 2).await;
         let Some((answer, rows)) = answer.ok().and_then(|answer| {
-            let rows = answer.good().ok()?;
+            let rows = answer.ok_json().ok()?;
             Some((answer, rows))
         }) else {
-            client.move_on();
+            client.switch_agent();
             continue;
         };
         let now = answer.index.unwrap_or_default();

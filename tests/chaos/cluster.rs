@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::load::{Addresses, Load};
 use super::network::Network;
 use super::node::{Node, Role, Tokens};
-use super::stage::run;
+use super::sandbox::run;
 use super::wait::eventually;
 
 /// Time that the cluster may take to recover, even after the worst fault.
@@ -89,9 +89,9 @@ impl Cluster {
         let agent = load.shared.authority(i);
         let http = &load.shared.http;
         let ready = load.run(http.get(&agent, "/readyz")).map_err(|why| why.to_string())?;
-        ready.good().map_err(|why| format!("{}: {why}", self.nodes[i].name))?;
+        ready.ok_json().map_err(|why| format!("{}: {why}", self.nodes[i].name))?;
         let status = load.run(http.get(&agent, "/status")).map_err(|why| why.to_string())?;
-        status.good()
+        status.ok_json()
     }
 
     /// Waits for a server that reports to be the leader, and returns it.
@@ -141,7 +141,7 @@ impl Cluster {
             let answer = load.run(load.shared.http.put(&agent, &path, "last"));
             answer
                 .map_err(|why| why.to_string())?
-                .good()
+                .ok_json()
                 .map_err(|why| format!("{} rejects a write: {why}", self.nodes[i].name))?;
         }
         Ok(())
@@ -157,7 +157,7 @@ impl Cluster {
 fn restricted_token(load: &Load) -> String {
     let agent = load.shared.authority(0);
     let manager = load.run(load.shared.http.put(&agent, "/v1/acl/bootstrap", "")).unwrap();
-    let manager = manager.good().unwrap()["SecretID"].as_str().unwrap().to_owned();
+    let manager = manager.ok_json().unwrap()["SecretID"].as_str().unwrap().to_owned();
     let args = ["join-token", "--policy", POLICY, "--http-addr", &agent, "--token", &manager];
     run(env!("CARGO_BIN_EXE_remora"), &args).trim().to_owned()
 }

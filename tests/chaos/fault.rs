@@ -122,14 +122,14 @@ impl FaultSchedule {
 }
 
 #[test]
-fn a_seed_deals_the_same_faults_and_each_of_them() {
-    let deal = |seed| {
+fn a_schedule_is_reproducible_and_contains_every_fault() {
+    let draw = |seed| {
         let mut schedule = FaultSchedule::new(&ALL, seed);
         (0..ALL.len()).map(|_| schedule.next()).collect::<Vec<_>>()
     };
-    assert_eq!(deal(7), deal(7));
-    assert_ne!(deal(7), deal(8));
-    let mut all = deal(7);
+    assert_eq!(draw(7), draw(7));
+    assert_ne!(draw(7), draw(8));
+    let mut all = draw(7);
     all.sort();
     assert_eq!(all, ALL);
 }

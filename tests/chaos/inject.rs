@@ -11,9 +11,9 @@ use super::node::Node;
 use super::wait::eventually;
 
 /// Time in which writes have to resume while a majority of the servers works.
-const GOES_ON: Duration = Duration::from_secs(12);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(12);
 /// Minimum duration of a fault, even if the cluster recovers at once.
-const LASTS: Duration = Duration::from_millis(1000);
+const MIN_FAULT_DURATION: Duration = Duration::from_millis(1000);
 /// Number of writes that have to be acknowledged during a fault before it is healed.
 const WRITES: u64 = 20;
 /// Delay of each sync on a slow disk: far above the heartbeat interval and below the election
@@ -65,16 +65,16 @@ pub fn inject(fault: Fault, cluster: &mut Cluster, load: &Load, schedule: &mut F
         }
         Fault::CutOneLink => {
             cluster.network.cut(leader, follower);
-            writes_go_on(load, fault_of(cluster, leader));
+            wait_for_writes(load, writes_without(cluster, leader));
             cluster.network.heal();
         }
-        Fault::RollingRestart => roll(cluster, load),
+        Fault::RollingRestart => rolling_restart(cluster, load),
         Fault::FullDisk => fill(cluster, load),
         Fault::LeaderSyncFails => fail_sync(cluster, load, leader),
         Fault::FollowerSyncFails => fail_sync(cluster, load, follower),
         Fault::SlowLeaderDisk => {
             cluster.nodes[leader].trace(SLOW);
-            writes_go_on(load, fault_of(cluster, leader));
+            wait_for_writes(load, writes_without(cluster, leader));
             cluster.nodes[leader].untrace();
         }
         Fault::WipedDisk => wipe(cluster, load, follower),
@@ -87,17 +87,17 @@ pub fn inject(fault: Fault, cluster: &mut Cluster, load: &Load, schedule: &mut F
     }
 }
 
-fn fault_of(cluster: &Cluster, i: usize) -> String {
+fn writes_without(cluster: &Cluster, i: usize) -> String {
     format!("writes go on without {}", cluster.nodes[i].name)
 }
 
 /// Waits for acknowledged writes during the fault.
-fn writes_go_on(load: &Load, what: String) {
+fn wait_for_writes(load: &Load, what: String) {
     let from = load.shared.acknowledged();
     let begun = std::time::Instant::now();
-    eventually(&what, GOES_ON, || {
+    eventually(&what, RESUME_TIMEOUT, || {
         let since = load.shared.acknowledged() - from;
-        if since >= WRITES && begun.elapsed() >= LASTS {
+        if since >= WRITES && begun.elapsed() >= MIN_FAULT_DURATION {
             Ok(())
         } else {
             Err(format!("{since} acknowledged"))
@@ -115,13 +115,13 @@ fn start_all(cluster: &mut Cluster) {
 
 fn kill(cluster: &mut Cluster, load: &Load, i: usize) {
     cluster.nodes[i].kill();
-    writes_go_on(load, fault_of(cluster, i));
+    wait_for_writes(load, writes_without(cluster, i));
     cluster.launch(i);
 }
 
 fn pause(cluster: &mut Cluster, load: &Load, i: usize) {
     cluster.nodes[i].pause();
-    writes_go_on(load, fault_of(cluster, i));
+    wait_for_writes(load, writes_without(cluster, i));
     cluster.nodes[i].resume();
 }
 
@@ -130,11 +130,11 @@ fn cut(cluster: &mut Cluster, load: &Load, link: impl Fn(&Cluster, usize), i: us
     for other in cluster.servers().filter(|other| *other != i) {
         link(cluster, other);
     }
-    writes_go_on(load, fault_of(cluster, i));
+    wait_for_writes(load, writes_without(cluster, i));
     cluster.network.heal();
 }
 
-fn roll(cluster: &mut Cluster, load: &Load) {
+fn rolling_restart(cluster: &mut Cluster, load: &Load) {
     for i in cluster.servers() {
         cluster.nodes[i].request_shutdown();
         cluster.nodes[i].wait_for_exit();
@@ -151,13 +151,15 @@ fn fill(cluster: &mut Cluster, load: &Load) {
     let value = "b".repeat(BULK);
     let agent = load.shared.authority((small + 1) % SERVERS);
     for n in 0..BULK_WRITES {
-        eventually("bulk is written", GOES_ON, || load.run(bulk(&load.shared, &agent, n, &value)));
+        eventually("bulk is written", RESUME_TIMEOUT, || {
+            load.run(bulk(&load.shared, &agent, n, &value))
+        });
     }
-    writes_go_on(load, fault_of(cluster, small));
+    wait_for_writes(load, writes_without(cluster, small));
     // The full server still serves stale reads.
     let path = format!("/v1/kv/{}?recurse&stale", super::clients::PREFIX);
     let answer = load.run(load.shared.http.get(&load.shared.authority(small), &path));
-    answer.map_err(|why| why.to_string()).and_then(|answer| answer.good()).unwrap();
+    answer.map_err(|why| why.to_string()).and_then(|answer| answer.ok_json()).unwrap();
     cluster.nodes[small].unfill();
 }
 
@@ -167,10 +169,13 @@ async fn bulk(shared: &Shared, agent: &str, n: usize, value: &str) -> Result<(),
         let path = format!("/v1/kv/bulk/{key}");
         let value = value.to_owned();
         let http = &shared.http;
-        async move { http.send_with_timeout(Method::PUT, agent, &path, value, GOES_ON).await }
+        async move { http.send_with_timeout(Method::PUT, agent, &path, value, RESUME_TIMEOUT).await }
     };
     for answer in futures::future::join_all((0..AT_ONCE).map(write)).await {
-        answer.map_err(|why| why.to_string())?.good().map_err(|why| format!("bulk {n}: {why}"))?;
+        answer
+            .map_err(|why| why.to_string())?
+            .ok_json()
+            .map_err(|why| format!("bulk {n}: {why}"))?;
     }
     Ok(())
 }
@@ -179,11 +184,11 @@ async fn bulk(shared: &Shared, agent: &str, n: usize, value: &str) -> Result<(),
 /// sync.
 fn fail_sync(cluster: &mut Cluster, load: &Load, i: usize) {
     cluster.nodes[i].trace("error=EIO");
-    eventually("a sync fails", GOES_ON, || match cluster.nodes[i].injected() {
+    eventually("a sync fails", RESUME_TIMEOUT, || match cluster.nodes[i].injected() {
         0 => Err("none yet".to_owned()),
         _ => Ok(()),
     });
-    writes_go_on(load, fault_of(cluster, i));
+    wait_for_writes(load, writes_without(cluster, i));
     cluster.nodes[i].kill();
     cluster.launch(i);
 }
@@ -191,6 +196,6 @@ fn fail_sync(cluster: &mut Cluster, load: &Load, i: usize) {
 fn wipe(cluster: &mut Cluster, load: &Load, i: usize) {
     cluster.nodes[i].kill();
     cluster.nodes[i].wipe();
-    writes_go_on(load, fault_of(cluster, i));
+    wait_for_writes(load, writes_without(cluster, i));
     cluster.launch(i);
 }

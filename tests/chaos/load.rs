@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use super::ask::HttpClient;
-use super::history::{Deed, End, History, Pending};
+use super::history::{Action, History, OpResult, Pending};
+use super::http_client::HttpClient;
 use super::node::Node;
 
 /// Pause between two requests of one client. It leaves CPU time for the agents.
 const PAUSE: Duration = Duration::from_millis(20);
 /// A client chooses another agent once in this many requests, even without an error.
-const WANDERS: u32 = 30;
+const SWITCH_AGENT_ONE_IN: u32 = 30;
 
 /// Current address of each agent.
 pub type Addresses = Arc<RwLock<Vec<Ipv4Addr>>>;
@@ -135,15 +135,21 @@ impl Shared {
     }
 
     /// Runs `work`, and records its outcome for each of the operations that it carries out at once.
-    async fn record(&self, client: &str, deeds: Vec<Deed>, work: impl Future<Output = End>) -> End {
-        let writes = deeds.iter().any(|deed| matches!(deed, Deed::Put { .. } | Deed::Cas { .. }));
+    async fn record(
+        &self,
+        client: &str,
+        actions: Vec<Action>,
+        work: impl Future<Output = OpResult>,
+    ) -> OpResult {
+        let writes =
+            actions.iter().any(|action| matches!(action, Action::Put { .. } | Action::Cas { .. }));
         let called = self.now();
-        let pending = deeds.into_iter().map(|deed| Pending::call(client, deed, called));
+        let pending = actions.into_iter().map(|action| Pending::call(client, action, called));
         let end = work.await;
         let returned = self.now();
         let operations = pending.map(|pending| pending.end(end.clone(), returned));
         self.history.lock().unwrap().operations.extend(operations);
-        if writes && matches!(end, End::Wrote(_)) {
+        if writes && matches!(end, OpResult::Wrote(_)) {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
             let (last, longest) = &mut *self.gap.lock().unwrap();
             *longest = last.elapsed().max(*longest);
@@ -196,10 +202,10 @@ impl Client {
     }
 
     /// Pauses. Returns false once the load has stopped.
-    pub async fn goes_on(&mut self) -> bool {
+    pub async fn next_iteration(&mut self) -> bool {
         self.pause().await;
-        if rand::random_ratio(1, WANDERS) {
-            self.move_on();
+        if rand::random_ratio(1, SWITCH_AGENT_ONE_IN) {
+            self.switch_agent();
         }
         !self.shared.stopped()
     }
@@ -209,21 +215,29 @@ impl Client {
         tokio::time::sleep(PAUSE).await;
     }
 
-    pub fn move_on(&mut self) {
+    pub fn switch_agent(&mut self) {
         self.agent = rand::random_range(0..self.shared.addresses.read().unwrap().len());
     }
 
     /// Runs an operation and records its outcome. After an error the client chooses another agent.
-    pub async fn record(&mut self, deed: Deed, work: impl Future<Output = End>) -> End {
-        self.record_all(vec![deed], work).await
+    pub async fn record(
+        &mut self,
+        action: Action,
+        work: impl Future<Output = OpResult>,
+    ) -> OpResult {
+        self.record_all(vec![action], work).await
     }
 
     /// Like [`Client::record`], for several operations that are carried out at once.
-    pub async fn record_all(&mut self, deeds: Vec<Deed>, work: impl Future<Output = End>) -> End {
-        let compares = deeds.iter().any(|deed| matches!(deed, Deed::Cas { .. }));
-        let end = self.shared.record(&self.name, deeds, work).await;
-        if matches!(end, End::Failed | End::Unknown) && !compares {
-            self.move_on();
+    pub async fn record_all(
+        &mut self,
+        actions: Vec<Action>,
+        work: impl Future<Output = OpResult>,
+    ) -> OpResult {
+        let compares = actions.iter().any(|action| matches!(action, Action::Cas { .. }));
+        let end = self.shared.record(&self.name, actions, work).await;
+        if matches!(end, OpResult::Failed | OpResult::Unknown) && !compares {
+            self.switch_agent();
         }
         end
     }

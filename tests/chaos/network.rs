@@ -5,7 +5,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use super::stage::run;
+use super::sandbox::run;
 
 const BRIDGE: &str = "bridge";
 /// Address of the clients. They are on the bridge itself, so that cuts between agents don't affect

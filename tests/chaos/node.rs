@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use super::network::Host;
-use super::stage::run;
+use super::sandbox::run;
 use super::wait::eventually;
 
 /// Time that a graceful shutdown may take.
@@ -172,7 +172,7 @@ impl Node {
             .spawn()
             .unwrap();
         self.tracer = Some(tracer);
-        eventually(&format!("strace holds {}", self.name), ATTACH, || untraced(&pid));
+        eventually(&format!("strace is attached to {}", self.name), ATTACH, || untraced(&pid));
     }
 
     /// Detaches strace.

@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use super::cluster::Cluster;
 use super::fault::{ALL, Fault, FaultSchedule};
 use super::inject::inject;
-use super::judge::judge;
 use super::load::{Load, Shared};
-use super::stage;
+use super::sandbox;
+use super::verify::verify;
 use super::wait::eventually;
 use super::workload::Workload;
 
 /// Number of writes that have to be acknowledged before each fault. With less load, a fault would
 /// prove nothing.
 const LOAD: u64 = 50;
-const LOADED: Duration = Duration::from_secs(20);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Duration of a long run in minutes. If it is 0 or not set, the short round runs.
 const MINUTES: &str = "REMORA_CHAOS_MINUTES";
 const SEED: &str = "REMORA_CHAOS_SEED";
@@ -41,17 +41,17 @@ fn faults(workload: Workload, long: bool) -> Vec<Fault> {
 }
 
 #[test]
-fn faults_upon_faults_and_nothing_is_lost() {
-    run("rounds::faults_upon_faults_and_nothing_is_lost", Workload::Callers);
+fn faults_lose_no_acknowledged_write() {
+    run("rounds::faults_lose_no_acknowledged_write", Workload::Unary);
 }
 
 #[test]
-fn watches_leases_and_locks_keep_their_word_through_faults() {
-    run("rounds::watches_leases_and_locks_keep_their_word_through_faults", Workload::Streams);
+fn watches_leases_and_locks_keep_their_guarantees_under_faults() {
+    run("rounds::watches_leases_and_locks_keep_their_guarantees_under_faults", Workload::Streams);
 }
 
 fn run(test: &str, workload: Workload) {
-    let Some(dir) = stage::enter(test) else { return };
+    let Some(dir) = sandbox::enter(test) else { return };
     let seed = number(SEED).unwrap_or(1);
     let minutes = Duration::from_secs(60 * number(MINUTES).unwrap_or(0));
     let faults = faults(workload, !minutes.is_zero());
@@ -84,7 +84,7 @@ fn inject_under_load(
     schedule: &mut FaultSchedule,
 ) {
     let from = load.shared.acknowledged();
-    eventually("load before the fault", LOADED, || enough(&load.shared, from));
+    eventually("load before the fault", LOAD_TIMEOUT, || enough(&load.shared, from));
     load.shared.longest_gap();
     let begun = Instant::now();
     inject(fault, cluster, load, schedule);
@@ -105,5 +105,5 @@ fn finish(workload: Workload, cluster: &Cluster, load: &mut Load) {
     workload.stop(load);
     cluster.settle(load);
     let agents: Vec<String> = (0..cluster.nodes.len()).map(|i| load.shared.authority(i)).collect();
-    judge(workload, load, &agents);
+    verify(workload, load, &agents);
 }

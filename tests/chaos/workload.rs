@@ -19,13 +19,13 @@ const WATCHERS: [(&str, usize, Protocol); 2] =
     [("watch", 5, Protocol::Grpc), ("watch-json", 2, Protocol::Json)];
 /// Number of watchers that report deleted keys, one for each agent.
 const DELETION_WATCHERS: usize = 5;
-const CLOSING: Duration = Duration::from_secs(20);
+const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The set of clients that runs during the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Workload {
     /// Unary requests to etcd's gateway and Consul's KV store.
-    Callers,
+    Unary,
     /// etcd's gRPC API with its streams: watches, keep-alives and locks.
     Streams,
 }
@@ -35,7 +35,7 @@ impl Workload {
     pub fn faults(self, long: bool) -> &'static [Fault] {
         match self {
             _ if long => &ALL,
-            Workload::Callers => &SHORT,
+            Workload::Unary => &SHORT,
             Workload::Streams => &STREAMS,
         }
     }
@@ -43,7 +43,7 @@ impl Workload {
     /// Starts the clients.
     pub fn start(self, load: &mut Load) {
         match self {
-            Workload::Callers => {
+            Workload::Unary => {
                 load.start_clients("etcd", CALLERS, clients::etcd);
                 load.start_clients("cas", CALLERS, clients::compare_and_set);
                 load.start_clients("consul", CALLERS, clients::consul);
@@ -60,9 +60,9 @@ impl Workload {
                 load.start_clients("lock", HOLDERS, |client| {
                     etcd::locks::client(Caller::new(client), deletions.clone())
                 });
-                for (kind, count, way) in WATCHERS {
+                for (kind, count, protocol) in WATCHERS {
                     load.start_watchers(kind, count, |client| {
-                        etcd::watches::recorder(Caller::new(client), way)
+                        etcd::watches::recorder(Caller::new(client), protocol)
                     });
                 }
                 for (kind, of_locks) in [("lease-herald", false), ("lock-herald", true)] {
@@ -84,16 +84,17 @@ impl Workload {
         load.stop();
         if self == Workload::Streams {
             let mut closing = load.client("closing");
-            let goal = eventually("the last write is acknowledged", CLOSING, || {
+            let goal = eventually("the last write is acknowledged", LAST_WRITE_TIMEOUT, || {
                 let key = format!("{PREFIX}shared/last");
-                load.run(clients::put_through(&mut closing, key)).ok_or("it is not".to_owned())
+                load.run(clients::put_once(&mut closing, key))
+                    .ok_or("the write was not acknowledged".to_owned())
             });
             load.catch_up(goal);
         }
     }
 
     /// Returns an error for each count that is too low for the run to prove anything.
-    pub fn too_low(self, history: &History) -> Vec<String> {
+    pub fn coverage_errors(self, history: &History) -> Vec<String> {
         let mut counts = vec![("writes", history.acknowledged(), 100)];
         if self == Workload::Streams {
             let watches = &history.watches;

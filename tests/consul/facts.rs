@@ -11,10 +11,10 @@ use super::http::Raw;
 use super::player::Player;
 use super::transcript::Block;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Tolerance for response times. It is larger than the recorder's, because this machine does other
 /// work as well.
-const ALLOWED: Duration = Duration::from_millis(700);
+const TOLERANCE: Duration = Duration::from_millis(700);
 
 /// Result and duration of the set-up's last `until`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -147,8 +147,8 @@ fn ended_in_time(player: &mut Player, wait: &str) -> bool {
         "0s" => return player.raw("GET", &asked, None, Duration::from_millis(300)).is_err(),
         other => panic!("{other}"),
     };
-    let limit = Duration::from_secs_f64(limit * 17.0 / 16.0) + ALLOWED;
-    player.raw("GET", &asked, None, PATIENCE).is_ok_and(|raw| raw.took <= limit)
+    let limit = Duration::from_secs_f64(limit * 17.0 / 16.0) + TOLERANCE;
+    player.raw("GET", &asked, None, TIMEOUT).is_ok_and(|raw| raw.took <= limit)
 }
 
 fn status_of(player: &mut Player, agent: &str) -> String {
@@ -159,7 +159,7 @@ fn status_of(player: &mut Player, agent: &str) -> String {
 }
 
 fn newest_event(player: &mut Player) -> String {
-    let Ok(raw) = player.raw("GET", "/v1/event/list?name=deploy", None, PATIENCE) else {
+    let Ok(raw) = player.raw("GET", "/v1/event/list?name=deploy", None, TIMEOUT) else {
         return "no answer".to_owned();
     };
     let events = raw.json();
@@ -175,5 +175,5 @@ fn newest_event(player: &mut Player) -> String {
 /// Returns the distinct answers to repeated queries for the service with five instances.
 fn bodies(player: &Player, times: usize, options: &str) -> BTreeSet<String> {
     let asked = format!("DIG five.service.consul. A{options}");
-    (0..times).map(|_| dns::ask(player.stage.dns(None), &asked, PATIENCE).body).collect()
+    (0..times).map(|_| dns::ask(player.agent_group.dns(None), &asked, TIMEOUT).body).collect()
 }

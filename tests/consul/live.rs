@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use ::http::StatusCode;
 use serde_json::{Map, Value, json};
 
-use super::names::Names;
+use super::id_map::IdMap;
 use super::rules::Expected;
 use super::transcript::{Answer, Block};
 
@@ -147,7 +147,7 @@ pub fn without_rules(block: &Block) -> Expected {
 }
 
 /// Returns the block with the answer of a live Consul, in the transcript's form.
-pub fn with_live_answer(block: &Block, answered: &Answer, names: &Names) -> Block {
+pub fn with_live_answer(block: &Block, answered: &Answer, names: &IdMap) -> Block {
     let mut block = block.clone();
     if block.is_dns() || answered.status.starts_with("0 ") {
         block.answer.status.clone_from(&answered.status);
@@ -157,7 +157,7 @@ pub fn with_live_answer(block: &Block, answered: &Answer, names: &Names) -> Bloc
         block.answer.status = format!("{} {reason}", answered.status);
     }
     block.answer.how.clone_from(&answered.how);
-    block.answer.body = names.in_the_record(&answered.body);
+    block.answer.body = names.to_recorded_ids(&answered.body);
     let uncompared = ["date", "content-length", "connection", "transfer-encoding"];
     let recorded = std::mem::take(&mut block.answer.headers);
     let position = |name: &str| {
@@ -168,7 +168,7 @@ pub fn with_live_answer(block: &Block, answered: &Answer, names: &Names) -> Bloc
     let mut headers: Vec<_> = headers
         .map(|(name, value)| {
             let known = recorded.get(position(name)).map(|(known, _)| known.clone());
-            (known.unwrap_or_else(|| titled(name)), names.in_the_record(value))
+            (known.unwrap_or_else(|| title_case(name)), names.to_recorded_ids(value))
         })
         .collect();
     headers.sort_by_key(|(name, _)| position(name));
@@ -178,7 +178,7 @@ pub fn with_live_answer(block: &Block, answered: &Answer, names: &Names) -> Bloc
 
 /// Returns a header's name in the record's spelling, such as `Content-Type` for `content-type`.
 /// Names for parts of a DNS answer stay as they are.
-fn titled(name: &str) -> String {
+fn title_case(name: &str) -> String {
     if ["edns", "counts", "size"].contains(&name) {
         return name.to_owned();
     }

@@ -7,6 +7,7 @@
 //! is generated.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
+mod agent_group;
 mod body;
 mod dns;
 mod facts;
@@ -14,16 +15,15 @@ mod facts;
 #[path = "../it/harness/mod.rs"]
 mod harness;
 mod http;
+mod id_map;
 mod live;
 mod mask;
-mod names;
 mod player;
 #[path = "../record/mod.rs"]
 mod record;
 mod rules;
 mod sections;
 mod setup;
-mod stage;
 mod stubs;
 mod topics;
 mod transcript;

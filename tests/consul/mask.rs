@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::{Map, Value};
 
-use super::names::Names;
+use super::id_map::IdMap;
 use super::transcript::Block;
 
 /// Members with counters, which differ between runs.
@@ -84,7 +84,7 @@ static TEXTS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
         (r"(?<said>modify index )\d+ != \d+", "$said<n> != <n>"),
         (r#"(?<said>"(Create|Modify|Lock|)Index":)[1-9]\d*"#, "$said<n>"),
     ];
-    texts.map(|(pattern, shown)| (Regex::new(pattern).unwrap(), shown)).into()
+    texts.map(|(pattern, display)| (Regex::new(pattern).unwrap(), display)).into()
 });
 
 /// TTLs that answers of the stub resolver may have by the time they are compared.
@@ -106,7 +106,7 @@ enum Side {
 }
 
 struct Mask<'a> {
-    names: &'a Names,
+    names: &'a IdMap,
     side: Side,
     block: &'a Block,
     /// Paths of the members in the recorded body. These are never treated as newer members.
@@ -128,7 +128,7 @@ fn member_paths(at: &str, value: &Value, found: &mut BTreeSet<String>) {
 
 /// Returns both answers as lines, which are equal where nothing relevant differs. Also learns which
 /// recorded ids and indexes correspond to those of this run.
-pub fn lines(recorded: &Block, ours: &Block, names: &mut Names) -> (Vec<String>, Vec<String>) {
+pub fn lines(recorded: &Block, ours: &Block, names: &mut IdMap) -> (Vec<String>, Vec<String>) {
     let read = |block: &Block| serde_json::from_str::<Value>(&block.answer.body).ok();
     let mut known = BTreeSet::new();
     read(recorded).iter().for_each(|body| member_paths("", body, &mut known));
@@ -148,9 +148,9 @@ pub fn lines(recorded: &Block, ours: &Block, names: &mut Names) -> (Vec<String>,
 }
 
 /// A value as received and as compared, with arrays in the same order.
-struct Seen {
+struct MaskedValue {
     raw: Value,
-    shown: Value,
+    display: Value,
 }
 
 impl Mask<'_> {
@@ -176,7 +176,7 @@ impl Mask<'_> {
     fn headers(&self, headers: &[(String, String)], recorded: &[(String, String)]) -> Vec<String> {
         let flagged = self.block.is("headers");
         let known = |name: &str| recorded.iter().any(|(other, _)| other.eq_ignore_ascii_case(name));
-        let shown = headers.iter().filter_map(|(name, value)| {
+        let display = headers.iter().filter_map(|(name, value)| {
             let name = name.to_ascii_lowercase();
             let is_newer = NEWER_HEADERS.contains(&name.as_str()) && !known(&name);
             let varies = VARYING_HEADERS.contains(&name.as_str());
@@ -189,9 +189,9 @@ impl Mask<'_> {
                 _ => format!("{name}: {}", self.text(value)),
             })
         });
-        let mut shown: Vec<String> = shown.collect();
-        shown.sort();
-        shown
+        let mut display: Vec<String> = display.collect();
+        display.sort();
+        display
     }
 
     fn body(&self, body: &str) -> Vec<String> {
@@ -204,24 +204,24 @@ impl Mask<'_> {
         if let Some(cut) = body.strip_prefix("@cut ") {
             // The length of the truncated text depends on the number of digits in its indexes.
             let text = self.text(&serde_json::from_str::<String>(cut).unwrap());
-            let shown = CUT.min(text.chars().count() * 2 / 3);
-            return vec![text.chars().take(shown).collect()];
+            let display = CUT.min(text.chars().count() * 2 / 3);
+            return vec![text.chars().take(display).collect()];
         }
         let json = body.starts_with(['[', '{', '"']).then(|| serde_json::from_str(body).ok());
         let Some(value) = json.flatten() else {
             return self.text(body).split('\n').map(str::to_owned).collect();
         };
-        let shown = if self.block.is("keys") || self.block.is("coord") {
+        let display = if self.block.is("keys") || self.block.is("coord") {
             self.shape("", &value)
         } else {
-            self.json("", &value).shown
+            self.json("", &value).display
         };
         let mut lines = Vec::new();
         if body.contains('\n') {
             let end = if body.ends_with('\n') { ", with a newline at the end" } else { "" };
             lines.push(format!("(indented{end})"));
         }
-        let text = serde_json::to_string_pretty(&shown).unwrap();
+        let text = serde_json::to_string_pretty(&display).unwrap();
         lines.extend(text.lines().map(str::to_owned));
         lines
     }
@@ -231,8 +231,8 @@ impl Mask<'_> {
             Side::Recorded => self.names.recorded(text),
             Side::Ours => self.names.answered(text),
         };
-        let mask = |text: String, (pattern, shown): &(Regex, &str)| {
-            pattern.replace_all(&text, *shown).into_owned()
+        let mask = |text: String, (pattern, display): &(Regex, &str)| {
+            pattern.replace_all(&text, *display).into_owned()
         };
         TEXTS.iter().fold(named, mask)
     }
@@ -245,44 +245,48 @@ impl Mask<'_> {
     }
 
     /// Masks a value. `at` is its path, without the indexes of arrays.
-    fn json(&self, at: &str, value: &Value) -> Seen {
+    fn json(&self, at: &str, value: &Value) -> MaskedValue {
         match value {
             Value::Object(fields) => {
                 let fields = fields.iter().filter(|(name, _)| !self.is_newer(at, name));
                 let seen = fields.map(|(name, value)| (name, self.member(at, name, value)));
-                let seen: BTreeMap<&String, Seen> = seen.collect();
-                let shown = seen.iter().map(|(name, seen)| (self.text(name), seen.shown.clone()));
-                let shown = shown.collect::<BTreeMap<_, _>>().into_iter().collect::<Map<_, _>>();
+                let seen: BTreeMap<&String, MaskedValue> = seen.collect();
+                let display =
+                    seen.iter().map(|(name, seen)| (self.text(name), seen.display.clone()));
+                let display =
+                    display.collect::<BTreeMap<_, _>>().into_iter().collect::<Map<_, _>>();
                 let raw = seen.into_iter().map(|(name, seen)| (name.clone(), seen.raw));
-                Seen { raw: Value::Object(raw.collect()), shown: Value::Object(shown) }
+                MaskedValue { raw: Value::Object(raw.collect()), display: Value::Object(display) }
             }
             Value::Array(items) => {
-                let mut seen: Vec<Seen> = items.iter().map(|v| self.json(at, v)).collect();
+                let mut seen: Vec<MaskedValue> = items.iter().map(|v| self.json(at, v)).collect();
                 let of_checks = self.block.is("checks") && at.ends_with("/Checks");
                 if self.block.is("unordered") || self.block.is("event") || of_checks {
-                    seen.sort_by_cached_key(|seen| seen.shown.to_string());
+                    seen.sort_by_cached_key(|seen| seen.display.to_string());
                 }
-                let (raw, shown) = seen.into_iter().map(|seen| (seen.raw, seen.shown)).unzip();
-                Seen { raw: Value::Array(raw), shown: Value::Array(shown) }
+                let (raw, display) = seen.into_iter().map(|seen| (seen.raw, seen.display)).unzip();
+                MaskedValue { raw: Value::Array(raw), display: Value::Array(display) }
             }
-            Value::String(text) => Seen { raw: value.clone(), shown: self.text(text).into() },
-            other => Seen { raw: other.clone(), shown: other.clone() },
+            Value::String(text) => {
+                MaskedValue { raw: value.clone(), display: self.text(text).into() }
+            }
+            other => MaskedValue { raw: other.clone(), display: other.clone() },
         }
     }
 
-    fn member(&self, at: &str, name: &str, value: &Value) -> Seen {
+    fn member(&self, at: &str, name: &str, value: &Value) -> MaskedValue {
         let at = &format!("{at}/{name}");
-        let shown = match value {
+        let display = match value {
             Value::Number(_) if INDEXES.contains(&name) && value.as_u64() != Some(0) => "<n>",
             Value::Object(_) | Value::Null => return self.json(at, value),
             Value::String(text) if text.is_empty() => return self.json(at, value),
             _ if VALUES.contains(&name) => "<varies>",
             Value::Array(nodes) if name == "Nodes" && self.block.is("limit") => {
-                return Seen { raw: value.clone(), shown: nodes.len().into() };
+                return MaskedValue { raw: value.clone(), display: nodes.len().into() };
             }
             _ => return self.json(at, value),
         };
-        Seen { raw: value.clone(), shown: shown.into() }
+        MaskedValue { raw: value.clone(), display: display.into() }
     }
 
     /// Returns the names and types of the members in a value, each once.
@@ -294,14 +298,14 @@ impl Mask<'_> {
             Value::Object(fields) => {
                 let fields = fields.iter().filter(|(name, _)| !self.is_newer(at, name));
                 let shape = |name: &str, value| self.shape(&format!("{at}/{name}"), value);
-                let shown = fields.map(|(name, value)| (self.text(name), shape(name, value)));
-                Value::Object(shown.collect::<BTreeMap<_, _>>().into_iter().collect())
+                let display = fields.map(|(name, value)| (self.text(name), shape(name, value)));
+                Value::Object(display.collect::<BTreeMap<_, _>>().into_iter().collect())
             }
             Value::Array(items) => {
-                let mut shown: Vec<Value> = items.iter().map(|v| self.shape(at, v)).collect();
-                shown.sort_by_cached_key(Value::to_string);
-                shown.dedup();
-                Value::Array(shown)
+                let mut display: Vec<Value> = items.iter().map(|v| self.shape(at, v)).collect();
+                display.sort_by_cached_key(Value::to_string);
+                display.dedup();
+                Value::Array(display)
             }
             Value::String(_) => "text".into(),
             Value::Number(_) => "number".into(),

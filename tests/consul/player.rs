@@ -7,25 +7,25 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use super::agent_group::{AgentGroup, LOOPBACK};
 use super::body::bytes;
 use super::facts::{self, WaitResult};
 use super::http::{self, Raw, Request};
+use super::id_map::IdMap;
 use super::live;
 use super::mask;
-use super::names::Names;
 use super::rules::Expected;
 use super::setup::{Action, Setup, SetupRequest};
-use super::stage::{LOOPBACK, Stage};
 use super::transcript::{Answer, Block};
 use super::{dns, record, sections};
 
 /// Timeout of a response that has to come, even on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Total time in which earlier writes have to become visible.
-const SETTLES: Duration = Duration::from_secs(8);
+const SETTLE_TIME: Duration = Duration::from_secs(8);
 /// Timeouts of the set-up's `until` lines, for Remora and for a real Consul.
-const COMES: Duration = Duration::from_secs(25);
-const COMES_OF_CONSUL: Duration = Duration::from_secs(150);
+const UNTIL_TIMEOUT: Duration = Duration::from_secs(25);
+const UNTIL_TIMEOUT_CONSUL: Duration = Duration::from_secs(150);
 /// A query without a response for this long is taken to be blocking.
 const QUIET: Duration = Duration::from_millis(100);
 /// Time after which a missing response is accepted as missing.
@@ -38,14 +38,14 @@ const STEP: Duration = Duration::from_millis(50);
 
 /// Replays blocks against its own agents, and keeps what later blocks need.
 pub struct Player {
-    pub stage: Stage,
+    pub agent_group: AgentGroup,
     pub waited: WaitResult,
     /// Response to the blocking query that waited while a snapshot was restored, and the index
     /// before.
     pub restored: Option<Raw>,
     pub before_restore: i64,
     setup: Setup,
-    names: Names,
+    names: IdMap,
     /// Until this time, earlier writes may not be visible yet.
     settles_until: Option<Instant>,
     archive: Vec<u8>,
@@ -55,12 +55,12 @@ impl Player {
     /// Starts Remora's agents, or those of Consul if its program is given.
     pub fn start(profile: &str, consul: Option<PathBuf>) -> Player {
         Player {
-            stage: Stage::start(profile, consul),
+            agent_group: AgentGroup::start(profile, consul),
             waited: WaitResult::default(),
             restored: None,
             before_restore: 0,
             setup: Setup::default(),
-            names: Names::default(),
+            names: IdMap::default(),
             settles_until: None,
             archive: Vec::new(),
         }
@@ -73,7 +73,7 @@ impl Player {
     /// Replays a block. Returns the differences from the expected answer, if there are any.
     pub fn play(&mut self, expected: &Expected) -> Option<String> {
         let block = &expected.block;
-        if !self.stage.has(block.agent.as_deref()) {
+        if !self.agent_group.has(block.agent.as_deref()) {
             let same = expected.any || block.answer.status == "nobody to ask";
             return (!same).then(|| format!("--- {}: nobody to ask\n", block.id));
         }
@@ -91,7 +91,7 @@ impl Player {
     /// Replays a block against a real Consul, and returns it with the new answer. An answer without
     /// relevant differences stays as recorded.
     pub fn record_again(&mut self, block: &Block) -> Block {
-        if !self.stage.has(block.agent.as_deref()) {
+        if !self.agent_group.has(block.agent.as_deref()) {
             return block.clone();
         }
         let (answered, difference, raw) = self.ask_and_compare(&live::without_rules(block));
@@ -152,7 +152,7 @@ impl Player {
 
     /// Replaces this machine's address in an answer by the recorded one.
     fn with_recorded_address(&self, mut answer: Answer) -> Answer {
-        let [a, b, c, d] = self.stage.ip.0.octets();
+        let [a, b, c, d] = self.agent_group.ip.0.octets();
         let pairs = [
             (format!("{a}.{b}.{c}.{d}"), LOOPBACK),
             (format!("{d}.{c}.{b}.{a}.in-addr"), "1.0.0.127.in-addr"),
@@ -170,28 +170,28 @@ impl Player {
     }
 
     /// Replaces addresses and ids in a recorded request by those of this run.
-    fn ours_of(&mut self, text: &str) -> String {
-        let [a, b, c, d] = self.stage.ip.0.octets();
+    fn translate_ids(&mut self, text: &str) -> String {
+        let [a, b, c, d] = self.agent_group.ip.0.octets();
         let peers = PORTS.iter().fold(text.to_owned(), |text, port| text.replace(port, PEERS));
-        let text = peers.replace(LOOPBACK, &self.stage.ip.0.to_string());
+        let text = peers.replace(LOOPBACK, &self.agent_group.ip.0.to_string());
         let text = text.replace("1.0.0.127.in-addr", &format!("{d}.{c}.{b}.{a}.in-addr"));
         let text = text.replace("7f000001.addr", &format!("{a:02x}{b:02x}{c:02x}{d:02x}.addr"));
-        self.names.ours_of(&text)
+        self.names.translate_ids(&text)
     }
 
     fn translated(&mut self, block: &Block) -> Block {
         let mut ours = block.clone();
-        ours.asked = self.ours_of(&block.asked);
-        ours.body = block.body.as_deref().map(|body| self.ours_of(body));
+        ours.asked = self.translate_ids(&block.asked);
+        ours.body = block.body.as_deref().map(|body| self.translate_ids(body));
         for (_, value) in &mut ours.headers {
-            *value = self.ours_of(value);
+            *value = self.translate_ids(value);
         }
         if block.is("idx") || block.is("hash") {
             if block.answer.how.is_some() {
                 self.learn_index(block, &ours);
             }
-            ours.asked = self.names.numbers_of(&ours.asked);
-            ours.body = ours.body.as_deref().map(|body| self.names.numbers_of(body));
+            ours.asked = self.names.to_our_numbers(&ours.asked);
+            ours.body = ours.body.as_deref().map(|body| self.names.to_our_numbers(body));
         }
         ours
     }
@@ -214,7 +214,7 @@ impl Player {
 
     /// Returns the index that this run's request contained.
     pub fn asked_index(&self, block: &Block) -> String {
-        let asked = self.names.numbers_of(&block.asked);
+        let asked = self.names.to_our_numbers(&block.asked);
         let index = asked.split(['?', '&']).find_map(|part| part.strip_prefix("index="));
         index.unwrap_or("0").to_owned()
     }
@@ -222,7 +222,7 @@ impl Player {
     fn ask(&mut self, block: &Block) -> (Answer, Option<Raw>) {
         let mut ours = self.translated(block);
         if block.is_dns() {
-            let to = self.stage.dns(block.agent.as_deref());
+            let to = self.agent_group.dns(block.agent.as_deref());
             let timeout = match block.answer.status.as_str() {
                 "no answer" => Duration::from_millis(300),
                 _ => Duration::from_secs(20),
@@ -230,17 +230,17 @@ impl Player {
             return (dns::ask(to, &ours.asked, timeout), None);
         }
         let archive = self.archive_of(block);
-        let to = self.stage.http(block.agent.as_deref());
+        let to = self.agent_group.http(block.agent.as_deref());
         let (mut answer, raw) = match &block.answer.how {
             Some(how) => {
                 if how == "when the wait ran out" {
-                    ours.asked = shorter(&ours.asked);
+                    ours.asked = shorten_wait(&ours.asked);
                 }
-                self.waiting(block, &ours)
+                self.blocking_query(block, &ours)
             }
             None if archive.is_some() => self.restore(block, &ours, &archive.unwrap()),
             None if block.answer.status.starts_with("0 no answer") => http::ask(to, &ours, SILENCE),
-            None => http::ask(to, &ours, PATIENCE),
+            None => http::ask(to, &ours, TIMEOUT),
         };
         if let (Some(raw), true) = (&raw, block.asked == "GET /v1/snapshot") {
             self.archive.clone_from(&raw.body);
@@ -271,17 +271,17 @@ impl Player {
 
     /// Restores a snapshot while a blocking query waits.
     fn restore(&mut self, block: &Block, ours: &Block, archive: &[u8]) -> (Answer, Option<Raw>) {
-        let to = self.stage.http(None);
+        let to = self.agent_group.http(None);
         let index = self.index_of("/v1/kv/after");
         self.before_restore = i64::try_from(index).unwrap();
         let asked = format!("GET /v1/kv/after?index={index}&wait=15s");
         let query = Block { asked, ..Block::default() };
-        let waiting = thread::spawn(move || http::ask(to, &query, PATIENCE).1);
+        let blocking_query = thread::spawn(move || http::ask(to, &query, TIMEOUT).1);
         thread::sleep(QUIET);
         let (method, path) = ours.asked.split_once(' ').unwrap();
-        let raw = self.raw(method, path, Some(archive), PATIENCE);
+        let raw = self.raw(method, path, Some(archive), TIMEOUT);
         if block.body.as_deref() == Some("(the archive)") {
-            self.restored = waiting.join().unwrap();
+            self.restored = blocking_query.join().unwrap();
         }
         match raw {
             Ok(raw) => {
@@ -294,10 +294,10 @@ impl Player {
     }
 
     /// Sends a blocking query. The answer includes how it returned.
-    fn waiting(&mut self, block: &Block, ours: &Block) -> (Answer, Option<Raw>) {
-        let to = self.stage.http(block.agent.as_deref());
+    fn blocking_query(&mut self, block: &Block, ours: &Block) -> (Answer, Option<Raw>) {
+        let to = self.agent_group.http(block.agent.as_deref());
         let asked = ours.clone();
-        let client = thread::spawn(move || http::ask(to, &asked, PATIENCE));
+        let client = thread::spawn(move || http::ask(to, &asked, TIMEOUT));
         let start = Instant::now();
         while !client.is_finished() && start.elapsed() < QUIET {
             thread::sleep(Duration::from_millis(5));
@@ -322,35 +322,35 @@ impl Player {
             match action {
                 Action::Request(setup) => self.send_setup_request(&setup),
                 Action::Until(setup, text, shows) => {
-                    let path = self.ours_of(&setup.path);
+                    let path = self.translate_ids(&setup.path);
                     self.waited = self.until(&path, &text, shows);
                 }
-                Action::Settle => self.settles_until = Some(Instant::now() + SETTLES),
-                Action::Kill(agent) => self.stage.kill(&agent),
+                Action::Settle => self.settles_until = Some(Instant::now() + SETTLE_TIME),
+                Action::Kill(agent) => self.agent_group.kill(&agent),
             }
         }
     }
 
     fn send_setup_request(&mut self, setup: &SetupRequest) {
-        if !self.stage.has(setup.agent.as_deref()) {
+        if !self.agent_group.has(setup.agent.as_deref()) {
             return;
         }
-        let path = self.ours_of(&setup.path);
-        let body = setup.body.as_deref().map(|body| bytes(&self.ours_of(body)));
+        let path = self.translate_ids(&setup.path);
+        let body = setup.body.as_deref().map(|body| bytes(&self.translate_ids(body)));
         let mut headers = HashMap::new();
         if let Some(token) = &setup.token {
-            headers.insert("X-Consul-Token".to_owned(), self.ours_of(token));
+            headers.insert("X-Consul-Token".to_owned(), self.translate_ids(token));
         }
         let headers: Vec<(String, String)> = headers.into_iter().collect();
         let (method, version) = (setup.method.as_str(), "HTTP/1.1");
         let body = body.as_deref();
         let request = Request { method, path: &path, version, headers: &headers, body };
-        let raw = http::send(self.stage.http(setup.agent.as_deref()), &request, PATIENCE);
+        let raw = http::send(self.agent_group.http(setup.agent.as_deref()), &request, TIMEOUT);
         let (Some(name), Ok(raw)) = (&setup.name, raw) else { return };
         if name.contains('-') {
             let json = raw.json();
             let id = json["SecretID"].as_str().or(json["ID"].as_str());
-            id.into_iter().for_each(|id| self.names.call(name, id));
+            id.into_iter().for_each(|id| self.names.bind(name, id));
         } else if let Some(index) = raw.header("x-consul-index") {
             let index = index.parse::<u64>().unwrap() + setup.plus;
             self.names.learn_number(name, &index.to_string());
@@ -359,9 +359,9 @@ impl Player {
 
     pub fn until(&mut self, path: &str, text: &str, shows: bool) -> WaitResult {
         let start = Instant::now();
-        let limit = if self.stage.is_consul() { COMES_OF_CONSUL } else { COMES };
+        let limit = if self.agent_group.is_consul() { UNTIL_TIMEOUT_CONSUL } else { UNTIL_TIMEOUT };
         loop {
-            let raw = self.raw("GET", path, None, PATIENCE);
+            let raw = self.raw("GET", path, None, TIMEOUT);
             let succeeded = raw.is_ok_and(|raw| raw.text().contains(text) == shows);
             let took = start.elapsed();
             if succeeded || took > limit {
@@ -380,15 +380,15 @@ impl Player {
         timeout: Duration,
     ) -> Result<Raw, String> {
         let request = Request { method, path, version: "HTTP/1.1", headers: &[], body };
-        http::send(self.stage.http(None), &request, timeout)
+        http::send(self.agent_group.http(None), &request, timeout)
     }
 
     pub fn get(&self, path: &str) -> Value {
-        self.raw("GET", path, None, PATIENCE).map_or(Value::Null, |raw| raw.json())
+        self.raw("GET", path, None, TIMEOUT).map_or(Value::Null, |raw| raw.json())
     }
 
     pub fn index_of(&self, path: &str) -> u64 {
-        let raw = self.raw("GET", path, None, PATIENCE).ok();
+        let raw = self.raw("GET", path, None, TIMEOUT).ok();
         let index = raw.and_then(|raw| raw.header("x-consul-index")?.parse().ok());
         index.unwrap_or_default()
     }
@@ -404,7 +404,7 @@ fn wait_of(asked: &str) -> Duration {
 }
 
 /// Shortens the wait of a query that no write will wake.
-fn shorter(asked: &str) -> String {
+fn shorten_wait(asked: &str) -> String {
     let (before, wait) = asked.split_once("wait=").unwrap();
     let rest = wait.split_once('&').map_or(String::new(), |(_, rest)| format!("&{rest}"));
     format!("{before}wait=400ms{rest}")

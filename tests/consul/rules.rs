@@ -95,7 +95,7 @@ impl record::Change for Change {
         matches!(self, Change::Any)
     }
 
-    fn worded(&self) -> String {
+    fn describe(&self) -> String {
         let line = |text: &str| match text {
             "" => "nothing".to_owned(),
             text => code(&text.trim_end().replace('\n', "⏎")),
@@ -240,7 +240,7 @@ impl Rules {
         };
         let answered = recorded.answer.text();
         let exchange = format!("{asked}\n{answered}");
-        for rule in self.0.iter_mut().filter(|r| r.concerns(&recorded.id, &asked, &answered)) {
+        for rule in self.0.iter_mut().filter(|r| r.applies_to(&recorded.id, &asked, &answered)) {
             let before = expected.clone();
             let (mut meant, mut any) = (true, false);
             for change in &rule.changes {

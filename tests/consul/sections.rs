@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_may_be_missing_that_had_room() {
+    fn a_truncated_answer_must_contain_every_record_that_fits() {
         let whole = answer("NOERROR qr aa rd", 0, &[1, 2, 3]);
         let is_right = |ours: &Answer, most| {
             let wanted = trimmed(&whole, ours, most);

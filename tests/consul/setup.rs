@@ -94,11 +94,11 @@ fn lines(line: &str) -> Vec<String> {
     let (first, end) = range.split_once("..").unwrap();
     let places = Regex::new(r"<n(?:\+(?<plus>\d+))?(?::(?<digits>\d))?>").unwrap();
     let at = |n: u64| {
-        let shown = |found: &Captures<'_>| {
+        let replacement = |found: &Captures<'_>| {
             let number = |name| found.name(name).map_or(0, |m| m.as_str().parse::<u64>().unwrap());
             format!("{:0width$}", n + number("plus"), width = number("digits") as usize)
         };
-        places.replace_all(line, shown).into_owned()
+        places.replace_all(line, replacement).into_owned()
     };
     (first.parse().unwrap()..end.parse().unwrap()).map(at).collect()
 }

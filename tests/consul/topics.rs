@@ -26,7 +26,7 @@ fn replay(profile: &str, topics: &[&str]) {
     let mut rules = rules::load();
     let live_blocks = live::program().map(|consul| answers_of_consul(profile, topics, consul));
     let mut player = Player::start(profile, None);
-    super::stubs::start(player.stage.ip.0);
+    super::stubs::start(player.agent_group.ip.0);
     let mut complaints = Vec::new();
     for (at, topic) in topics.iter().enumerate() {
         player.topic(topic);
@@ -50,8 +50,8 @@ fn replay(profile: &str, topics: &[&str]) {
 /// Returns the files with the current answers of a real Consul.
 fn answers_of_consul(profile: &str, topics: &[&str], consul: PathBuf) -> Vec<Vec<Block>> {
     let mut player = Player::start(profile, Some(consul));
-    super::stubs::start(player.stage.ip.0);
-    let mut retell = |topic: &&str| {
+    super::stubs::start(player.agent_group.ip.0);
+    let mut rerecord = |topic: &&str| {
         player.topic(topic);
         let recorded = blocks(topic);
         let live_blocks: Vec<Block> =
@@ -63,7 +63,7 @@ fn answers_of_consul(profile: &str, topics: &[&str], consul: PathBuf) -> Vec<Vec
         );
         live_blocks
     };
-    topics.iter().map(&mut retell).collect()
+    topics.iter().map(&mut rerecord).collect()
 }
 
 macro_rules! topics {
@@ -121,7 +121,7 @@ topics! {
 }
 
 #[test]
-fn all_of_the_recorded_answers_are_here() {
+fn every_fixture_has_a_test() {
     let count: usize = TOPICS.iter().map(|topic| blocks(topic).len()).sum();
     assert_eq!(count, 2902);
     let files = fs::read_dir(fixtures()).unwrap().count();

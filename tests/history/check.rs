@@ -1,23 +1,23 @@
 //! Checks linearizability by revision: sort by time and sweep.
 
 use super::versions::Versions;
-use super::{Deed, End, History, Micros, Operation, Revision, Seen};
+use super::{Action, History, Micros, OpResult, Operation, ReadResult, Revision};
 
 /// Returns the revision that an operation proves to have existed when it returned.
 fn reached(operation: &Operation) -> Option<Revision> {
     match &operation.end {
-        End::Wrote(revision) => *revision,
-        End::Read(seen) => Some(seen.revision),
-        End::Failed | End::Unknown => None,
+        OpResult::Wrote(revision) => *revision,
+        OpResult::Read(seen) => Some(seen.revision),
+        OpResult::Failed | OpResult::Unknown => None,
     }
 }
 
 pub(super) fn operations(history: &History, versions: &Versions<'_>) -> Vec<String> {
     let mut violations = real_time(history);
     for operation in &history.operations {
-        match (&operation.deed, &operation.end) {
-            (_, End::Read(seen)) => violations.extend(check_read(operation, seen, versions)),
-            (Deed::Cas { key, expected, .. }, End::Wrote(Some(revision))) => {
+        match (&operation.action, &operation.end) {
+            (_, OpResult::Read(seen)) => violations.extend(check_read(operation, seen, versions)),
+            (Action::Cas { key, expected, .. }, OpResult::Wrote(Some(revision))) => {
                 violations.extend(check_comparison(operation, key, *expected, *revision, versions));
             }
             _ => {}
@@ -46,9 +46,9 @@ fn real_time(history: &History) -> Vec<String> {
             }
         }
         let (Some((before, first)), Some(own)) = (highest, reached(operation)) else { continue };
-        let behind = match (&operation.deed, &operation.end) {
-            (Deed::StaleGet { .. }, _) => false,
-            (_, End::Read(_)) => own < before,
+        let behind = match (&operation.action, &operation.end) {
+            (Action::StaleGet { .. }, _) => false,
+            (_, OpResult::Read(_)) => own < before,
             _ => own <= before,
         };
         if behind {
@@ -60,8 +60,8 @@ fn real_time(history: &History) -> Vec<String> {
 }
 
 /// Checks that a read returned the newest version at its revision.
-fn check_read(operation: &Operation, seen: &Seen, versions: &Versions<'_>) -> Option<String> {
-    let key = operation.deed.key();
+fn check_read(operation: &Operation, seen: &ReadResult, versions: &Versions<'_>) -> Option<String> {
+    let key = operation.action.key();
     let known = versions.at(key, seen.revision);
     let missed = match (&seen.value, known) {
         (Some((_, at)), Some((newest, _))) => newest > *at,
@@ -93,7 +93,7 @@ fn check_comparison(
 pub(super) fn last(history: &History, versions: &Versions<'_>) -> Vec<String> {
     let Some(last) = &history.last else { return Vec::new() };
     let mut violations = Vec::new();
-    let mut keys: Vec<&str> = history.operations.iter().map(|op| op.deed.key()).collect();
+    let mut keys: Vec<&str> = history.operations.iter().map(|op| op.action.key()).collect();
     keys.sort_unstable();
     keys.dedup();
     for key in keys {

@@ -20,7 +20,7 @@ pub struct Hold {
     pub returned: Micros,
     /// Until when the client must hold the lock: then it releases the lock, or its lease may
     /// expire.
-    pub sure: Micros,
+    pub certain_until: Micros,
 }
 
 pub(super) fn check(holds: &[Hold]) -> Vec<String> {
@@ -36,32 +36,33 @@ pub(super) fn check(holds: &[Hold]) -> Vec<String> {
                 violations.push(format!("two holders have one token: {one:?}, {next:?}"));
             }
         }
-        violations.extend(disjoint(&holds));
-        violations.extend(rising(&holds));
+        violations.extend(check_disjoint(&holds));
+        violations.extend(check_rising_tokens(&holds));
     }
     violations
 }
 
 /// Checks that no two clients hold a lock at once, by revision and by the clock.
-fn disjoint(holds: &[&Hold]) -> Vec<String> {
+fn check_disjoint(holds: &[&Hold]) -> Vec<String> {
     let mut violations = Vec::new();
-    let (mut longest, mut surest) = (None::<&Hold>, None::<&Hold>);
+    let (mut longest, mut latest_certain) = (None::<&Hold>, None::<&Hold>);
     for next in holds {
         if let Some(one) = longest.filter(|one| one.until > Some(next.since)) {
             violations.push(format!("two hold a lock at once: {one:?}, {next:?}"));
         }
-        if let Some(one) = surest.filter(|one| one.sure > next.returned) {
+        if let Some(one) = latest_certain.filter(|one| one.certain_until > next.returned) {
             violations.push(format!("a lock was taken from its holder: {one:?}, {next:?}"));
         }
         longest = longest.into_iter().chain([*next]).max_by_key(|hold| hold.until);
-        surest = surest.into_iter().chain([*next]).max_by_key(|hold| hold.sure);
+        latest_certain =
+            latest_certain.into_iter().chain([*next]).max_by_key(|hold| hold.certain_until);
     }
     violations
 }
 
 /// Checks that tokens grow: a client that requested the lock after another got it has a higher
 /// token.
-fn rising(holds: &[&Hold]) -> Vec<String> {
+fn check_rising_tokens(holds: &[&Hold]) -> Vec<String> {
     let mut violations = Vec::new();
     for one in holds {
         let later = holds.iter().filter(|next| next.called > one.returned);

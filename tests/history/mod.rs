@@ -22,7 +22,7 @@ pub type Revision = u64;
 
 /// An operation that a client requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Deed {
+pub enum Action {
     Put {
         key: String,
         value: String,
@@ -50,18 +50,18 @@ pub enum Deed {
 /// The result of a read: the revision of the response, and the value with the revision that wrote
 /// it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct ReadResult {
     pub revision: Revision,
     pub value: Option<(String, Revision)>,
 }
 
 /// How an operation ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum OpResult {
     /// The write was applied at this revision; `None` if the response doesn't contain the revision.
     Wrote(Option<Revision>),
     /// Also the result of a deletion that found no key.
-    Read(Seen),
+    Read(ReadResult),
     /// The operation wasn't applied and never will be.
     Failed,
     /// The operation may have been applied, or may still be applied.
@@ -73,11 +73,11 @@ pub enum End {
 pub struct Operation {
     /// The name of the client, for the report.
     pub client: String,
-    pub deed: Deed,
+    pub action: Action,
     pub called: Micros,
     /// When the operation returned. If its outcome is unknown: when the client gave up.
     pub returned: Micros,
-    pub end: End,
+    pub end: OpResult,
 }
 
 /// Everything that the clients recorded.
@@ -96,18 +96,18 @@ pub struct History {
 #[derive(Debug)]
 pub struct Pending {
     client: String,
-    deed: Deed,
+    action: Action,
     called: Micros,
 }
 
 impl Pending {
-    pub fn call(client: impl Into<String>, deed: Deed, now: Micros) -> Pending {
-        Pending { client: client.into(), deed, called: now }
+    pub fn call(client: impl Into<String>, action: Action, now: Micros) -> Pending {
+        Pending { client: client.into(), action, called: now }
     }
 
-    pub fn end(self, end: End, now: Micros) -> Operation {
-        let Pending { client, deed, called } = self;
-        Operation { client, deed, called, returned: now, end }
+    pub fn end(self, end: OpResult, now: Micros) -> Operation {
+        let Pending { client, action, called } = self;
+        Operation { client, action, called, returned: now, end }
     }
 }
 
@@ -129,25 +129,25 @@ impl History {
 
     /// Returns the number of acknowledged writes.
     pub fn acknowledged(&self) -> usize {
-        let wrote = |operation: &&Operation| matches!(operation.end, End::Wrote(_));
+        let wrote = |operation: &&Operation| matches!(operation.end, OpResult::Wrote(_));
         self.operations.iter().filter(wrote).count()
     }
 }
 
-impl Deed {
+impl Action {
     pub fn key(&self) -> &str {
         match self {
-            Deed::Put { key, .. }
-            | Deed::Cas { key, .. }
-            | Deed::Delete { key }
-            | Deed::Get { key }
-            | Deed::StaleGet { key } => key,
+            Action::Put { key, .. }
+            | Action::Cas { key, .. }
+            | Action::Delete { key }
+            | Action::Get { key }
+            | Action::StaleGet { key } => key,
         }
     }
 
     fn value(&self) -> Option<&str> {
         match self {
-            Deed::Put { value, .. } | Deed::Cas { value, .. } => Some(value),
+            Action::Put { value, .. } | Action::Cas { value, .. } => Some(value),
             _ => None,
         }
     }

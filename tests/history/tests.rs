@@ -2,22 +2,22 @@
 
 use super::*;
 
-fn op(deed: Deed, called: Micros, returned: Micros, end: End) -> Operation {
-    Pending::call("c", deed, called).end(end, returned)
+fn op(action: Action, called: Micros, returned: Micros, end: OpResult) -> Operation {
+    Pending::call("c", action, called).end(end, returned)
 }
 
-fn put(value: &str, called: Micros, returned: Micros, end: End) -> Operation {
-    op(Deed::Put { key: "k".into(), value: value.into() }, called, returned, end)
+fn put(value: &str, called: Micros, returned: Micros, end: OpResult) -> Operation {
+    op(Action::Put { key: "k".into(), value: value.into() }, called, returned, end)
 }
 
 fn get(called: Micros, at: Revision, value: Option<(&str, Revision)>) -> Operation {
     let value = value.map(|(value, revision)| (value.to_owned(), revision));
-    let seen = Seen { revision: at, value };
-    op(Deed::Get { key: "k".into() }, called, called + 5, End::Read(seen))
+    let seen = ReadResult { revision: at, value };
+    op(Action::Get { key: "k".into() }, called, called + 5, OpResult::Read(seen))
 }
 
-fn wrote(revision: Revision) -> End {
-    End::Wrote(Some(revision))
+fn wrote(revision: Revision) -> OpResult {
+    OpResult::Wrote(Some(revision))
 }
 
 fn history(operations: impl IntoIterator<Item = Operation>) -> History {
@@ -55,13 +55,13 @@ fn a_stale_read_is_found() {
     let mut history = history([put("a", 0, 10, wrote(2)), put("b", 11, 20, wrote(3)), old]);
     assert_violation(&history, "is not after it");
     // For a stale read the same result is valid.
-    history.operations[2].deed = Deed::StaleGet { key: "k".into() };
+    history.operations[2].action = Action::StaleGet { key: "k".into() };
     assert_valid(&history);
 }
 
 #[test]
 fn a_read_that_goes_back_behind_another_read_is_found() {
-    let pending = put("b", 11, 90, End::Unknown);
+    let pending = put("b", 11, 90, OpResult::Unknown);
     let new = get(20, 3, Some(("b", 3)));
     let old = get(30, 2, Some(("a", 2)));
     assert_violation(&history([put("a", 0, 10, wrote(2)), pending, new, old]), "is not after it");
@@ -69,8 +69,8 @@ fn a_read_that_goes_back_behind_another_read_is_found() {
 
 #[test]
 fn a_read_that_misses_a_version_at_its_own_revision_is_found() {
-    let blind = get(21, 3, Some(("a", 2)));
-    let history = history([put("a", 0, 10, wrote(2)), put("b", 11, 20, wrote(3)), blind]);
+    let missing_read = get(21, 3, Some(("a", 2)));
+    let history = history([put("a", 0, 10, wrote(2)), put("b", 11, 20, wrote(3)), missing_read]);
     assert_violation(&history, "missed");
 }
 
@@ -96,7 +96,7 @@ fn a_write_behind_an_earlier_one_is_found() {
 
 #[test]
 fn an_unknown_write_may_have_happened_or_not_but_not_both() {
-    let lost = put("a", 0, 10, End::Unknown);
+    let lost = put("a", 0, 10, OpResult::Unknown);
     assert_valid(&history([lost.clone(), get(11, 1, None)]));
     // The write may even be applied later.
     assert_valid(&history([lost.clone(), get(11, 1, None), get(20, 2, Some(("a", 2)))]));
@@ -107,14 +107,14 @@ fn an_unknown_write_may_have_happened_or_not_but_not_both() {
 #[test]
 fn a_write_that_happened_twice_is_found() {
     let reads = [get(11, 2, Some(("a", 2))), get(21, 3, Some(("a", 3)))];
-    let history = history([put("a", 0, 10, End::Unknown)].into_iter().chain(reads));
+    let history = history([put("a", 0, 10, OpResult::Unknown)].into_iter().chain(reads));
     assert_violation(&history, "happened twice");
 }
 
 #[test]
 fn a_failed_write_that_happened_is_found() {
     assert_violation(
-        &history([put("a", 0, 10, End::Failed), get(11, 2, Some(("a", 2)))]),
+        &history([put("a", 0, 10, OpResult::Failed), get(11, 2, Some(("a", 2)))]),
         "it failed, yet",
     );
 }
@@ -123,7 +123,7 @@ fn a_failed_write_that_happened_is_found() {
 fn a_value_that_nobody_wrote_or_of_another_key_is_found() {
     assert_violation(&history([get(11, 2, Some(("a", 2)))]), "nobody wrote");
     let mut other = put("a", 0, 10, wrote(2));
-    other.deed = Deed::Put { key: "j".into(), value: "a".into() };
+    other.action = Action::Put { key: "j".into(), value: "a".into() };
     assert_violation(&history([other, get(11, 3, Some(("a", 3)))]), "of another key");
 }
 
@@ -134,7 +134,7 @@ fn two_values_at_one_revision_are_found() {
 
 #[test]
 fn an_acknowledged_write_must_be_there_at_the_end() {
-    let mut history = history([put("a", 0, 10, wrote(2)), put("b", 11, 20, End::Unknown)]);
+    let mut history = history([put("a", 0, 10, wrote(2)), put("b", 11, 20, OpResult::Unknown)]);
     history.last = Some(Vec::new());
     assert_violation(&history, "is lost");
     history.last = Some(vec![("k".into(), "a".into(), 2)]);
@@ -152,7 +152,7 @@ fn an_acknowledged_write_that_an_older_one_replaced_is_found() {
 
 #[test]
 fn a_deletion_counts_as_a_version() {
-    let deleted = |end| op(Deed::Delete { key: "k".into() }, 11, 20, end);
+    let deleted = |end| op(Action::Delete { key: "k".into() }, 11, 20, end);
     let mut gone = history([put("a", 0, 10, wrote(2)), deleted(wrote(3)), get(21, 3, None)]);
     gone.last = Some(Vec::new());
     assert_valid(&gone);
@@ -160,17 +160,18 @@ fn a_deletion_counts_as_a_version() {
     assert_violation(&history([put("a", 0, 10, wrote(2)), deleted(wrote(3)), back]), "missed");
     // A deletion with an unknown outcome explains why a key is absent, but only after it was
     // called.
-    let doubtful = deleted(End::Unknown);
-    assert_valid(&history([put("a", 0, 10, wrote(2)), doubtful.clone(), get(21, 3, None)]));
+    let unknown_delete = deleted(OpResult::Unknown);
+    assert_valid(&history([put("a", 0, 10, wrote(2)), unknown_delete.clone(), get(21, 3, None)]));
     let mut early = get(10, 2, None);
     early.returned = 11;
-    assert_violation(&history([put("a", 0, 5, wrote(2)), doubtful, early]), "missed");
+    assert_violation(&history([put("a", 0, 5, wrote(2)), unknown_delete, early]), "missed");
 }
 
 #[test]
 fn a_comparison_that_was_wrong_is_found() {
-    let cas =
-        |expected, end| op(Deed::Cas { key: "k".into(), expected, value: "c".into() }, 21, 30, end);
+    let cas = |expected, end| {
+        op(Action::Cas { key: "k".into(), expected, value: "c".into() }, 21, 30, end)
+    };
     let writes = [put("a", 0, 10, wrote(2)), put("b", 11, 20, wrote(3))];
     let with = |cas| history(writes.iter().cloned().chain([cas]));
     assert_valid(&with(cas(3, wrote(4))));
@@ -191,7 +192,7 @@ fn watched(events: Vec<Event>) -> History {
 }
 
 #[test]
-fn a_true_watch_passes() {
+fn a_valid_watch_passes() {
     let mut history = watched(vec![event(2, "a", 0), event(3, "b", 1), event(4, "c", 1)]);
     history.watches[0].bookmarks = vec![(2, 1), (4, 3)];
     history.watches[0].resumed = vec![(3, 1), (5, 3)];
@@ -230,7 +231,7 @@ fn a_watch_that_resumes_too_early_is_found() {
 }
 
 #[test]
-fn a_mark_that_comes_too_early_is_found() {
+fn a_bookmark_that_comes_too_early_is_found() {
     let mut history = watched(vec![event(2, "a", 0), event(3, "b", 1)]);
     history.watches[0].bookmarks = vec![(3, 1)];
     assert_violation(&history, "not bookmarkable");
@@ -241,7 +242,7 @@ fn a_mark_that_comes_too_early_is_found() {
 }
 
 #[test]
-fn a_mark_from_before_the_beginning_or_behind_what_was_told_is_found() {
+fn a_bookmark_before_the_start_or_before_a_received_event_is_found() {
     let early = |bookmarks| {
         let mut history = watched(vec![event(3, "b", 0)]);
         (history.watches[0].from, history.watches[0].bookmarks) = (3, bookmarks);
@@ -260,8 +261,8 @@ fn a_mark_from_before_the_beginning_or_behind_what_was_told_is_found() {
 /// Revoking a lease deletes its keys at one revision, and the response must contain that revision.
 #[test]
 fn a_revocation_that_names_a_later_revision_than_its_own_is_found() {
-    let revoked = |told| {
-        let deletion = Deed::Delete { key: "k".into() };
+    let revoked = |reported| {
+        let deletion = Action::Delete { key: "k".into() };
         let mut history = watched(vec![event(2, "a", 0), event(3, "b", 1), event(4, "c", 2)]);
         history.watches[0].events.push(Event {
             revision: 5,
@@ -269,7 +270,7 @@ fn a_revocation_that_names_a_later_revision_than_its_own_is_found() {
             value: None,
             message: 3,
         });
-        let other = Deed::Put { key: "other".into(), value: "o".into() };
+        let other = Action::Put { key: "other".into(), value: "o".into() };
         history.record(op(other, 50, 60, wrote(6)));
         history.watches[0].events.push(Event {
             revision: 6,
@@ -277,7 +278,7 @@ fn a_revocation_that_names_a_later_revision_than_its_own_is_found() {
             value: Some("o".into()),
             message: 4,
         });
-        history.record(op(deletion, 50, 60, wrote(told)));
+        history.record(op(deletion, 50, 60, wrote(reported)));
         history
     };
     assert_valid(&revoked(5));
@@ -301,7 +302,7 @@ fn a_lease_that_ends_early_is_found() {
 fn hold(holder: &str, token: Revision, until: Option<Revision>, called: Micros) -> Hold {
     let (lock, holder) = ("l".to_owned(), holder.to_owned());
     let returned = called + 5;
-    Hold { lock, holder, token, since: token, until, called, returned, sure: returned }
+    Hold { lock, holder, token, since: token, until, called, returned, certain_until: returned }
 }
 
 #[test]
@@ -321,8 +322,8 @@ fn holders_of_a_lock_must_be_disjoint_and_their_tokens_rise() {
 
 #[test]
 fn a_lock_that_is_taken_from_its_holder_is_found() {
-    let with = |sure| {
-        let one = Hold { sure, ..hold("x", 2, None, 0) };
+    let with = |certain_until| {
+        let one = Hold { certain_until, ..hold("x", 2, None, 0) };
         History { holds: vec![one, hold("y", 4, None, 3)], ..History::default() }
     };
     assert_valid(&with(8));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Deed, End, History, Micros, Operation, Revision};
+use super::{Action, History, Micros, OpResult, Operation, Revision};
 
 /// A key's value from a revision on; `None` if the key was deleted there.
 type Version = Option<String>;
@@ -25,10 +25,10 @@ impl<'a> Versions<'a> {
         };
         let mut violations = Vec::new();
         for operation in &history.operations {
-            violations.extend(versions.take_write(operation));
+            violations.extend(versions.add_write(operation));
         }
         for operation in &history.operations {
-            violations.extend(versions.take_read(operation));
+            violations.extend(versions.add_read(operation));
         }
         for event in history.watches.iter().flat_map(|watch| &watch.events) {
             let (key, value) = (event.key.as_str(), event.value.as_deref());
@@ -41,32 +41,33 @@ impl<'a> Versions<'a> {
         (versions, violations)
     }
 
-    fn take_write(&mut self, operation: &'a Operation) -> Option<String> {
-        let key = operation.deed.key();
-        let twice =
-            operation.deed.value().and_then(|value| self.writes.insert(value, operation)).map(
-                |_| format!("the history itself is of no use: {operation:?} writes a value twice"),
-            );
+    fn add_write(&mut self, operation: &'a Operation) -> Option<String> {
+        let key = operation.action.key();
+        let twice = operation
+            .action
+            .value()
+            .and_then(|value| self.writes.insert(value, operation))
+            .map(|_| format!("invalid history: {operation:?} writes a value twice"));
         if twice.is_some() {
             return twice;
         }
-        match (&operation.end, &operation.deed) {
-            (End::Unknown | End::Wrote(None), Deed::Delete { .. }) => {
+        match (&operation.end, &operation.action) {
+            (OpResult::Unknown | OpResult::Wrote(None), Action::Delete { .. }) => {
                 let since = self.maybe_deleted.entry(key).or_insert(operation.called);
                 *since = operation.called.min(*since);
                 None
             }
-            (End::Wrote(Some(revision)), deed) => {
-                self.insert(key, *revision, deed.value(), &operation.client)
+            (OpResult::Wrote(Some(revision)), action) => {
+                self.insert(key, *revision, action.value(), &operation.client)
             }
             _ => None,
         }
     }
 
-    fn take_read(&mut self, operation: &'a Operation) -> Option<String> {
-        let End::Read(seen) = &operation.end else { return None };
+    fn add_read(&mut self, operation: &'a Operation) -> Option<String> {
+        let OpResult::Read(seen) = &operation.end else { return None };
         let (value, revision) = seen.value.as_ref()?;
-        let key = operation.deed.key();
+        let key = operation.action.key();
         if *revision > seen.revision {
             let newer = format!("its value is of revision {revision}");
             return Some(format!("{operation:?} is of revision {}, but {newer}", seen.revision));
@@ -105,10 +106,10 @@ impl<'a> Versions<'a> {
             }
             match self.writes.get(value) {
                 None => violations.push(format!("{key} at {at}: nobody wrote {value}")),
-                Some(write) if write.deed.key() != key => {
+                Some(write) if write.action.key() != key => {
                     violations.push(format!("{key} at {at} has a value of another key: {write:?}"));
                 }
-                Some(write) if write.end == End::Failed => {
+                Some(write) if write.end == OpResult::Failed => {
                     violations
                         .push(format!("it failed, yet {key} has its value at {at}: {write:?}"));
                 }

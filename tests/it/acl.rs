@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::harness::{Agent, AgentSpec, eventually, run};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 /// The status and the body of a response.
@@ -14,7 +14,7 @@ type Response = (u16, String);
 
 /// Sends a request with curl. An empty `token` isn't sent.
 fn request(agent: &Agent, token: &str, method: &str, path: &str, body: &str) -> Response {
-    let url = format!("http://{}{path}", agent.spec.place.http());
+    let url = format!("http://{}{path}", agent.spec.loopback.http());
     let header = format!("X-Consul-Token: {token}");
     let mut args = vec!["-sS", "-X", method, "-w", "\n%{http_code}", "--data-binary", body];
     if !token.is_empty() {
@@ -39,7 +39,7 @@ fn assert_denied(response: Response, lacks: &str) {
 
 /// Runs etcdctl. An ACL token is sent as the password of the user `token`.
 fn etcdctl(agent: &Agent, user: &str, args: &[&str]) -> Result<String, String> {
-    let endpoint = format!("--endpoints=http://{}", agent.spec.place.http());
+    let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
     let user = format!("--user={user}");
     let mut all = vec![endpoint.as_str(), "--command-timeout=15s"];
     if user != "--user=" {
@@ -51,12 +51,12 @@ fn etcdctl(agent: &Agent, user: &str, args: &[&str]) -> Result<String, String> {
 
 /// Returns the status and the answer section of a response, as dig prints them.
 fn dig(agent: &Agent, name: &str, kind: &str) -> String {
-    let server = format!("@{}", agent.spec.place.0);
+    let server = format!("@{}", agent.spec.loopback.0);
     run("dig", &[&server, "-p", "8600", "+noall", "+comments", "+answer", name, kind]).unwrap()
 }
 
 fn remora(agent: &Agent, args: &[&str]) -> Result<String, String> {
-    let address = agent.spec.place.http();
+    let address = agent.spec.loopback.http();
     run(BIN, &[args, &["--http-addr", &address]].concat())
 }
 
@@ -72,7 +72,7 @@ fn enable_acl(agent: &Agent) -> Tokens {
     let bin = Path::new(BIN).parent().unwrap().display();
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
     let mut command = Command::new(script);
-    command.env("REMORA_HTTP_ADDR", agent.spec.place.http()).env("PATH", path);
+    command.env("REMORA_HTTP_ADDR", agent.spec.loopback.http()).env("PATH", path);
     let output = command.output().unwrap();
     let stdout = String::from_utf8(output.stdout.clone()).unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -86,12 +86,12 @@ fn enable_acl(agent: &Agent) -> Tokens {
 /// Starts a server, and an edge that replicates from it.
 fn server_and_edge() -> [Agent; 2] {
     let server = Agent::start(AgentSpec::server("server"));
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     [server, edge]
 }
 
 fn wait_for_token(agent: &Agent, token: &str) {
-    eventually("the token is known", SOON, || {
+    eventually("the token is known", TIMEOUT, || {
         match request(agent, token, "GET", "/v1/acl/token/self", "") {
             (200, _) => Ok(()),
             other => Err(format!("{other:?}")),
@@ -100,7 +100,7 @@ fn wait_for_token(agent: &Agent, token: &str) {
 }
 
 #[test]
-fn the_example_closes_a_cluster_on_every_agent() {
+fn the_example_enables_acls_on_every_agent() {
     let agents = server_and_edge();
     request_ok(&agents[0], "", "PUT", "/v1/kv/secret", "s");
     let Tokens { management, web, shop } = enable_acl(&agents[0]);
@@ -127,10 +127,10 @@ fn the_example_closes_a_cluster_on_every_agent() {
             "",
         );
         assert!(found.contains(&format!("web-{name}")), "{found}");
-        eventually("DNS has it", SOON, || {
-            let shown = dig(agent, "web.service.consul", "A");
-            let right = shown.contains("NOERROR") && shown.contains("\tA\t");
-            if right { Ok(()) } else { Err(shown) }
+        eventually("DNS has it", TIMEOUT, || {
+            let dig_output = dig(agent, "web.service.consul", "A");
+            let right = dig_output.contains("NOERROR") && dig_output.contains("\tA\t");
+            if right { Ok(()) } else { Err(dig_output) }
         });
         assert_denied(
             request(agent, "", "PUT", "/v1/agent/service/register", r#"{"Name": "web"}"#),
@@ -169,7 +169,7 @@ fn the_example_closes_a_cluster_on_every_agent() {
             "secret\ns\n"
         );
         let range = |token: &str| {
-            let url = format!("http://{}/v3/kv/range", agent.spec.place.http());
+            let url = format!("http://{}/v3/kv/range", agent.spec.loopback.http());
             let header = format!("Authorization: {token}");
             let body = format!(r#"{{"key": "{}"}}"#, b64(&key).trim());
             run("curl", &["-sS", "-H", &header, "-d", &body, &url]).unwrap()
@@ -183,7 +183,7 @@ fn the_example_closes_a_cluster_on_every_agent() {
 }
 
 #[test]
-fn a_server_decides_what_an_edge_has_written() {
+fn a_server_authorizes_writes_through_an_edge() {
     let [server, edge] = server_and_edge();
     let Tokens { management, shop, .. } = enable_acl(&server);
     wait_for_token(&edge, &shop);
@@ -211,10 +211,10 @@ fn a_server_decides_what_an_edge_has_written() {
 }
 
 #[test]
-fn dns_answers_with_the_rights_of_its_own_token() {
+fn dns_answers_with_the_permissions_of_its_own_token() {
     let on = "acl: { enabled: true }";
     let server = Agent::start(AgentSpec::server("server").with(on));
-    let peers = vec![server.spec.place.peer()];
+    let peers = vec![server.spec.loopback.peer()];
     let management = "00000001-2222-3333-4444-555555555555";
     let secret = "00000002-2222-3333-4444-555555555555";
     let first = format!(r#"{{"BootstrapSecret": "{management}"}}"#);
@@ -235,9 +235,9 @@ fn dns_answers_with_the_rights_of_its_own_token() {
     let names =
         [("web.service.consul", "A"), ("n9.node.consul", "A"), ("web.service.consul", "SRV")];
     for (name, kind) in names {
-        eventually("the token's rights", SOON, || match dig(&edge, name, kind) {
-            shown if shown.contains("NOERROR") && shown.contains(kind) => Ok(()),
-            shown => Err(shown),
+        eventually("the token's permissions apply", TIMEOUT, || match dig(&edge, name, kind) {
+            dig_output if dig_output.contains("NOERROR") && dig_output.contains(kind) => Ok(()),
+            dig_output => Err(dig_output),
         });
         assert!(dig(&server, name, kind).contains("REFUSED"), "{name} by nobody");
     }
@@ -258,7 +258,7 @@ fn dns_answers_with_the_rights_of_its_own_token() {
 }
 
 #[test]
-fn neither_side_opens_what_the_other_closes() {
+fn acls_and_etcd_auth_do_not_bypass_each_other() {
     let [server, edge] = server_and_edge();
     for args in [
         &["user", "add", "root:rpw"][..],
@@ -282,7 +282,7 @@ fn neither_side_opens_what_the_other_closes() {
     );
     for agent in [&server, &edge] {
         wait_for_token(agent, &shop);
-        eventually("users count", SOON, || {
+        eventually("etcd's auth is enabled", TIMEOUT, || {
             match etcdctl(agent, "bob:bpw", &["put", "app/a", "1"]) {
                 Ok(_) => Ok(()),
                 Err(why) => Err(why),
@@ -328,7 +328,7 @@ fn neither_side_opens_what_the_other_closes() {
 }
 
 #[test]
-fn who_has_a_servers_machine_makes_another_token_for_everything() {
+fn acl_bootstrap_is_reset_with_access_to_a_servers_data_dir() {
     let [server, edge] = server_and_edge();
     let Tokens { management, web, .. } = enable_acl(&server);
     wait_for_token(&edge, &web);
@@ -344,7 +344,7 @@ fn who_has_a_servers_machine_makes_another_token_for_everything() {
     };
     // The reset needs the data directory of a server, and must be sent to that server.
     let wrong = reset(&server, &edge.path("")).unwrap_err();
-    assert!(wrong.contains("is that of no server"), "{wrong}");
+    assert!(wrong.contains("is not a server's data directory"), "{wrong}");
     let wrong = reset(&edge, &data).unwrap_err();
     assert!(wrong.contains("no longer allowed") && !reset_file.exists(), "{wrong}");
     // The file with the secret must not be readable by other users, and the secret must match.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::edge_policies::Restricted;
+use crate::edge_policies::RestrictedCluster;
 use crate::harness::{Agent, AgentSpec, eventually};
 
 fn lines(log: &Path) -> Vec<Value> {
@@ -24,11 +24,11 @@ fn last(log: &Path, path: &str) -> Value {
 }
 
 #[test]
-fn each_request_has_a_line_and_no_line_a_secret() {
+fn each_request_is_logged_without_secrets() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("audit.log");
     let mut spec = AgentSpec::server("audited").with("acl: { enabled: true }");
-    spec.http = format!("listen: [\"{}\"], audit_log: {}", spec.place.http(), log.display());
+    spec.http = format!("listen: [\"{}\"], audit_log: {}", spec.loopback.http(), log.display());
     let server = Agent::start(spec);
     let management = "00000001-2222-3333-4444-555555555555";
     let secret = "00000002-2222-3333-4444-555555555555";
@@ -71,10 +71,10 @@ fn each_request_has_a_line_and_no_line_a_secret() {
 fn a_server_logs_the_requests_that_an_edge_passes_on() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("audit.log");
-    let agents = Restricted::start_with(|mut spec| {
+    let agents = RestrictedCluster::start_with(|mut spec| {
         if spec.server {
             spec.http =
-                format!("listen: [\"{}\"], audit_log: {}", spec.place.http(), log.display());
+                format!("listen: [\"{}\"], audit_log: {}", spec.loopback.http(), log.display());
         }
         spec
     });
@@ -87,23 +87,23 @@ fn a_server_logs_the_requests_that_an_edge_passes_on() {
 }
 
 #[test]
-fn each_outage_of_the_log_is_told_once() {
+fn each_outage_of_the_log_is_reported_once() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("audit.log");
     let mut spec = AgentSpec::server("audited");
-    spec.http = format!("listen: [\"{}\"], audit_log: {}", spec.place.http(), log.display());
+    spec.http = format!("listen: [\"{}\"], audit_log: {}", spec.loopback.http(), log.display());
     let server = Agent::start(spec);
     for outages in 1..=2 {
-        for (device, told) in [("full", "lines are lost"), ("null", "is written again")] {
+        for (device, message) in [("full", "lines are lost"), ("null", "is written again")] {
             fs::remove_file(&log).unwrap();
             std::os::unix::fs::symlink(Path::new("/dev").join(device), &log).unwrap();
-            eventually(told, Duration::from_secs(20), || {
+            eventually(message, Duration::from_secs(20), || {
                 server.client().get("/v1/status/leader")?;
-                let count = server.log().matches(told).count();
+                let count = server.log().matches(message).count();
                 if count >= outages { Ok(()) } else { Err(format!("{count} times")) }
             });
             server.client().get("/v1/status/leader").unwrap();
-            assert_eq!(server.log().matches(told).count(), outages);
+            assert_eq!(server.log().matches(message).count(), outages);
         }
     }
 }
@@ -111,7 +111,7 @@ fn each_outage_of_the_log_is_told_once() {
 #[test]
 fn a_log_that_cannot_be_opened_stops_the_start() {
     let mut spec = AgentSpec::server("audited");
-    spec.http = format!("listen: [\"{}\"], audit_log: /nowhere/audit.log", spec.place.http());
+    spec.http = format!("listen: [\"{}\"], audit_log: /nowhere/audit.log", spec.loopback.http());
     let mut agent = Agent::launch(spec);
     assert!(!agent.ended().success());
     assert!(agent.log().contains("http.audit_log: /nowhere/audit.log: "), "{}", agent.log());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use remora::identity::JoinToken;
 use remora::model::Role;
 
-use crate::harness::{Agent, AgentSpec, Place, dig, tokens};
+use crate::harness::{Agent, AgentSpec, Loopback, dig, tokens};
 
 /// Runs the agent with a config that must not start. Returns its exit code and its standard error.
 fn run_agent(yaml: &str) -> (i32, String) {
@@ -91,7 +91,7 @@ fn a_bad_config_is_refused_with_the_line_and_the_key() {
 
 /// systemd restarts the agent after exit code 1, but not after 2, which reports an invalid config.
 #[test]
-fn an_interface_that_may_yet_come_up_is_no_mistake_in_the_config() {
+fn a_missing_interface_is_not_a_config_error() {
     let (code, stderr) = run_agent("data_dir: /nowhere\ncluster: { advertise: later0 }\n");
     assert_eq!(code, 1, "{stderr}");
     assert!(stderr.contains("cluster.advertise") && stderr.contains("later0"), "{stderr}");
@@ -99,7 +99,7 @@ fn an_interface_that_may_yet_come_up_is_no_mistake_in_the_config() {
 
 /// Secrets are often written after the agent was started.
 #[test]
-fn a_file_that_may_yet_come_is_no_mistake_in_the_config() {
+fn a_missing_file_is_not_a_config_error() {
     for (section, key) in [("cluster", "cluster.token_file"), ("acl", "acl.token_file")] {
         let yaml = format!("data_dir: /nowhere\n{section}: {{ token_file: /none }}\n");
         let (code, stderr) = run_agent(&yaml);
@@ -109,13 +109,13 @@ fn a_file_that_may_yet_come_is_no_mistake_in_the_config() {
 }
 
 #[test]
-fn no_token_and_one_of_the_wrong_kind_stay_wrong_however_often_the_agent_is_started() {
+fn a_missing_or_wrong_kind_of_join_token_is_a_config_error() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let token = dir.path().join("token");
     fs::write(&token, tokens().edge.reveal().as_str()).unwrap();
     let data = dir.path().join("data");
     let config = |token: &str| {
-        let join = format!("join: [\"{}:8301\"]", Place::new().0);
+        let join = format!("join: [\"{}:8301\"]", Loopback::new().0);
         format!("role: server\ndata_dir: {}\ncluster: {{ {join}{token} }}\n", data.display())
     };
     for yaml in [config(""), config(&format!(", token_file: {}", token.display()))] {
@@ -126,9 +126,9 @@ fn no_token_and_one_of_the_wrong_kind_stay_wrong_however_often_the_agent_is_star
 }
 
 #[test]
-fn servers_that_would_found_together_need_the_offline_server_token() {
-    let place = Place::new();
-    let ip = place.0;
+fn servers_that_bootstrap_together_need_the_offline_server_token() {
+    let loopback = Loopback::new();
+    let ip = loopback.0;
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (data, token) = (dir.path().join("data"), dir.path().join("token"));
     let config = |token: &str| {
@@ -169,9 +169,9 @@ fn a_config_that_is_not_there_or_not_yaml_is_refused() {
 
 #[test]
 fn a_taken_port_and_an_unwritable_data_dir_are_named() {
-    let place = Place::new();
-    let taken = std::net::TcpListener::bind(place.http()).unwrap();
-    let ip = place.0;
+    let loopback = Loopback::new();
+    let taken = std::net::TcpListener::bind(loopback.http()).unwrap();
+    let ip = loopback.0;
     let rest = format!(
         "cluster: {{ bind: \"{ip}:8300\" }}\nhttp: {{ listen: [\"{ip}:8500\"] }}\n\
          dns: {{ listen: [\"{ip}:8600\"] }}\n"
@@ -195,8 +195,8 @@ fn a_taken_port_and_an_unwritable_data_dir_are_named() {
 #[test]
 fn two_agents_cannot_share_a_data_dir() {
     let server = Agent::start(AgentSpec::server("first"));
-    let place = Place::new();
-    let ip = place.0;
+    let loopback = Loopback::new();
+    let ip = loopback.0;
     let (code, stderr) = run_agent(&format!(
         "node: first\ndata_dir: {}\ncluster: {{ bind: \"{ip}:8300\" }}\nhttp: {{ listen: [\"{ip}:8500\"] }}\n\
          dns: {{ listen: [\"{ip}:8600\"] }}\n",
@@ -255,15 +255,15 @@ fn noise(seed: u64, len: usize) -> Vec<u8> {
 #[test]
 fn garbage_on_every_port_crashes_nothing() {
     let server = Agent::start(AgentSpec::server("sturdy"));
-    let place = server.spec.place;
-    let socket = UdpSocket::bind((place.0, 0)).unwrap();
+    let loopback = server.spec.loopback;
+    let socket = UdpSocket::bind((loopback.0, 0)).unwrap();
     for seed in 0..300 {
         let len = usize::try_from(seed).unwrap() % 700;
-        socket.send_to(&noise(seed, len), (place.0, 8600)).unwrap();
+        socket.send_to(&noise(seed, len), (loopback.0, 8600)).unwrap();
     }
     for port in [8600, 8500, 8300] {
         for seed in 0..30 {
-            let mut stream = TcpStream::connect((place.0, port)).unwrap();
+            let mut stream = TcpStream::connect((loopback.0, port)).unwrap();
             stream.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
             // The agent may close the connection at any byte.
             let _ = stream.write_all(&noise(seed, 2000));
@@ -273,6 +273,6 @@ fn garbage_on_every_port_crashes_nothing() {
     let client = server.client();
     assert_eq!(client.get("/livez").unwrap().status, 200);
     assert_eq!(client.put("/v1/kv/alive", "yes").unwrap().text().trim(), "true");
-    assert_eq!(dig(place.0, "consul.service.remora", "A"), [place.0.to_string()]);
+    assert_eq!(dig(loopback.0, "consul.service.remora", "A"), [loopback.0.to_string()]);
     assert!(!server.log().contains("panicked"), "{}", server.log());
 }

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use crate::harness::{Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, run};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Registers an instance without a health check, so that only failed requests can reveal its state.
 fn register(agent: &Agent, service: &str, id: &str, port: u16) {
-    let ip = agent.spec.place.0;
+    let ip = agent.spec.loopback.0;
     let body = format!(
         "{{\"Name\": \"{service}\", \"ID\": \"{id}\", \"Address\": \"{ip}\", \"Port\": {port}}}"
     );
@@ -23,7 +23,7 @@ fn register(agent: &Agent, service: &str, id: &str, port: u16) {
 
 /// Waits until the upstreams have this many instances, ejected or not.
 fn wait_for_instances(agent: &Agent, count: usize) {
-    eventually("the instances are known", SOON, || {
+    eventually("the instances are known", TIMEOUT, || {
         let status = agent.client().get("/status")?.json();
         let rows = status["upstreams"].as_array().cloned().unwrap_or_default();
         let known = rows.iter().filter(|row| row["state"] != "none").count();
@@ -32,9 +32,9 @@ fn wait_for_instances(agent: &Agent, count: usize) {
 }
 
 #[test]
-fn instances_that_die_or_hang_cost_next_to_nothing() {
+fn dead_or_hanging_instances_hardly_affect_calls() {
     let spec = AgentSpec::server("one");
-    let ip = spec.place.0;
+    let ip = spec.loopback.0;
     let yaml = format!("upstreams: [{{ service: web, listen: \"{ip}:9001\", protocol: http }}]");
     let agent = Agent::start(spec.with(&yaml));
     let mut apps: Vec<App> =
@@ -42,7 +42,7 @@ fn instances_that_die_or_hang_cost_next_to_nothing() {
     (0..3).for_each(|n| register(&agent, "web", &format!("web-{n}"), 8080 + n));
     wait_for_instances(&agent, 3);
     let calls = Calls::start(&format!("http://{ip}:9001/who"), 16);
-    eventually("they are answered", SOON, || {
+    eventually("they are answered", TIMEOUT, || {
         if calls.answered() > 200 { Ok(()) } else { Err(calls.answered().to_string()) }
     });
     for (fault, how) in [("killed", 0), ("stopped", 1)] {
@@ -53,7 +53,7 @@ fn instances_that_die_or_hang_cost_next_to_nothing() {
             apps[1].pause()
         }
         let broken = Instant::now();
-        eventually("the others answer", SOON, || {
+        eventually("the others answer", TIMEOUT, || {
             if broken.elapsed() > Duration::from_secs(4) {
                 Ok(())
             } else {
@@ -66,8 +66,10 @@ fn instances_that_die_or_hang_cost_next_to_nothing() {
         let answered = calls.answered() - before;
         assert!(failed.len() * 100 <= answered, "{fault}: {answered} answered, {failed:?}");
     }
-    let table =
-        run(env!("CARGO_BIN_EXE_remora"), &["upstreams", "--http-addr", &agent.spec.place.http()]);
+    let table = run(
+        env!("CARGO_BIN_EXE_remora"),
+        &["upstreams", "--http-addr", &agent.spec.loopback.http()],
+    );
     let table = table.unwrap();
     assert_eq!(table.matches("ejected").count(), 2, "{table}");
     calls.stop();
@@ -76,7 +78,7 @@ fn instances_that_die_or_hang_cost_next_to_nothing() {
 #[test]
 fn no_call_is_lost_while_instances_and_the_agent_are_replaced() {
     let spec = AgentSpec::server("one");
-    let ip = spec.place.0;
+    let ip = spec.loopback.0;
     let yaml = format!(
         "upstreams: [{{ service: web, listen: \"{ip}:9001\", protocol: http, drain: 1s }}]"
     );
@@ -110,11 +112,11 @@ fn no_call_is_lost_while_instances_and_the_agent_are_replaced() {
         let (running, answered) = (pid(), calls.answered());
         happened("the agent is told to stop");
         run("kill", &[&running]).unwrap();
-        eventually("another process runs", SOON, || {
+        eventually("another process runs", TIMEOUT, || {
             if pid() == running { Err("the old one runs".to_owned()) } else { Ok(()) }
         });
         agent.wait_ready();
-        eventually("calls are answered", SOON, || {
+        eventually("calls are answered", TIMEOUT, || {
             if calls.answered() > answered + 100 { Ok(()) } else { Err(agent.log()) }
         });
     }
@@ -125,10 +127,10 @@ fn no_call_is_lost_while_instances_and_the_agent_are_replaced() {
 }
 
 #[test]
-fn a_lost_cluster_changes_nothing_for_calls() {
+fn a_cluster_outage_does_not_affect_calls() {
     let mut server = Agent::start(AgentSpec::server("server"));
-    let edge = AgentSpec::edge("edge", vec![server.spec.place.peer()]);
-    let ip = edge.place.0;
+    let edge = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
+    let ip = edge.loopback.0;
     let yaml = format!("upstreams: [{{ service: web, listen: \"{ip}:9001\", protocol: http }}]");
     let edge = Agent::start(edge.with(&yaml));
     let _app = App::start("web", ip, 8080);
@@ -159,9 +161,9 @@ fn start_etcd(dir: &std::path::Path, address: &str, peer: &str) -> Process {
 }
 
 #[test]
-fn grpc_of_real_clients_and_servers_is_balanced_by_the_call() {
+fn grpc_is_balanced_per_call() {
     let agent = AgentSpec::server("one");
-    let ip = agent.place.0;
+    let ip = agent.loopback.0;
     let yaml = format!(
         "upstreams: [{{ service: etcd, listen: \"{ip}:9001\", protocol: http, balance: round_robin }}]"
     );
@@ -171,7 +173,7 @@ fn grpc_of_real_clients_and_servers_is_balanced_by_the_call() {
     let _servers = [2379, 3379].map(|port| {
         let server = start_etcd(dir.path(), &format!("{ip}:{port}"), &format!("{ip}:{}", port + 1));
         let own = format!("--endpoints=http://{ip}:{port}");
-        eventually("etcd serves", SOON, || {
+        eventually("etcd serves", TIMEOUT, || {
             run("etcdctl", &[&own, "put", "who", &port.to_string()]).map(|_| ())
         });
         register(&agent, "etcd", &port.to_string(), port);
@@ -189,7 +191,7 @@ fn grpc_of_real_clients_and_servers_is_balanced_by_the_call() {
             .args([&*through, "watch", "key", "--", "sh", "-c", "kill $PPID"])
             .stdout(Stdio::null()),
     );
-    eventually("the watch hears of a change", SOON, || {
+    eventually("the watch hears of a change", TIMEOUT, || {
         for port in [2379, 3379] {
             run("etcdctl", &[&format!("--endpoints=http://{ip}:{port}"), "put", "key", "x"])?;
         }
@@ -208,7 +210,7 @@ fn grpc_of_real_clients_and_servers_is_balanced_by_the_call() {
 #[test]
 fn clients_of_http2_and_websockets_are_served_by_common_servers() {
     let agent = AgentSpec::server("one");
-    let ip = agent.place.0;
+    let ip = agent.loopback.0;
     let yaml = format!(
         "upstreams:\n  - {{ service: web, listen: \"{ip}:9001\", protocol: http }}\n  \
          - {{ service: \"*\", listen: \"{ip}:9002\", protocol: http }}"
@@ -226,7 +228,7 @@ fn clients_of_http2_and_websockets_are_served_by_common_servers() {
     let _nginx = Nginx::start(&conf);
     // nginx with HTTP/2 in clear speaks nothing else, so each kind has a service of its own.
     for (service, port) in [("web", 8080), ("old", 8081)] {
-        eventually("nginx serves", SOON, || {
+        eventually("nginx serves", TIMEOUT, || {
             run("curl", &["-sS", "--http2-prior-knowledge", &format!("http://{ip}:{port}/")])
                 .or_else(|_| run("curl", &["-sS", &format!("http://{ip}:{port}/")]))
         });
@@ -249,7 +251,7 @@ fn clients_of_http2_and_websockets_are_served_by_common_servers() {
     let echo = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/clients/websocket.py");
     let _server = start_server("python3", &[echo, "server", &ip.to_string(), "8082"]);
     register(&agent, "chat", "chat", 8082);
-    eventually("the websocket client hears its echo", SOON, || {
+    eventually("the websocket client hears its echo", TIMEOUT, || {
         run("python3", &[echo, "client", &ip.to_string(), "9002", "chat.service.remora"])
     });
 }
@@ -257,7 +259,7 @@ fn clients_of_http2_and_websockets_are_served_by_common_servers() {
 #[test]
 fn tls_on_both_sides_brings_large_bodies_to_slow_clients() {
     let mut spec = AgentSpec::server("one");
-    let ip = spec.place.0;
+    let ip = spec.loopback.0;
     spec.http = format!("listen: [\"{ip}:8500\"], tls: {{ cert: s.crt, key: s.key }}");
     spec.before = "cd \"$(dirname \"$4\")\"".to_owned();
     let spec = spec.with(&format!(
@@ -291,9 +293,9 @@ fn tls_on_both_sides_brings_large_bodies_to_slow_clients() {
     for version in ["--http1.1", "--http2"] {
         let mut args = vec!["-sSk", version, "--limit-rate", "8M", "--max-time", "20"];
         args.extend(["-o", "/dev/null", "-w", "%{http_code} %{size_download}", &url]);
-        eventually("the file arrives", SOON, || {
-            let said = run("curl", &args)?;
-            if said == "200 8388608" { Ok(()) } else { Err(said) }
+        eventually("the file arrives", TIMEOUT, || {
+            let curl_output = run("curl", &args)?;
+            if curl_output == "200 8388608" { Ok(()) } else { Err(curl_output) }
         });
     }
 }
@@ -306,14 +308,14 @@ fn start_server(program: &str, args: &[&str]) -> Process {
 #[test]
 fn clients_reach_a_node_server_as_if_they_called_it_directly() {
     let spec = AgentSpec::server("one");
-    let ip = spec.place.0;
+    let ip = spec.loopback.0;
     let yaml = format!("upstreams: [{{ service: web, listen: \"{ip}:9001\", protocol: http }}]");
     let agent = Agent::start(spec.with(&yaml));
     let clients = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/clients");
     let (script, host) = (format!("{clients}/server.js"), ip.to_string());
     let _server = start_server("node", &[&script, &host, "8080"]);
     let direct = format!("http://{ip}:8080/connection");
-    eventually("the server serves", SOON, || run("curl", &["-sS", &direct]));
+    eventually("the server serves", TIMEOUT, || run("curl", &["-sS", &direct]));
     register(&agent, "web", "web", 8080);
     wait_for_instances(&agent, 1);
     let url = |path: &str| format!("http://{ip}:9001/{path}");
@@ -338,7 +340,7 @@ fn clients_reach_a_node_server_as_if_they_called_it_directly() {
     run("python3", &[&websocket, "client", &host, "9001", "web"]).unwrap();
 
     let mut stream = TcpStream::connect((ip, 9001)).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"GET /events HTTP/1.1\r\nHost: web\r\n\r\n").unwrap();
     let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "HTTP/1.1 200 OK");

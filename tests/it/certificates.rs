@@ -11,18 +11,18 @@ const RELOAD: Duration = Duration::from_secs(30);
 
 /// An agent whose certificate is also the authority of its clients, with the directory of the
 /// certificates and the agent's HTTPS URL.
-struct Site {
+struct TlsFixture {
     dir: tempfile::TempDir,
     agent: Agent,
     https: String,
 }
 
-impl Site {
+impl TlsFixture {
     /// Starts the agent. The script `make` creates `all.crt` and `all.key` for the address `$ip`.
-    fn new(name: &str, make: &str, more: &str) -> Site {
+    fn new(name: &str, make: &str, more: &str) -> TlsFixture {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let mut spec = AgentSpec::server(name);
-        let (ip, at) = (spec.place.0, dir.path().display());
+        let (ip, at) = (spec.loopback.0, dir.path().display());
         run("sh", &["-ec", &format!("cd {at}; ip={ip}; {make}")]).unwrap();
         let key = fs::Permissions::from_mode(0o600);
         fs::set_permissions(dir.path().join("all.key"), key).unwrap();
@@ -30,7 +30,7 @@ impl Site {
         let tls = format!("tls: {{ {files}{} }}", more.replace("$dir", &at.to_string()));
         spec.http = format!("listen: [\"{ip}:8500\", \"https://{ip}:8501\"], {tls}");
         let https = format!("https://{ip}:8501");
-        Site { agent: Agent::start(spec), dir, https }
+        TlsFixture { agent: Agent::start(spec), dir, https }
     }
 
     fn file(&self, name: &str) -> String {
@@ -47,7 +47,7 @@ impl Site {
 }
 
 #[test]
-fn one_certificate_of_a_tutorial_is_servers_clients_and_authoritys() {
+fn one_self_signed_certificate_works_for_server_client_and_ca() {
     let request = "openssl req -newkey rsa:2048 -nodes -keyout all.key -subj /CN=$ip";
     let itself = format!("{request} -x509 -out all.crt -addext subjectAltName=IP:$ip");
     for (name, make) in [
@@ -62,12 +62,12 @@ fn one_certificate_of_a_tutorial_is_servers_clients_and_authoritys() {
             ),
         ),
     ] {
-        let site = Site::new(name, &make, "");
-        let output = site.curl("all");
+        let fixture = TlsFixture::new(name, &make, "");
+        let output = fixture.curl("all");
         assert!(output.as_ref().is_ok_and(|output| output.contains(":8300")), "{name}: {output:?}");
-        let (cert, key) = (site.file("all.crt"), site.file("all.key"));
+        let (cert, key) = (fixture.file("all.crt"), fixture.file("all.key"));
         let files = ["--ca-file", &cert, "--cert-file", &cert, "--key-file", &key];
-        let args = [&["members", "--http-addr", &site.https], &files[..]].concat();
+        let args = [&["members", "--http-addr", &fixture.https], &files[..]].concat();
         let output = run(env!("CARGO_BIN_EXE_remora"), &args);
         assert!(output.as_ref().is_ok_and(|output| output.contains(name)), "{name}: {output:?}");
     }
@@ -79,7 +79,7 @@ fn one_certificate_of_a_tutorial_is_servers_clients_and_authoritys() {
 fn a_check_without_verification_takes_any_certificate() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let agent = Agent::start(AgentSpec::server("unverified"));
-    let ip = agent.spec.place.0;
+    let ip = agent.spec.loopback.0;
     let script = format!(
         "cd {dir}; openssl req -newkey rsa:1024 -nodes -keyout k -subj /CN=x -out r 2>&1; \
          openssl x509 -req -in r -signkey k -out c 2>&1; \
@@ -101,7 +101,7 @@ fn a_check_without_verification_takes_any_certificate() {
 }
 
 #[test]
-fn a_client_is_refused_once_its_certificate_is_on_the_list() {
+fn a_client_is_rejected_once_its_certificate_is_revoked() {
     // An authority as in openssl's manual. `openssl ca` records the issued certificates in `index`.
     let make = "openssl req -x509 -newkey rsa:2048 -nodes -keyout all.key -subj /CN=$ip \
                     -addext subjectAltName=IP:$ip -out all.crt; \
@@ -112,15 +112,15 @@ fn a_client_is_refused_once_its_certificate_is_on_the_list() {
                 ca='openssl ca -config ca.cnf -cert all.crt -keyfile all.key -batch'; \
                 openssl req -newkey rsa:2048 -nodes -keyout ann.key -subj /CN=ann -out ann.csr; \
                 $ca -in ann.csr -out ann.crt; $ca -gencrl -out crl";
-    let site = Site::new("revoking", make, ", client_crl: $dir/crl");
-    site.curl("ann").unwrap();
+    let fixture = TlsFixture::new("revoking", make, ", client_crl: $dir/crl");
+    fixture.curl("ann").unwrap();
     let revoke = "ca='openssl ca -config ca.cnf -cert all.crt -keyfile all.key'; \
                   $ca -revoke ann.crt; $ca -gencrl -out next; mv next crl";
-    run("sh", &["-ec", &format!("cd {}; {revoke}", site.dir.path().display())]).unwrap();
-    eventually("ann is refused", RELOAD, || match site.curl("ann") {
+    run("sh", &["-ec", &format!("cd {}; {revoke}", fixture.dir.path().display())]).unwrap();
+    eventually("ann is refused", RELOAD, || match fixture.curl("ann") {
         Err(output) if output.contains("revoked") => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    site.curl("all").unwrap();
-    assert!(!site.agent.log().contains("the last good files stay in use"));
+    fixture.curl("all").unwrap();
+    assert!(!fixture.agent.log().contains("the last good files stay in use"));
 }

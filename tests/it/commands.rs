@@ -5,12 +5,12 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Place, Process, eventually, fails, run, run_ok};
+use crate::harness::{Agent, AgentSpec, Loopback, Process, eventually, fails, run, run_ok};
 
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 #[test]
-fn a_key_with_a_slash_before_it_is_the_one_that_is_there() {
+fn a_key_with_a_leading_slash_resolves_to_the_existing_key() {
     let server = Agent::start(AgentSpec::server("slashes"));
     run_ok(&server, "remora kv put shop/color blue");
     assert_eq!(run_ok(&server, "remora kv put /shop/color red"), "written shop/color\n");
@@ -18,7 +18,7 @@ fn a_key_with_a_slash_before_it_is_the_one_that_is_there() {
     assert_eq!(run_ok(&server, "remora kv del /shop/color"), "deleted shop/color\n");
     assert_eq!(fails(&server, "remora kv get /shop/color").0, Some(1));
     // etcd's clients can create keys that begin with a slash.
-    let endpoint = format!("--endpoints=http://{}", server.spec.place.http());
+    let endpoint = format!("--endpoints=http://{}", server.spec.loopback.http());
     run("etcdctl", &[&endpoint, "put", "/app/a", "1"]).unwrap();
     run_ok(&server, "remora kv put /app/a 2; remora kv put /app/b 3");
     assert_eq!(run("etcdctl", &[&endpoint, "get", "/app/a"]).unwrap(), "/app/a\n2\n");
@@ -46,7 +46,7 @@ fn an_export_that_windows_saved_is_imported() {
 }
 
 #[test]
-fn nothing_is_shown_without_a_token_that_may_see_it_and_that_is_said() {
+fn list_commands_report_a_missing_or_unknown_token() {
     let server = Agent::start(AgentSpec::server("guarded"));
     run_ok(&server, "remora kv put a/b c; remora acl enable; remora acl bootstrap --json > first");
     let first: serde_json::Value =
@@ -77,7 +77,7 @@ fn nothing_is_shown_without_a_token_that_may_see_it_and_that_is_said() {
 }
 
 #[test]
-fn a_backup_goes_through_pipes_and_comes_back() {
+fn a_backup_is_saved_and_restored_through_pipes() {
     let server = Agent::start(AgentSpec::server("piped"));
     run_ok(&server, "remora kv put stock 7; remora snapshot save - | gzip > backup.gz");
     run_ok(
@@ -109,11 +109,11 @@ fn a_backup_goes_through_pipes_and_comes_back() {
 }
 
 #[test]
-fn dev_listens_where_it_is_told_to_and_its_tour_says_so() {
-    let place = Place::new();
-    let (http, dns) = (place.http(), format!("{}:8600", place.0));
+fn dev_listens_on_the_given_addresses_and_prints_them_in_its_tour() {
+    let loopback = Loopback::new();
+    let (http, dns) = (loopback.http(), format!("{}:8600", loopback.0));
     let mut dev = Command::new(BIN);
-    dev.args(["dev", "--log", "warn", "--http", &http, "--dns", &dns, "--bind", &place.peer()]);
+    dev.args(["dev", "--log", "warn", "--http", &http, "--dns", &dns, "--bind", &loopback.peer()]);
     let mut dev = Process::spawn(dev.stdout(Stdio::piped()));
     let lines = BufReader::new(dev.stdout.take().unwrap()).lines().map(Result::unwrap);
     let last = lines.skip_while(|line| !line.starts_with("Try")).nth(5).unwrap();

@@ -25,7 +25,7 @@ fn consuls_files_are_registered_from_a_directory_and_by_hand() {
     assert_eq!(get_json("/v1/agent/checks")["up"]["ServiceID"], "db");
 
     let web = write("web.hcl", "service {\n  name = \"web\"\n  port = 80\n}\n");
-    let addr = agent.spec.place.http();
+    let addr = agent.spec.loopback.http();
     let register = |file: &str| run(REMORA, &["register", "--http-addr", &addr, "-f", file]);
     assert!(register(&web).unwrap().contains("registered web"));
     assert_eq!(get_json("/v1/agent/services")["web"]["Port"], 80);

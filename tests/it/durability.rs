@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::harness::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn keys(client: &Client, prefix: &str, query: &str) -> Result<Vec<u64>, String> {
     let answer = client.get(&format!("/v1/kv/{prefix}?keys{query}"))?;
@@ -34,10 +34,12 @@ fn a_killed_leader_loses_nothing_and_the_edge_answers_throughout() {
     let body = r#"{"Node":"ext","Address":"10.9.8.7","Service":{"Service":"db","Port":5432}}"#;
     assert_eq!(first.put("/v1/catalog/register", body).unwrap().status, 200);
     let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()));
-    let ip = edge.spec.place.0;
-    eventually("the edge follows", SOON, || match dig(ip, "db.service.remora", "A").as_slice() {
-        [address] if address == "10.9.8.7" => Ok(()),
-        other => Err(format!("{other:?}")),
+    let ip = edge.spec.loopback.0;
+    eventually("the edge follows", TIMEOUT, || {
+        match dig(ip, "db.service.remora", "A").as_slice() {
+            [address] if address == "10.9.8.7" => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     });
 
     let done = Arc::new(AtomicBool::new(false));
@@ -55,17 +57,17 @@ fn a_killed_leader_loses_nothing_and_the_edge_answers_throughout() {
     let leader = cluster.leader();
     let others: Vec<String> = (0..3)
         .filter(|i| *i != leader)
-        .map(|i| cluster.servers[i].spec.place.http())
-        .chain([edge.spec.place.http()])
+        .map(|i| cluster.servers[i].spec.loopback.http())
+        .chain([edge.spec.loopback.http()])
         .collect();
     let load = Load::start("load/", &others, 200);
-    eventually("load before the fault", SOON, || match load.tally().acknowledged.len() {
+    eventually("load before the fault", TIMEOUT, || match load.tally().acknowledged.len() {
         n if n >= 100 => Ok(()),
         n => Err(format!("{n} acknowledged of {}", load.tally().sent)),
     });
     cluster.servers[leader].kill();
     let before = load.tally();
-    eventually("writes go on", SOON, || {
+    eventually("writes go on", TIMEOUT, || {
         let sent_after = load.tally().acknowledged.iter().filter(|n| **n > before.sent).count();
         if sent_after >= 200 { Ok(()) } else { Err(format!("{sent_after} since the kill")) }
     });
@@ -78,7 +80,7 @@ fn a_killed_leader_loses_nothing_and_the_edge_answers_throughout() {
 
     cluster.servers[leader].start_again();
     let client = cluster.servers[leader].client();
-    eventually("the killed one catches up", SOON, || {
+    eventually("the killed one catches up", TIMEOUT, || {
         expect_all(&keys(&client, "load/", "&stale")?, tally.acknowledged.iter().copied())
     });
     cluster.wait_voters(3);
@@ -88,7 +90,7 @@ fn a_killed_leader_loses_nothing_and_the_edge_answers_throughout() {
 }
 
 #[test]
-fn stopped_and_started_everything_is_there() {
+fn all_data_survives_a_full_restart() {
     let mut cluster = Cluster::of(3);
     let client = cluster.servers[1].client();
     for n in 0..50 {
@@ -120,7 +122,7 @@ fn stopped_and_started_everything_is_there() {
     let healthy = client.get("/v1/health/service/api?passing").unwrap().json();
     assert_eq!(healthy.as_array().map(Vec::len), Some(1), "{healthy}");
     assert_eq!(client.put("/v1/agent/check/fail/service:api-1", "").unwrap().status, 200);
-    eventually("its check is what its app says", SOON, || {
+    eventually("the check has the status that the app set", TIMEOUT, || {
         let checks = client.get("/v1/health/checks/api")?.json();
         if checks[0]["Status"] == "critical" { Ok(()) } else { Err(checks.to_string()) }
     });
@@ -131,8 +133,8 @@ fn a_lone_server_killed_in_the_middle_of_writes_keeps_what_it_acknowledged() {
     let mut server = Agent::start(AgentSpec::server("alone"));
     for round in 0..3 {
         let prefix = format!("round-{round}/");
-        let load = Load::start(&prefix, &[server.spec.place.http()], 500);
-        eventually("load before the fault", SOON, || match load.tally().acknowledged.len() {
+        let load = Load::start(&prefix, &[server.spec.loopback.http()], 500);
+        eventually("load before the fault", TIMEOUT, || match load.tally().acknowledged.len() {
             n if n >= 100 => Ok(()),
             n => Err(format!("{n} acknowledged")),
         });
@@ -160,7 +162,7 @@ impl FailingSyncs {
             .spawn()
             .unwrap();
         let tracer = FailingSyncs(tracer);
-        eventually("strace holds every thread", SOON, || {
+        eventually("strace is attached to every thread", TIMEOUT, || {
             for task in fs::read_dir(format!("/proc/{pid}/task")).unwrap() {
                 let status = fs::read_to_string(task.unwrap().path().join("status"));
                 let status = status.map_err(|error| error.to_string())?;
@@ -183,7 +185,7 @@ impl Drop for FailingSyncs {
 }
 
 #[test]
-fn a_sync_that_fails_ends_the_agent_and_what_was_under_way_is_not_acknowledged() {
+fn a_failed_sync_stops_the_agent_without_acknowledging_writes_in_flight() {
     let mut server = Agent::start(AgentSpec::server("failing"));
     let client = server.client();
     assert_eq!(client.put("/v1/kv/before", "v").unwrap().text().trim(), "true");

@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 use crate::harness::{Agent, AgentSpec, Client, Process, eventually, run};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 /// A server with ACLs, and an edge with the policy `web`, which reads the keys below `web/`.
-pub struct Restricted {
+pub struct RestrictedCluster {
     pub server: Agent,
     pub edge: Agent,
     /// Tokens of a manager and of the app.
@@ -35,38 +35,38 @@ fn secret_of(token: &Value) -> String {
     token["SecretID"].as_str().unwrap().to_owned()
 }
 
-impl Restricted {
+impl RestrictedCluster {
     /// Starts both agents, and waits until they are ready.
-    fn start() -> Restricted {
-        Restricted::start_with(|spec| spec)
+    fn start() -> RestrictedCluster {
+        RestrictedCluster::start_with(|spec| spec)
     }
 
-    /// Starts agents like [`Restricted::start`]. `configure` may change the config of each.
-    pub fn start_with(configure: impl Fn(AgentSpec) -> AgentSpec) -> Restricted {
-        let agents = Restricted::launch(configure);
+    /// Starts agents like [`RestrictedCluster::start`]. `configure` may change the config of each.
+    pub fn start_with(configure: impl Fn(AgentSpec) -> AgentSpec) -> RestrictedCluster {
+        let agents = RestrictedCluster::launch(configure);
         agents.edge.wait_ready();
         agents
     }
 
-    fn launch(configure: impl Fn(AgentSpec) -> AgentSpec) -> Restricted {
+    fn launch(configure: impl Fn(AgentSpec) -> AgentSpec) -> RestrictedCluster {
         let spec = AgentSpec::server("server").with("acl: { enabled: true }");
         let server = Agent::start(configure(spec));
         let bootstrap = || match server.client().put("/v1/acl/bootstrap", "")? {
             answer if answer.status == 200 => Ok(secret_of(&answer.json())),
             answer => Err(answer.text()),
         };
-        let manager = eventually("the first token", SOON, bootstrap);
+        let manager = eventually("the first token", TIMEOUT, bootstrap);
         let client = server.client().with_token(&manager);
         let app = create_token(&client, "web", r#"key_prefix "web/" { policy = "write" }"#);
         for (key, value) in [("web/color", "blue-5e1f"), ("db/password", "hidden-b7c2a9")] {
             assert_eq!(client.put(&format!("/v1/kv/{key}"), value).unwrap().status, 200);
         }
-        let address = server.spec.place.http();
+        let address = server.spec.loopback.http();
         let args = ["join-token", "--policy", "web", "--http-addr", &address, "--token", &manager];
         let token = JoinToken::parse(run(BIN, &args).unwrap().trim()).unwrap();
-        let spec = AgentSpec::edge("edge", vec![server.spec.place.peer()]);
+        let spec = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
         let edge = Agent::launch(configure(AgentSpec { token, ..spec }));
-        Restricted { server, edge, manager, app }
+        RestrictedCluster { server, edge, manager, app }
     }
 
     fn manager(&self) -> Client {
@@ -114,7 +114,7 @@ fn memory_has(agent: &Agent, text: &str) -> bool {
 }
 
 fn wait_until_wiped(agent: &Agent, text: &str) {
-    eventually("the text has left the memory", SOON, || match memory_has(agent, text) {
+    eventually("the text has left the memory", TIMEOUT, || match memory_has(agent, text) {
         true => Err(text.to_owned()),
         false => Ok(()),
     });
@@ -122,8 +122,8 @@ fn wait_until_wiped(agent: &Agent, text: &str) {
 
 #[test]
 fn an_edge_answers_like_a_server_and_has_no_value_that_it_may_not_read() {
-    let agents = Restricted::start();
-    let Restricted { server, edge, app, .. } = &agents;
+    let agents = RestrictedCluster::start();
+    let RestrictedCluster { server, edge, app, .. } = &agents;
     let status = edge.client().get("/status").unwrap().json();
     assert_eq!(
         (&status["holds_all_keys"], &status["key_policies"]),
@@ -147,7 +147,7 @@ fn an_edge_answers_like_a_server_and_has_no_value_that_it_may_not_read() {
         // Without a token too: the server must not lend its own rights to the request.
         for client in [server.client(), server.client().with_token(app)] {
             let there = client.get(path).unwrap();
-            let here = client.at(&edge.spec.place.http()).get(path).unwrap();
+            let here = client.at(&edge.spec.loopback.http()).get(path).unwrap();
             assert_eq!((here.status, here.text()), (there.status, there.text()), "{path}");
             assert_eq!(here.header("x-consul-index"), there.header("x-consul-index"), "{path}");
         }
@@ -161,8 +161,8 @@ fn an_edge_answers_like_a_server_and_has_no_value_that_it_may_not_read() {
 
 #[test]
 fn blocking_queries_and_watches_go_through_the_edge() {
-    let agents = Restricted::start();
-    let Restricted { edge, app, .. } = &agents;
+    let agents = RestrictedCluster::start();
+    let RestrictedCluster { edge, app, .. } = &agents;
     let client = edge.client().with_token(app);
     assert_eq!(client.put("/v1/kv/web/size", "1").unwrap().text().trim(), "true");
     let first = client.get("/v1/kv/web/size").unwrap();
@@ -188,7 +188,7 @@ struct Etcdctl {
 impl Etcdctl {
     fn watch(agent: &Agent, token: &str, key: &str) -> Etcdctl {
         let output = tempfile::NamedTempFile::new().unwrap();
-        let endpoint = format!("--endpoints=http://{}", agent.spec.place.http());
+        let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
         let user = format!("--user=token:{token}");
         let mut command = Command::new("etcdctl");
         command.args([&endpoint, &user, "watch", key]).stdin(Stdio::null());
@@ -199,7 +199,7 @@ impl Etcdctl {
     /// Writes the key until the watch reports it.
     fn wait_until_open(&mut self, manager: &Client) {
         let mut number = 0;
-        eventually("the watch is open", SOON, || {
+        eventually("the watch is open", TIMEOUT, || {
             number += 1;
             manager.put("/v1/kv/web/color", format!("probe-{number}"))?;
             let text = fs::read_to_string(self.output.path()).unwrap();
@@ -208,7 +208,7 @@ impl Etcdctl {
     }
 
     fn wait_for(&self, text: &str) {
-        eventually(text, SOON, || match fs::read_to_string(self.output.path()).unwrap() {
+        eventually(text, TIMEOUT, || match fs::read_to_string(self.output.path()).unwrap() {
             output if output.contains(text) => Ok(()),
             output => Err(output),
         });
@@ -229,22 +229,23 @@ fn a_template_gets_the_keys_that_it_reads_and_keeps_its_file_when_they_are_withd
     ];
     // The edge is ready only once its files are written, so one of them must not wait.
     let yaml = yaml.concat();
-    let agents = Restricted::launch(|spec| if spec.server { spec } else { spec.with(&yaml) });
-    let Restricted { server, edge, app, .. } = &agents;
+    let agents =
+        RestrictedCluster::launch(|spec| if spec.server { spec } else { spec.with(&yaml) });
+    let RestrictedCluster { server, edge, app, .. } = &agents;
     let text = |name: &str| fs::read_to_string(file(name)).unwrap_or_default();
-    eventually("the file", SOON, || match text("own") {
+    eventually("the file", TIMEOUT, || match text("own") {
         own if own == "color blue-5e1f" => Ok(()),
         own => Err(format!("{own}\n{}", edge.log())),
     });
     let manager = agents.manager();
     manager.put("/v1/kv/web/color", "red-77aa").unwrap();
-    eventually("the change", SOON, || match text("own") {
+    eventually("the change", TIMEOUT, || match text("own") {
         own if own == "color red-77aa" => Ok(()),
         own => Err(own),
     });
     let board = || edge.client().with_token(&agents.manager).get("/status").unwrap().text();
     let denied = "do not let it read the key";
-    eventually("the reason", SOON, || match board() {
+    eventually("the reason", TIMEOUT, || match board() {
         board if board.contains(denied) => Ok(()),
         board => Err(board),
     });
@@ -254,9 +255,11 @@ fn a_template_gets_the_keys_that_it_reads_and_keeps_its_file_when_they_are_withd
     // others.
     let stale = |path: &str| edge.client().with_token(app).get(path).unwrap();
     server.pause();
-    eventually("an answer from what is held", SOON, || match stale("/v1/kv/web/color?raw&stale") {
-        answer if answer.text() == "red-77aa" => Ok(()),
-        answer => Err(answer.text()),
+    eventually("an answer from the edge's own keys", TIMEOUT, || {
+        match stale("/v1/kv/web/color?raw&stale") {
+            answer if answer.text() == "red-77aa" => Ok(()),
+            answer => Err(answer.text()),
+        }
     });
     let age = stale("/v1/kv/web/color?stale").header("x-consul-lastcontact").unwrap().to_owned();
     assert!(age.parse::<u64>().unwrap() > 0, "{age}");
@@ -278,7 +281,7 @@ fn a_template_gets_the_keys_that_it_reads_and_keeps_its_file_when_they_are_withd
     // The policy allows something else from now on.
     assert!(memory_has(edge, "red-77aa"));
     agents.set_rules(r#"key "other" { policy = "read" }"#);
-    eventually("both templates say why", SOON, || match board() {
+    eventually("both templates say why", TIMEOUT, || match board() {
         board if board.matches(denied).count() == 2 => Ok(()),
         board => Err(board),
     });
@@ -291,9 +294,9 @@ fn a_template_gets_the_keys_that_it_reads_and_keeps_its_file_when_they_are_withd
 
 #[test]
 fn an_edge_holds_the_services_of_its_policies_and_a_server_answers_for_the_others() {
-    let agents = Restricted::start();
+    let agents = RestrictedCluster::start();
     let (there, edge) = (agents.manager(), &agents.edge);
-    let here = there.at(&edge.spec.place.http());
+    let here = there.at(&edge.spec.loopback.http());
     agents.set_rules(r#"service "api" { policy = "read" }"#);
     agents.register("api", "shown-41d0");
     agents.register("billing", "hidden-93fe");
@@ -337,18 +340,18 @@ fn an_edge_holds_the_services_of_its_policies_and_a_server_answers_for_the_other
 fn dns_upstreams_and_templates_do_not_take_a_denied_service_for_a_missing_one() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("out");
-    let agents = Restricted::launch(|spec| {
-        let (ip, file) = (spec.place.0, file.display());
+    let agents = RestrictedCluster::launch(|spec| {
+        let (ip, file) = (spec.loopback.0, file.display());
         let yaml = format!(
             "upstreams: [{{ service: api, listen: '{ip}:9001', protocol: http }}]\n\
              templates: [{{ contents: '{{{{ service(\"api\") | length }}}}', destination: {file} }}]"
         );
         if spec.server { spec } else { spec.with(&yaml) }
     });
-    let ip = agents.edge.spec.place.0;
-    let here = agents.manager().at(&agents.edge.spec.place.http());
+    let ip = agents.edge.spec.loopback.0;
+    let here = agents.manager().at(&agents.edge.spec.loopback.http());
     let shows = |expected: &str, text: &dyn Fn() -> Result<String, String>| {
-        eventually(expected, SOON, || {
+        eventually(expected, TIMEOUT, || {
             text().and_then(|text| match text.contains(expected) {
                 true => Ok(()),
                 false => Err(text),

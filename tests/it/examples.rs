@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::harness::{Agent, AgentSpec, Cluster, Process, eventually, run};
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One of the scripts of `examples/coordination`, killed when it is dropped.
 struct Script {
@@ -20,7 +20,7 @@ impl Script {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/coordination");
         let mut command = Command::new("python3");
         command.arg("-B").args(args).current_dir(dir).stdout(Stdio::piped());
-        command.env("REMORA_HTTP_ADDR", agent.spec.place.http());
+        command.env("REMORA_HTTP_ADDR", agent.spec.loopback.http());
         let mut child = Process::spawn(&mut command);
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         Script { child, lines }
@@ -40,7 +40,7 @@ fn run_ok(agent: &Agent, args: &[&str]) -> String {
 }
 
 #[test]
-fn settings_are_published_to_who_subscribed() {
+fn settings_are_published_to_subscribers() {
     let agent = Agent::start(AgentSpec::server("server"));
     run_ok(&agent, &["configuration.py", "publish", "shop", "timeout", "30s"]);
     let mut subscriber = Script::start(&agent, &["configuration.py", "subscribe", "shop"]);
@@ -50,18 +50,18 @@ fn settings_are_published_to_who_subscribed() {
 }
 
 #[test]
-fn a_report_goes_with_its_worker() {
+fn a_report_is_removed_when_its_worker_dies() {
     let agent = Agent::start(AgentSpec::server("server"));
     let show = || run_ok(&agent, &["work_report.py", "show"]);
     let worker = Script::start(&agent, &["work_report.py", "work", "anna", "100"]);
-    eventually("the worker reports", SOON, || match show() {
-        shown if shown.starts_with("anna ") && shown.ends_with("/100") => Ok(()),
-        shown => Err(shown),
+    eventually("the worker reports", TIMEOUT, || match show() {
+        report if report.starts_with("anna ") && report.ends_with("/100") => Ok(()),
+        report => Err(report),
     });
     drop(worker);
-    eventually("its report is gone", SOON, || match show() {
-        shown if shown.is_empty() => Ok(()),
-        shown => Err(shown),
+    eventually("its report is gone", TIMEOUT, || match show() {
+        report if report.is_empty() => Ok(()),
+        report => Err(report),
     });
 }
 
@@ -82,12 +82,12 @@ fn a_worker_acts_once_for_each_change() {
 }
 
 #[test]
-fn who_schedules_a_change_hears_that_a_newer_one_took_its_place() {
+fn a_scheduler_learns_that_its_change_was_superseded() {
     let agent = Agent::start(AgentSpec::server("server"));
-    let url = format!("http://{}/v1/kv/schedule/jobs/greet?raw", agent.spec.place.http());
+    let url = format!("http://{}/v1/kv/schedule/jobs/greet?raw", agent.spec.loopback.http());
     let mut runs = ["a", "b"].map(|argument| {
         let script = Script::start(&agent, &["scheduling.py", "run", "greet", argument]);
-        eventually("it is scheduled", SOON, || match run("curl", &["-s", &url]) {
+        eventually("it is scheduled", TIMEOUT, || match run("curl", &["-s", &url]) {
             Ok(output) if output == argument => Ok(()),
             output => Err(format!("{output:?}")),
         });
@@ -99,7 +99,7 @@ fn who_schedules_a_change_hears_that_a_newer_one_took_its_place() {
 }
 
 #[test]
-fn a_queue_is_worked_off_in_order_and_what_a_dead_worker_held_comes_back() {
+fn a_queue_is_processed_in_order_and_a_dead_workers_item_is_requeued() {
     let agent = Agent::start(AgentSpec::server("server"));
     run_ok(&agent, &["work_queue.py", "put", "mail", "a", "b", "c"]);
     assert_eq!(run_ok(&agent, &["work_queue.py", "list", "mail"]), "a b c");
@@ -124,14 +124,14 @@ fn a_worker_that_cannot_renew_its_lease_ends_before_others_take_its_work() {
     assert_eq!(worker.next(), "took a");
     // The agent still responds, but there is no leader to renew a lease.
     cluster.servers.iter_mut().for_each(Agent::kill);
-    eventually("the worker ends", SOON, || match worker.child.try_wait().unwrap() {
+    eventually("the worker ends", TIMEOUT, || match worker.child.try_wait().unwrap() {
         Some(status) if status.code() == Some(1) => Ok(()),
         status => Err(format!("{status:?}")),
     });
 }
 
 #[test]
-fn a_monitor_tells_who_comes_and_goes() {
+fn a_monitor_reports_arrivals_and_departures() {
     let agent = Agent::start(AgentSpec::server("server"));
     let mut monitor = Script::start(&agent, &["monitoring.py", "monitor"]);
     assert_eq!(monitor.next(), "up:");
@@ -142,7 +142,7 @@ fn a_monitor_tells_who_comes_and_goes() {
 }
 
 #[test]
-fn a_script_that_is_called_wrong_says_how_it_is_called() {
+fn a_script_prints_its_usage_on_wrong_arguments() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/coordination");
     for call in ["configuration.py", "work_queue.py work mail"] {
         let line = format!("cd '{}' && exec python3 -B {call}", dir.display());

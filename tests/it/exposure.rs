@@ -16,7 +16,7 @@ fn every_insecure_listener_shows_in_the_log_the_status_and_a_metric() {
         "upstreams: [{ service: web, listen: \"0.0.0.0:0\", insecure: true },\
          { service: web, listen: \"127.0.0.1:0\" }]",
     );
-    spec.http = format!("listen: [\"{}\", \"0.0.0.0:0\"], insecure: true", spec.place.http());
+    spec.http = format!("listen: [\"{}\", \"0.0.0.0:0\"], insecure: true", spec.loopback.http());
     let agent = Agent::start(spec);
     let status = agent.client().get("/status").unwrap().json();
     assert_eq!(status["insecure"], true, "{status}");
@@ -39,7 +39,7 @@ fn every_insecure_listener_shows_in_the_log_the_status_and_a_metric() {
 }
 
 #[test]
-fn the_agents_port_is_secure_wherever_it_listens() {
+fn the_peer_port_is_secure_on_any_address() {
     let server = Agent::start(AgentSpec::server("exposed").exposed());
     let status = server.client().get("/status").unwrap().json();
     assert_eq!(status["insecure"], false, "{status}");

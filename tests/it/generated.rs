@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 const WRITE: &str = "REMORA_GENERATE";
 
 #[test]
-fn the_code_of_etcds_messages_is_that_of_their_definitions() {
+fn the_generated_etcd_code_matches_the_proto_files() {
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/etcd/proto");
     let packages = ["etcdserverpb", "mvccpb", "authpb", "v3lockpb", "v3electionpb"];
     let out = tempfile::TempDir::new().unwrap();

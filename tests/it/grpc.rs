@@ -9,26 +9,26 @@ use serde_json::{Deserializer, Value, json};
 use crate::harness::{Agent, AgentSpec, Process, eventually, run, run_with};
 
 fn etcdctl(agent: &Agent, args: &[&str]) -> Result<String, String> {
-    let endpoint = format!("--endpoints=http://{}", agent.spec.place.http());
+    let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
     let mut all = vec![endpoint.as_str(), "--command-timeout=10s"];
     all.extend(args);
     run("etcdctl", &all)
 }
 
 /// A running `etcdctl watch`, which is killed when this is dropped.
-struct Watching {
+struct WatchProcess {
     child: Process,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Watching {
-    fn start(agent: &Agent, args: &[&str]) -> Watching {
-        let endpoint = format!("--endpoints=http://{}", agent.spec.place.http());
+impl WatchProcess {
+    fn start(agent: &Agent, args: &[&str]) -> WatchProcess {
+        let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
         let mut command = Command::new("etcdctl");
         command.args([&*endpoint, "watch"]).args(args);
         let mut child = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Watching { child, lines }
+        WatchProcess { child, lines }
     }
 
     /// Reads the next `count` lines.
@@ -47,7 +47,7 @@ impl Watching {
 #[test]
 fn etcdctl_puts_gets_and_deletes_through_any_agent() {
     let server = Agent::start(AgentSpec::server("server"));
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     assert_eq!(etcdctl(&server, &["put", "app/a", "one"]).unwrap(), "OK\n");
     assert_eq!(etcdctl(&edge, &["put", "app/b", "two"]).unwrap(), "OK\n");
     let both = etcdctl(&server, &["get", "--prefix", "app/"]).unwrap();
@@ -66,7 +66,7 @@ fn etcdctl_puts_gets_and_deletes_through_any_agent() {
 #[test]
 fn etcdctl_grants_leases_that_end_when_nobody_renews_them() {
     let server = Agent::start(AgentSpec::server("server"));
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     let granted = etcdctl(&edge, &["lease", "grant", "2"]).unwrap();
     let id = granted.split_whitespace().nth(1).unwrap().to_owned();
     assert_eq!(granted, format!("lease {id} granted with TTL(2s)\n"));
@@ -88,14 +88,14 @@ fn etcdctl_grants_leases_that_end_when_nobody_renews_them() {
 }
 
 fn txn(agent: &Agent, script: &str) -> String {
-    let endpoint = format!("--endpoints=http://{}", agent.spec.place.http());
+    let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
     run_with("etcdctl", &[&endpoint, "txn"], script).unwrap()
 }
 
 #[test]
 fn etcdctl_compares_and_swaps_and_compacts() {
     let server = Agent::start(AgentSpec::server("server"));
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     let swap = "value(\"app/owner\") = \"\"\n\nput app/owner a\nget app/owner\n\nput app/owner b\nget app/owner\n\n";
     let create =
         "create(\"app/owner\") = \"0\"\n\nput app/owner a\nget app/owner\n\nget app/owner\n\n";
@@ -112,10 +112,10 @@ fn etcdctl_compares_and_swaps_and_compacts() {
 }
 
 #[test]
-fn etcdctl_watches_what_was_and_what_comes() {
+fn etcdctl_watches_past_and_future_events() {
     let server = Agent::start(AgentSpec::server("server"));
     etcdctl(&server, &["put", "app/a", "old"]).unwrap();
-    let mut watch = Watching::start(&server, &["--prefix", "app/", "--rev=2"]);
+    let mut watch = WatchProcess::start(&server, &["--prefix", "app/", "--rev=2"]);
     assert_eq!(watch.next(3), ["PUT", "app/a", "old"]);
     etcdctl(&server, &["put", "app/b", "new"]).unwrap();
     assert_eq!(watch.next(3), ["PUT", "app/b", "new"]);
@@ -125,12 +125,12 @@ fn etcdctl_watches_what_was_and_what_comes() {
 
 /// An edge keeps only the newest revisions. It forwards reads of older ones to a server.
 #[test]
-fn an_edge_tells_of_the_past() {
+fn an_edge_serves_old_revisions() {
     let server = Agent::start(AgentSpec::server("server"));
     for n in 2..=5 {
         etcdctl(&server, &["put", "app/a", &format!("v{n}")]).unwrap();
     }
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     assert_eq!(etcdctl(&edge, &["get", "app/a", "--rev=3"]).unwrap(), "app/a\nv3\n");
     let past = etcdctl(&edge, &["get", "--prefix", "app/", "--rev=4", "-w=fields"]);
     assert!(past.unwrap().contains("\"Count\" : 1"));
@@ -138,7 +138,7 @@ fn an_edge_tells_of_the_past() {
 
     // The edge fetches history in pages. These values need several, but a small limit only the
     // first.
-    let endpoint = format!("--endpoints=http://{}", server.spec.place.http());
+    let endpoint = format!("--endpoints=http://{}", server.spec.loopback.http());
     for key in ["app/b", "app/c", "app/d"] {
         run_with("etcdctl", &[&endpoint, "put", key], &"x".repeat(700_000)).unwrap();
     }
@@ -158,7 +158,7 @@ fn an_edge_tells_of_the_past() {
     let counted = edge.client().post("/v3/kv/range", all).unwrap().json();
     assert_eq!((&counted["count"], &counted["kvs"]), (&json!("4"), &Value::Null), "{counted}");
 
-    let mut watch = Watching::start(&edge, &["app/a", "--rev=2", "--prev-kv"]);
+    let mut watch = WatchProcess::start(&edge, &["app/a", "--rev=2", "--prev-kv"]);
     assert_eq!(watch.next(3), ["PUT", "app/a", "v2"]);
     assert_eq!(watch.next(5), ["PUT", "app/a", "v2", "app/a", "v3"]);
     assert_eq!(watch.next(10)[..5], ["PUT", "app/a", "v3", "app/a", "v4"]);
@@ -168,7 +168,7 @@ fn an_edge_tells_of_the_past() {
     etcdctl(&edge, &["compaction", "5"]).unwrap();
     let gone = etcdctl(&edge, &["get", "app/a", "--rev=4"]).unwrap_err();
     assert!(gone.contains("mvcc: required revision has been compacted"), "{gone}");
-    let late = Watching::start(&edge, &["app/a", "--rev=3"]);
+    let late = WatchProcess::start(&edge, &["app/a", "--rev=3"]);
     let stderr = late.wait_for_stderr();
     assert!(stderr.contains("compacted"), "{stderr}");
 }
@@ -176,7 +176,7 @@ fn an_edge_tells_of_the_past() {
 #[test]
 fn etcdctl_locks_elects_and_lists_the_members() {
     let server = Agent::start(AgentSpec::server("server"));
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     let held = ["lock", "job", "--", "sh", "-c", "echo $ETCD_LOCK_KEY is held at $ETCD_LOCK_REV"];
     let first = etcdctl(&server, &held).unwrap();
     assert!(first.starts_with("job/") && first.contains(" is held at "), "{first}");
@@ -185,7 +185,7 @@ fn etcdctl_locks_elects_and_lists_the_members() {
         let members = etcdctl(agent, &["member", "list"]).unwrap();
         let (id, member) = members.split_once(", ").unwrap();
         assert!(id.len() > 10, "as long as etcd's: {members}");
-        let line = format!("started, server, https://{}, ", server.spec.place.peer());
+        let line = format!("started, server, https://{}, ", server.spec.loopback.peer());
         assert!(member.starts_with(&line), "{members}");
         assert!(members.ends_with(", false\n"), "{members}");
     }
@@ -197,7 +197,7 @@ fn etcdctl_locks_elects_and_lists_the_members() {
 #[test]
 fn etcdctl_asks_one_endpoint_by_its_url() {
     let server = Agent::start(AgentSpec::server("server"));
-    let url = format!("http://{}", server.spec.place.http());
+    let url = format!("http://{}", server.spec.loopback.http());
     let status = etcdctl(&server, &["endpoint", "status"]).unwrap();
     assert!(status.starts_with(&format!("{url}, ")), "{status}");
     let empty = etcdctl(&server, &["endpoint", "hashkv"]).unwrap();
@@ -210,7 +210,7 @@ fn etcdctl_asks_one_endpoint_by_its_url() {
 fn curl_watches_line_by_line() {
     let server = Agent::start(AgentSpec::server("server"));
     etcdctl(&server, &["put", "a", "1"]).unwrap();
-    let url = format!("http://{}/v3/watch", server.spec.place.http());
+    let url = format!("http://{}/v3/watch", server.spec.loopback.http());
     let body = r#"{"create_request":{"key":"YQ==","start_revision":"2"}}"#;
     let mut curl = Command::new("curl");
     curl.args(["-sN", "-d", body, &url]).stdout(Stdio::piped());
@@ -224,7 +224,7 @@ fn curl_watches_line_by_line() {
 }
 
 #[test]
-fn what_is_refused_carries_etcds_code_and_text() {
+fn errors_have_etcds_code_and_text() {
     let server = Agent::start(AgentSpec::server("server"));
     let past = etcdctl(&server, &["get", "a", "--rev=99"]).unwrap_err();
     assert!(past.contains("mvcc: required revision is a future revision"), "{past}");
@@ -236,8 +236,8 @@ fn what_is_refused_carries_etcds_code_and_text() {
 #[test]
 fn hundreds_of_leases_are_kept_alive_on_one_stream() {
     let server = Agent::start(AgentSpec::server("server"));
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
-    let many = format!("http://{}/v3/lease/grant?[1-400]", edge.spec.place.http());
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+    let many = format!("http://{}/v3/lease/grant?[1-400]", edge.spec.loopback.http());
     let granted = run("curl", &["-sS", "-d", r#"{"TTL":"60"}"#, &many]).unwrap();
     let granted = Deserializer::from_str(&granted).into_iter::<Value>();
     let leases: Vec<Value> = granted.map(|lease| json!({"ID": lease.unwrap()["ID"]})).collect();
@@ -267,9 +267,9 @@ fn a_request_may_be_as_large_as_the_config_says() {
 /// Reads at a revision that another agent has returned. `concurrency.NewSTM` of etcd's Go client
 /// does this, because it sends its requests to the agents in turn.
 #[test]
-fn what_one_agent_has_told_of_is_no_future_to_another() {
+fn a_revision_from_one_agent_is_readable_at_another() {
     let server = Agent::start(AgentSpec::server("server"));
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     let post = |agent: &Agent, call: &str, body: Value| {
         agent.client().post(&format!("/v3/kv/{call}"), body.to_string()).unwrap().json()
     };

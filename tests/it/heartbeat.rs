@@ -10,7 +10,7 @@ const TTL: Duration = Duration::from_secs(2);
 const DEAD: Duration = Duration::from_millis(4000 + 500);
 /// The limit if the leader died, too: a failover and a new TTL are added.
 const DEAD_WITH_LEADER: Duration = Duration::from_secs(4 + 3 + 2);
-const SOON: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 const AT_ONCE: Duration = Duration::from_secs(1);
 
 const SERVICE: &str =
@@ -29,20 +29,20 @@ fn expect(count: usize, client: &Client) -> Result<(), String> {
 }
 
 #[test]
-fn an_agent_that_dies_leaves_the_answers_and_comes_back() {
+fn a_dead_agents_instances_leave_lookups_until_it_returns() {
     let cluster = Cluster::of(1);
     let client = cluster.servers[0].client();
     let mut edge = Agent::start(AgentSpec::edge("edge", cluster.peers()).with(SERVICE));
-    eventually("registered", SOON, || expect(1, &client));
+    eventually("registered", TIMEOUT, || expect(1, &client));
 
     edge.kill();
-    assert_eq!(healthy(&client), Ok(1), "a heartbeat is given its time");
+    assert_eq!(healthy(&client), Ok(1), "the instance stays until its TTL ends");
     eventually("gone after its TTL", DEAD, || expect(0, &client));
     let nodes = client.get("/v1/catalog/nodes").unwrap().text();
     assert!(nodes.contains("\"edge\""), "the node stays for its grace time: {nodes}");
 
     edge.start_again();
-    eventually("back under the same name", SOON, || expect(1, &client));
+    eventually("back under the same name", TIMEOUT, || expect(1, &client));
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn an_agent_that_stops_cleanly_is_gone_at_once() {
     let cluster = Cluster::of(1);
     let client = cluster.servers[0].client();
     let mut edge = Agent::start(AgentSpec::edge("edge", cluster.peers()).with(SERVICE));
-    eventually("registered", SOON, || expect(1, &client));
+    eventually("registered", TIMEOUT, || expect(1, &client));
     assert!(edge.stop().success());
     eventually("withdrawn", AT_ONCE, || expect(0, &client));
 }
@@ -60,7 +60,7 @@ fn an_apps_session_outlives_a_restart_of_its_agent() {
     let cluster = Cluster::of(1);
     let client = cluster.servers[0].client();
     let mut edge = Agent::start(AgentSpec::edge("edge", cluster.peers()).with(SERVICE));
-    eventually("registered", SOON, || expect(1, &client));
+    eventually("registered", TIMEOUT, || expect(1, &client));
     let made = edge.client().put("/v1/session/create", "").unwrap().json();
     let session = made["ID"].as_str().unwrap();
     let lives = || {
@@ -71,7 +71,7 @@ fn an_apps_session_outlives_a_restart_of_its_agent() {
     lives();
     eventually("withdrawn", AT_ONCE, || expect(0, &client));
     edge.start_again();
-    eventually("back", SOON, || expect(1, &client));
+    eventually("back", TIMEOUT, || expect(1, &client));
     lives();
 }
 
@@ -80,11 +80,11 @@ fn a_paused_agent_leaves_and_returns() {
     let cluster = Cluster::of(1);
     let client = cluster.servers[0].client();
     let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()).with(SERVICE));
-    eventually("registered", SOON, || expect(1, &client));
+    eventually("registered", TIMEOUT, || expect(1, &client));
     edge.pause();
     eventually("gone after its TTL", DEAD, || expect(0, &client));
     edge.resume();
-    eventually("back", SOON, || expect(1, &client));
+    eventually("back", TIMEOUT, || expect(1, &client));
 }
 
 #[test]
@@ -92,17 +92,17 @@ fn an_edge_moves_when_its_upstream_dies_and_its_services_stay() {
     let mut cluster = Cluster::of(3);
     let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()).with(SERVICE));
     let client = edge.client();
-    eventually("registered", SOON, || expect(1, &client));
+    eventually("registered", TIMEOUT, || expect(1, &client));
     let upstream = client.get("/status").unwrap().json()["upstream"].clone();
-    let upstream = upstream.as_str().expect("an edge says whom it follows").to_owned();
+    let upstream = upstream.as_str().expect("an edge reports its upstream").to_owned();
     let at = cluster.peers().iter().position(|peer| *peer == upstream).unwrap();
     cluster.servers[at].kill();
 
-    eventually("it follows another", SOON, || {
+    eventually("it follows another", TIMEOUT, || {
         let now = client.get("/status")?.json()["upstream"].clone();
         if now.as_str().is_some_and(|now| now != upstream) { Ok(()) } else { Err(now.to_string()) }
     });
-    eventually("it writes through the other", SOON, || {
+    eventually("it writes through the other", TIMEOUT, || {
         match client.put("/v1/kv/after", "moved")?.text().trim() {
             "true" => Ok(()),
             other => Err(other.to_owned()),
@@ -111,36 +111,36 @@ fn an_edge_moves_when_its_upstream_dies_and_its_services_stay() {
     assert_eq!(client.get("/v1/kv/after?raw").unwrap().text(), "moved", "it reads its own write");
     let survivor = cluster.servers[(at + 1) % 3].client();
     eventually("its instance lives on", DEAD_WITH_LEADER, || expect(1, &survivor));
-    assert_eq!(dig(edge.spec.place.0, "web.service.remora", "SRV").len(), 1);
+    assert_eq!(dig(edge.spec.loopback.0, "web.service.remora", "SRV").len(), 1);
 }
 
 #[test]
-fn a_server_that_dies_with_its_leadership_leaves_the_answers() {
+fn a_dead_leaders_instances_leave_lookups() {
     let mut cluster = Cluster::with(3, |_, spec| spec.with(SERVICE));
     let leader = cluster.leader();
     let survivor = cluster.servers[(leader + 1) % 3].client();
-    eventually("three registered", SOON, || expect(3, &survivor));
+    eventually("three registered", TIMEOUT, || expect(3, &survivor));
     cluster.servers[leader].kill();
     eventually("its instance is gone", DEAD_WITH_LEADER, || expect(2, &survivor));
     // The other instances stay, because a new leader gives every agent a new TTL.
     std::thread::sleep(TTL * 2);
     expect(2, &survivor).unwrap();
     cluster.servers[leader].start_again();
-    eventually("back", SOON, || expect(3, &survivor));
+    eventually("back", TIMEOUT, || expect(3, &survivor));
 }
 
 #[test]
 fn an_edge_answers_and_balances_without_a_cluster_and_says_how_stale_it_is() {
     let mut cluster = Cluster::of(1);
     let spec = AgentSpec::edge("edge", cluster.peers());
-    let ip = spec.place.0;
+    let ip = spec.loopback.0;
     let _app = App::start("app", ip, 8081);
     let edge = Agent::start(spec.with(&format!(
         "services:\n  - {{ name: web, port: 8081, checks: [{{ tcp: \"{ip}:8081\" }}] }}\n\
          upstreams:\n  - {{ service: web, listen: \"{ip}:9001\", protocol: http }}"
     )));
     let client = edge.client();
-    eventually("registered", SOON, || expect(1, &client));
+    eventually("registered", TIMEOUT, || expect(1, &client));
     client.put("/v1/kv/lock", "held").unwrap();
     let held = client.get("/v1/kv/lock").unwrap();
     let index = held.header("X-Consul-Index").unwrap().to_owned();
@@ -151,7 +151,7 @@ fn an_edge_answers_and_balances_without_a_cluster_and_says_how_stale_it_is() {
         holder.get(&format!("/v1/kv/lock?consistent&index={index}"))
     });
     cluster.servers[0].kill();
-    eventually("it knows that it is alone", SOON, || {
+    eventually("the edge notices that it has no upstream", TIMEOUT, || {
         let answer = client.get("/v1/health/service/web?stale")?;
         let last_contact = answer.header("X-Consul-LastContact").unwrap_or_default().to_owned();
         match (answer.header("X-Consul-KnownLeader"), last_contact.parse::<u64>()) {

@@ -10,11 +10,11 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, AgentSpec, Process, eventually, run};
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn kv(agent: &Agent) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
-    command.env("REMORA_HTTP_ADDR", agent.spec.place.http()).arg("kv");
+    command.env("REMORA_HTTP_ADDR", agent.spec.loopback.http()).arg("kv");
     command
 }
 
@@ -39,19 +39,19 @@ fn kv_fails(agent: &Agent, args: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn what_is_exported_is_imported_elsewhere_byte_for_byte() {
+fn export_and_import_preserve_every_byte() {
     let (from, to) =
         (Agent::start(AgentSpec::server("from")), Agent::start(AgentSpec::server("to")));
     let bytes: Vec<u8> = (0..=255).collect();
     assert!(run_kv(&from, &["put", "app/bytes", "-"], &bytes).status.success());
     kv_ok(&from, &["put", "app/empty", ""]);
-    let url = format!("http://{}/v1/kv/app/flags?flags=42", from.spec.place.http());
+    let url = format!("http://{}/v1/kv/app/flags?flags=42", from.spec.loopback.http());
     run("curl", &["-sf", "-X", "PUT", "-d", "x", &url]).unwrap();
-    let endpoint = format!("--endpoints=http://{}", from.spec.place.http());
+    let endpoint = format!("--endpoints=http://{}", from.spec.loopback.http());
     run("etcdctl", &[&*endpoint, "put", "other", "y"]).unwrap();
     // The first key isn't valid UTF-8. The second is `app/..`, which no URL can name.
     let post = |agent: &Agent, call: &str, body: Value| -> Value {
-        let url = format!("http://{}/v3/kv/{call}", agent.spec.place.http());
+        let url = format!("http://{}/v3/kv/{call}", agent.spec.loopback.http());
         serde_json::from_str(&run("curl", &["-s", "-d", &body.to_string(), &url]).unwrap()).unwrap()
     };
     post(&from, "put", json!({"key": "YXBwL/8=", "value": "eg=="}));
@@ -82,12 +82,12 @@ fn what_is_exported_is_imported_elsewhere_byte_for_byte() {
         run_kv(&to, &["import", "-"], br#"[{"key":"a","value":"eA=="},{"key":"b","value":"*"}]"#);
     let why = String::from_utf8(bad.stderr).unwrap();
     assert_eq!(bad.status.code(), Some(2));
-    assert!(why.contains("entry 2: value is no base64"), "{why}");
+    assert!(why.contains("entry 2: value is not base64"), "{why}");
     assert_eq!(kv_fails(&to, &["get", "a"]).0, Some(1), "nothing of it was written");
 }
 
 #[test]
-fn a_watch_tells_what_happens_and_goes_on_after_a_restart() {
+fn a_watch_prints_events_and_resumes_after_a_restart() {
     let mut agent = Agent::start(AgentSpec::server("server"));
     kv_ok(&agent, &["put", "app/a", "one"]);
     let mut command = kv(&agent);
@@ -101,7 +101,7 @@ fn a_watch_tells_what_happens_and_goes_on_after_a_restart() {
     assert_eq!(next(), "DELETE app/a 4 ");
     agent.kill();
     agent.start_again();
-    eventually("it takes writes again", SOON, || {
+    eventually("it takes writes again", TIMEOUT, || {
         let put = run_kv(&agent, &["put", "app/b", "two"], b"");
         if put.status.success() { Ok(()) } else { Err(put.status.to_string()) }
     });
@@ -110,7 +110,7 @@ fn a_watch_tells_what_happens_and_goes_on_after_a_restart() {
 
     run(
         "etcdctl",
-        &[&format!("--endpoints=http://{}", agent.spec.place.http()), "compaction", "5"],
+        &[&format!("--endpoints=http://{}", agent.spec.loopback.http()), "compaction", "5"],
     )
     .unwrap();
     let (code, why) = kv_fails(&agent, &["watch", "app/a", "--rev", "3"]);
@@ -120,11 +120,11 @@ fn a_watch_tells_what_happens_and_goes_on_after_a_restart() {
 
 /// Restoring a backup creates no events, so `remora kv watch` compares the keys themselves.
 #[test]
-fn a_watch_tells_what_a_restored_backup_changes() {
+fn a_watch_prints_the_changes_of_a_restored_backup() {
     let agent = Agent::start(AgentSpec::server("server"));
     kv_ok(&agent, &["put", "conf/a", "one"]);
     kv_ok(&agent, &["put", "conf/gone", "x"]);
-    let endpoint = agent.spec.place.http();
+    let endpoint = agent.spec.loopback.http();
     let file = agent.path("backup");
     let snapshot = |verb: &str| {
         let args = ["snapshot", verb, file.to_str().unwrap(), "--http-addr", &endpoint];
@@ -137,7 +137,7 @@ fn a_watch_tells_what_a_restored_backup_changes() {
     let mut watch = Process::spawn(&mut command);
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut next = || lines.next().unwrap().unwrap();
-    eventually("it watches", SOON, || {
+    eventually("it watches", TIMEOUT, || {
         let page = agent.client().get("/metrics").unwrap().text();
         let watches = page.contains("etcd_debugging_mvcc_watcher_total 1");
         if watches { Ok(()) } else { Err("nobody watches yet".to_owned()) }
@@ -189,13 +189,13 @@ fn a_value_is_imported_that_is_too_long_for_consuls_api() {
 
 /// An edge keeps no full history, so it has to find out where the server's history begins.
 #[test]
-fn an_edge_has_history_compacted_in_steps() {
+fn history_is_compacted_repeatedly_through_an_edge() {
     let server = Agent::start(AgentSpec::server("server"));
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     let entries: Vec<Value> = (0..1100).map(|n| json!({"key": format!("k{n}")})).collect();
     let entries = json!(entries).to_string();
     assert!(run_kv(&edge, &["import", "-"], entries.as_bytes()).status.success());
-    let endpoint = format!("--endpoints=http://{}", edge.spec.place.http());
+    let endpoint = format!("--endpoints=http://{}", edge.spec.loopback.http());
     let compact = |revision| run("etcdctl", &[&*endpoint, "compaction", revision]);
     for revision in ["1090", "1095"] {
         assert_eq!(compact(revision).unwrap().trim(), format!("compacted revision {revision}"));

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Agent, AgentSpec, Answer, App, Client, eventually};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An issuer of JWTs, with the key that signs them.
 struct Issuer(EncodingKey);
@@ -74,12 +74,12 @@ fn set_up(client: &Client, keys: &str) {
 #[test]
 fn jobs_log_in_by_their_own_identity_through_any_agent() {
     let server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
-    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     let first = ok_json(&server.client().put("/v1/acl/bootstrap", "").unwrap());
     let management = server.client().with_token(first["SecretID"].as_str().unwrap());
     let (old, new) = (Issuer::new(), Issuer::new());
-    let place = server.spec.place.0;
-    set_up(&management, &format!("http://{place}:4646/who"));
+    let loopback = server.spec.loopback.0;
+    set_up(&management, &format!("http://{loopback}:4646/who"));
     ok_json(&management.put("/v1/kv/app/b", "kept").unwrap());
     let task = json!({ "nomad_namespace": "default", "nomad_job_id": "app" });
 
@@ -87,7 +87,7 @@ fn jobs_log_in_by_their_own_identity_through_any_agent() {
     let answer = login(&edge.client(), &old.sign(&task));
     assert_eq!(answer.status, 500);
     assert!(answer.text().contains("fetching keys: Get \"http://"), "{}", answer.text());
-    let mut issuer = App::start(&old.keys(), place, 4646);
+    let mut issuer = App::start(&old.keys(), loopback, 4646);
     let token = ok_json(&login(&edge.client(), &old.sign(&task)));
     assert_eq!(token["Roles"][0]["Name"], "nomad-tasks-default");
     // The token is valid immediately at the agent that handled the login.
@@ -100,14 +100,16 @@ fn jobs_log_in_by_their_own_identity_through_any_agent() {
     // A JWT with an unknown signature is rejected, until the issuer publishes the new key.
     assert_eq!(login(&edge.client(), &new.sign(&task)).status, 500);
     issuer.kill();
-    let _issuer = App::start(&new.keys(), place, 4646);
-    eventually("the new key is fetched", SOON, || match login(&edge.client(), &new.sign(&task)) {
-        answer if answer.status == 200 => Ok(()),
-        answer => Err(answer.text()),
+    let _issuer = App::start(&new.keys(), loopback, 4646);
+    eventually("the new key is fetched", TIMEOUT, || {
+        match login(&edge.client(), &new.sign(&task)) {
+            answer if answer.status == 200 => Ok(()),
+            answer => Err(answer.text()),
+        }
     });
 
     assert_eq!(job.post("/v1/acl/logout", "").unwrap().status, 200);
-    eventually("the token has ended", SOON, || match job.get("/v1/kv/app/b").unwrap().status {
+    eventually("the token has ended", TIMEOUT, || match job.get("/v1/kv/app/b").unwrap().status {
         403 => Ok(()),
         status => Err(status.to_string()),
     });

@@ -2,48 +2,48 @@
 //! style rules.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
-mod accounts;
 mod acl;
+mod agent_control;
 mod audit;
 mod bad_input;
 mod balancer;
-mod beside;
 mod certificates;
+mod child_processes;
 mod clients;
 mod commands;
 mod definitions;
+mod discovery;
 mod dns;
+mod docs;
 mod durability;
 mod edge_policies;
+mod etcd_auth;
+mod etcd_maintenance;
 mod examples;
 mod exposure;
 mod generated;
 mod grpc;
 mod harness;
+mod health_checks;
 mod heartbeat;
 #[allow(dead_code, reason = "shared: another binary uses the rest")]
 #[path = "../history/mod.rs"]
 mod history;
-mod hold;
 mod keys;
+mod locks;
 mod logins;
-mod main_job;
 mod membership;
 mod operate;
-mod probes;
-mod programs;
-mod push;
+mod peer_auth;
 mod reference;
 mod release;
 mod released;
-mod steering;
+mod run_command;
 mod terminal;
 mod tidy;
 mod tls;
 mod traces;
-mod trust;
 mod ui;
 mod upgrade;
-mod upkeep;
-mod words;
+mod watch_stream;
 mod written_files;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::{Agent, AgentSpec, Client, Cluster, Load, Place, eventually, run};
+use crate::harness::{Agent, AgentSpec, Client, Cluster, Load, Loopback, eventually, run};
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn status(client: &Client) -> Result<Value, String> {
     Ok(client.get("/status")?.json())
@@ -48,7 +48,7 @@ fn node_addresses(client: &Client) -> Result<Vec<(String, String)>, String> {
 
 /// Waits until this server is alive and a standby: it has the log, but no vote.
 fn wait_for_standby(client: &Client, name: &str) {
-    eventually(&format!("{name} stands by"), SOON, || match member(&status(client)?, name) {
+    eventually(&format!("{name} stands by"), TIMEOUT, || match member(&status(client)?, name) {
         Some(one) if one["raft"] == "standby" && one["alive"] == true => Ok(()),
         other => Err(format!("{other:?}")),
     });
@@ -57,7 +57,7 @@ fn wait_for_standby(client: &Client, name: &str) {
 /// Starts a load and waits until 50 of its writes are acknowledged.
 fn load_through(agents: &[String]) -> Load {
     let load = Load::start("load/", agents, 100);
-    eventually("load before the fault", SOON, || match load.tally().acknowledged.len() {
+    eventually("load before the fault", TIMEOUT, || match load.tally().acknowledged.len() {
         n if n >= 50 => Ok(()),
         n => Err(format!("{n} acknowledged")),
     });
@@ -78,15 +78,15 @@ fn assert_nothing_lost(load: Load, client: &Client) {
 }
 
 #[test]
-fn servers_with_one_config_found_one_cluster_although_one_is_killed_meanwhile() {
+fn servers_with_one_config_bootstrap_one_cluster_although_one_is_killed() {
     let candidate = |n| AgentSpec::server(&format!("same-{n}")).with_cluster("expect: 3");
     let mut specs: Vec<AgentSpec> = (0..3).map(candidate).collect();
-    let join: Vec<String> = specs.iter().map(|spec| spec.place.peer()).collect();
+    let join: Vec<String> = specs.iter().map(|spec| spec.loopback.peer()).collect();
     specs.iter_mut().for_each(|spec| spec.join.clone_from(&join));
     let last = specs.remove(1);
     let mut servers: Vec<Agent> = specs.into_iter().rev().map(Agent::launch).collect();
     let client = servers[0].client();
-    eventually("it says whom it has met", SOON, || {
+    eventually("the status lists the agents it has reached", TIMEOUT, || {
         let board = status(&client)?["board"].to_string();
         if board.contains("met 2 of 3 agents: same-0, same-2") { Ok(()) } else { Err(board) }
     });
@@ -117,11 +117,12 @@ fn a_dead_voter_is_replaced_by_the_spare_while_writes_go_on() {
     let client = cluster.servers[leader].client();
     wait_for_standby(&client, "spare");
     let spare_id = id(&spare);
-    let load = load_through(&[cluster.servers[leader].spec.place.http(), spare.spec.place.http()]);
+    let load =
+        load_through(&[cluster.servers[leader].spec.loopback.http(), spare.spec.loopback.http()]);
     cluster.servers[victim].kill();
     let mut last = (load.tally().acknowledged.len(), Instant::now());
     let mut longest = Duration::ZERO;
-    eventually("the spare votes instead", SOON, || {
+    eventually("the spare votes instead", TIMEOUT, || {
         let acknowledged = load.tally().acknowledged.len();
         if acknowledged > last.0 {
             last = (acknowledged, Instant::now());
@@ -136,7 +137,7 @@ fn a_dead_voter_is_replaced_by_the_spare_while_writes_go_on() {
 
     cluster.servers[victim].launch_again();
     wait_for_standby(&client, &cluster.servers[victim].spec.name);
-    assert_eq!(id(&cluster.servers[victim]), victim_id, "it is who it was");
+    assert_eq!(id(&cluster.servers[victim]), victim_id, "the server keeps its id");
     let now = voters(&status(&client).unwrap());
     assert!(now.contains(&spare_id) && !now.contains(&victim_id), "{now:?}");
 }
@@ -147,13 +148,13 @@ fn count_log_lines(agent: &Agent, what: &str) -> usize {
 }
 
 #[test]
-fn a_quorum_that_is_lost_is_told_and_once_and_so_is_its_return() {
+fn loss_and_return_of_the_quorum_are_reported_once() {
     let mut cluster = Cluster::of(3);
     let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()));
     let last = cluster.servers.remove(cluster.leader());
     cluster.servers.iter_mut().for_each(Agent::kill);
     let remora = |agent: &Agent, what: &str| {
-        let http = agent.spec.place.http();
+        let http = agent.spec.loopback.http();
         run(env!("CARGO_BIN_EXE_remora"), &[what, "--http-addr", &http])
     };
     let silent = |table: String| {
@@ -163,24 +164,24 @@ fn a_quorum_that_is_lost_is_told_and_once_and_so_is_its_return() {
         let all = dead.iter().all(|name| names.contains(name)) && names.len() == dead.len();
         if all { Ok(()) } else { Err(table) }
     };
-    eventually("the survivor says who is gone", SOON, || {
+    eventually("the survivor reports the missing servers", TIMEOUT, || {
         silent(remora(&last, "members")?)?;
         silent(remora(&last, "servers")?)
     });
-    eventually("an edge says so as well", SOON, || silent(remora(&edge, "members")?));
-    eventually("it is in the log", SOON, || match count_log_lines(&last, "no quorum") {
+    eventually("an edge says so as well", TIMEOUT, || silent(remora(&edge, "members")?));
+    eventually("it is in the log", TIMEOUT, || match count_log_lines(&last, "no quorum") {
         0 => Err(last.log()),
         _ => Ok(()),
     });
     cluster.servers.iter_mut().for_each(Agent::launch_again);
-    eventually("a quorum is back", SOON, || match count_log_lines(&last, "quorum restored") {
+    eventually("a quorum is back", TIMEOUT, || match count_log_lines(&last, "quorum restored") {
         0 => Err(last.log()),
         _ => Ok(()),
     });
     assert_eq!(count_log_lines(&last, "no quorum"), 1, "{}", last.log());
     for server in &cluster.servers {
         let name = &*server.spec.name;
-        eventually(&format!("{name} was silent and answers again"), SOON, || {
+        eventually(&format!("{name} was silent and answers again"), TIMEOUT, || {
             let log = last.log();
             let of = |what| log.lines().any(|line| line.contains(what) && line.contains(name));
             if of("members are silent") && of("members answer again") { Ok(()) } else { Err(log) }
@@ -195,7 +196,7 @@ fn all_servers_move_to_other_addresses_and_find_each_other() {
     let ids: Vec<u64> = cluster.servers.iter().map(id).collect();
     cluster.servers.iter_mut().for_each(Agent::kill);
     for server in &mut cluster.servers {
-        server.spec.place = Place::new();
+        server.spec.loopback = Loopback::new();
     }
     let join = cluster.peers();
     for server in &mut cluster.servers {
@@ -208,16 +209,16 @@ fn all_servers_move_to_other_addresses_and_find_each_other() {
     let expected: Vec<(String, String)> = cluster
         .servers
         .iter()
-        .map(|server| (server.spec.name.clone(), server.spec.place.0.to_string()))
+        .map(|server| (server.spec.name.clone(), server.spec.loopback.0.to_string()))
         .collect();
     for server in &cluster.servers {
         let client = server.client();
         assert!(has(&client, "kept"));
-        eventually("every node is there once, where it is now", SOON, || {
-            match node_addresses(&client)? {
-                found if found == expected => Ok(()),
-                found => Err(format!("{found:?}")),
-            }
+        eventually("every node is there once, where it is now", TIMEOUT, || match node_addresses(
+            &client,
+        )? {
+            found if found == expected => Ok(()),
+            found => Err(format!("{found:?}")),
         });
     }
 }
@@ -228,14 +229,14 @@ fn an_edge_that_restarts_elsewhere_with_nothing_on_disk_is_the_same_node() {
     let client = server.client();
     let service =
         "services:\n  - { name: web, port: 80, checks: [{ ttl: 60s, initial: passing }] }";
-    let join = vec![server.spec.place.peer()];
+    let join = vec![server.spec.loopback.peer()];
     let mut edge = Agent::start(AgentSpec::edge("box", join).with(service));
     for _ in 0..2 {
         edge.kill();
-        edge.spec.place = Place::new();
+        edge.spec.loopback = Loopback::new();
         edge.launch_again();
-        let place = edge.spec.place.0.to_string();
-        eventually("it is there, where it is now", SOON, || {
+        let loopback = edge.spec.loopback.0.to_string();
+        eventually("it is there, where it is now", TIMEOUT, || {
             let nodes = node_addresses(&client)?;
             let boxes: Vec<_> = nodes.iter().filter(|(name, _)| name == "box").collect();
             assert!(boxes.len() <= 1, "{boxes:?}");
@@ -243,8 +244,8 @@ fn an_edge_that_restarts_elsewhere_with_nothing_on_disk_is_the_same_node() {
             let rows = rows.as_array().ok_or("no rows")?;
             assert!(rows.len() <= 1, "{rows:?}");
             let found = rows.first().map(|row| &row["Node"]["Address"]);
-            let moved = boxes.iter().any(|(_, at)| *at == place);
-            let moved = moved && found.is_some_and(|at| *at == place.as_str());
+            let moved = boxes.iter().any(|(_, at)| *at == loopback);
+            let moved = moved && found.is_some_and(|at| *at == loopback.as_str());
             if moved { Ok(()) } else { Err(format!("{boxes:?} {rows:?}")) }
         });
     }
@@ -255,10 +256,10 @@ fn an_edge_that_restarts_elsewhere_with_nothing_on_disk_is_the_same_node() {
 }
 
 #[test]
-fn an_agent_that_the_cluster_needs_as_no_server_is_an_edge_that_listens_for_nobody() {
+fn an_agent_not_needed_as_a_server_becomes_an_edge_without_a_peer_port() {
     let founder = AgentSpec::server("enough").with_cluster("voters: 1\n  standbys: 0");
     let founder = Agent::start(founder);
-    let mut spec = AgentSpec::server("extra").joining(vec![founder.spec.place.peer()]);
+    let mut spec = AgentSpec::server("extra").joining(vec![founder.spec.loopback.peer()]);
     spec.role = "auto";
     let extra = Agent::start(spec);
     let status = status(&extra.client()).unwrap();
@@ -266,15 +267,15 @@ fn an_agent_that_the_cluster_needs_as_no_server_is_an_edge_that_listens_for_nobo
     let listeners = status["listeners"].as_array().unwrap();
     assert!(!listeners.is_empty(), "{status}");
     assert!(listeners.iter().all(|listener| listener["name"] != "cluster"), "{status}");
-    let peer = extra.spec.place.peer();
-    eventually("its port is closed", SOON, || match std::net::TcpStream::connect(&peer) {
+    let peer = extra.spec.loopback.peer();
+    eventually("its port is closed", TIMEOUT, || match std::net::TcpStream::connect(&peer) {
         Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => Ok(()),
         other => Err(format!("{other:?}")),
     });
 }
 
 /// A cluster of three servers, one of which is about to lose some of its data.
-struct Loss {
+struct DataLossFixture {
     cluster: Cluster,
     leader: usize,
     lost: usize,
@@ -283,8 +284,8 @@ struct Loss {
     term: u64,
 }
 
-impl Loss {
-    fn prepare() -> Loss {
+impl DataLossFixture {
+    fn prepare() -> DataLossFixture {
         let mut cluster = Cluster::of(3);
         write(&cluster.servers[0].client(), "kept");
         let leader = cluster.leader();
@@ -293,7 +294,7 @@ impl Loss {
         // A server without data and without `join` would bootstrap a cluster of its own.
         cluster.servers[lost].spec.join = cluster.peers();
         let term = status(&cluster.servers[leader].client()).unwrap()["term"].as_u64().unwrap();
-        Loss { cluster, leader, lost, old_id, term }
+        DataLossFixture { cluster, leader, lost, old_id, term }
     }
 
     fn lost_server(&mut self) -> &mut Agent {
@@ -303,7 +304,7 @@ impl Loss {
     fn load(&self) -> Load {
         let others = (0..3).filter(|i| *i != self.lost);
         let others: Vec<String> =
-            others.map(|i| self.cluster.servers[i].spec.place.http()).collect();
+            others.map(|i| self.cluster.servers[i].spec.loopback.http()).collect();
         load_through(&others)
     }
 
@@ -314,7 +315,7 @@ impl Loss {
         let lost_server = &self.cluster.servers[self.lost];
         let name = &lost_server.spec.name;
         let client = self.cluster.servers[self.leader].client();
-        eventually("it votes under another id", SOON, || {
+        eventually("it votes under another id", TIMEOUT, || {
             let status = status(&client)?;
             let now = member(&status, name).ok_or("it is no member")?["id"].as_u64().unwrap();
             let voters = voters(&status);
@@ -340,7 +341,7 @@ impl Loss {
 
 #[test]
 fn a_server_without_its_log_comes_back_as_a_new_one() {
-    let mut loss = Loss::prepare();
+    let mut loss = DataLossFixture::prepare();
     let load = loss.load();
     loss.lost_server().kill();
     fs::remove_dir_all(loss.lost_server().path("data").join("wal")).unwrap();
@@ -350,7 +351,7 @@ fn a_server_without_its_log_comes_back_as_a_new_one() {
 
 #[test]
 fn a_server_whose_whole_data_dir_was_wiped_comes_back_as_a_new_one() {
-    let mut loss = Loss::prepare();
+    let mut loss = DataLossFixture::prepare();
     let load = loss.load();
     loss.lost_server().kill();
     fs::remove_dir_all(loss.lost_server().path("data")).unwrap();
@@ -359,8 +360,8 @@ fn a_server_whose_whole_data_dir_was_wiped_comes_back_as_a_new_one() {
 }
 
 #[test]
-fn a_server_that_was_put_out_while_it_was_away_is_told_so_and_comes_back_as_a_new_one() {
-    let mut loss = Loss::prepare();
+fn a_server_removed_while_down_detects_it_and_rejoins_as_a_new_one() {
+    let mut loss = DataLossFixture::prepare();
     let load = loss.load();
     loss.lost_server().pause();
     let leader = loss.cluster.servers[loss.leader].client();
@@ -370,7 +371,7 @@ fn a_server_that_was_put_out_while_it_was_away_is_told_so_and_comes_back_as_a_ne
     let ended = loss.lost_server().ended();
     let log = loss.lost_server().log();
     assert_eq!(ended.code(), Some(1), "{log}");
-    assert!(log.contains("was put out of its cluster"), "{log}");
+    assert!(log.contains("was removed from its cluster"), "{log}");
     loss.lost_server().launch_again();
     loss.rejoins_as_new_server(load);
 }
@@ -384,8 +385,8 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_server_with_an_older_log_than_it_had_is_told_so_and_comes_back_as_a_new_one() {
-    let mut loss = Loss::prepare();
+fn a_server_with_a_rolled_back_log_detects_it_and_rejoins_as_a_new_one() {
+    let mut loss = DataLossFixture::prepare();
     let data = loss.lost_server().path("data");
     let (wal, backup) = (data.join("wal"), loss.lost_server().path("backup"));
     assert!(loss.lost_server().stop().success(), "{}", loss.lost_server().log());
@@ -403,7 +404,7 @@ fn a_server_with_an_older_log_than_it_had_is_told_so_and_comes_back_as_a_new_one
     let ended = loss.lost_server().ended();
     let log = loss.lost_server().log();
     assert_eq!(ended.code(), Some(1), "{log}");
-    assert!(log.contains("has lost what it acknowledged"), "{log}");
+    assert!(log.contains("has lost acknowledged entries"), "{log}");
     loss.lost_server().launch_again();
     loss.rejoins_as_new_server(load);
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::harness::{Agent, AgentSpec, Client, Cluster, eventually, run};
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn remora(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
@@ -35,7 +35,7 @@ fn refused(agent: &Agent, args: &[&str]) -> String {
 }
 
 fn run_remora(agent: &Agent, args: &[&str]) -> Output {
-    let address = agent.spec.place.http();
+    let address = agent.spec.loopback.http();
     remora(&[args, &["--http-addr", &address]].concat())
 }
 
@@ -69,7 +69,7 @@ fn members(agent: &Agent) -> Vec<String> {
 
 /// Waits until the agent's status contains `what` and names `remora join-token` as the remedy.
 fn wait_for_join_error(agent: &Agent, what: &str) {
-    eventually(what, SOON, || match agent.client().get("/status")?.text() {
+    eventually(what, TIMEOUT, || match agent.client().get("/status")?.text() {
         page if page.contains(what) && page.contains("remora join-token") => Ok(()),
         page => Err(page),
     });
@@ -86,17 +86,17 @@ fn value(agent: &Agent, key: &str) -> Result<Option<String>, String> {
     Ok((answer.status == 200).then(|| answer.text()))
 }
 
-fn becomes(agent: &Agent, key: &str, expected: Option<&str>) {
-    eventually(&format!("{key} at {}", agent.spec.name), SOON, || match value(agent, key)? {
+fn wait_for_value(agent: &Agent, key: &str, expected: Option<&str>) {
+    eventually(&format!("{key} at {}", agent.spec.name), TIMEOUT, || match value(agent, key)? {
         found if found.as_deref() == expected => Ok(()),
         found => Err(format!("{found:?} is not {expected:?}")),
     });
 }
 
 #[test]
-fn printed_tokens_let_in_what_they_are_for_as_often_as_they_say() {
+fn join_tokens_enforce_their_role_and_number_of_uses() {
     let first = Agent::start(AgentSpec::server("first"));
-    let join = vec![first.spec.place.peer()];
+    let join = vec![first.spec.loopback.peer()];
     let servers = token(&first, &["--role", "server", "--ttl", "1h", "--uses", "1"]);
     let row = listed(&first, &servers);
     assert_eq!((&row["role"], &row["uses_left"]), (&"server".into(), &1.into()), "{row}");
@@ -112,21 +112,25 @@ fn printed_tokens_let_in_what_they_are_for_as_often_as_they_say() {
     let edges = token(&first, &["--ttl", "1h", "--uses", "2"]);
     let edge = Agent::start(with_token(&edges, AgentSpec::edge("edge", join.clone())));
     write(&edge, "k", "through the edge");
-    becomes(&second, "k", Some("through the edge"));
+    wait_for_value(&second, "k", Some("through the edge"));
     assert_eq!(listed(&first, &edges)["uses_left"], 1);
     // A configured role that the token doesn't permit is rejected, not lowered.
     let mut spec = with_token(&edges, spec("upstart"));
     spec.role = "server";
-    let mut upstart = Agent::launch(spec);
-    assert_ne!(upstart.ended().code(), Some(0));
-    assert!(upstart.log().contains("role: server needs a server's token"), "{}", upstart.log());
+    let mut would_be_server = Agent::launch(spec);
+    assert_ne!(would_be_server.ended().code(), Some(0));
+    assert!(
+        would_be_server.log().contains("role: server needs a server's token"),
+        "{}",
+        would_be_server.log()
+    );
     assert_eq!(members(&first), ["first", "second", "edge"]);
 }
 
 #[test]
-fn a_retired_token_and_one_that_has_expired_let_nobody_in_and_say_what_to_do() {
+fn retired_and_expired_join_tokens_are_rejected_with_a_hint() {
     let server = Agent::start(AgentSpec::server("keeper"));
-    let join = vec![server.spec.place.peer()];
+    let join = vec![server.spec.loopback.peer()];
     let (good, bad) = (token(&server, &[]), token(&server, &[]));
     let brief = token(&server, &["--ttl", "1s"]);
     // A token can be named by its id or by its whole text.
@@ -137,7 +141,7 @@ fn a_retired_token_and_one_that_has_expired_let_nobody_in_and_say_what_to_do() {
     let again = refused(&server, &["join-token", "retire", &bad.reveal()]);
     assert!(again.contains("there is no join token"), "{again}");
     assert!(!again.contains(bad.reveal().rsplit('-').next().unwrap()), "{again}");
-    eventually("the brief one expires", SOON, || match listed(&server, &brief) {
+    eventually("the brief one expires", TIMEOUT, || match listed(&server, &brief) {
         row if row["expires_in_s"] == 0 => Ok(()),
         row => Err(row.to_string()),
     });
@@ -147,14 +151,14 @@ fn a_retired_token_and_one_that_has_expired_let_nobody_in_and_say_what_to_do() {
     wait_for_join_error(&late, "retired");
     let slow = Agent::launch(with_token(&brief, edge("slow")));
     wait_for_join_error(&slow, "expired");
-    let _welcome = Agent::start(with_token(&good, edge("welcome")));
+    let _accepted = Agent::start(with_token(&good, edge("welcome")));
     assert_eq!(members(&server), ["keeper", "welcome"]);
 }
 
 #[test]
-fn an_edge_does_nothing_that_operators_may_and_names_who_does() {
+fn an_edge_rejects_operator_commands_and_names_a_server() {
     let server = Agent::start(AgentSpec::server("operated"));
-    let edge = Agent::start(AgentSpec::edge("guest", vec![server.spec.place.peer()]));
+    let edge = Agent::start(AgentSpec::edge("guest", vec![server.spec.loopback.peer()]));
     let file = edge.path("backup.snap");
     run_ok(&server, &["snapshot", "save", file.to_str().unwrap()]);
     for args in [
@@ -196,42 +200,42 @@ fn a_backup_is_restored_over_the_cluster_that_made_it_and_into_another() {
 
     write(leader, "color", "red");
     write(leader, "later", "too");
-    becomes(&edge, "later", Some("too"));
+    wait_for_value(&edge, "later", Some("too"));
     let restored = run_ok(leader, &["snapshot", "restore", file]);
     assert!(restored.contains("1 keys"), "{restored}");
     for agent in cluster.servers.iter().chain([&edge]) {
-        becomes(agent, "color", Some("blue"));
-        becomes(agent, "later", None);
+        wait_for_value(agent, "color", Some("blue"));
+        wait_for_value(agent, "later", None);
     }
     write(&edge, "after", "goes on");
 
     let other = Agent::start(AgentSpec::server("elsewhere"));
-    let follower = Agent::start(AgentSpec::edge("follower", vec![other.spec.place.peer()]));
+    let follower = Agent::start(AgentSpec::edge("follower", vec![other.spec.loopback.peer()]));
     write(&other, "own", "is replaced");
-    becomes(&follower, "own", Some("is replaced"));
+    wait_for_value(&follower, "own", Some("is replaced"));
     let before = id(&other);
     assert_ne!(before, id(leader));
     run_ok(&other, &["snapshot", "restore", file]);
     for agent in [&other, &follower] {
-        becomes(agent, "color", Some("blue"));
-        becomes(agent, "own", None);
-        assert_eq!(id(agent), before, "it is the cluster that it was");
+        wait_for_value(agent, "color", Some("blue"));
+        wait_for_value(agent, "own", None);
+        assert_eq!(id(agent), before, "the cluster id is unchanged");
     }
     write(&follower, "own", "anew");
-    becomes(&other, "own", Some("anew"));
+    wait_for_value(&other, "own", Some("anew"));
 
     // A truncated backup is rejected and changes nothing.
     let whole = fs::read(file).unwrap();
     fs::write(file, &whole[..whole.len() - 10]).unwrap();
     refused(&other, &["snapshot", "restore", file]);
     assert_ne!(remora(&["snapshot", "inspect", file]).status.code(), Some(0));
-    becomes(&other, "own", Some("anew"));
+    wait_for_value(&other, "own", Some("anew"));
 }
 
 /// A standby serves all requests, so it reports that it is ready. Otherwise an orchestrator would
 /// wait for it forever.
 #[test]
-fn servers_that_lose_their_vote_to_a_lower_number_stand_by_and_stay_ready() {
+fn servers_demoted_by_a_lower_voter_count_stay_ready() {
     let cluster = Cluster::of(3);
     run_ok(&cluster.servers[1], &["servers", "set", "--voters", "1"]);
     cluster.wait_voters(1);
@@ -243,7 +247,7 @@ fn servers_that_lose_their_vote_to_a_lower_number_stand_by_and_stay_ready() {
         server.wait_ready();
         let learner = server.client().get("/readyz/non_learner").unwrap();
         assert_eq!(learner.status, 200, "{}", learner.text());
-        becomes(server, "k", Some("v"));
+        wait_for_value(server, "k", Some("v"));
         write(server, "through", &server.spec.name);
     }
 }
@@ -267,7 +271,7 @@ fn the_last_of_three_servers_goes_on_alone_as_the_docs_say() {
     let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()));
     write(&cluster.servers[0], "kept", "v");
     for server in &cluster.servers {
-        becomes(server, "kept", Some("v"));
+        wait_for_value(server, "kept", Some("v"));
     }
     let mut survivor = cluster.servers.remove(0);
     for lost in &mut cluster.servers {
@@ -296,12 +300,12 @@ fn the_last_of_three_servers_goes_on_alone_as_the_docs_say() {
     let owners: BTreeSet<&str> = owners.lines().collect();
     assert_eq!(owners.len(), 1, "files are of {owners:?}");
     survivor.start_again();
-    becomes(&survivor, "kept", Some("v"));
+    wait_for_value(&survivor, "kept", Some("v"));
     write(&survivor, "alone", "v");
-    becomes(&edge, "alone", Some("v"));
+    wait_for_value(&edge, "alone", Some("v"));
 
     // The others come back as new servers, with empty data directories.
-    let peer = survivor.spec.place.peer();
+    let peer = survivor.spec.loopback.peer();
     for lost in &mut cluster.servers {
         fs::remove_dir_all(lost.path("data")).unwrap();
         lost.spec.join = vec![peer.clone()];
@@ -311,7 +315,7 @@ fn the_last_of_three_servers_goes_on_alone_as_the_docs_say() {
     cluster.servers.iter().for_each(Agent::wait_ready);
     cluster.wait_voters(3);
     for server in &cluster.servers {
-        becomes(server, "alone", Some("v"));
+        wait_for_value(server, "alone", Some("v"));
     }
 }
 
@@ -319,25 +323,25 @@ fn the_last_of_three_servers_goes_on_alone_as_the_docs_say() {
 fn a_revoked_agent_is_cut_off_whether_it_is_an_edge_or_a_server() {
     let cluster = Cluster::of(3);
     let leader = &cluster.servers[cluster.leader()];
-    let join = vec![leader.spec.place.peer()];
+    let join = vec![leader.spec.loopback.peer()];
     let guests = token(leader, &[]);
     let edge = Agent::start(with_token(&guests, AgentSpec::edge("guest", join)));
     run_ok(leader, &["join-token", "retire", &guests.id().to_string()]);
     run_ok(leader, &["revoke", "guest"]);
-    eventually("the edge has nobody to follow", SOON, || match status(&edge.client())? {
+    eventually("the edge has no upstream", TIMEOUT, || match status(&edge.client())? {
         status if status["upstream"].is_null() => Ok(()),
         status => Err(status.to_string()),
     });
     write(leader, "secret", "v");
     wait_for_join_error(&edge, "retired");
-    assert_eq!(value(&edge, "secret").unwrap(), None, "it is told nothing any more");
+    assert_eq!(value(&edge, "secret").unwrap(), None, "it receives no more changes");
 
     let victim = (cluster.leader() + 1) % 3;
     let name = &cluster.servers[victim].spec.name;
     let revoked = run_ok(leader, &["revoke", name]);
     assert!(revoked.contains(&format!("revoked {name}")), "{revoked}");
     let client = leader.client();
-    eventually("two vote", SOON, || match status(&client)? {
+    eventually("two vote", TIMEOUT, || match status(&client)? {
         status if status["voters"].as_array().map_or(0, Vec::len) == 2 => Ok(()),
         status => Err(status.to_string()),
     });

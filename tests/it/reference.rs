@@ -53,7 +53,7 @@ fn quoted(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }
 
-fn complain(complaints: &[String]) {
+fn assert_no_errors(complaints: &[String]) {
     assert!(complaints.is_empty(), "\n{}", complaints.join("\n"));
 }
 
@@ -170,7 +170,7 @@ fn command(path: &[String], common: &[(String, String)], out: &mut String) {
 }
 
 #[test]
-fn the_commands_are_those_of_the_program() {
+fn the_documented_commands_match_the_program() {
     let whole = Help::of(&[]);
     let commands = whole.list("Commands").iter().filter(|(name, _)| name != "help");
     let mut text = "| command | what it does |\n|---|---|\n".to_owned();
@@ -205,9 +205,9 @@ const USED: [&str; 9] = [
 ];
 
 /// Starts a server with every kind of listener and file, another server, and an edge.
-fn everything() -> [Agent; 3] {
+fn start_full_cluster() -> [Agent; 3] {
     let mut spec = AgentSpec::server("measured");
-    let ip = spec.place.0;
+    let ip = spec.loopback.0;
     spec.http = format!(
         "listen: [\"{ip}:8500\", \"https://{ip}:8501\"], tls: {{ cert: s.crt, key: s.key }}, \
          audit_log: audit.log"
@@ -228,7 +228,7 @@ fn everything() -> [Agent; 3] {
         run("chmod", &["600", key.to_str().unwrap()]).unwrap();
     });
     server.wait_ready();
-    let join = vec![server.spec.place.peer()];
+    let join = vec![server.spec.loopback.peer()];
     let other = Agent::start(AgentSpec::server("other").joining(join.clone()));
     let edge = Agent::start(AgentSpec::edge("edge", join));
     [server, other, edge]
@@ -257,17 +257,20 @@ fn metrics(text: &str) -> Result<Vec<[String; 4]>, String> {
 }
 
 #[test]
-fn the_metrics_are_those_of_an_agent() {
-    let agents = everything();
+fn the_documented_metrics_match_an_agent() {
+    let agents = start_full_cluster();
     let server = &agents[0];
     // Changes the file but not the certificate, so that the agent reloads it.
     let cert = server.path("s.crt");
     fs::write(&cert, format!("{}\n", fs::read_to_string(&cert).unwrap())).unwrap();
     let found = eventually("a value of every metric", Duration::from_secs(30), || {
-        run("curl", &["-sSk", &format!("https://{}:8501/v1/status/leader", server.spec.place.0)])?;
+        run(
+            "curl",
+            &["-sSk", &format!("https://{}:8501/v1/status/leader", server.spec.loopback.0)],
+        )?;
         let call = ["-sS", "--http2-prior-knowledge", "-H", "content-type: application/grpc"];
-        run("curl", &[&call[..], &[&format!("http://{}:9000/", server.spec.place.0)]].concat())?;
-        dig(server.spec.place.0, "web.service.consul", "A");
+        run("curl", &[&call[..], &[&format!("http://{}:9000/", server.spec.loopback.0)]].concat())?;
+        dig(server.spec.loopback.0, "web.service.consul", "A");
         let mut found = BTreeSet::new();
         for agent in &agents {
             found.extend(metrics(&agent.client().get("/metrics")?.text())?);
@@ -339,7 +342,7 @@ impl Keys<'_> {
 }
 
 #[test]
-fn the_keys_are_those_of_the_config() {
+fn the_documented_keys_match_the_config() {
     let rows = rows(&page("config.md"), "key");
     let is_key = Regex::new(r"^[a-z0-9_]+(\[\])?(\.([a-z0-9_]+(\[\])?|<name>))*$").unwrap();
     let named = rows.iter().flat_map(|row| quoted(&row[0])).filter(|name| is_key.is_match(name));
@@ -350,15 +353,15 @@ fn the_keys_are_those_of_the_config() {
     keys.walk(&[], "");
     assert!(keys.found.len() > 100, "{:?}", keys.found);
     let missing = keys.found.difference(&documented).map(|key| format!("{key} is not documented"));
-    let invented = documented.difference(&keys.found).map(|key| format!("{key} does not exist"));
-    complain(&missing.chain(invented).collect::<Vec<_>>());
+    let nonexistent = documented.difference(&keys.found).map(|key| format!("{key} does not exist"));
+    assert_no_errors(&missing.chain(nonexistent).collect::<Vec<_>>());
 }
 
 // http.md
 
 /// Sends a request without a body. Returns the status, the `Allow` header and the body.
 fn request(agent: &Agent, method: &str, path: &str) -> (u16, String, String) {
-    let url = format!("http://{}{path}", agent.spec.place.http());
+    let url = format!("http://{}{path}", agent.spec.loopback.http());
     let form = "\n%{http_code} %header{allow}";
     let output = run("curl", &["-sS", "-m", "5", "--path-as-is", "-X", method, "-w", form, &url]);
     let output = output.unwrap();
@@ -419,7 +422,7 @@ fn possible_paths() -> BTreeSet<String> {
 }
 
 #[test]
-fn the_paths_are_those_that_an_agent_serves() {
+fn the_documented_paths_match_an_agent() {
     let agent = Agent::start(AgentSpec::server("served"));
     let mut documented = BTreeSet::new();
     let mut complaints = Vec::new();
@@ -445,17 +448,18 @@ fn the_paths_are_those_that_an_agent_serves() {
     let missing = possible_paths().into_iter().filter(|path| !is_named(path));
     let served = missing.filter(|path| allowed(&agent, &filled(path)).is_some());
     complaints.extend(served.map(|path| format!("{path} is served, and not documented")));
-    complain(&complaints);
+    assert_no_errors(&complaints);
 }
 
 #[test]
-fn the_permissions_are_those_that_an_agent_asks_for() {
+fn the_documented_permissions_match_an_agent() {
     let agent = Agent::start(AgentSpec::server("closed").with("acl: { enabled: true }"));
     let lacks = Regex::new("lacks permission '([a-z]+:[a-z]+)'").unwrap();
     let (mut complaints, mut rejected) = (Vec::new(), 0);
     // etcd's API doesn't name the missing permission, and the stream is open to everyone.
-    let is_told = |row: &Vec<String>| !row[0].starts_with("`/v3/") && row[0] != "`/status/stream`";
-    for row in rows(&page("http.md"), "path").into_iter().filter(is_told) {
+    let names_permission =
+        |row: &Vec<String>| !row[0].starts_with("`/v3/") && row[0] != "`/status/stream`";
+    for row in rows(&page("http.md"), "path").into_iter().filter(names_permission) {
         for (path, method) in
             quoted(&row[0]).into_iter().flat_map(|path| row[1].split(", ").map(move |m| (path, m)))
         {
@@ -468,13 +472,13 @@ fn the_permissions_are_those_that_an_agent_asks_for() {
         }
     }
     assert!(rejected > 50, "{rejected} requests were rejected");
-    complain(&complaints);
+    assert_no_errors(&complaints);
 }
 
 // limits.md
 
 /// A value, in the notations that a page may use.
-trait Written {
+trait Notations {
     fn written(&self) -> Vec<String>;
 }
 
@@ -495,7 +499,7 @@ fn grouped(number: u128) -> String {
 
 macro_rules! number {
     ($($type:ty)*) => {$(
-        impl Written for $type {
+        impl Notations for $type {
             fn written(&self) -> Vec<String> {
                 let number = *self as u128;
                 let units = [(1, "bytes"), (1 << 10, "KiB"), (1 << 20, "MiB"), (1 << 30, "GiB")];
@@ -506,7 +510,7 @@ macro_rules! number {
 }
 number! { u32 u64 usize }
 
-impl Written for Duration {
+impl Notations for Duration {
     fn written(&self) -> Vec<String> {
         let units =
             [(1, "ms"), (1000, "s"), (60_000, "min"), (3_600_000, "h"), (86_400_000, "days")];
@@ -514,7 +518,7 @@ impl Written for Duration {
     }
 }
 
-impl<T: Written> Written for (T, T) {
+impl<T: Notations> Notations for (T, T) {
     fn written(&self) -> Vec<String> {
         let (least, most) = (self.0.written(), self.1.written());
         let to = least.iter().flat_map(|least| most.iter().map(move |most| (least, most)));
@@ -527,35 +531,35 @@ macro_rules! limits {
 }
 
 #[test]
-fn the_limits_are_those_of_the_program() {
+fn the_documented_limits_match_the_program() {
     let known = BTreeMap::from(limits! {
         NODE_NAME SERVICE_NAME KEY KV_VALUE KV_TXN ETCD_REQUEST ETCD_MESSAGE_ROOM TXN_OPS
-        TXN_OPS_MAX TXN_ANSWER QUOTA QUOTA_RANGE SCANS EXPORT_TIMEOUT EXPORT_CATCH_UP BACKUP_CHUNK
-        BACKUP_PAUSE ALARMS LEASE_TTL_MIN LEASE_TTL_MAX AGENT_RETURN SESSION_TTL
+        TXN_OPS_MAX TXN_RESPONSE QUOTA QUOTA_RANGE SCANS EXPORT_TIMEOUT EXPORT_CATCH_UP BACKUP_CHUNK
+        BACKUP_CHUNK_TIMEOUT ALARMS LEASE_TTL_MIN LEASE_TTL_MAX AGENT_RESTART_GRACE SESSION_TTL
         SESSION_FACTOR LOCK_DELAY_MIN LOCK_DELAY_MAX TXN_DEPTH COMMAND_DEPTH
-        CONFIGURABLE_MAX HTTP_BODY HTTP_HEADERS HTTP2_STREAMS HTTP2_FRAME HTTP_LISTENER
+        CONFIGURABLE_MAX HTTP_BODY HTTP_HEADERS HTTP2_STREAMS HTTP2_FRAME HTTP_HALF_CLOSE_TIMEOUT
         HTTP_HEADER_TIMEOUT HTTP_IDLE HTTP_BODY_TIMEOUT REJECTED_BODY_DRAIN HTTP_DRAIN CONNECTIONS
         PEM_FILE CRL_FILE TLS_RELOAD_INTERVAL TLS_HANDSHAKE TLS_SHUTDOWN TLS_HANDSHAKES MONITORS
-        MONITOR_LINES MONITOR_TEXT CONTROL_REQUESTS GZIP_LEAST GZIP_BLOCKING WAITERS WAIT_MAX
+        MONITOR_LINES MONITOR_TEXT CONTROL_REQUESTS GZIP_MIN GZIP_BLOCKING WAITERS WAIT_MAX
         STREAM_SUBJECTS STREAM_WAIT_MAX STREAM_HEARTBEAT RESPONSE_CACHE RESPONSE_CACHE_SHARDS PEER_FRAME
-        PEER_IN_FLIGHT RESOLVE PEER_CONNECTIONS PEER_HANDSHAKES PEER_HANDSHAKES_FROM_ONE
+        PEER_IN_FLIGHT RESOLVE PEER_CONNECTIONS PEER_HANDSHAKES PEER_HANDSHAKES_PER_SOURCE
         REJECTED_JOINS PEER_UNAUTHENTICATED_FRAME PEER_UNAUTHENTICATED_TIMEOUT PEER_CONNECT PEER_HELLO PEER_SHUTDOWN
-        ACCEPT_PAUSE RELAY_DEPTH PASSED_CONNECTIONS PASSED_CONNECTIONS_OF_ONE SERVERS KEEP_ALIVES READS READ_INDEX_REQUESTS LEADER_TIMEOUT
-        ADMISSION PROPOSALS_IN_FLIGHT STATUS_SIGNALS BATCH_COMMANDS LOG_COMMAND SNAPSHOT
-        SNAPSHOT_SECTION BACKUP RESTORES BACKUP_PIECE STAGING_IDLE SNAPSHOT_CHUNK
+        ACCEPT_PAUSE RELAY_DEPTH RELAYED_CONNECTIONS RELAYED_CONNECTIONS_PER_EDGE SERVERS KEEP_ALIVES READS READ_INDEX_REQUESTS LEADER_TIMEOUT
+        JOIN_TIMEOUT PROPOSALS_IN_FLIGHT STATUS_SIGNALS BATCH_COMMANDS LOG_COMMAND SNAPSHOT
+        SNAPSHOT_SECTION BACKUP RESTORES RESTORE_CHUNK STAGING_IDLE SNAPSHOT_CHUNK
         RING_ENTRIES RING_BYTES TOMBSTONES TOMBSTONE_AGE HISTORY_AGE HISTORY_AGE_RANGE
         EVENT_CACHE RECENT_REVISIONS RECENT_BYTES META_PAIRS META_KEY META_VALUE TAGS
         SERVICE_PORTS CHECK_OUTPUT CATALOG_CHECKS INSTANCES_PER_AGENT FORMER_INSTANCES
-        CHECK_INTERVAL PROBES_IN_FLIGHT PROBE_RESULTS PRESENCE_QUEUE PRESENCE_COMMAND
+        CHECK_INTERVAL PROBES_IN_FLIGHT PROBE_RESULTS REGISTRATION_QUEUE REGISTRATION_COMMAND
         CHECKS_PER_AGENT DNS_QUERY DNS_CONNECTIONS ACCEPT_RETRY DNS_IDLE
-        DNS_CONNECTIONS_OF_ONE DNS_PIPELINE RECENT_CHANGES CHANGED_SERVICES DNS_BATCH DNS_ANSWER_CACHE
-        DNS_ALIASES DNS_SOURCES DNS_STALE DNS_FORWARDS DNS_FORWARDS_OF_ONE
+        DNS_CONNECTIONS_PER_SOURCE DNS_PIPELINE RECENT_CHANGES CHANGED_SERVICES DNS_BATCH DNS_ANSWER_CACHE
+        DNS_ALIASES DNS_SOURCES DNS_STALE DNS_FORWARDS DNS_FORWARDS_PER_SOURCE
         DNS_FORWARD_TIMEOUT DNS_FORWARD DNS_EXTRAS DNS_SILENT DNS_FORWARD_CACHE
         PROXY_RESOLVE POOL_IDLE PROXY_REFUSED PROXY_TRIES PROXY_RETRIES PROXY_PENDING PROXY_SERVICES RENDERED_FILE TEMPLATE_FUEL
         TEMPLATE_DEPTH TEMPLATE_READS NESTED_KEYS PREFIX_FILES COMMAND_OUTPUT NEIGHBOURS CHECK_TIMEOUT
-        RELOAD_TIMEOUT LEFT_RUNNING LOGGED_OUTPUT REPEATS SPANS STATUS_ENTRIES HEALTH_CHANGES CLI_ANSWER CHAIN
-        CERTIFICATE AUTHORITY LOST_MEMBERS JOIN_TOKENS HELD_KEYS HELD_RANGES USERS ROLES ROLES_OF_USER PERMISSIONS
-        ACCOUNT_NAME PASSWORD ACCESS_TOKEN_TTL ACCESS_TOKEN TOKENS_KNOWN HASHES_AT_ONCE
+        RELOAD_TIMEOUT BACKGROUND_PROCESSES LOGGED_OUTPUT REPEATS SPANS STATUS_ENTRIES HEALTH_CHANGES CLI_RESPONSE CHAIN
+        CERTIFICATE AUTHORITY LOST_MEMBERS JOIN_TOKENS HELD_KEYS HELD_RANGES USERS ROLES ROLES_PER_USER PERMISSIONS
+        ACCOUNT_NAME PASSWORD ACCESS_TOKEN_TTL ACCESS_TOKEN LOGIN_TOKEN_CACHE HASHES_AT_ONCE
         HASHES_WAITING PATTERN PATTERN_PROGRAM PATTERN_DEPTH FILTER FILTER_DEPTH QUERIES
         QUERY_PATTERNS QUERY EVENTS EVENT AUTOPILOT_TAG ACL_POLICIES ACL_ROLES ACL_TOKENS
         ACL_AUTH_METHODS ACL_BINDING_RULES ACL_LINKS ACL_RULES ACL_DESCRIPTION
@@ -575,5 +579,5 @@ fn the_limits_are_those_of_the_program() {
         missing.remove(&*name);
     }
     complaints.extend(missing.into_iter().map(|name| format!("{name} is not documented")));
-    complain(&complaints);
+    assert_no_errors(&complaints);
 }

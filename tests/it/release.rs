@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::harness::run;
 
 /// Runs a script in an overlay over this machine's root directory. Changes are kept in memory.
-const ROOT: &str = r#"
+const IN_OVERLAY: &str = r#"
 mount -t tmpfs tmpfs /mnt
 mkdir /mnt/changes /mnt/work /mnt/root
 mount -t overlay overlay -o lowerdir=/,upperdir=/mnt/changes,workdir=/mnt/work /mnt/root
@@ -16,7 +16,7 @@ ip link set lo up
 exec chroot /mnt/root sh -eux -c "$1" sh "$2"
 "#;
 
-const LIFE: &str = r#"
+const INSTALL_RUN_PURGE: &str = r#"
 dpkg --install --no-triggers "$1"
 [ "$(stat -c '%U %a' /var/lib/remora)" = "remora 700" ]
 unit=/usr/lib/systemd/system/remora.service
@@ -64,5 +64,5 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
     let architecture = run("dpkg", &["--print-architecture"]).unwrap();
     let package = format!("{packages}/remora_{version}_{}.deb", architecture.trim());
     let own = ["--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-eu", "-c"];
-    run("unshare", &[&own[..], &[ROOT, "sh", LIFE, &package]].concat()).unwrap();
+    run("unshare", &[&own[..], &[IN_OVERLAY, "sh", INSTALL_RUN_PURGE, &package]].concat()).unwrap();
 }

@@ -109,7 +109,7 @@ fn a_data_directory_of_the_first_format_opens_whole() {
 fn a_backup_of_the_first_format_is_restored_whole() {
     let agent = Agent::start(AgentSpec::server("restored"));
     let program = env!("CARGO_BIN_EXE_remora");
-    let (backup, address) = (fixture("backup.snap"), agent.spec.place.http());
+    let (backup, address) = (fixture("backup.snap"), agent.spec.loopback.http());
     let inspected = run(program, &["snapshot", "inspect", &backup, "--json"]).unwrap();
     let inspected: Value = serde_json::from_str(&inspected).unwrap();
     assert_eq!((&inspected["keys"], &inspected["checksum"]), (&json!(202), &json!("ok")));

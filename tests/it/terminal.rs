@@ -47,7 +47,7 @@ fn register(agent: &Agent) {
 }
 
 #[test]
-fn status_says_what_is_wrong_and_the_commands_that_it_names_help() {
+fn status_reports_problems_and_suggests_working_commands() {
     let server = server("told");
     let first = || run_ok(&server, "remora status | head -n 1");
     assert_eq!(first(), "All is well: told leads, 1 server votes, and 1 service can be used.\n");
@@ -76,7 +76,7 @@ fn status_says_what_is_wrong_and_the_commands_that_it_names_help() {
 }
 
 #[test]
-fn maintenance_is_told_with_its_reason_and_ends() {
+fn maintenance_is_shown_with_its_reason_and_can_be_ended() {
     let server = server("mended");
     register(&server);
     server.client().put("/v1/agent/check/pass/up", "").unwrap();
@@ -112,8 +112,8 @@ fn tokens_policies_and_roles_are_managed() {
     let (id, own) = (token["AccessorID"].as_str().unwrap(), token["SecretID"].as_str().unwrap());
     run_ok(&server, &format!("remora kv put shop/a 1 --token {own}"));
     assert_eq!(fails(&server, &format!("remora kv put other 1 --token {own}")).0, Some(1));
-    let shown = run_ok(&server, &format!("remora acl token read --self --token {own}"));
-    assert!(shown.contains(id) && shown.contains("seller"), "{shown}");
+    let printed = run_ok(&server, &format!("remora acl token read --self --token {own}"));
+    assert!(printed.contains(id) && printed.contains("seller"), "{printed}");
 
     // What an update does not name stays.
     acl("echo 'key_prefix \"shop/\" { policy = \"read\" }' | \
@@ -161,15 +161,12 @@ fn a_live_view_ends_with_a_key_and_is_text_in_a_pipe() {
 }
 
 #[test]
-fn a_terminal_shows_how_far_long_work_is() {
+fn long_commands_show_progress_in_a_terminal() {
     let server = server("busy");
     run_ok(&server, "remora kv put a b; remora snapshot save backup; remora kv export > keys");
     let restored = run_ok(&server, "python3 in_terminal.py '' '' remora snapshot restore backup");
     let (progress, done) = restored.rsplit_once("\r\u{1b}[K").unwrap();
-    assert!(
-        progress.contains("restoring: 0.0 MiB sent, the cluster takes them in"),
-        "{restored:?}"
-    );
+    assert!(progress.contains("restoring: 0.0 MiB sent, waiting for the cluster"), "{restored:?}");
     assert!(done.starts_with("restored backup: 1 keys"), "{restored:?}");
     let imported = run_ok(&server, "python3 in_terminal.py '' '' remora kv import keys");
     assert!(imported.contains("importing: 100 %, 1 of 1 keys"), "{imported:?}");
@@ -183,7 +180,7 @@ fn the_log_is_followed_until_nobody_reads_it_and_a_wrong_config_is_refused() {
     let config = server.path("remora.yaml");
     let right = fs::read_to_string(&config).unwrap();
     fs::write(&config, "nonsense: 1").unwrap();
-    let address = server.spec.place.http();
+    let address = server.spec.loopback.http();
     let mut monitor = Process::spawn(
         Command::new(env!("CARGO_BIN_EXE_remora"))
             .args(["monitor", "--json", "--log-level", "error", "--http-addr", &address])

@@ -73,24 +73,24 @@ fn write_pair(dir: &Path, name: &str, pair: &(String, String)) {
 }
 
 /// A server with an https listener beside its plain one, and a directory of certificates.
-pub struct Site {
+pub struct TlsFixture {
     pub agent: Agent,
     dir: tempfile::TempDir,
     authority: Authority,
     https: String,
 }
 
-impl Site {
-    pub fn new(name: &str, client_ca: bool) -> Site {
+impl TlsFixture {
+    pub fn new(name: &str, client_ca: bool) -> TlsFixture {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let (authority, mut spec) = (Authority::new("ours"), AgentSpec::server(name));
-        let ip = spec.place.0.to_string();
+        let ip = spec.loopback.0.to_string();
         write_pair(dir.path(), "server", &authority.server(&ip));
         write_pair(dir.path(), "ann", &authority.client("ann", 2090));
         write(&dir.path().join("ca.crt"), &authority.pem);
         spec.http = config(dir.path(), &ip, client_ca);
         let agent = Agent::start(spec);
-        Site { agent, dir, authority, https: format!("https://{ip}:8501") }
+        TlsFixture { agent, dir, authority, https: format!("https://{ip}:8501") }
     }
 
     fn file(&self, name: &str) -> String {
@@ -132,8 +132,8 @@ fn config(dir: &Path, ip: &str, client_ca: bool) -> String {
 
 #[test]
 fn curl_and_openssl_are_served_over_both_protocols_if_they_show_a_certificate() {
-    let site = Site::new("secure", true);
-    let (cert, key) = (site.file("ann.crt"), site.file("ann.key"));
+    let fixture = TlsFixture::new("secure", true);
+    let (cert, key) = (fixture.file("ann.crt"), fixture.file("ann.key"));
     let ann = ["--cert", &cert, "--key", &key];
     for (version, tls, expected) in [
         ("--http1.1", "--tlsv1.3", "1.1 200"),
@@ -143,17 +143,17 @@ fn curl_and_openssl_are_served_over_both_protocols_if_they_show_a_certificate() 
         let mut args: Vec<&str> = vec![version, "-w", "\n%{http_version} %{http_code}"];
         args.extend(tls.split(' '));
         args.extend(ann);
-        let output = site.curl(&args, "/v1/status/leader").unwrap();
+        let output = fixture.curl(&args, "/v1/status/leader").unwrap();
         assert!(output.ends_with(expected), "{version} {tls}: {output}");
     }
     let put = [&ann[..], &["-X", "PUT", "-d", "blue"]].concat();
-    assert_eq!(site.curl(&put, "/v1/kv/color").unwrap().trim(), "true");
+    assert_eq!(fixture.curl(&put, "/v1/kv/color").unwrap().trim(), "true");
     let body = r#"{"key":"Y29sb3I="}"#;
-    let range = site.curl(&[&ann[..], &["-d", body]].concat(), "/v3/kv/range").unwrap();
+    let range = fixture.curl(&[&ann[..], &["-d", body]].concat(), "/v3/kv/range").unwrap();
     assert!(range.contains("\"value\":\"Ymx1ZQ==\""), "{range}");
 
-    let authority = site.https.trim_start_matches("https://");
-    let (ca, mut args) = (site.file("ca.crt"), vec!["s_client", "-connect", authority]);
+    let authority = fixture.https.trim_start_matches("https://");
+    let (ca, mut args) = (fixture.file("ca.crt"), vec!["s_client", "-connect", authority]);
     args.extend(["-alpn", "h2", "-CAfile", &ca, "-verify_return_error", "-cert", &cert]);
     args.extend(["-key", &key, "-tls1_3"]);
     let output = run("openssl", &args).unwrap();
@@ -168,27 +168,28 @@ fn curl_and_openssl_are_served_over_both_protocols_if_they_show_a_certificate() 
 }
 
 #[test]
-fn who_shows_no_certificate_or_a_wrong_one_is_refused() {
-    let site = Site::new("strict", true);
+fn a_client_without_a_valid_certificate_is_rejected() {
+    let fixture = TlsFixture::new("strict", true);
     let stranger = Authority::new("another");
-    write_pair(site.dir.path(), "stranger", &stranger.client("ann", 2090));
-    write_pair(site.dir.path(), "expired", &site.authority.client("ann", 2021));
-    write(&site.dir.path().join("other.crt"), &stranger.pem);
-    let output = site.curl(&[], "/status").unwrap_err();
+    write_pair(fixture.dir.path(), "stranger", &stranger.client("ann", 2090));
+    write_pair(fixture.dir.path(), "expired", &fixture.authority.client("ann", 2021));
+    write(&fixture.dir.path().join("other.crt"), &stranger.pem);
+    let output = fixture.curl(&[], "/status").unwrap_err();
     assert!(output.contains("certificate required"), "{output}");
     for (name, expected) in [("stranger", "unknown ca"), ("expired", "certificate expired")] {
-        let (cert, key) = (site.file(&format!("{name}.crt")), site.file(&format!("{name}.key")));
-        let output = site.curl(&["--cert", &cert, "--key", &key], "/status").unwrap_err();
+        let (cert, key) =
+            (fixture.file(&format!("{name}.crt")), fixture.file(&format!("{name}.key")));
+        let output = fixture.curl(&["--cert", &cert, "--key", &key], "/status").unwrap_err();
         assert!(output.contains(expected), "{name}: {output}");
     }
-    let other = site.file("other.crt");
-    let output = site.curl(&["--cacert", &other], "/status").unwrap_err();
+    let other = fixture.file("other.crt");
+    let output = fixture.curl(&["--cacert", &other], "/status").unwrap_err();
     assert!(output.contains("certificate"), "a client that trusts another authority: {output}");
-    let plain = run("curl", &["-sS", "--max-time", "20", &site.https.replace("https", "http")]);
+    let plain = run("curl", &["-sS", "--max-time", "20", &fixture.https.replace("https", "http")]);
     assert!(plain.is_err(), "no HTTP in the clear: {plain:?}");
-    let (cert, key) = (site.file("ann.crt"), site.file("ann.key"));
-    site.curl(&["--cert", &cert, "--key", &key], "/status").unwrap();
-    let metrics = site.agent.client().get("/metrics").unwrap().text();
+    let (cert, key) = (fixture.file("ann.crt"), fixture.file("ann.key"));
+    fixture.curl(&["--cert", &cert, "--key", &key], "/status").unwrap();
+    let metrics = fixture.agent.client().get("/metrics").unwrap().text();
     let failed = "remora_http_tls_handshakes_total{outcome=\"failed\"} ";
     assert!(metrics.contains(failed), "{metrics}");
 }
@@ -196,43 +197,43 @@ fn who_shows_no_certificate_or_a_wrong_one_is_refused() {
 /// etcd's client speaks only gRPC, so the listener must negotiate HTTP/2 within TLS.
 #[test]
 fn etcdctl_is_served_over_tls_if_it_shows_a_certificate() {
-    let site = Site::new("asked-by-etcdctl", true);
+    let fixture = TlsFixture::new("asked-by-etcdctl", true);
     let etcdctl = |more: &[&str], args: &[&str]| {
-        let endpoint = format!("--endpoints={}", site.https);
-        let ca = format!("--cacert={}", site.file("ca.crt"));
+        let endpoint = format!("--endpoints={}", fixture.https);
+        let ca = format!("--cacert={}", fixture.file("ca.crt"));
         let mut all = vec![endpoint.as_str(), "--command-timeout=10s", &ca];
         all.extend(more);
         all.extend(args);
         run("etcdctl", &all)
     };
-    let cert = format!("--cert={}", site.file("ann.crt"));
-    let key = format!("--key={}", site.file("ann.key"));
+    let cert = format!("--cert={}", fixture.file("ann.crt"));
+    let key = format!("--key={}", fixture.file("ann.key"));
     let ann = [cert.as_str(), &key];
     assert_eq!(etcdctl(&ann, &["put", "app/a", "one"]).unwrap(), "OK\n");
     assert_eq!(etcdctl(&ann, &["get", "app/a"]).unwrap(), "app/a\none\n");
     // etcdctl sends the whole URL as the `:authority` of this request.
     let status = etcdctl(&ann, &["endpoint", "status"]).unwrap();
-    assert!(status.starts_with(&format!("{}, ", site.https)), "{status}");
+    assert!(status.starts_with(&format!("{}, ", fixture.https)), "{status}");
 
     let refused = etcdctl(&[], &["--command-timeout=2s", "put", "app/a", "two"]);
     assert!(refused.is_err(), "it shows no certificate: {refused:?}");
     let stranger = Authority::new("another");
-    write_pair(site.dir.path(), "stranger", &stranger.client("ann", 2090));
-    let cert = format!("--cert={}", site.file("stranger.crt"));
-    let key = format!("--key={}", site.file("stranger.key"));
+    write_pair(fixture.dir.path(), "stranger", &stranger.client("ann", 2090));
+    let cert = format!("--cert={}", fixture.file("stranger.crt"));
+    let key = format!("--key={}", fixture.file("stranger.key"));
     let refused = etcdctl(&[&cert, &key], &["--command-timeout=2s", "put", "app/a", "two"]);
     assert!(refused.is_err(), "another authority's: {refused:?}");
-    let kept = site.agent.client().get("/v1/kv/app/a?raw").unwrap();
+    let kept = fixture.agent.client().get("/v1/kv/app/a?raw").unwrap();
     assert_eq!(kept.text(), "one", "those who were refused wrote nothing");
 }
 
 /// Without a token, the common name of the client's certificate is the user. This holds for gRPC,
 /// but not for the JSON gateway.
 #[test]
-fn a_certificate_is_its_users() {
-    let site = Site::new("asked-by-name", true);
-    write_pair(site.dir.path(), "bob", &site.authority.client("bob", 2090));
-    let plain = format!("--endpoints=http://{}", site.agent.spec.place.http());
+fn a_client_certificate_authenticates_its_common_name() {
+    let fixture = TlsFixture::new("asked-by-name", true);
+    write_pair(fixture.dir.path(), "bob", &fixture.authority.client("bob", 2090));
+    let plain = format!("--endpoints=http://{}", fixture.agent.spec.loopback.http());
     let run_etcdctl = |args: &[&str]| {
         let args: Vec<&str> = [plain.as_str()].iter().chain(args).copied().collect();
         run("etcdctl", &args).unwrap()
@@ -245,12 +246,14 @@ fn a_certificate_is_its_users() {
     run_etcdctl(&["user", "grant-role", "ann", "app"]);
     run_etcdctl(&["auth", "enable"]);
     let files = |name: &str| {
-        let file = |kind: &str| site.file(&format!("{name}.{kind}"));
+        let file = |kind: &str| fixture.file(&format!("{name}.{kind}"));
         [format!("--cert={}", file("crt")), format!("--key={}", file("key"))]
     };
     let etcdctl = |name: &str, args: &[&str]| {
-        let (endpoint, ca) =
-            (format!("--endpoints={}", site.https), format!("--cacert={}", site.file("ca.crt")));
+        let (endpoint, ca) = (
+            format!("--endpoints={}", fixture.https),
+            format!("--cacert={}", fixture.file("ca.crt")),
+        );
         let [cert, key] = files(name);
         let mut all = vec![endpoint.as_str(), &ca, &cert, &key];
         all.extend(args);
@@ -263,27 +266,28 @@ fn a_certificate_is_its_users() {
     let unknown = etcdctl("bob", &["get", "app/a"]).unwrap_err();
     assert!(unknown.contains("permission denied"), "{unknown}");
     let root = etcdctl("ann", &["--user=root:rpw", "get", "secret"]);
-    assert_eq!(root.unwrap(), "", "a token says more than the certificate");
-    let ann = [site.file("ann.crt"), site.file("ann.key")];
+    assert_eq!(root.unwrap(), "", "a token takes precedence over the certificate");
+    let ann = [fixture.file("ann.crt"), fixture.file("ann.key")];
     let more = ["--cert", &ann[0], "--key", &ann[1], "-d", r#"{"key":"YXBwL2E="}"#];
-    let nobody = site.curl(&more, "/v3/kv/range").unwrap();
+    let nobody = fixture.curl(&more, "/v3/kv/range").unwrap();
     assert!(nobody.contains("user name is empty"), "{nobody}");
 }
 
 #[test]
 fn the_commands_speak_tls_and_unix_sockets_and_say_what_is_missing() {
-    let site = Site::new("asked-safely", true);
-    let (ca, cert, key) = (site.file("ca.crt"), site.file("ann.crt"), site.file("ann.key"));
+    let fixture = TlsFixture::new("asked-safely", true);
+    let (ca, cert, key) =
+        (fixture.file("ca.crt"), fixture.file("ann.crt"), fixture.file("ann.key"));
     let text = |output: &Output| {
         let bytes = [&output.stdout[..], &output.stderr].concat();
         String::from_utf8_lossy(&bytes).into_owned()
     };
-    let base = ["members", "--http-addr", &site.https];
+    let base = ["members", "--http-addr", &fixture.https];
     let full = [&base[..], &["--ca-file", &ca, "--cert-file", &cert, "--key-file", &key]].concat();
-    let done = site.remora(&full, &[]);
+    let done = fixture.remora(&full, &[]);
     assert!(done.status.success() && text(&done).contains("asked-safely"), "{}", text(&done));
     let ours = [("REMORA_CACERT", &ca), ("REMORA_CLIENT_CERT", &cert), ("REMORA_CLIENT_KEY", &key)];
-    let bare = site.https.trim_start_matches("https://");
+    let bare = fixture.https.trim_start_matches("https://");
     let ssl = ("CONSUL_HTTP_SSL", "true");
     let consuls = [
         ("CONSUL_HTTP_ADDR", bare),
@@ -294,12 +298,12 @@ fn the_commands_speak_tls_and_unix_sockets_and_say_what_is_missing() {
     ];
     let ours = ours.map(|(name, value)| (name, value.as_str()));
     for (args, env) in [(&base[..], &ours[..]), (&["members"], &consuls)] {
-        let done = site.remora(args, env);
+        let done = fixture.remora(args, env);
         assert!(done.status.success(), "{env:?}: {}", text(&done));
     }
 
     let refused = |more: &[&str], code: i32, part: &str| {
-        let output = site.remora(&[&base[..], more].concat(), &[]);
+        let output = fixture.remora(&[&base[..], more].concat(), &[]);
         assert_eq!(output.status.code(), Some(code), "{more:?}: {}", text(&output));
         assert!(text(&output).contains(part), "{more:?}: {}", text(&output));
     };
@@ -316,7 +320,7 @@ fn a_unix_socket_is_served_and_one_left_behind_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("r.sock");
     let listener = format!("unix:{}", socket.display());
-    spec.http = format!("listen: [\"{}\", \"{listener}\"]", spec.place.http());
+    spec.http = format!("listen: [\"{}\", \"{listener}\"]", spec.loopback.http());
     let mut agent = Agent::start(spec);
     let path = socket.to_str().unwrap();
     let ask = || run("curl", &["-sS", "--unix-socket", path, "http://any/v1/status/leader"]);
@@ -333,16 +337,16 @@ fn a_unix_socket_is_served_and_one_left_behind_is_replaced() {
 }
 
 /// Opens a persistent HTTP connection over TLS.
-async fn persistent(site: &Site) -> SendRequest<Full<Bytes>> {
+async fn persistent(fixture: &TlsFixture) -> SendRequest<Full<Bytes>> {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(site.authority.pem.as_bytes()).unwrap()).unwrap();
+    roots.add(CertificateDer::from_pem_slice(fixture.authority.pem.as_bytes()).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    let authority = site.https.trim_start_matches("https://");
+    let authority = fixture.https.trim_start_matches("https://");
     let stream = tokio::net::TcpStream::connect(authority).await.unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let name = ServerName::try_from("localhost").unwrap();
@@ -388,7 +392,7 @@ fn publish(dir: &Path, version: &str, pair: &(String, String)) {
 #[test]
 fn certificates_change_under_load_without_a_dropped_connection() {
     let mut spec = AgentSpec::server("changing");
-    let ip = spec.place.0.to_string();
+    let ip = spec.loopback.0.to_string();
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("ours"));
     let pairs = [authority.server(&ip), authority.server(&ip), authority.server(&ip)];
     publish(dir.path(), "1", &pairs[0]);
@@ -397,52 +401,52 @@ fn certificates_change_under_load_without_a_dropped_connection() {
     }
     spec.http = config(dir.path(), &ip, false);
     let https = format!("https://{ip}:8501");
-    let site = Site { agent: Agent::start(spec), dir, authority, https };
+    let fixture = TlsFixture { agent: Agent::start(spec), dir, authority, https };
 
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
-    let sender = runtime.block_on(persistent(&site));
+    let sender = runtime.block_on(persistent(&fixture));
     let loaded = runtime.spawn(load(sender, stop.clone()));
     let shows = |pair: &(String, String), what: &str| {
         eventually(what, RELOAD, || {
-            let shown = site.served_certificate();
-            let same = shown.trim().replace("\r\n", "\n") == pair.0.trim().replace("\r\n", "\n");
-            if same { Ok(()) } else { Err(shown) }
+            let served = fixture.served_certificate();
+            let same = served.trim().replace("\r\n", "\n") == pair.0.trim().replace("\r\n", "\n");
+            if same { Ok(()) } else { Err(served) }
         });
     };
     shows(&pairs[0], "the first");
-    publish(site.dir.path(), "2", &pairs[1]);
+    publish(fixture.dir.path(), "2", &pairs[1]);
     shows(&pairs[1], "the second after its swap");
 
     // With an invalid certificate the second one stays in use, and the status reports the error.
-    publish(site.dir.path(), "3", &("garbage".to_owned(), pairs[2].1.clone()));
-    let client = site.agent.client();
+    publish(fixture.dir.path(), "3", &("garbage".to_owned(), pairs[2].1.clone()));
+    let client = fixture.agent.client();
     let entry = |status: &serde_json::Value| {
         let status_board = status["board"].as_array().unwrap().clone();
         status_board.into_iter().find(|entry| entry["subject"] == "http/tls")
     };
-    let text = eventually("the board tells of it", RELOAD, || {
+    let text = eventually("the status reports the invalid certificate", RELOAD, || {
         let status = client.get("/status")?.json();
         entry(&status).ok_or_else(|| status.to_string())
     });
     assert!(text["text"].as_str().unwrap().contains("server.crt:1: holds no certificate"));
     let metrics = client.get("/metrics").unwrap().text();
     assert!(metrics.contains("\nremora_http_tls_stale 1\n"), "{metrics}");
-    assert!(site.agent.log().contains("the last good files stay in use"));
+    assert!(fixture.agent.log().contains("the last good files stay in use"));
     shows(&pairs[1], "the second stays");
 
     // A key that other users can read is rejected, too.
-    publish(site.dir.path(), "4", &pairs[2]);
-    let key = site.dir.path().join("..4/server.key");
+    publish(fixture.dir.path(), "4", &pairs[2]);
+    let key = fixture.dir.path().join("..4/server.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
-    eventually("the board tells of the mode", RELOAD, || {
+    eventually("the status reports the key's file mode", RELOAD, || {
         let status = client.get("/status")?.json();
         let text = entry(&status).map(|entry| entry["text"].to_string()).unwrap_or_default();
         if text.contains("chmod 600") { Ok(()) } else { Err(text) }
     });
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
-    shows(&pairs[2], "the third once its key is guarded");
+    shows(&pairs[2], "the third once its key is private");
     eventually("the warning goes", RELOAD, || {
         let status = client.get("/status")?.json();
         if entry(&status).is_none() { Ok(()) } else { Err(status.to_string()) }
@@ -453,11 +457,11 @@ fn certificates_change_under_load_without_a_dropped_connection() {
 }
 
 #[test]
-fn an_idle_connection_outlives_the_time_that_a_head_may_take() {
-    let site = Site::new("idle", false);
+fn an_idle_connection_outlives_the_header_timeout() {
+    let fixture = TlsFixture::new("idle", false);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let mut sender = persistent(&site).await;
+        let mut sender = persistent(&fixture).await;
         let request = || {
             let request = http::Request::get("/livez").header("Host", "localhost");
             request.body(Full::default()).unwrap()
@@ -472,9 +476,9 @@ fn an_idle_connection_outlives_the_time_that_a_head_may_take() {
 }
 
 #[test]
-fn a_certificate_that_soon_expires_or_has_is_told_by_the_agent_and_by_check_config() {
+fn the_agent_and_check_config_report_expiring_and_expired_certificates() {
     let mut spec = AgentSpec::server("ending");
-    let ip = spec.place.0.to_string();
+    let ip = spec.loopback.0.to_string();
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("ours"));
     let lasting = |days: u64| {
         let mut params = CertificateParams::new(vec![ip.clone()]).unwrap();
@@ -525,7 +529,7 @@ fn a_certificate_that_soon_expires_or_has_is_told_by_the_agent_and_by_check_conf
 fn a_pair_that_cannot_be_used_is_refused_at_the_start() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (authority, mut spec) = (Authority::new("ours"), AgentSpec::server("refused"));
-    let ip = spec.place.0.to_string();
+    let ip = spec.loopback.0.to_string();
     let (good, other) = (authority.server(&ip), authority.server(&ip));
     spec.http = config(dir.path(), &ip, true);
     write(&dir.path().join("ca.crt"), &authority.pem);

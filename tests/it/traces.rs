@@ -13,16 +13,16 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use prost::Message as _;
 
-use crate::edge_policies::Restricted;
+use crate::edge_policies::RestrictedCluster;
 use crate::harness::{Agent, AgentSpec, eventually, run};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT: &str = "00f067aa0ba902b7";
 
 /// A request as a server got it.
 #[derive(Debug, Clone)]
-struct Received {
+struct ReceivedRequest {
     /// The first line and the headers.
     head: String,
     body: Vec<u8>,
@@ -31,7 +31,7 @@ struct Received {
 /// A web server that answers every request with 200, and keeps it.
 struct Recorder {
     addr: SocketAddr,
-    received: Arc<Mutex<Vec<Received>>>,
+    received: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
 
 impl Recorder {
@@ -58,12 +58,12 @@ impl Recorder {
         Recorder { addr, received }
     }
 
-    fn received(&self) -> Vec<Received> {
+    fn received(&self) -> Vec<ReceivedRequest> {
         self.received.lock().unwrap().clone()
     }
 }
 
-fn read_request(reader: &mut BufReader<TcpStream>) -> Option<Received> {
+fn read_request(reader: &mut BufReader<TcpStream>) -> Option<ReceivedRequest> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         if reader.read_line(&mut head).ok()? == 0 {
@@ -76,7 +76,7 @@ fn read_request(reader: &mut BufReader<TcpStream>) -> Option<Received> {
     });
     let mut body = vec![0; length.unwrap_or(0)];
     reader.read_exact(&mut body).ok()?;
-    Some(Received { head, body })
+    Some(ReceivedRequest { head, body })
 }
 
 /// A span, and the node that sent it.
@@ -115,7 +115,7 @@ impl Recorder {
     /// Returns the spans of all agents.
     fn spans(&self) -> Vec<Span> {
         let mut spans = Vec::new();
-        for Received { head, body } in self.received() {
+        for ReceivedRequest { head, body } in self.received() {
             assert!(head.starts_with("POST /v1/traces HTTP/1.1\r\n"), "{head}");
             let request = ExportTraceServiceRequest::decode(&*body).unwrap();
             for resource in request.resource_spans {
@@ -140,7 +140,7 @@ impl Recorder {
 
     /// Waits for a span.
     fn span(&self, what: &str, is_it: impl Fn(&Span) -> bool) -> Span {
-        eventually(what, SOON, || {
+        eventually(what, TIMEOUT, || {
             let spans = self.spans();
             spans.iter().find(|span| is_it(span)).cloned().ok_or_else(|| format!("{spans:#?}"))
         })
@@ -157,7 +157,7 @@ fn call(flags: &str, args: &[&str]) -> String {
 fn a_request_has_a_span_in_the_trace_of_its_client() {
     let collector = Recorder::start("127.0.0.1:0");
     let agent = Agent::start(collector.traces(AgentSpec::server("one")));
-    let url = format!("http://{}/v1/kv/app/db?token=a-secret", agent.spec.place.http());
+    let url = format!("http://{}/v1/kv/app/db?token=a-secret", agent.spec.loopback.http());
     call("00", &["-X", "DELETE", &url]);
     assert_eq!(call("01", &["-X", "PUT", "-d", "a value", &url]), "true");
     let span = collector.span("the span of the write", |span| span.name == "PUT /v1/kv/");
@@ -193,7 +193,7 @@ fn a_call_to_etcds_api_has_the_name_of_its_method() {
         ("/etcdserverpb.Maintenance/Status", "etcdserverpb.Maintenance/Status", "OK", false),
         ("/v3/kv/range", "POST /v3/kv/range", "", false),
     ] {
-        let url = format!("http://{}{path}", agent.spec.place.http());
+        let url = format!("http://{}{path}", agent.spec.loopback.http());
         let is_grpc = !code.is_empty();
         let kind = if is_grpc { "application/grpc" } else { "application/json" };
         let kind = format!("Content-Type: {kind}");
@@ -208,12 +208,12 @@ fn a_call_to_etcds_api_has_the_name_of_its_method() {
 }
 
 #[test]
-fn one_trace_leads_from_the_agent_asked_to_the_leader() {
+fn one_trace_leads_from_the_clients_agent_to_the_leader() {
     let collector = Recorder::start("127.0.0.1:0");
     let server = Agent::start(collector.traces(AgentSpec::server("server")));
-    let edge = AgentSpec::edge("edge", vec![server.spec.place.peer()]);
+    let edge = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
     let edge = Agent::start(collector.traces(edge));
-    let url = format!("http://{}/v1/kv/a", edge.spec.place.http());
+    let url = format!("http://{}/v1/kv/a", edge.spec.loopback.http());
     assert_eq!(call("01", &["-X", "PUT", "-d", "x", &url]), "true");
     call("01", &[&format!("{url}?consistent")]);
     for (request, hop) in [("PUT /v1/kv/", "Propose"), ("GET /v1/kv/", "ReadIndex")] {
@@ -228,15 +228,15 @@ fn one_trace_leads_from_the_agent_asked_to_the_leader() {
         let sent = find("the edge's hop", &hop, &asked.id, SpanKind::Client);
         let answered = find("the leader's answer", &hop, &sent.id, SpanKind::Server);
         assert_eq!([&*asked.node, &*sent.node, &*answered.node], ["edge", "edge", "server"]);
-        assert_eq!(sent.attributes["server.address"], server.spec.place.0.to_string());
+        assert_eq!(sent.attributes["server.address"], server.spec.loopback.0.to_string());
     }
 }
 
 #[test]
 fn a_request_that_an_edge_passes_on_stays_in_its_trace() {
     let collector = Recorder::start("127.0.0.1:0");
-    let agents = Restricted::start_with(|spec| collector.traces(spec));
-    let url = format!("http://{}/v1/kv/web/color?raw", agents.edge.spec.place.http());
+    let agents = RestrictedCluster::start_with(|spec| collector.traces(spec));
+    let url = format!("http://{}/v1/kv/web/color?raw", agents.edge.spec.loopback.http());
     let token = format!("X-Consul-Token: {}", agents.app);
     assert_eq!(call("01", &["-H", &token, &url]), "blue-5e1f");
     let asked = collector.span("the edge's request", |span| span.parent == PARENT);
@@ -248,7 +248,7 @@ fn a_request_that_an_edge_passes_on_stays_in_its_trace() {
 /// Starts an agent with an upstream whose only instance keeps the requests that it gets.
 fn balancer(name: &str, traced: impl FnOnce(AgentSpec) -> AgentSpec) -> (Agent, Recorder) {
     let spec = AgentSpec::server(name);
-    let ip = spec.place.0;
+    let ip = spec.loopback.0;
     let instance = Recorder::start(&format!("{ip}:0"));
     let yaml = format!("upstreams: [{{ service: web, listen: '{ip}:9001', protocol: http }}]");
     let agent = Agent::start(traced(spec.with(&yaml)));
@@ -266,7 +266,7 @@ fn an_instance_continues_the_trace_of_a_balanced_call() {
     let (plain_agent, plain_instance) = balancer("two", |spec| spec);
     for version in ["--http1.1", "--http2-prior-knowledge"] {
         let calls = |agent: &Agent, instance: &Recorder, flags| {
-            let url = format!("http://{}:9001/reset/a-secret", agent.spec.place.0);
+            let url = format!("http://{}:9001/reset/a-secret", agent.spec.loopback.0);
             call(flags, &["-f", version, "-H", "Host: web", "-A", "test", &url]);
             // The instance also gets the preface of HTTP/2, until the agent knows that it has none.
             let mut heads = instance.received().into_iter().map(|request| request.head);
@@ -277,7 +277,7 @@ fn an_instance_continues_the_trace_of_a_balanced_call() {
             line.unwrap().to_owned()
         };
         let head = calls(&agent, &instance, "01");
-        let (name, address) = ("GET", agent.spec.place.0.to_string());
+        let (name, address) = ("GET", agent.spec.loopback.0.to_string());
         let is_it = |span: &Span| own(&head).contains(&span.id);
         let span = collector.span("the span of the call", is_it);
         assert_eq!(own(&head), format!("traceparent: 00-{TRACE}-{}-01", span.id));
@@ -295,7 +295,7 @@ fn an_instance_continues_the_trace_of_a_balanced_call() {
         assert_eq!(own(&plain), format!("traceparent: 00-{TRACE}-{PARENT}-01"));
         let rest = |head: &str, agent: &Agent| {
             let own = own(head);
-            let (name, ip) = (&agent.spec.name, agent.spec.place.0.to_string());
+            let (name, ip) = (&agent.spec.name, agent.spec.loopback.0.to_string());
             head.replace(&own, "").replace(&format!("{name}-{ip}"), "").replace(&ip, "")
         };
         assert_eq!(rest(&head, &agent), rest(&plain, &plain_agent));
@@ -305,7 +305,7 @@ fn an_instance_continues_the_trace_of_a_balanced_call() {
 }
 
 #[test]
-fn a_collector_that_is_away_costs_spans_and_nothing_else() {
+fn an_unreachable_collector_only_loses_spans() {
     let gone = Recorder::start("127.0.0.1:0");
     let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let away = Recorder { addr, ..gone };
@@ -317,17 +317,17 @@ fn a_collector_that_is_away_costs_spans_and_nothing_else() {
         let line = metrics.lines().find_map(|line| line.strip_prefix(name));
         line.unwrap().parse::<u64>().map_err(|error| error.to_string())
     };
-    eventually("spans are dropped, again and again", SOON, || match dropped()? {
+    eventually("spans are dropped, again and again", TIMEOUT, || match dropped()? {
         3.. => Ok(()),
         few => Err(few.to_string()),
     });
-    let said = |text: &str| agent.log().matches(text).count();
-    assert_eq!(said("the collector of traces takes no spans"), 1, "{}", agent.log());
+    let count_in_log = |text: &str| agent.log().matches(text).count();
+    assert_eq!(count_in_log("cannot export spans to the collector"), 1, "{}", agent.log());
     assert!(agent.log().contains("refused"), "{}", agent.log());
     let back = Recorder::start(&addr.to_string());
-    eventually("spans arrive", SOON, || {
+    eventually("spans arrive", TIMEOUT, || {
         agent.client().get("/v1/catalog/nodes")?;
         if back.spans().is_empty() { Err("none".to_owned()) } else { Ok(()) }
     });
-    assert_eq!(said("the collector takes spans again"), 1, "{}", agent.log());
+    assert_eq!(count_in_log("the collector accepts spans again"), 1, "{}", agent.log());
 }

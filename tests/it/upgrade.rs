@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use crate::harness::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Writes that have to be acknowledged between one restart and the next.
 const BETWEEN: usize = 100;
 
 /// Waits until `BETWEEN` more writes of the load are acknowledged.
 fn wait_for_writes(load: &Load, when: &str) {
     let before = load.tally().acknowledged.len();
-    eventually(&format!("writes {when}"), SOON, || {
+    eventually(&format!("writes {when}"), TIMEOUT, || {
         let acknowledged = load.tally().acknowledged.len() - before;
         if acknowledged >= BETWEEN { Ok(()) } else { Err(format!("{acknowledged} acknowledged")) }
     });
@@ -40,14 +40,14 @@ fn agents_are_replaced_one_by_one_under_load() {
     let service = "services: [{ name: web, port: 80, tags: [v1] }]";
     let edge = AgentSpec::edge("edge", cluster.peers()).with(service);
     let mut edge = Agent::start(old(edge));
-    let edge_ip = edge.spec.place.0;
-    eventually("the service is found", SOON, || {
+    let edge_ip = edge.spec.loopback.0;
+    eventually("the service is found", TIMEOUT, || {
         let ports = dig(edge_ip, "web.service.remora", "SRV");
         if ports.len() == 1 { Ok(()) } else { Err(format!("{ports:?}")) }
     });
 
     let agents: Vec<String> =
-        cluster.servers.iter().chain([&edge]).map(|agent| agent.spec.place.http()).collect();
+        cluster.servers.iter().chain([&edge]).map(|agent| agent.spec.loopback.http()).collect();
     let session = lock(&edge.client());
     let done = Arc::new(AtomicBool::new(false));
     let renewing = thread::spawn({
@@ -85,7 +85,7 @@ fn agents_are_replaced_one_by_one_under_load() {
 
     for agent in cluster.servers.iter().chain([&edge]) {
         let (client, name) = (agent.client(), &agent.spec.name);
-        eventually(&format!("{name} has every acknowledged write"), SOON, || {
+        eventually(&format!("{name} has every acknowledged write"), TIMEOUT, || {
             let keys = client.get("/v1/kv/load/?keys")?.json();
             let keys: std::collections::BTreeSet<u64> = (keys.as_array().ok_or("no keys")?)
                 .iter()
@@ -98,7 +98,7 @@ fn agents_are_replaced_one_by_one_under_load() {
         assert_eq!(held[0]["Session"], session.as_str(), "{name} knows who holds the lock");
         assert!(!agent.log().contains("ERROR"), "{}", agent.log());
     }
-    eventually("the service is found", SOON, || {
+    eventually("the service is found", TIMEOUT, || {
         let ports = dig(edge_ip, "web.service.remora", "SRV");
         if ports.len() == 1 { Ok(()) } else { Err(format!("{ports:?}")) }
     });

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::harness::{Agent, AgentSpec, Client, Haproxy, Nginx, Place, eventually};
+use crate::harness::{Agent, AgentSpec, Client, Haproxy, Loopback, Nginx, eventually};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const RELOADS: usize = 10;
 
 /// Clients that request `/` over new connections until they are stopped.
@@ -58,7 +58,7 @@ fn agent(extra: &str) -> Agent {
 fn reload_under_load(agent: &Agent, authority: &str) {
     let (api, page) = (agent.client(), Client::new(authority));
     let is_served = |text: &str| {
-        eventually("the page is served", SOON, || match page.get("/")?.text() {
+        eventually("the page is served", TIMEOUT, || match page.get("/")?.text() {
             served if served == text => Ok(()),
             served => Err(format!("{served:?}\n{}", agent.log())),
         });
@@ -77,35 +77,35 @@ fn reload_under_load(agent: &Agent, authority: &str) {
 fn nginx_reloads_under_load_without_a_failed_request() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display();
-    let place = Place::new().0;
+    let loopback = Loopback::new().0;
     let agent = agent(&format!(
         "templates:\n- destination: {path}/nginx.conf\n  contents: |\n    \
          pid {path}/pid;\n    error_log {path}/log;\n    events {{}}\n    http {{\n      \
-         access_log off;\n      server {{\n        listen {place}:8080;\n        \
+         access_log off;\n      server {{\n        listen {loopback}:8080;\n        \
          location / {{ return 200 \"{{{{ key_or('page', 'page 0') }}}}\"; }}\n      }}\n    }}\n  \
          check: [nginx, -t, -c, '{{staged}}']\n  \
          reload: {{ signal: HUP, pid_file: {path}/pid }}\n"
     ));
     let _nginx = Nginx::start(&dir.path().join("nginx.conf"));
-    reload_under_load(&agent, &format!("{place}:8080"));
+    reload_under_load(&agent, &format!("{loopback}:8080"));
 }
 
 #[test]
 fn haproxy_reloads_under_load_without_a_failed_request() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display();
-    let place = Place::new().0;
+    let loopback = Loopback::new().0;
     let agent = agent(&format!(
         "templates:\n- destination: {path}/haproxy.cfg\n  contents: |\n    \
          defaults\n      mode http\n      timeout client 9s\n      timeout server 9s\n      \
-         timeout connect 9s\n    frontend web\n      bind {place}:8080\n      \
+         timeout connect 9s\n    frontend web\n      bind {loopback}:8080\n      \
          http-request return status 200 content-type text/plain \
          string \"{{{{ key_or('page', 'page 0') }}}}\"\n  \
          check: [haproxy, -c, -q, -f, '{{staged}}']\n  \
          reload: {{ signal: USR2, pid_file: {path}/pid }}\n"
     ));
     let _haproxy = Haproxy::start_master(&dir.path().join("haproxy.cfg"), &dir.path().join("pid"));
-    reload_under_load(&agent, &format!("{place}:8080"));
+    reload_under_load(&agent, &format!("{loopback}:8080"));
 }
 
 /// How long the instances flap. `scripts/flap` sets it for a long run.
@@ -141,7 +141,7 @@ fn instances_that_flap_cause_one_reload_per_interval() {
     }
     let expected: String = up.iter().map(|port| format!("{port} ")).collect();
     for name in ["out", "seen"] {
-        eventually(&format!("{name} is up to date"), SOON, || {
+        eventually(&format!("{name} is up to date"), TIMEOUT, || {
             let text = fs::read_to_string(dir.path().join(name)).unwrap_or_default();
             if text == expected { Ok(()) } else { Err(format!("{text:?}, not {expected:?}")) }
         });
@@ -173,7 +173,7 @@ fn an_agent_that_is_killed_leaves_whole_files() {
         let text = fs::read_to_string(dir.path().join(name)).map_err(|error| error.to_string())?;
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), LINES, "{name} is whole");
-        assert!(lines.iter().all(|line| *line == lines[0]), "{name} is of one piece");
+        assert!(lines.iter().all(|line| *line == lines[0]), "{name} is not torn");
         Ok::<String, String>(lines[0].to_owned())
     };
     let seed = rand::random::<u64>();
@@ -194,7 +194,7 @@ fn an_agent_that_is_killed_leaves_whole_files() {
         }
         agent.start_again();
     }
-    eventually("the last value is written", SOON, || match whole("out")? {
+    eventually("the last value is written", TIMEOUT, || match whole("out")? {
         written if written == n.to_string() => Ok(()),
         written => Err(format!("{written}, not {n}")),
     });
@@ -217,14 +217,14 @@ fn a_full_disk_keeps_the_old_file_and_says_so() {
     let file = format!("/proc/{}/root{path}/out", agent.pid());
     let client = agent.client();
     client.put("/v1/kv/k", "x".repeat(200_000)).unwrap();
-    eventually("status says why", SOON, || {
+    eventually("status says why", TIMEOUT, || {
         let status = client.get("/status")?.text();
-        let said = format!("cannot write {path}/out: No space left on device");
-        if status.contains(&said) { Ok(()) } else { Err(status) }
+        let expected_error = format!("cannot write {path}/out: No space left on device");
+        if status.contains(&expected_error) { Ok(()) } else { Err(status) }
     });
     assert_eq!(fs::read_to_string(&file).unwrap(), "old");
     client.put("/v1/kv/k", "new").unwrap();
-    eventually("a text that fits is written", SOON, || {
+    eventually("a text that fits is written", TIMEOUT, || {
         let text = fs::read_to_string(&file).unwrap();
         if text == "new" { Ok(()) } else { Err(text) }
     });

@@ -31,9 +31,9 @@ use super::network::Pipes;
 use super::views::expect_equal;
 
 /// Prefix of the keys that are read on the edge.
-const HELD: &[u8] = b"a";
+const HELD_PREFIX: &[u8] = b"a";
 const SERVER: &str = "127.0.0.1:8300";
-const SOON: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A server, and an edge whose policies restrict the keys that it holds.
 pub struct Harness {
@@ -166,7 +166,7 @@ impl Harness {
         config.environment = environment();
         let edge = Agent::start(config).await;
         assert!(!edge.cluster.snapshot().holds_all_keys(), "its policies restrict its keys");
-        let read_on_edge = edge.cluster.watch([Topic::Prefix(Bytes::from_static(HELD))]);
+        let read_on_edge = edge.cluster.watch([Topic::Prefix(Bytes::from_static(HELD_PREFIX))]);
         Harness { server, edge, asks_edge: Cell::new(false), read_on_edge, pipes, _dir: dir }
     }
 
@@ -186,7 +186,7 @@ impl Harness {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(SOON, joined).await.expect("the edge joins");
+        timeout(TIMEOUT, joined).await.expect("the edge joins");
     }
 
     /// Sends all further requests to the edge, or to the server.
@@ -196,15 +196,15 @@ impl Harness {
 
     /// Checks that the edge comes to hold the keys that are read on it, and no others.
     pub async fn expect_held_keys(&mut self) -> Result<(), String> {
-        let expected: Vec<_> = self.server.keys(HELD);
+        let expected: Vec<_> = self.server.keys(HELD_PREFIX);
         let arrived = async {
             while self.edge.keys(b"") != expected {
                 self.read_on_edge.changed().await;
             }
         };
-        let is_held = timeout(SOON, arrived).await.is_ok();
+        let is_held = timeout(TIMEOUT, arrived).await.is_ok();
         let actual = self.edge.keys(b"");
-        if is_held { Ok(()) } else { expect_equal("what the edge holds", &actual, &expected) }
+        if is_held { Ok(()) } else { expect_equal("keys on the edge", &actual, &expected) }
     }
 
     async fn send(&self, request: Request<Body>) -> Response<Body> {

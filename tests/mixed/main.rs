@@ -45,7 +45,7 @@ fn start(seed: u64) -> JoinHandle<Result<(), String>> {
 }
 
 #[test]
-fn both_views_are_the_models_after_every_step() {
+fn both_apis_match_the_model_after_every_step() {
     let seeds: Vec<u64> = match setting("MIXED_SEED") {
         Some(seed) => vec![seed],
         None => (1..=setting("MIXED_SCRIPTS").unwrap_or(SCRIPTS)).collect(),

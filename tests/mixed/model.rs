@@ -230,7 +230,7 @@ impl Model {
 
     /// Returns whether something expires so close to `moment` that the order of events is
     /// undefined.
-    pub fn is_crowded(&self, moment: Duration, margin: Duration) -> bool {
+    pub fn has_expiry_near(&self, moment: Duration, margin: Duration) -> bool {
         self.ends().iter().any(|end| end.abs_diff(moment) < margin)
     }
 

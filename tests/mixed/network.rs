@@ -14,12 +14,12 @@ use tokio::sync::mpsc;
 /// Bytes in flight that the receiver has not read yet.
 const WINDOW: usize = 64 << 10;
 
-type Arriving = (Connection, SocketAddr);
+type Incoming = (Connection, SocketAddr);
 
 /// A network in memory.
 #[derive(Clone, Default)]
 pub struct Pipes {
-    listeners: Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Arriving>>>>,
+    listeners: Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Incoming>>>>,
     is_cut: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -32,13 +32,13 @@ impl Pipes {
 
 struct Listener {
     addr: SocketAddr,
-    queue: mpsc::UnboundedReceiver<Arriving>,
+    queue: mpsc::UnboundedReceiver<Incoming>,
 }
 
 impl PeerNetwork for Pipes {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Connection>> {
         let (near, far) = duplex(WINDOW);
-        let arriving: Arriving = (Box::new(far), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let arriving: Incoming = (Box::new(far), SocketAddr::from(([127, 0, 0, 1], 1)));
         let is_cut = self.is_cut.as_ref().is_some_and(|is_cut| is_cut());
         let listener = self.listeners.lock().unwrap().get(&to).filter(|_| !is_cut).cloned();
         let is_sent = listener.is_some_and(|queue| queue.send(arriving).is_ok());
@@ -66,7 +66,7 @@ impl PeerListener for Listener {
         Ok(self.addr)
     }
 
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Arriving>> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
         async move { self.queue.recv().await.ok_or_else(|| io::ErrorKind::NotConnected.into()) }
             .boxed()
     }

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::harness::{Answer, Harness, encode};
 use super::model::{Lease, Lock, Model, Session};
-use super::script::{At, Back, EtcdOp, How, Keeps, Put, Step, generate};
+use super::script::{EtcdOp, KeptField, NthLatest, Put, PutKind, RevisionRef, Step, generate};
 use super::views::{self, expect_equal};
 
 mod txn;
@@ -15,11 +15,11 @@ mod txn;
 /// The maximum time by which an expiry may be late.
 const LATE: Duration = Duration::from_millis(700);
 /// Expiries that are closer together than this may happen in any order.
-const APART: Duration = Duration::from_millis(1500);
+const MIN_EXPIRY_GAP: Duration = Duration::from_millis(1500);
 const UNKNOWN_SESSION: &str = "11111111-2222-3333-4444-555555555555";
 const UNKNOWN_LEASE: i64 = 987_654_321;
 /// The key that another client writes at the same time.
-const BESIDE: &str = "beside";
+const CONCURRENT_KEY: &str = "beside";
 
 /// Runs the steps of a script against the agents and the model.
 pub struct Player<'a> {
@@ -31,7 +31,7 @@ pub struct Player<'a> {
     leases: Vec<i64>,
 }
 
-/// A [`How`] with its revision or session id filled in.
+/// A [`PutKind`] with its revision or session id filled in.
 #[derive(Debug, Clone)]
 pub enum PutMode {
     Plain,
@@ -121,34 +121,34 @@ pub fn put(model: &mut Model, put: &Put, how: &PutMode) -> PutResult {
 }
 
 impl Player<'_> {
-    fn session(&self, back: Back) -> String {
+    fn session(&self, back: NthLatest) -> String {
         self.sessions.iter().rev().nth(back).cloned().unwrap_or_else(|| UNKNOWN_SESSION.to_owned())
     }
 
-    fn lease(&self, back: Back) -> i64 {
+    fn lease(&self, back: NthLatest) -> i64 {
         self.leases.iter().rev().nth(back).copied().unwrap_or(UNKNOWN_LEASE)
     }
 
-    fn at(&self, key: &str, at: At) -> i64 {
+    fn at(&self, key: &str, at: RevisionRef) -> i64 {
         match at {
-            At::Zero => 0,
-            At::Its => self.model.modified(key),
-            At::Another => self.model.revision / 2 + 1,
+            RevisionRef::Zero => 0,
+            RevisionRef::Current => self.model.modified(key),
+            RevisionRef::Another => self.model.revision / 2 + 1,
         }
     }
 
-    fn put_mode(&self, key: &str, how: How) -> PutMode {
+    fn put_mode(&self, key: &str, how: PutKind) -> PutMode {
         match how {
-            How::Plain => PutMode::Plain,
-            How::Cas(at) => PutMode::Cas(self.at(key, at)),
-            How::Acquire(back) => PutMode::Acquire(self.session(back)),
-            How::Release(back) => PutMode::Release(self.session(back)),
+            PutKind::Plain => PutMode::Plain,
+            PutKind::Cas(at) => PutMode::Cas(self.at(key, at)),
+            PutKind::Acquire(back) => PutMode::Acquire(self.session(back)),
+            PutKind::Release(back) => PutMode::Release(self.session(back)),
         }
     }
 
     /// Advances the clock until nothing is about to expire, and then the model to the same time.
     async fn settle(&mut self) {
-        while self.model.is_crowded(self.began.elapsed(), LATE) {
+        while self.model.has_expiry_near(self.began.elapsed(), LATE) {
             sleep(Duration::from_millis(100)).await;
         }
         self.model.advance_to(self.began.elapsed());
@@ -158,7 +158,7 @@ impl Player<'_> {
     /// to that time.
     async fn end_in(&mut self, seconds: u64) -> Duration {
         let lives = Duration::from_secs(seconds);
-        while self.model.is_crowded(self.began.elapsed() + lives, APART) {
+        while self.model.has_expiry_near(self.began.elapsed() + lives, MIN_EXPIRY_GAP) {
             sleep(Duration::from_millis(500)).await;
             self.settle().await;
         }
@@ -217,7 +217,7 @@ impl Player<'_> {
         }
     }
 
-    async fn kv(&mut self, op: &Put, how: How) -> StepResult {
+    async fn kv(&mut self, op: &Put, how: PutKind) -> StepResult {
         let Put { key, value, flags } = *op;
         let mode = self.put_mode(key, how);
         let more = match &mode {
@@ -239,7 +239,7 @@ impl Player<'_> {
         }
     }
 
-    async fn kv_delete(&mut self, key: &str, at: Option<At>) -> StepResult {
+    async fn kv_delete(&mut self, key: &str, at: Option<RevisionRef>) -> StepResult {
         let at = at.map(|at| self.at(key, at));
         let is = self.model.modified(key);
         let held = at.is_none_or(|at| is == 0 || is == at);
@@ -339,20 +339,21 @@ impl Player<'_> {
         match op {
             EtcdOp::Put { key, value, lease, keeps } => {
                 let mut body = json!({"key": encode(key)});
-                if *keeps == Keeps::Value {
+                if *keeps == KeptField::Value {
                     body["ignore_value"] = json!(true);
                 } else {
                     body["value"] = json!(encode(value));
                 }
                 let lease = lease.map_or(0, |back| self.lease(back));
-                if *keeps == Keeps::Lease {
+                if *keeps == KeptField::Lease {
                     body["ignore_lease"] = json!(true);
                 } else {
                     body["lease"] = json!(lease.to_string());
                 }
-                let known =
-                    lease == 0 || *keeps == Keeps::Lease || self.model.leases.contains_key(&lease);
-                let there = *keeps == Keeps::Nothing || self.model.keys.contains_key(*key);
+                let known = lease == 0
+                    || *keeps == KeptField::Lease
+                    || self.model.leases.contains_key(&lease);
+                let there = *keeps == KeptField::Nothing || self.model.keys.contains_key(*key);
                 ("put", body, known && there)
             }
             EtcdOp::Delete { key, tree } => {
@@ -371,8 +372,8 @@ impl Player<'_> {
         match op {
             EtcdOp::Put { key, value, lease, keeps } => {
                 let lease = lease.map_or(0, |back| self.lease(back));
-                let value = (*keeps != Keeps::Value).then_some(*value);
-                let lease = (*keeps != Keeps::Lease).then_some(lease);
+                let value = (*keeps != KeptField::Value).then_some(*value);
+                let lease = (*keeps != KeptField::Lease).then_some(lease);
                 self.model.etcd_put(key, value, lease);
             }
             EtcdOp::Delete { key, tree: false } => self.model.remove(key),
@@ -395,10 +396,10 @@ impl Player<'_> {
         self.model.commit();
         let own = self.model.revision;
         let value = own.to_string();
-        let beside = json!({"key": encode(BESIDE), "value": encode(&value)});
+        let beside = json!({"key": encode(CONCURRENT_KEY), "value": encode(&value)});
         let (answer, other) =
             tokio::join!(self.harness.etcd(call, body), self.harness.etcd("kv/put", &beside));
-        self.model.etcd_put(BESIDE, Some(&value), Some(0));
+        self.model.etcd_put(CONCURRENT_KEY, Some(&value), Some(0));
         self.model.commit();
         expect_success(&answer, can)?;
         if can {
@@ -408,7 +409,13 @@ impl Player<'_> {
         Ok(answer)
     }
 
-    async fn etcd_txn(&mut self, key: &str, at: At, yes: &[EtcdOp], no: &[EtcdOp]) -> StepResult {
+    async fn etcd_txn(
+        &mut self,
+        key: &str,
+        at: RevisionRef,
+        yes: &[EtcdOp],
+        no: &[EtcdOp],
+    ) -> StepResult {
         let at = self.at(key, at);
         let holds = self.model.modified(key) == at;
         let requests = |ops: &[EtcdOp]| -> Vec<Value> {

@@ -11,15 +11,15 @@ const STEPS: usize = 150;
 
 /// A revision in a request. The player fills in the number.
 #[derive(Debug, Clone, Copy)]
-pub enum At {
+pub enum RevisionRef {
     Zero,
     /// The revision at which the key was last changed.
-    Its,
+    Current,
     Another,
 }
 
 /// Identifies a session or a lease by how many were created after it.
-pub type Back = usize;
+pub type NthLatest = usize;
 
 /// The arguments of a put of Consul's API.
 #[derive(Debug, Clone)]
@@ -31,25 +31,25 @@ pub struct Put {
 
 /// The variant of a put, in `/v1/kv` or in an operation of `/v1/txn`.
 #[derive(Debug, Clone, Copy)]
-pub enum How {
+pub enum PutKind {
     Plain,
-    Cas(At),
-    Acquire(Back),
-    Release(Back),
+    Cas(RevisionRef),
+    Acquire(NthLatest),
+    Release(NthLatest),
 }
 
 /// An operation of `/v1/txn`.
 #[derive(Debug, Clone)]
 pub enum Op {
-    Put(Put, How),
+    Put(Put, PutKind),
     Get(&'static str),
     GetOrEmpty(&'static str),
     GetTree(&'static str),
     Delete(&'static str),
-    DeleteCas(&'static str, At),
+    DeleteCas(&'static str, RevisionRef),
     DeleteTree(&'static str),
-    CheckIndex(&'static str, At),
-    CheckSession(&'static str, Back),
+    CheckIndex(&'static str, RevisionRef),
+    CheckSession(&'static str, NthLatest),
     CheckAbsent(&'static str),
     /// Sets the check that external sessions depend on.
     SetCheck(bool),
@@ -63,8 +63,8 @@ pub enum EtcdOp {
     Put {
         key: &'static str,
         value: &'static str,
-        lease: Option<Back>,
-        keeps: Keeps,
+        lease: Option<NthLatest>,
+        keeps: KeptField,
     },
     /// Deletes the key, or all keys that start with it.
     Delete {
@@ -75,7 +75,7 @@ pub enum EtcdOp {
 
 /// The field that an etcd put keeps, by `ignore_value` or `ignore_lease`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Keeps {
+pub enum KeptField {
     Nothing,
     Value,
     Lease,
@@ -84,8 +84,8 @@ pub enum Keeps {
 /// One request of a script, or a wait.
 #[derive(Debug, Clone)]
 pub enum Step {
-    Kv(Put, How),
-    KvDelete(&'static str, Option<At>),
+    Kv(Put, PutKind),
+    KvDelete(&'static str, Option<RevisionRef>),
     KvDeleteTree(&'static str),
     Txn(Vec<Op>),
     /// `ttl` and `delay` are in seconds. An `external` session depends on the check on the external
@@ -96,21 +96,21 @@ pub enum Step {
         deletes: bool,
         external: bool,
     },
-    SessionRenew(Back),
-    SessionDestroy(Back),
+    SessionRenew(NthLatest),
+    SessionDestroy(NthLatest),
     Etcd(EtcdOp),
     /// Runs `yes` if the key was last changed at that revision, else `no`.
     EtcdTxn {
         key: &'static str,
-        at: At,
+        at: RevisionRef,
         yes: Vec<EtcdOp>,
         no: Vec<EtcdOp>,
     },
     Grant {
         ttl: u64,
     },
-    KeepAlive(Back),
-    Revoke(Back),
+    KeepAlive(NthLatest),
+    Revoke(NthLatest),
     /// Registers the external node with its check, which passes or is critical.
     SetCheck(bool),
     RemoveNode,
@@ -140,12 +140,17 @@ impl Generator {
         self.one(&KEYS)
     }
 
-    fn back(&mut self) -> Back {
+    fn back(&mut self) -> NthLatest {
         self.0.random_range(0..4)
     }
 
-    fn at(&mut self) -> At {
-        self.one(&[At::Zero, At::Its, At::Its, At::Another])
+    fn at(&mut self) -> RevisionRef {
+        self.one(&[
+            RevisionRef::Zero,
+            RevisionRef::Current,
+            RevisionRef::Current,
+            RevisionRef::Another,
+        ])
     }
 
     fn put(&mut self) -> Put {
@@ -153,12 +158,12 @@ impl Generator {
         Put { key: self.key(), value: self.one(&VALUES), flags }
     }
 
-    fn how(&mut self) -> How {
+    fn how(&mut self) -> PutKind {
         match self.0.random_range(0..10) {
-            0..3 => How::Plain,
-            3..5 => How::Cas(self.at()),
-            5..8 => How::Acquire(self.back()),
-            _ => How::Release(self.back()),
+            0..3 => PutKind::Plain,
+            3..5 => PutKind::Cas(self.at()),
+            5..8 => PutKind::Acquire(self.back()),
+            _ => PutKind::Release(self.back()),
         }
     }
 
@@ -219,7 +224,12 @@ impl Generator {
             key: self.key(),
             value: self.one(&VALUES),
             lease: self.chance(50).then(|| self.back()),
-            keeps: self.one(&[Keeps::Nothing, Keeps::Nothing, Keeps::Value, Keeps::Lease]),
+            keeps: self.one(&[
+                KeptField::Nothing,
+                KeptField::Nothing,
+                KeptField::Value,
+                KeptField::Lease,
+            ]),
         }
     }
 
@@ -229,7 +239,7 @@ impl Generator {
             key: "a/1",
             value: self.one(&VALUES),
             lease: self.chance(30).then(|| self.back()),
-            keeps: Keeps::Nothing,
+            keeps: KeptField::Nothing,
         };
         let second = EtcdOp::Delete { key: self.one(&["b", "b/1", "a/2"]), tree: false };
         match self.0.random_range(0..3) {

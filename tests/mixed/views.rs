@@ -153,5 +153,5 @@ pub async fn watched(harness: &Harness, model: &Model) -> Result<(), String> {
     }
     // The events of one revision may arrive in any order.
     actual.sort();
-    expect_equal("what a watch tells", &actual, &expected)
+    expect_equal("events of a watch", &actual, &expected)
 }

@@ -16,7 +16,7 @@ pub trait Change: Sized {
     /// Returns whether the change leaves a part of the response unchecked.
     fn is_lax(&self) -> bool;
     /// Describes the change for the document.
-    fn worded(&self) -> String;
+    fn describe(&self) -> String;
 }
 
 /// One intended difference. `C` is the type of its changes.
@@ -51,19 +51,21 @@ impl<C: Change> Rules<C> {
     /// Returns an error for each rule whose expected number of hits in that file is wrong.
     pub fn miscounted(&self, topic: &str) -> Vec<String> {
         let counts = self.0.iter().map(|rule| {
-            let said = rule.hits.get(topic).copied().unwrap_or(0);
+            let declared = rule.hits.get(topic).copied().unwrap_or(0);
             let found = rule.found.get(topic).copied().unwrap_or(0);
-            (&rule.id, said, found)
+            (&rule.id, declared, found)
         });
         counts
-            .filter(|(_, said, found)| said != found)
-            .map(|(id, said, found)| format!("rule {id}: {found} hits in {topic}, said {said}"))
+            .filter(|(_, declared, found)| declared != found)
+            .map(|(id, declared, found)| {
+                format!("rule {id}: {found} hits in {topic}, but declares {declared}")
+            })
             .collect()
     }
 }
 
 impl<C> Rule<C> {
-    pub fn concerns(&self, id: &str, asked: &str, answered: &str) -> bool {
+    pub fn applies_to(&self, id: &str, asked: &str, answered: &str) -> bool {
         let holds = |wanted: &Option<Regex>, text| wanted.as_ref().is_none_or(|w| w.is_match(text));
         let named = self.blocks.iter().any(|blocks| match blocks.split_once("..") {
             Some((first, last)) => topic_of(first) == topic_of(id) && first <= id && id <= last,
@@ -124,6 +126,9 @@ fn rule<C: Change>(text: &str) -> Rule<C> {
     assert!(!reason.is_empty() && !blocks.is_empty() && !changes.is_empty(), "rule {id}: half");
     assert!(!hits.is_empty() && hits.values().all(|hits| *hits > 0), "rule {id}: no hits");
     let lax = changes.iter().any(Change::is_lax);
-    assert!(!lax || LAX.contains(&class.as_str()), "rule {id}: {class} may not be just anything");
+    assert!(
+        !lax || LAX.contains(&class.as_str()),
+        "rule {id}: class {class} must not leave the response unchecked"
+    );
     rule
 }

@@ -47,7 +47,7 @@ fn table<C: Change>(rules: &Rules<C>) -> String {
             }
         }
         let blocks = blocks.replace('|', "\\|");
-        let changes: Vec<String> = changes.iter().map(Change::worded).collect();
+        let changes: Vec<String> = changes.iter().map(Change::describe).collect();
         let changes = changes.join("; ").replace('|', "\\|");
         let _ = writeln!(text, "| {id} | {class} | {blocks} ({hits}) | {changes} | {reason} |");
     }

@@ -44,7 +44,7 @@ fn replay(topic: &str) {
     for recorded in &blocks {
         let expected = rules.apply(recorded);
         let answered = player.play(&expected.block);
-        let answered = expected.let_pass(answered);
+        let answered = expected.accept_unchecked(answered);
         if let Some(difference) = difference(&expected.block, &answered, &mut player) {
             complaints.push(difference);
         }
@@ -93,7 +93,7 @@ topics! {
 }
 
 #[test]
-fn all_of_the_recorded_answers_are_here() {
+fn every_fixture_has_a_test() {
     let blocks = TOPICS.iter().map(|topic| transcript::parse(&fixture(topic)).len());
     assert_eq!(blocks.sum::<usize>(), 837);
     let files = fs::read_dir(fixtures()).unwrap().count();

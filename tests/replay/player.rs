@@ -64,7 +64,7 @@ impl Player {
 
     fn address(&self, server: Option<&str>) -> SocketAddr {
         let found = self.servers.iter().find(|known| known.label.as_deref() == server);
-        found.unwrap().agent.spec.place.http().parse().unwrap()
+        found.unwrap().agent.spec.loopback.http().parse().unwrap()
     }
 
     /// Replays a block, and returns it with the new answer.

@@ -75,7 +75,7 @@ impl record::Change for Change {
         matches!(self, Change::Any | Change::AnyValue(..))
     }
 
-    fn worded(&self) -> String {
+    fn describe(&self) -> String {
         match self {
             Change::Status(status) => format!("status {status}"),
             Change::DropHeader(name) => format!("no header `{name}`"),
@@ -201,7 +201,7 @@ impl Rules {
     pub fn apply(&mut self, recorded: &Block) -> Expected {
         let mut expected = Expected { block: recorded.clone(), lax: Vec::new() };
         let (asked, answered) = (&recorded.path, recorded.answer.join("\n"));
-        for rule in self.0.iter_mut().filter(|r| r.concerns(&recorded.id, asked, &answered)) {
+        for rule in self.0.iter_mut().filter(|r| r.applies_to(&recorded.id, asked, &answered)) {
             let before = expected.block.clone();
             for change in &rule.changes {
                 change.apply(&mut expected.block);
@@ -220,7 +220,7 @@ impl Rules {
 
 impl Expected {
     /// Returns the answer, with the expected values where any value is accepted.
-    pub fn let_pass(&self, mut answered: Block) -> Block {
+    pub fn accept_unchecked(&self, mut answered: Block) -> Block {
         for change in &self.lax {
             match change {
                 Change::Any if answered.status == self.block.status => return self.block.clone(),

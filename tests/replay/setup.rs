@@ -11,7 +11,7 @@ pub fn spec(topic: &str) -> AgentSpec {
     let spec = AgentSpec::server(topic);
     match topic {
         "http" => {
-            let listen = format!("listen: [\"{}\"], hosts: [x]", spec.place.http());
+            let listen = format!("listen: [\"{}\"], hosts: [x]", spec.loopback.http());
             AgentSpec { http: listen, ..spec }
         }
         "cluster" | "maintenance" => advertised(spec),
@@ -22,7 +22,7 @@ pub fn spec(topic: &str) -> AgentSpec {
 
 /// Makes the agent advertise the address for its clients.
 pub fn advertised(spec: AgentSpec) -> AgentSpec {
-    let address = spec.place.http();
+    let address = spec.loopback.http();
     AgentSpec { http: format!("listen: [\"{address}\"]"), ..spec }
 }
 

@@ -11,7 +11,7 @@ use remora::lifecycle::rng::Rng;
 use remora::state::{Command, DeleteRange, KeyRange, KvCommand, Outcome, Put, State};
 
 use super::clock::{Now, micros};
-use super::history::{Deed, End, History, Micros, Pending, Revision, Seen};
+use super::history::{Action, History, Micros, OpResult, Pending, ReadResult, Revision};
 use super::host::Host;
 use super::trace::Trace;
 
@@ -22,7 +22,7 @@ const COUNT: usize = 8;
 const PADDING: usize = 60;
 
 /// Outcomes of operations, as reported by the tasks that ran them.
-type Finished = Arc<Mutex<Vec<(usize, u64, End, Micros)>>>;
+type Finished = Arc<Mutex<Vec<(usize, u64, OpResult, Micros)>>>;
 
 /// All clients of a run, and their history.
 pub struct Clients {
@@ -76,7 +76,7 @@ impl Clients {
             }
             let Some(busy) = client.busy.take() else { continue };
             client.next = now + Duration::from_millis(Rng.random_range(4..110));
-            if end == End::Failed {
+            if end == OpResult::Failed {
                 client.next += Duration::from_millis(100);
             }
             self.record(number, busy, end, at, trace);
@@ -89,21 +89,21 @@ impl Clients {
         }
     }
 
-    fn record(&mut self, number: usize, busy: Busy, end: End, at: Micros, trace: &mut Trace) {
+    fn record(&mut self, number: usize, busy: Busy, end: OpResult, at: Micros, trace: &mut Trace) {
         let operation = busy.pending.end(end, at);
-        let key: usize = operation.deed.key()[1..].parse().unwrap();
-        if let End::Read(Seen { value: Some((_, revision)), .. }) = &operation.end {
+        let key: usize = operation.action.key()[1..].parse().unwrap();
+        if let OpResult::Read(ReadResult { value: Some((_, revision)), .. }) = &operation.end {
             self.known[key] = *revision;
         }
-        let name = match &operation.deed {
-            Deed::Put { value, .. } => format!("put {}", &value[..8]),
-            Deed::Cas { value, expected, .. } => format!("cas {expected} {}", &value[..8]),
-            Deed::Delete { .. } => "delete".to_owned(),
-            Deed::Get { .. } => "get".to_owned(),
-            Deed::StaleGet { .. } => "stale get".to_owned(),
+        let name = match &operation.action {
+            Action::Put { value, .. } => format!("put {}", &value[..8]),
+            Action::Cas { value, expected, .. } => format!("cas {expected} {}", &value[..8]),
+            Action::Delete { .. } => "delete".to_owned(),
+            Action::Get { .. } => "get".to_owned(),
+            Action::StaleGet { .. } => "stale get".to_owned(),
         };
         let end = match &operation.end {
-            End::Read(Seen { revision, value }) => {
+            OpResult::Read(ReadResult { revision, value }) => {
                 format!("read {revision} {:?}", value.as_ref().map(|(_, revision)| revision))
             }
             other => format!("{other:?}"),
@@ -124,28 +124,28 @@ impl Clients {
             self.clients[number].next += Duration::from_millis(20);
             return;
         };
-        let deed = self.draw(number);
+        let action = self.draw(number);
         self.serial += 1;
         let (serial, finished, cluster) = (self.serial, self.finished.clone(), cluster.clone());
-        let pending = Pending::call(format!("c{number} at h{host}"), deed.clone(), micros());
+        let pending = Pending::call(format!("c{number} at h{host}"), action.clone(), micros());
         self.clients[number].busy = Some(Busy { serial, host, pending });
         hosts[host].spawn(async move {
-            let end = execute(&cluster, &deed).await;
+            let end = execute(&cluster, &action).await;
             finished.lock().unwrap().push((number, serial, end, micros()));
         });
     }
 
-    fn draw(&mut self, number: usize) -> Deed {
+    fn draw(&mut self, number: usize) -> Action {
         let place = Rng.random_range(0..KEYS);
         let key = format!("k{place}");
         self.written += 1;
         let value = format!("v{number}.{:05}{}", self.written, "x".repeat(PADDING));
         match Rng.random_range(0..100) {
-            0..40 => Deed::Put { key, value },
-            40..52 => Deed::Cas { key, expected: self.known[place as usize], value },
-            52..57 => Deed::Delete { key },
-            57..90 => Deed::Get { key },
-            _ => Deed::StaleGet { key },
+            0..40 => Action::Put { key, value },
+            40..52 => Action::Cas { key, expected: self.known[place as usize], value },
+            52..57 => Action::Delete { key },
+            57..90 => Action::Get { key },
+            _ => Action::StaleGet { key },
         }
     }
 
@@ -156,7 +156,7 @@ impl Clients {
             let Some(busy) = self.clients[number].busy.take_if(|busy| busy.host == host) else {
                 continue;
             };
-            self.record(number, busy, End::Unknown, now, trace);
+            self.record(number, busy, OpResult::Unknown, now, trace);
         }
     }
 }
@@ -166,22 +166,22 @@ pub fn at(revision: i64) -> Revision {
     u64::try_from(revision).unwrap()
 }
 
-async fn execute(cluster: &Cluster, deed: &Deed) -> End {
-    let key = Bytes::from(deed.key().to_owned());
-    let command = match deed {
-        Deed::Get { .. } => {
+async fn execute(cluster: &Cluster, action: &Action) -> OpResult {
+    let key = Bytes::from(action.key().to_owned());
+    let command = match action {
+        Action::Get { .. } => {
             return match cluster.read(Consistency::Linearizable).await {
-                Ok(state) => End::Read(seen(&state, &key)),
-                Err(_) => End::Failed,
+                Ok(state) => OpResult::Read(seen(&state, &key)),
+                Err(_) => OpResult::Failed,
             };
         }
-        Deed::StaleGet { .. } => {
+        Action::StaleGet { .. } => {
             return match cluster.read(Consistency::Local).await {
-                Ok(state) => End::Read(seen(&state, &key)),
-                Err(_) => End::Failed,
+                Ok(state) => OpResult::Read(seen(&state, &key)),
+                Err(_) => OpResult::Failed,
             };
         }
-        Deed::Put { value, .. } => Command::Put(Put {
+        Action::Put { value, .. } => Command::Put(Put {
             key: key.clone(),
             value: value.clone().into(),
             lease: Default::default(),
@@ -189,41 +189,41 @@ async fn execute(cluster: &Cluster, deed: &Deed) -> End {
             ignore_value: false,
             ignore_lease: false,
         }),
-        Deed::Cas { value, expected, .. } => Command::Kv(KvCommand::Set {
+        Action::Cas { value, expected, .. } => Command::Kv(KvCommand::Set {
             key: key.clone(),
             value: value.clone().into(),
             flags: 0,
             cas: Some(i64::try_from(*expected).unwrap()),
         }),
-        Deed::Delete { .. } => {
+        Action::Delete { .. } => {
             let range = KeyRange::one(key.clone());
             Command::DeleteRange(DeleteRange { range, prev_kv: false })
         }
     };
     match cluster.propose(command).await {
-        Ok(Outcome::Put { revision, .. }) => End::Wrote(Some(at(revision))),
+        Ok(Outcome::Put { revision, .. }) => OpResult::Wrote(Some(at(revision))),
         Ok(Outcome::Deleted { count: 0, revision, .. }) => {
-            End::Read(Seen { revision: at(revision), value: None })
+            OpResult::Read(ReadResult { revision: at(revision), value: None })
         }
-        Ok(Outcome::Deleted { revision, .. }) => End::Wrote(Some(at(revision))),
-        Ok(Outcome::Kv(true)) => End::Wrote(own_revision(&cluster.snapshot(), &key, deed)),
-        Ok(_) => End::Failed,
-        Err(ProposeError::Unknown(_)) => End::Unknown,
-        Err(_) => End::Failed,
+        Ok(Outcome::Deleted { revision, .. }) => OpResult::Wrote(Some(at(revision))),
+        Ok(Outcome::Kv(true)) => OpResult::Wrote(own_revision(&cluster.snapshot(), &key, action)),
+        Ok(_) => OpResult::Failed,
+        Err(ProposeError::Unknown(_)) => OpResult::Unknown,
+        Err(_) => OpResult::Failed,
     }
 }
 
-pub fn seen(state: &State, key: &Bytes) -> Seen {
+pub fn seen(state: &State, key: &Bytes) -> ReadResult {
     let value = state
         .key(key)
         .map(|row| (String::from_utf8_lossy(&row.value).into_owned(), at(row.modified)));
-    Seen { revision: at(state.revision()), value }
+    ReadResult { revision: at(state.revision()), value }
 }
 
 /// Returns the revision of a write whose response doesn't contain it, or none if the key was
 /// overwritten since.
-fn own_revision(state: &State, key: &Bytes, deed: &Deed) -> Option<Revision> {
+fn own_revision(state: &State, key: &Bytes, action: &Action) -> Option<Revision> {
     let row = state.key(key)?;
-    let Deed::Cas { value, .. } = deed else { return None };
+    let Action::Cas { value, .. } = action else { return None };
     (row.value == value.as_bytes()).then(|| at(row.modified))
 }

@@ -52,7 +52,7 @@ pub enum DiskFault {
     /// The next sync fails, and every one after it.
     Failing,
     /// The power fails after this many more changes.
-    Fuse(u64),
+    PowerLossAfter(u64),
 }
 
 struct Content {
@@ -69,7 +69,7 @@ struct Content {
     full: bool,
     failing: bool,
     /// Remaining changes until the power fails.
-    fuse: u64,
+    changes_until_power_loss: u64,
     /// Counts starts of the process. Files that were opened before a start can't be used after it.
     starts: u64,
     /// The last start since which the disk refused an operation.
@@ -97,7 +97,7 @@ impl SimDisk {
             usual: QUICK,
             full: false,
             failing: false,
-            fuse: u64::MAX,
+            changes_until_power_loss: u64::MAX,
             starts: 0,
             refused: None,
             lost: 0,
@@ -114,7 +114,9 @@ impl SimDisk {
             DiskFault::Slow(latency) => content.latency = latency,
             DiskFault::Full => content.full = true,
             DiskFault::Failing => content.failing = true,
-            DiskFault::Fuse(fuse) => content.fuse = fuse,
+            DiskFault::PowerLossAfter(changes_until_power_loss) => {
+                content.changes_until_power_loss = changes_until_power_loss
+            }
         }
     }
 
@@ -125,14 +127,14 @@ impl SimDisk {
     }
 
     /// Ends all faults of the disk.
-    pub fn mend(&self) {
+    pub fn repair(&self) {
         let mut content = self.lock();
         (content.latency, content.full, content.failing) = (content.usual, false, false);
-        content.fuse = u64::MAX;
+        content.changes_until_power_loss = u64::MAX;
     }
 
     /// Returns whether the disk has refused no operation since the last start.
-    pub fn is_well(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         let content = self.lock();
         content.refused != Some(content.starts)
     }
@@ -140,7 +142,7 @@ impl SimDisk {
     /// Returns whether the power has failed during a write. The process on this disk must then be
     /// stopped.
     pub fn is_dead(&self) -> bool {
-        self.lock().fuse == 0
+        self.lock().changes_until_power_loss == 0
     }
 
     /// Loses the power. Of the unsynced writes, a random part of the sectors survives; of the
@@ -166,7 +168,7 @@ impl SimDisk {
         }
         content.names = content.durable_names.clone();
         content.starts += 1;
-        content.fuse = u64::MAX;
+        content.changes_until_power_loss = u64::MAX;
         content.sweep();
     }
 
@@ -185,7 +187,7 @@ impl SimDisk {
     pub fn end_process(&self) {
         let mut content = self.lock();
         content.starts += 1;
-        content.fuse = u64::MAX;
+        content.changes_until_power_loss = u64::MAX;
     }
 
     /// Returns the content for a change. Fails for files that were opened before the last start,
@@ -195,13 +197,13 @@ impl SimDisk {
         if start.is_some_and(|start| start != content.starts) {
             return Err(io::Error::other("the file was opened before the last restart"));
         }
-        match content.fuse {
+        match content.changes_until_power_loss {
             u64::MAX => {}
             0 | 1 => {
-                content.fuse = 0;
+                content.changes_until_power_loss = 0;
                 return Err(io::Error::other("the disk has lost its power"));
             }
-            _ => content.fuse -= 1,
+            _ => content.changes_until_power_loss -= 1,
         }
         Ok(content)
     }

@@ -19,7 +19,7 @@ pub enum Fault {
     /// All servers lose power at once.
     Blackout,
     /// All servers lose power at once, during writes that take this long.
-    Brownout(Duration),
+    BlackoutDuringWrites(Duration),
     /// The host restarts with an empty disk, but the same name and token.
     Wipe(usize),
     /// The process is killed, but the machine keeps running.
@@ -30,9 +30,9 @@ pub enum Fault {
     /// Drops all traffic to and from the host.
     Isolate(usize),
     /// Drops all traffic to the host.
-    Deaf(usize),
+    DropInbound(usize),
     /// Drops all traffic from the host.
-    Mute(usize),
+    DropOutbound(usize),
     /// Cuts one link in one direction.
     OneWay(usize, usize),
     /// Cuts one link in both directions. The other hosts still reach both ends.
@@ -41,7 +41,7 @@ pub enum Fault {
     Split(Vec<usize>),
     SlowNetwork(usize, Duration),
     /// Resets the host's connections.
-    Tear(usize),
+    ResetConnections(usize),
     SlowDisk(Vec<usize>, Duration),
     FullDisk(Vec<usize>),
     /// Syncs fail. Later the disk works again, and the process restarts.
@@ -86,10 +86,10 @@ impl Fault {
             | Fault::Stop(host)
             | Fault::Pause(host)
             | Fault::Isolate(host)
-            | Fault::Deaf(host)
-            | Fault::Mute(host)
+            | Fault::DropInbound(host)
+            | Fault::DropOutbound(host)
             | Fault::SlowNetwork(host, _)
-            | Fault::Tear(host)
+            | Fault::ResetConnections(host)
             | Fault::Wipe(host)
             | Fault::FailingDisk(host)
             | Fault::Clock(host, _)
@@ -98,7 +98,7 @@ impl Fault {
             Fault::Split(hosts) | Fault::SlowDisk(hosts, _) | Fault::FullDisk(hosts) => {
                 hosts.clone()
             }
-            Fault::Blackout | Fault::Brownout(_) => Vec::new(),
+            Fault::Blackout | Fault::BlackoutDuringWrites(_) => Vec::new(),
         }
     }
 
@@ -109,8 +109,8 @@ impl Fault {
             Fault::Isolate(host) => {
                 others(*host).flat_map(|other| [(*host, other), (other, *host)]).collect()
             }
-            Fault::Deaf(host) => others(*host).map(|other| (other, *host)).collect(),
-            Fault::Mute(host) => others(*host).map(|other| (*host, other)).collect(),
+            Fault::DropInbound(host) => others(*host).map(|other| (other, *host)).collect(),
+            Fault::DropOutbound(host) => others(*host).map(|other| (*host, other)).collect(),
             Fault::OneWay(from, to) => vec![(*from, *to)],
             Fault::Link(one, other) => vec![(*one, *other), (*other, *one)],
             Fault::Split(side) => {
@@ -138,18 +138,18 @@ fn draw(world: &World) -> Fault {
         0..8 => Fault::PowerLoss(host),
         8..18 => Fault::PowerLossAfter(host, Rng.random_range(1..40)),
         18..22 => Fault::Blackout,
-        22..27 => Fault::Brownout(millis(50..500)),
+        22..27 => Fault::BlackoutDuringWrites(millis(50..500)),
         27..32 => Fault::Kill(host),
         32..35 => Fault::Stop(host),
         35..47 => Fault::Pause(host),
         47..59 => Fault::Isolate(host),
-        59..64 => Fault::Deaf(host),
-        64..69 => Fault::Mute(host),
+        59..64 => Fault::DropInbound(host),
+        64..69 => Fault::DropOutbound(host),
         69..74 => Fault::OneWay(host, other),
         74..79 => Fault::Link(host, other),
         79..85 => Fault::Split(vec![host, other]),
         85..88 => Fault::SlowNetwork(host, millis(20..150)),
-        88..90 => Fault::Tear(host),
+        88..90 => Fault::ResetConnections(host),
         90..94 => Fault::SlowDisk(vec![host], millis(30..400)),
         94..96 => Fault::SlowDisk(followers(world), millis(1000..3000)),
         96..98 => Fault::FullDisk(vec![host]),
@@ -171,7 +171,11 @@ fn millis(range: std::ops::Range<u64>) -> Duration {
 fn hold(fault: &Fault) -> Duration {
     let parts = matches!(
         fault,
-        Fault::Pause(_) | Fault::Isolate(_) | Fault::Deaf(_) | Fault::Mute(_) | Fault::Split(_)
+        Fault::Pause(_)
+            | Fault::Isolate(_)
+            | Fault::DropInbound(_)
+            | Fault::DropOutbound(_)
+            | Fault::Split(_)
     );
     if parts && Rng.random_bool(0.4) { millis(3000..5500) } else { millis(200..3500) }
 }
@@ -227,12 +231,12 @@ pub fn inject(world: &mut World, fault: Fault, hold: Duration) {
     match &fault {
         Fault::PowerLoss(host) => world.crash(*host, true),
         Fault::PowerLossAfter(host, changes) => {
-            world.hosts[*host].disk.inject(DiskFault::Fuse(*changes));
+            world.hosts[*host].disk.inject(DiskFault::PowerLossAfter(*changes));
         }
         Fault::Blackout => {
             servers(world).into_iter().for_each(|host| world.crash(host, true));
         }
-        Fault::Brownout(by) => slow(world, &servers(world), *by),
+        Fault::BlackoutDuringWrites(by) => slow(world, &servers(world), *by),
         Fault::Wipe(host) => {
             world.crash(*host, true);
             world.hosts[*host].wipe();
@@ -247,8 +251,8 @@ pub fn inject(world: &mut World, fault: Fault, hold: Duration) {
                 world.net.slow(other, *host, *by);
             }
         }
-        Fault::Tear(host) => {
-            (0..world.hosts.len()).for_each(|other| world.net.tear(*host, other));
+        Fault::ResetConnections(host) => {
+            (0..world.hosts.len()).for_each(|other| world.net.reset_connections(*host, other));
         }
         Fault::SlowDisk(hosts, by) => slow(world, hosts, *by),
         Fault::FullDisk(hosts) => {
@@ -273,13 +277,13 @@ fn slow(world: &World, hosts: &[usize], by: Duration) {
 fn undo(world: &mut World, fault: Fault) {
     world.trace.note(format!("over: {fault:?}"));
     for (from, to) in fault.cuts(world.hosts.len()) {
-        world.net.mend(from, to);
+        world.net.repair(from, to);
     }
     match fault {
         Fault::PowerLoss(host) | Fault::Kill(host) | Fault::Wipe(host) => world.boot(host),
         Fault::PowerLossAfter(host, _) | Fault::FailingDisk(host) => {
             world.crash(host, !matches!(fault, Fault::FailingDisk(_)));
-            world.hosts[host].disk.mend();
+            world.hosts[host].disk.repair();
             world.boot(host);
         }
         Fault::Stop(host) => {
@@ -289,22 +293,22 @@ fn undo(world: &mut World, fault: Fault) {
         Fault::Blackout => {
             (0..world.hosts.len()).for_each(|host| world.boot(host));
         }
-        Fault::Brownout(_) => {
+        Fault::BlackoutDuringWrites(_) => {
             for host in servers(world) {
                 world.crash(host, true);
-                world.hosts[host].disk.mend();
+                world.hosts[host].disk.repair();
             }
             (0..world.hosts.len()).for_each(|host| world.boot(host));
         }
         Fault::Pause(host) => world.hosts[host].paused = false,
         Fault::SlowNetwork(host, _) => {
             for other in (0..world.hosts.len()).filter(|other| *other != host) {
-                world.net.mend(host, other);
-                world.net.mend(other, host);
+                world.net.repair(host, other);
+                world.net.repair(other, host);
             }
         }
         Fault::SlowDisk(hosts, _) | Fault::FullDisk(hosts) => {
-            hosts.into_iter().for_each(|host| world.hosts[host].disk.mend());
+            hosts.into_iter().for_each(|host| world.hosts[host].disk.repair());
         }
         Fault::Clock(host, _) | Fault::WrongBoot(host, _) => world.hosts[host].wall.jump(0),
         _ => {}

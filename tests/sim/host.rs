@@ -114,7 +114,7 @@ impl Host {
         let seed = RngSeed::from_bytes(&rng::random::<u64>().to_le_bytes());
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).rng_seed(seed).build().unwrap();
-        self.net.come_back(self.index);
+        self.net.host_started(self.index);
         let began = now();
         let (context, metrics, cluster) =
             (TaskContext::default(), Metrics::default(), Arc::default());
@@ -208,7 +208,7 @@ impl Host {
         } else {
             self.disk.end_process();
         }
-        self.net.leave(self.index, power);
+        self.net.host_stopped(self.index, power);
         if let Some(running) = self.running.take() {
             running.runtime.shutdown_background();
         }

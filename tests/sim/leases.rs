@@ -103,7 +103,7 @@ struct Keeper {
     /// The host that a call in flight was sent to.
     busy: Option<usize>,
     /// Hosts whose state has contained it since they started.
-    shown: BTreeSet<usize>,
+    seen_on: BTreeSet<usize>,
     ended: bool,
 }
 
@@ -159,7 +159,7 @@ impl Leases {
             left: Rng.random_range(0..20),
             next: now + Duration::from_millis(Rng.random_range(0..500)),
             busy: None,
-            shown: BTreeSet::new(),
+            seen_on: BTreeSet::new(),
             ended: false,
         });
     }
@@ -203,8 +203,8 @@ impl Leases {
                 let Some(cluster) = host.cluster() else { continue };
                 let there = keeper.object.is_in(&cluster.snapshot());
                 if there {
-                    keeper.shown.insert(host.index);
-                } else if keeper.shown.contains(&host.index) {
+                    keeper.seen_on.insert(host.index);
+                } else if keeper.seen_on.contains(&host.index) {
                     keeper.lease.gone.get_or_insert(micros());
                     keeper.ended = true;
                     trace.note(format!("{} has ended on h{}", keeper.lease.name, host.index));
@@ -218,7 +218,7 @@ impl Leases {
     /// be older.
     pub fn host_stopped(&mut self, host: usize, now: Now) {
         for keeper in &mut self.keepers {
-            keeper.shown.remove(&host);
+            keeper.seen_on.remove(&host);
             if keeper.busy == Some(host) {
                 keeper.busy = None;
                 keeper.next = now + Duration::from_millis(50);
@@ -229,7 +229,7 @@ impl Leases {
 
     /// Returns the names of leases that were seen in a state and have not ended.
     pub fn left(&self) -> Vec<String> {
-        let living = |keeper: &&Keeper| !keeper.ended && !keeper.shown.is_empty();
+        let living = |keeper: &&Keeper| !keeper.ended && !keeper.seen_on.is_empty();
         let granted = self.keepers.iter().filter(living);
         granted.map(|keeper| keeper.lease.name.clone()).collect()
     }

@@ -3,11 +3,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
 mod clients;
-mod climate;
 mod clock;
+mod delays;
 mod disk;
+mod elections;
 mod faults;
-mod halfway;
+mod full_disks;
 #[allow(dead_code, reason = "shared: another binary uses the rest")]
 #[path = "../history/mod.rs"]
 mod history;
@@ -15,12 +16,11 @@ mod host;
 mod leases;
 mod net;
 mod pipe;
-mod quorumless;
+mod quorum_loss;
 mod run;
 mod slow;
-mod stalled;
-mod successions;
 mod trace;
+mod voter_change;
 mod watchdog;
 mod watchers;
 
@@ -43,12 +43,12 @@ fn on_new_thread(seed: u64) -> Report {
 }
 
 fn print_failure(report: &Report) {
-    let Report { seed, wrong, trace, .. } = report;
+    let Report { seed, violations, trace, .. } = report;
     let tail = trace.len().saturating_sub(30);
     println!("--- seed {seed}, the end of its trace:");
     trace[tail..].iter().for_each(|line| println!("{line}"));
     println!("--- seed {seed} is wrong:");
-    wrong.iter().take(12).for_each(|why| println!("  {why}"));
+    violations.iter().take(12).for_each(|why| println!("  {why}"));
     println!("--- again, with all of its trace: REMORA_SIM_TRACE=1 scripts/sim 1 {seed}");
 }
 
@@ -78,7 +78,7 @@ fn nothing_is_lost_whatever_happens() {
                         return;
                     }
                     let report = on_new_thread(seed);
-                    if !report.wrong.is_empty() {
+                    if !report.violations.is_empty() {
                         // No further seeds are started after the first failure.
                         next.store(u64::MAX / 2, Ordering::Relaxed);
                     }
@@ -90,8 +90,8 @@ fn nothing_is_lost_whatever_happens() {
     let mut reports = reports.into_inner().unwrap();
     reports.sort_by_key(|report| report.seed);
     let failed: Vec<u64> =
-        reports.iter().filter(|report| !report.wrong.is_empty()).map(|r| r.seed).collect();
-    reports.iter().filter(|report| !report.wrong.is_empty()).for_each(print_failure);
+        reports.iter().filter(|report| !report.violations.is_empty()).map(|r| r.seed).collect();
+    reports.iter().filter(|report| !report.violations.is_empty()).for_each(print_failure);
     print_summary(&reports, began.elapsed());
     assert_eq!(failed, Vec::<u64>::new(), "seeds that went wrong");
 }
@@ -99,14 +99,14 @@ fn nothing_is_lost_whatever_happens() {
 fn print_summary(reports: &[Report], took: Duration) {
     let sum = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
     let time: Duration = reports.iter().map(|report| report.virtual_time).sum();
-    let harsh = reports.iter().filter(|report| report.harsh);
-    let harsh: Duration = harsh.map(|report| report.virtual_time).sum();
+    let slow_runs = reports.iter().filter(|report| report.has_slow_delays);
+    let slow_time: Duration = slow_runs.map(|report| report.virtual_time).sum();
     println!(
         "{} seeds: {:.3} simulated hours, {:.3} of them far apart or on slow disks, {} faults, {} operations, {} writes acknowledged, {} \
          keep-alives, {} terms with a leader, {} snapshots installed; {:.2} s a seed",
         reports.len(),
         time.as_secs_f64() / 3600.0,
-        harsh.as_secs_f64() / 3600.0,
+        slow_time.as_secs_f64() / 3600.0,
         sum(|report| report.faults),
         sum(|report| report.operations as u64),
         sum(|report| report.acknowledged as u64),

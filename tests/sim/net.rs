@@ -55,11 +55,11 @@ impl Links {
     }
 }
 
-type Arriving = (Connection, SocketAddr);
+type Incoming = (Connection, SocketAddr);
 
 #[derive(Default)]
 struct Ports {
-    listening: BTreeMap<SocketAddr, mpsc::UnboundedSender<Arriving>>,
+    listening: BTreeMap<SocketAddr, mpsc::UnboundedSender<Incoming>>,
     pipes: Vec<Pipe>,
     names: BTreeMap<String, Vec<SocketAddr>>,
 }
@@ -107,7 +107,7 @@ impl Net {
         self.links.0.lock().unwrap().slow.insert((from, to), by);
     }
 
-    pub fn mend(&self, from: usize, to: usize) {
+    pub fn repair(&self, from: usize, to: usize) {
         let mut state = self.links.0.lock().unwrap();
         state.cut.remove(&(from, to));
         state.slow.remove(&(from, to));
@@ -118,7 +118,7 @@ impl Net {
     }
 
     /// Resets all connections between two hosts.
-    pub fn tear(&self, one: usize, other: usize) {
+    pub fn reset_connections(&self, one: usize, other: usize) {
         for pipe in self.pipes(|p| (p.from, p.to) == (one, other) || (p.to, p.from) == (one, other))
         {
             pipe.reset();
@@ -127,7 +127,7 @@ impl Net {
 
     /// Closes the connections of a stopped process. Its peers are notified at once, or not at all
     /// if the host lost its power.
-    pub fn leave(&self, host: usize, power: bool) {
+    pub fn host_stopped(&self, host: usize, power: bool) {
         self.ports.lock().unwrap().listening.remove(&address(host));
         for pipe in self.pipes(|pipe| pipe.from == host || pipe.to == host) {
             if power { pipe.lose() } else { pipe.reset() }
@@ -138,7 +138,7 @@ impl Net {
     }
 
     /// Marks a host as running again, and resets the connections to its former process.
-    pub fn come_back(&self, host: usize) {
+    pub fn host_started(&self, host: usize) {
         self.links.0.lock().unwrap().powered_off.remove(&host);
         let ports = self.ports.lock().unwrap();
         for pipe in ports.pipes.iter().filter(|pipe| pipe.from == host || pipe.to == host) {
@@ -200,7 +200,7 @@ impl PeerNetwork for HostNetwork {
 
 struct Listener {
     at: SocketAddr,
-    queue: mpsc::UnboundedReceiver<Arriving>,
+    queue: mpsc::UnboundedReceiver<Incoming>,
 }
 
 impl PeerListener for Listener {

@@ -13,8 +13,8 @@ use remora::model::{LeaseId, NodeId, Role};
 use remora::state::{Command, Outcome, SnapshotScope, State};
 
 use super::clients::{Clients, at};
-use super::climate::Climate;
 use super::clock::{self, Now};
+use super::delays::Delays;
 use super::faults::{self, Fault, Faults};
 use super::host::Host;
 use super::leases::{Leases, MAX_LIFETIME};
@@ -26,17 +26,17 @@ use super::watchers::Watchers;
 /// Length of a host's turn.
 pub const TICK: Duration = Duration::from_millis(4);
 /// Number of writes that are acknowledged before the first fault.
-const WARM: usize = 50;
+const WARM_UP_WRITES: usize = 50;
 /// Duration of the phase with faults, in milliseconds.
 const FAULTS_DURATION: std::ops::Range<u64> = 4_000..8_000;
 /// Time in which a healthy cluster has to bootstrap, or to recover.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Result of a run.
 pub struct Report {
     pub seed: u64,
     pub trace: Vec<String>,
-    pub wrong: Vec<String>,
+    pub violations: Vec<String>,
     pub virtual_time: Duration,
     pub faults: u64,
     pub operations: usize,
@@ -45,7 +45,7 @@ pub struct Report {
     pub elections: u64,
     pub installed: u64,
     /// The hosts were far apart, or the disks slow.
-    pub harsh: bool,
+    pub has_slow_delays: bool,
 }
 
 /// The whole simulation: hosts, network, clients, faults and checks.
@@ -60,17 +60,17 @@ pub struct World {
     watchers: Watchers,
     watchdog: Watchdog,
     faults_on: bool,
-    climate: Climate,
+    delays: Delays,
     /// Member ids of the servers when the faults began.
-    founders: Vec<Option<NodeId>>,
+    initial_ids: Vec<Option<NodeId>>,
 }
 
 /// Runs one seed on this thread.
 pub fn run(seed: u64) -> Report {
     let mut world = World::begin(seed);
-    world.settle(Climate::draw());
+    world.set_delays(Delays::draw());
     if let Err(why) = world.run_phases() {
-        world.watchdog.wrong.push(why);
+        world.watchdog.violations.push(why);
     }
     world.report(seed)
 }
@@ -104,17 +104,17 @@ impl World {
             watchers,
             watchdog: Watchdog::default(),
             faults_on: false,
-            climate: Climate::MILD,
-            founders: Vec::new(),
+            delays: Delays::FAST,
+            initial_ids: Vec::new(),
         }
     }
 
     /// Sets the delays of the network and the disks. Must be called before the hosts start.
-    pub fn settle(&mut self, climate: Climate) {
-        self.trace.note(format!("{climate:?}"));
-        self.net.set_latency(climate.latency);
-        self.hosts.iter().for_each(|host| host.disk.set_sync_time(climate.sync));
-        self.climate = climate;
+    pub fn set_delays(&mut self, delays: Delays) {
+        self.trace.note(format!("{delays:?}"));
+        self.net.set_latency(delays.latency);
+        self.hosts.iter().for_each(|host| host.disk.set_sync_time(delays.sync));
+        self.delays = delays;
     }
 
     pub fn boot(&mut self, host: usize) {
@@ -173,7 +173,7 @@ impl World {
         let end = self.now + time;
         while self.now < end {
             self.step();
-            if !self.watchdog.wrong.is_empty() {
+            if !self.watchdog.violations.is_empty() {
                 return Err("an invariant was violated".to_owned());
             }
         }
@@ -181,7 +181,7 @@ impl World {
     }
 
     pub fn until(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), String> {
-        let end = self.now + PATIENCE * self.climate.slowdown();
+        let end = self.now + TIMEOUT * self.delays.slowdown();
         while !holds(self) {
             if self.now >= end {
                 let show = |host: &Host| {
@@ -212,12 +212,12 @@ impl World {
         let leader = self.leader().ok_or("there is no leader")?;
         let cluster = self.hosts[leader].cluster().cloned().ok_or("the leader does not run")?;
         let granted = Arc::new(AtomicBool::new(false));
-        let (lessor, done) = (cluster.clone(), granted.clone());
+        let (granter, done) = (cluster.clone(), granted.clone());
         let leases: Vec<_> = leases.into_iter().collect();
         self.hosts[leader].spawn(async move {
             for (id, ttl) in leases {
                 let grant = Command::LeaseGrant { id, ttl };
-                assert_eq!(lessor.propose(grant).await, Ok(Outcome::Done));
+                assert_eq!(granter.propose(grant).await, Ok(Outcome::Done));
             }
             done.store(true, Ordering::SeqCst);
         });
@@ -229,9 +229,9 @@ impl World {
         self.bootstrap()?;
         let already = self.clients.history.acknowledged();
         self.until("the first writes", |world| {
-            world.clients.history.acknowledged() >= already.max(WARM)
+            world.clients.history.acknowledged() >= already.max(WARM_UP_WRITES)
         })?;
-        self.founders = self.ids();
+        self.initial_ids = self.ids();
         self.trace.note("faults begin");
         self.faults.begin(self.now);
         self.faults_on = true;
@@ -244,7 +244,7 @@ impl World {
         self.until("all replicas are equal", World::has_equal_replicas)?;
         // No host restarts or installs a snapshot from here on, so leaders keep what they know of
         // TTLs.
-        let end = self.now + (MAX_LIFETIME + PATIENCE / 8) * self.climate.slowdown();
+        let end = self.now + (MAX_LIFETIME + TIMEOUT / 8) * self.delays.slowdown();
         self.until("leases end", |world| world.leases.left().is_empty())?;
         if self.now > end {
             return Err("leases without keep-alives have outlived their TTL".to_owned());
@@ -265,7 +265,7 @@ impl World {
     fn ensure_coverage(&mut self) -> Result<(), String> {
         while self.watchdog.elections < 2 {
             let Some(leader) = self.leader() else { return Err("there is no leader".to_owned()) };
-            faults::inject(self, Fault::Isolate(leader), PATIENCE);
+            faults::inject(self, Fault::Isolate(leader), TIMEOUT);
             self.until("another leader", |world| world.watchdog.elections > 1)?;
             self.recover()?;
         }
@@ -275,7 +275,7 @@ impl World {
             }
             let leader = self.leader();
             let other = (0..3).find(|host| Some(*host) != leader).unwrap_or(0);
-            faults::inject(self, Fault::Isolate(other), PATIENCE);
+            faults::inject(self, Fault::Isolate(other), TIMEOUT);
             self.pass(Duration::from_secs(4))?;
             self.recover()?;
         }
@@ -295,7 +295,7 @@ impl World {
     /// Returns an error for each server with an unexpected member id. A server with a wiped disk
     /// has also lost its votes, so it must join with a new id. All others must keep theirs.
     fn unexpected_ids(&self) -> Vec<String> {
-        let ids = self.founders.iter().zip(self.ids()).enumerate();
+        let ids = self.initial_ids.iter().zip(self.ids()).enumerate();
         let odd = ids
             .filter(|(host, (before, now))| (self.faults.wiped == Some(*host)) == (*before == now));
         odd.map(|(host, (before, now))| format!("h{host} was {before:?} and is {now:?}")).collect()
@@ -327,25 +327,27 @@ impl World {
     }
 
     fn report(mut self, seed: u64) -> Report {
-        let mut wrong = std::mem::take(&mut self.watchdog.wrong);
+        let mut violations = std::mem::take(&mut self.watchdog.violations);
         let states: Vec<_> =
             self.servers().filter_map(|host| Some(host.cluster()?.snapshot())).collect();
-        if wrong.is_empty() {
+        if violations.is_empty() {
             let sums: Vec<u32> = self
                 .hosts
                 .iter()
                 .filter_map(|host| Some(host.cluster()?.snapshot().checksum(SnapshotScope::Shared)))
                 .collect();
             if sums.windows(2).any(|pair| pair[0] != pair[1]) {
-                wrong.push(format!("the replicas differ: {sums:?}"));
+                violations.push(format!("the replicas differ: {sums:?}"));
             }
             self.clients.history.last = states.first().map(|state| rows(state));
             if self.watchdog.elections < 2 {
-                wrong.push("the leader never changed, so the run proves too little".to_owned());
+                violations
+                    .push("the leader never changed, so the run proves too little".to_owned());
             }
             // With distant hosts or slow disks, a run may write too little for a snapshot.
-            if self.installed() == 0 && self.climate.is_mild() {
-                wrong.push("no snapshot was installed, so the run proves too little".to_owned());
+            if self.installed() == 0 && self.delays.is_fast() {
+                violations
+                    .push("no snapshot was installed, so the run proves too little".to_owned());
             }
         }
         let (installed, elections) = (self.installed(), self.watchdog.elections);
@@ -353,12 +355,12 @@ impl World {
         let mut history = self.clients.history;
         history.leases = self.leases.all();
         history.watches = self.watchers.into_watches();
-        wrong.extend(history.check());
-        wrong.extend(unexpected_ids);
+        violations.extend(history.check());
+        violations.extend(unexpected_ids);
         Report {
             seed,
             trace: self.trace.lines,
-            wrong,
+            violations,
             virtual_time: self.now,
             faults: self.faults.injected,
             operations: history.operations.len(),
@@ -366,7 +368,7 @@ impl World {
             renewals: self.leases.renewals,
             elections,
             installed,
-            harsh: !self.climate.is_mild(),
+            has_slow_delays: !self.delays.is_fast(),
         }
     }
 }

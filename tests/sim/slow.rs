@@ -52,6 +52,6 @@ fn join_during_bootstrap() -> Result<(), String> {
 }
 
 #[test]
-fn who_joins_while_the_cluster_is_being_founded_becomes_a_server() {
+fn an_agent_that_joins_during_the_bootstrap_becomes_a_server() {
     std::thread::spawn(join_during_bootstrap).join().unwrap().unwrap();
 }

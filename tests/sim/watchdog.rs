@@ -41,7 +41,7 @@ pub struct Watchdog {
     members: BTreeMap<u64, (String, u128)>,
     checksums: BTreeMap<u64, (u32, usize)>,
     voters: Vec<u64>,
-    pub wrong: Vec<String>,
+    pub violations: Vec<String>,
     /// Number of terms that had a leader.
     pub elections: u64,
 }
@@ -62,14 +62,16 @@ impl Watchdog {
                 .filter(|host| host.is_server())
                 .for_each(|host| self.compare_checksum(host));
         }
-        self.wrong.extend(PANICS.take().into_iter().map(|panic| format!("a panic: {panic}")));
+        self.violations.extend(PANICS.take().into_iter().map(|panic| format!("a panic: {panic}")));
     }
 
     fn check_host(&mut self, host: &Host, trace: &mut Trace) {
         match host.agent() {
             // The agent reports its disk's fault, and is restarted once the disk works again.
-            Some(Err(_)) if !host.disk.is_well() => return,
-            Some(Err(why)) => self.wrong.push(format!("h{} does not start: {why}", host.index)),
+            Some(Err(_)) if !host.disk.is_healthy() => return,
+            Some(Err(why)) => {
+                self.violations.push(format!("h{} does not start: {why}", host.index))
+            }
             None => return,
             Some(Ok(_)) => {}
         }
@@ -83,7 +85,8 @@ impl Watchdog {
             });
             if *led != host.index {
                 let both = format!("h{led} and h{}", host.index);
-                self.wrong.push(format!("term {} has two leaders: {both}", cluster_status.term));
+                self.violations
+                    .push(format!("term {} has two leaders: {both}", cluster_status.term));
             }
             let voters: Vec<u64> = cluster_status.voters.iter().map(|id| id.0).collect();
             if voters != self.voters {
@@ -99,7 +102,7 @@ impl Watchdog {
             });
             if *known != (name.clone(), nonce) {
                 let (id, before) = (member.id.0, &known.0);
-                self.wrong.push(format!("id {id} was {before}'s and is {name}'s"));
+                self.violations.push(format!("id {id} was {before}'s and is {name}'s"));
                 *known = (name, nonce);
             }
         }
@@ -112,7 +115,7 @@ impl Watchdog {
         let (index, sum) = (state.applied().index, state.checksum(SnapshotScope::Server));
         let (other, first) = *self.checksums.entry(index).or_insert((sum, host.index));
         if other != sum {
-            self.wrong.push(format!("h{first} and h{} differ at entry {index}", host.index));
+            self.violations.push(format!("h{first} and h{} differ at entry {index}", host.index));
         }
     }
 }

@@ -19,7 +19,7 @@ use super::{range, user, user_table};
 
 const NOW: When = When { index: 7, stamp: ClusterTime(1_000) };
 
-fn tell(acl: &mut Acl, command: &C) -> Result<Option<AclRow>, E> {
+fn apply(acl: &mut Acl, command: &C) -> Result<Option<AclRow>, E> {
     let decided = acl.decide(command, NOW)?;
     decided.changes.iter().for_each(|change| acl.apply_change(change));
     Ok(decided.row)
@@ -51,7 +51,7 @@ fn token(of: u8, policies: &[u128]) -> AclTokenPut {
 
 /// Token 10 may do everything, 11 has one policy, 12 has the identities of web and n1, 13 has a
 /// role.
-fn closed(default: DefaultPolicy) -> Acl {
+fn enabled_acl(default: DefaultPolicy) -> Acl {
     let mut acl = Acl::default();
     let web = ServiceIdentity { name: "web".into(), datacenters: Vec::new() };
     let n1 = NodeIdentity { name: "n1".into(), datacenter: "dc1".to_owned() };
@@ -76,20 +76,20 @@ fn closed(default: DefaultPolicy) -> Acl {
         C::TokenPut(AclTokenPut { roles: vec![AclId(200)], ..token(13, &[]) }),
     ];
     for command in &all {
-        tell(&mut acl, command).unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        apply(&mut acl, command).unwrap_or_else(|error| panic!("{command:?}: {error}"));
     }
     acl
 }
 
-fn gate<'a>(accounts: &'a UserTable, acl: &'a Acl) -> Scope<'a> {
+fn scope<'a>(accounts: &'a UserTable, acl: &'a Acl) -> Scope<'a> {
     Scope { accounts, acl, now: ClusterTime(0) }
 }
 
 #[test]
-fn each_token_may_what_its_policies_identities_and_roles_say() {
+fn tokens_get_the_permissions_of_their_policies_identities_and_roles() {
     use Level::{Read, Write};
-    let acl = closed(DefaultPolicy::Deny);
-    let open = closed(DefaultPolicy::Allow);
+    let acl = enabled_acl(DefaultPolicy::Deny);
+    let open = enabled_acl(DefaultPolicy::Allow);
     let (app, secret, all) = (range("app/1", ""), range("app/", "app0"), range("\0", "\0"));
     // Columns: tokens 10, 11, 12 and 13, no token, and no token with the default policy `allow`.
     let table: [(RequiredPermission<'_>, [bool; 6]); 18] = [
@@ -133,26 +133,26 @@ fn each_token_may_what_its_policies_identities_and_roles_say() {
     let accounts = UserTable::default();
     let callers = [holder(10), holder(11), holder(12), holder(13), Caller::Nobody];
     for (need, expected) in table {
-        let judged = callers.iter().map(|caller| gate(&accounts, &acl).authorize(caller, need));
-        let anyone = gate(&accounts, &open).authorize(&Caller::Nobody, need);
-        let judged: Vec<bool> = judged.chain([anyone]).map(|judged| judged.is_ok()).collect();
-        assert_eq!(judged, expected, "{need:?}");
+        let result = callers.iter().map(|caller| scope(&accounts, &acl).authorize(caller, need));
+        let anyone = scope(&accounts, &open).authorize(&Caller::Nobody, need);
+        let result: Vec<bool> = result.chain([anyone]).map(|result| result.is_ok()).collect();
+        assert_eq!(result, expected, "{need:?}");
     }
     for caller in [holder(99), Caller::InvalidToken, Caller::UnresolvedToken("unseen".into())] {
-        let judged = gate(&accounts, &acl).authorize(&caller, RequiredPermission::User);
-        assert_eq!(judged, Err(Denied::Token), "{caller:?}");
+        let result = scope(&accounts, &acl).authorize(&caller, RequiredPermission::User);
+        assert_eq!(result, Err(Denied::Token), "{caller:?}");
     }
     // The digest in the anonymous token's row authenticates nobody, because no secret has it.
     assert_eq!(
-        gate(&accounts, &acl).authorize(&holder(0), RequiredPermission::User),
+        scope(&accounts, &acl).authorize(&holder(0), RequiredPermission::User),
         Err(Denied::Token)
     );
 }
 
 #[test]
 fn a_denial_says_which_token_lacks_what() {
-    let (accounts, acl) = (UserTable::default(), closed(DefaultPolicy::Deny));
-    let text = |caller: &Caller, need| match gate(&accounts, &acl).authorize(caller, need) {
+    let (accounts, acl) = (UserTable::default(), enabled_acl(DefaultPolicy::Deny));
+    let text = |caller: &Caller, need| match scope(&accounts, &acl).authorize(caller, need) {
         Err(Denied::MissingPermission(lack)) => lack.to_string(),
         other => panic!("{other:?}"),
     };
@@ -169,11 +169,11 @@ fn a_denial_says_which_token_lacks_what() {
 }
 
 #[test]
-fn neither_side_is_a_way_round_the_other() {
+fn users_and_acls_cannot_bypass_each_other() {
     use Level::{Read, Write};
     let (users, off) = (user_table(), Acl::default());
     let (root, bob) = (user(&users, "root"), user(&users, "bob"));
-    let (deny, allow) = (closed(DefaultPolicy::Deny), closed(DefaultPolicy::Allow));
+    let (deny, allow) = (enabled_acl(DefaultPolicy::Deny), enabled_acl(DefaultPolicy::Allow));
     let none = UserTable::default();
     let app = range("app/1", "");
     let key = RequiredPermission::Write(&app);
@@ -183,7 +183,8 @@ fn neither_side_is_a_way_round_the_other() {
         RequiredPermission::Rule(R::Acl, "", Write),
     );
     // Columns: users only, tokens only, both, both with the default policy `allow`.
-    let sides = [gate(&users, &off), gate(&none, &deny), gate(&users, &deny), gate(&users, &allow)];
+    let sides =
+        [scope(&users, &off), scope(&none, &deny), scope(&users, &deny), scope(&users, &allow)];
     let table: [(&str, &Caller, RequiredPermission<'_>, [bool; 4]); 22] = [
         ("nobody", &Caller::Nobody, key, [false, false, false, false]),
         ("nobody", &Caller::Nobody, service, [true, false, false, true]),
@@ -209,33 +210,33 @@ fn neither_side_is_a_way_round_the_other() {
         ("unknown", &holder(99), service, [true, false, false, false]),
     ];
     for (who, caller, need, expected) in table {
-        let judged = sides.map(|side| side.authorize(caller, need).is_ok());
-        assert_eq!(judged, expected, "{who} {need:?}");
+        let result = sides.map(|side| side.authorize(caller, need).is_ok());
+        assert_eq!(result, expected, "{who} {need:?}");
     }
     // If both are disabled, any caller may do everything, with any token.
-    assert!(gate(&none, &off).authorize(&holder(99), RequiredPermission::Root).is_ok());
+    assert!(scope(&none, &off).authorize(&holder(99), RequiredPermission::Root).is_ok());
 }
 
 #[test]
-fn a_token_ends_when_its_time_is_up() {
-    let mut acl = closed(DefaultPolicy::Deny);
+fn a_token_expires_after_its_ttl() {
+    let mut acl = enabled_acl(DefaultPolicy::Deny);
     let ttl = Some(Duration::from_secs(60));
-    tell(&mut acl, &C::TokenPut(AclTokenPut { ttl, ..token(20, &[1]) })).unwrap();
+    apply(&mut acl, &C::TokenPut(AclTokenPut { ttl, ..token(20, &[1]) })).unwrap();
     let ends = ClusterTime(61_000);
     assert_eq!(acl.next_expiry(), Some(ends));
     let accounts = UserTable::default();
-    let judged = |acl: &Acl, now| {
+    let result = |acl: &Acl, now| {
         Scope { accounts: &accounts, acl, now }.authorize(&holder(20), RequiredPermission::Root)
     };
-    assert_eq!(judged(&acl, ClusterTime(60_999)), Ok(()));
-    assert_eq!(judged(&acl, ends), Err(Denied::Token));
+    assert_eq!(result(&acl, ClusterTime(60_999)), Ok(()));
+    assert_eq!(result(&acl, ends), Err(Denied::Token));
     // A cached visibility ends at the same time.
-    let sight = |now, known: &Visibility| {
+    let visibility = |now, known: &Visibility| {
         Scope { accounts: &accounts, acl: &acl, now }.visibility(&holder(20), known)
     };
-    let kept = sight(ClusterTime(60_999), &Visibility::default()).unwrap();
-    assert!(kept.service("web") && sight(ClusterTime(60_999), &kept).is_none());
-    let ended = sight(ends, &kept).unwrap();
+    let kept = visibility(ClusterTime(60_999), &Visibility::default()).unwrap();
+    assert!(kept.service("web") && visibility(ClusterTime(60_999), &kept).is_none());
+    let ended = visibility(ends, &kept).unwrap();
     assert!(!ended.service("web") && !ended.is_open());
     let expire = |acl: &Acl, stamp| acl.decide(&C::Expire, When { index: 8, stamp }).unwrap();
     assert!(expire(&acl, ClusterTime(60_999)).changes.is_empty());
@@ -249,7 +250,7 @@ fn a_token_ends_when_its_time_is_up() {
 
 #[test]
 fn changes_are_refused_as_consul_does() {
-    let mut acl = closed(DefaultPolicy::Deny);
+    let mut acl = enabled_acl(DefaultPolicy::Deny);
     let named = |name: &str| policy(300, name, "");
     let with_links = |links: Links| C::TokenPut(AclTokenPut { links, ..token(30, &[]) });
     let change = |id: u128, name: &str, text: &str| match policy(id, name, text) {
@@ -298,7 +299,7 @@ fn changes_are_refused_as_consul_does() {
         (C::TokenPut(AclTokenPut { secret: Some(open), ..token(33, &[]) }), "was not encrypted"),
     ];
     for (command, expected) in table {
-        let error = tell(&mut acl, &command).expect_err(expected).to_string();
+        let error = apply(&mut acl, &command).expect_err(expected).to_string();
         assert!(error.contains(expected), "{command:?}: {error}");
     }
     // Deleting what does not exist changes nothing.
@@ -311,40 +312,40 @@ fn changes_are_refused_as_consul_does() {
 }
 
 #[test]
-fn what_is_changed_changes_what_is_permitted() {
-    let mut acl = closed(DefaultPolicy::Deny);
+fn acl_changes_take_effect_on_permissions() {
+    let mut acl = enabled_acl(DefaultPolicy::Deny);
     let accounts = UserTable::default();
     let db = RequiredPermission::Rule(R::Service, "db", Level::Write);
-    let may = |acl: &Acl| gate(&accounts, acl).authorize(&holder(11), db).is_ok();
+    let may = |acl: &Acl| scope(&accounts, acl).authorize(&holder(11), db).is_ok();
     assert!(may(&acl));
-    tell(&mut acl, &C::PolicyDelete(AclId(100))).unwrap();
+    apply(&mut acl, &C::PolicyDelete(AclId(100))).unwrap();
     assert!(!may(&acl), "a policy that is gone permits nothing, whoever still names it");
     let put = AclTokenPut { secret: None, ..token(11, &[1]) };
-    let row = tell(&mut acl, &C::TokenPut(put)).unwrap();
+    let row = apply(&mut acl, &C::TokenPut(put)).unwrap();
     let Some(AclRow::Token(row)) = row else { panic!("{row:?}") };
     assert_eq!((row.digest, row.create, row.created), (digest(11), 7, 5));
     assert!(may(&acl));
-    tell(&mut acl, &C::TokenDelete(AclId(11))).unwrap();
-    assert_eq!(gate(&accounts, &acl).authorize(&holder(11), db), Err(Denied::Token));
+    apply(&mut acl, &C::TokenDelete(AclId(11))).unwrap();
+    assert_eq!(scope(&accounts, &acl).authorize(&holder(11), db), Err(Denied::Token));
     // Requests without a token have the permissions of the anonymous token.
-    let nobody = |acl: &Acl| gate(&accounts, acl).authorize(&Caller::Nobody, db).is_ok();
+    let nobody = |acl: &Acl| scope(&accounts, acl).authorize(&Caller::Nobody, db).is_ok();
     assert!(!nobody(&acl));
     let put = AclTokenPut { accessor: ANONYMOUS, secret: None, ..token(2, &[1]) };
-    tell(&mut acl, &C::TokenPut(put)).unwrap();
+    apply(&mut acl, &C::TokenPut(put)).unwrap();
     assert!(nobody(&acl));
     // A reset makes another token that may do everything.
-    tell(&mut acl, &C::Reset(token(40, &[100]))).unwrap();
-    assert_eq!(gate(&accounts, &acl).authorize(&holder(40), RequiredPermission::Root), Ok(()));
-    tell(&mut acl, &C::Disable).unwrap();
-    assert!(gate(&accounts, &acl).is_open());
+    apply(&mut acl, &C::Reset(token(40, &[100]))).unwrap();
+    assert_eq!(scope(&accounts, &acl).authorize(&holder(40), RequiredPermission::Root), Ok(()));
+    apply(&mut acl, &C::Disable).unwrap();
+    assert!(scope(&accounts, &acl).is_open());
     let switch = acl.switch();
-    tell(&mut acl, &C::Enable { default: DefaultPolicy::Deny, created: 9 }).unwrap();
-    assert_eq!(acl.switch().bootstrapped, switch.bootstrapped, "what was made stays");
+    apply(&mut acl, &C::Enable { default: DefaultPolicy::Deny, created: 9 }).unwrap();
+    assert_eq!(acl.switch().bootstrapped, switch.bootstrapped, "the bootstrap index is kept");
 }
 
 #[test]
-fn rows_make_the_same_again() {
-    let acl = closed(DefaultPolicy::Allow);
+fn rows_rebuild_the_same_tables() {
+    let acl = enabled_acl(DefaultPolicy::Allow);
     let mut again = Acl::default();
     acl.rows().for_each(|row| again.apply_change(&row));
     assert_eq!(again, acl);

@@ -68,7 +68,7 @@ fn forbid(role: &str, range: KeyRange) -> C {
     C::RevokePermission { role: role.into(), range }
 }
 
-fn tell(accounts: &mut UserTable, command: &C) -> Result<u64, E> {
+fn apply(accounts: &mut UserTable, command: &C) -> Result<u64, E> {
     let decided = accounts.decide(command)?;
     decided.changes.iter().for_each(|change| accounts.apply_change(change));
     Ok(accounts.revision())
@@ -91,7 +91,7 @@ fn user_table() -> UserTable {
         C::Enable,
     ];
     for command in &all {
-        tell(&mut accounts, command).unwrap();
+        apply(&mut accounts, command).unwrap();
     }
     accounts
 }
@@ -102,7 +102,7 @@ fn user(accounts: &UserTable, name: &str) -> Caller {
 }
 
 #[test]
-fn changes_count_and_are_refused_as_etcd_does() {
+fn revisions_and_errors_match_etcd() {
     let mut accounts = UserTable::default();
     // Each command, with the revision that it leads to or the error.
     let table = [
@@ -147,13 +147,13 @@ fn changes_count_and_are_refused_as_etcd_does() {
         (C::UserDelete("root".into()), Ok(15)),
     ];
     for (command, expected) in table {
-        assert_eq!(tell(&mut accounts, &command), expected, "{command:?}");
+        assert_eq!(apply(&mut accounts, &command), expected, "{command:?}");
     }
     assert!(accounts.user("bob").unwrap().roles.is_empty(), "the role has gone from its holder");
 }
 
 #[test]
-fn a_password_goes_with_its_user_and_who_has_none_gets_none() {
+fn a_password_is_deleted_with_its_user_and_never_set_for_certificate_users() {
     let mut accounts = UserTable::default();
     let hash = |text: &str| Some(PasswordHash(text.into()));
     let name = |text: &str| -> Arc<str> { text.into() };
@@ -167,12 +167,12 @@ fn a_password_goes_with_its_user_and_who_has_none_gets_none() {
     ];
     for (command, expected) in table {
         assert_eq!(accounts.decide(&command).unwrap().password, expected, "{command:?}");
-        tell(&mut accounts, &command).unwrap();
+        apply(&mut accounts, &command).unwrap();
     }
 }
 
 #[test]
-fn who_is_nobody_may_nothing_and_root_everything() {
+fn unauthenticated_callers_are_denied_and_root_is_allowed() {
     let accounts = user_table();
     let (app, all) = (range("app/1", ""), range("\0", "\0"));
     let needs = [
@@ -208,7 +208,7 @@ fn who_is_nobody_may_nothing_and_root_everything() {
 }
 
 #[test]
-fn a_user_may_what_its_roles_say() {
+fn a_user_has_the_permissions_of_its_roles() {
     let accounts = user_table();
     let bob = user(&accounts, "bob");
     let no = || Err(Denied::Permission);
@@ -234,24 +234,24 @@ fn a_user_may_what_its_roles_say() {
 }
 
 #[test]
-fn a_token_ends_with_its_password_and_with_its_user_but_not_with_a_role() {
+fn a_login_token_survives_role_changes_but_not_password_change_or_deletion() {
     let mut accounts = user_table();
     let bob = user(&accounts, "bob");
     let app = range("app/1", "");
-    let judged = |accounts: &UserTable| authorize(accounts, &bob, RequiredPermission::Read(&app));
-    assert_eq!(judged(&accounts), Ok(()));
-    tell(&mut accounts, &revoke("bob", "app")).unwrap();
-    assert_eq!(judged(&accounts), Err(Denied::Permission));
-    tell(&mut accounts, &grant("bob", "app")).unwrap();
-    assert_eq!(judged(&accounts), Ok(()));
+    let result = |accounts: &UserTable| authorize(accounts, &bob, RequiredPermission::Read(&app));
+    assert_eq!(result(&accounts), Ok(()));
+    apply(&mut accounts, &revoke("bob", "app")).unwrap();
+    assert_eq!(result(&accounts), Err(Denied::Permission));
+    apply(&mut accounts, &grant("bob", "app")).unwrap();
+    assert_eq!(result(&accounts), Ok(()));
     let before = accounts.clone();
-    tell(&mut accounts, &password("bob")).unwrap();
-    assert_eq!(judged(&accounts), Err(Denied::Token));
+    apply(&mut accounts, &password("bob")).unwrap();
+    assert_eq!(result(&accounts), Err(Denied::Token));
     let mut accounts = before;
-    tell(&mut accounts, &C::UserDelete("bob".into())).unwrap();
-    assert_eq!(judged(&accounts), Err(Denied::Token));
+    apply(&mut accounts, &C::UserDelete("bob".into())).unwrap();
+    assert_eq!(result(&accounts), Err(Denied::Token));
     for command in [add("bob", Some("h")), grant("bob", "app")] {
-        tell(&mut accounts, &command).unwrap();
+        apply(&mut accounts, &command).unwrap();
     }
-    assert_eq!(judged(&accounts), Err(Denied::Token), "another user of the same name");
+    assert_eq!(result(&accounts), Err(Denied::Token), "another user of the same name");
 }

@@ -19,16 +19,16 @@ use serde_json::Value;
 
 use crate::access::{Level, RequiredPermission, Resource, Visibility};
 
-use super::cluster::{Denial, parse, respond};
+use super::cluster::{ApiError, parse, respond};
 use super::credentials::TokenParam;
 use super::{AdminParts, json};
 
 /// Default duration of an ejection.
-const EJECTION: Duration = Duration::from_secs(600);
-const MOMENT: Duration = Duration::from_secs(1);
+const DEFAULT_EJECTION: Duration = Duration::from_secs(600);
+const MIN_EJECTION: Duration = Duration::from_secs(1);
 /// Maximum duration of an ejection, in case the operator forgets it. Maintenance mode is for longer
 /// periods.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const MAX_EJECTION: Duration = Duration::from_secs(24 * 3600);
 
 /// An instance as an operator names it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -72,19 +72,19 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
         .route("/admin/agent/eject", post(eject))
         .route("/admin/agent/readmit", post(readmit))
         .route("/admin/agent/render", post(render))
-        .route_layer(from_fn_with_state(parts.clone(), gate))
+        .route_layer(from_fn_with_state(parts.clone(), authorize_request))
         .route("/status/dns/{service}", get(dns))
 }
 
 /// Authorizes a request: safe methods need `agent:read` on this agent, the others `agent:write`.
-async fn gate(
+async fn authorize_request(
     State(parts): State<Arc<AdminParts>>,
-    Query(shown): Query<TokenParam>,
+    Query(token_param): Query<TokenParam>,
     request: Request<Body>,
     next: Next,
 ) -> Response<Body> {
     let level = if request.method().is_safe() { Level::Read } else { Level::Write };
-    let caller = parts.caller(&shown.credential(request.headers())).await;
+    let caller = parts.caller(&token_param.credential(request.headers())).await;
     let need = RequiredPermission::Rule(Resource::Agent, parts.cluster.name().as_str(), level);
     match parts.cluster.snapshot().authorize(&caller, need) {
         Ok(()) => next.run(request).await,
@@ -104,10 +104,10 @@ async fn checks(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
 async fn dns(
     State(parts): State<Arc<AdminParts>>,
     Path(service): Path<String>,
-    Query(shown): Query<TokenParam>,
+    Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
-    let caller = parts.caller(&shown.credential(&headers)).await;
+    let caller = parts.caller(&token_param.credential(&headers)).await;
     let state = parts.cluster.snapshot();
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
     let is_visible = visibility.service(&service);
@@ -129,21 +129,23 @@ async fn eject(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Bo
     let done = || {
         let EjectRequest { service, id, node, period } = parse(&body)?;
         let instance = InstanceName { service, id, node };
-        let period = period.map_or(Ok(EJECTION), |text| {
+        let period = period.map_or(Ok(DEFAULT_EJECTION), |text| {
             let parsed = humantime::parse_duration(&text).ok();
-            let allowed = parsed.filter(|period| (MOMENT..=LONGEST).contains(period));
+            let allowed = parsed.filter(|period| (MIN_EJECTION..=MAX_EJECTION).contains(period));
             allowed.ok_or_else(|| {
-                Denial::Request(format!("for: {text:?} is no time from 1s to 24h, such as 10m"))
+                ApiError::Request(format!(
+                    "for: {text:?} is not a duration from 1s to 24h, such as 10m"
+                ))
             })
         })?;
-        parts.frontends.eject(&instance, period).map_err(Denial::Conflict)
+        parts.frontends.eject(&instance, period).map_err(ApiError::Conflict)
     };
     respond(&parts, done())
 }
 
 async fn readmit(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
     let done = parse(&body)
-        .and_then(|instance| parts.frontends.readmit(&instance).map_err(Denial::Conflict));
+        .and_then(|instance| parts.frontends.readmit(&instance).map_err(ApiError::Conflict));
     respond(&parts, done)
 }
 
@@ -157,7 +159,7 @@ async fn render(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<B
     let done =
         parse(&body).and_then(|RenderRequest { file }| match parts.frontends.render(&file) {
             true => Ok(()),
-            false => Err(Denial::NotFound(format!("this agent does not write {file:?}"))),
+            false => Err(ApiError::NotFound(format!("this agent does not write {file:?}"))),
         });
     respond(&parts, done)
 }

@@ -98,7 +98,7 @@ async fn an_operator_ejects_and_readmits_an_instance() {
 }
 
 #[tokio::test]
-async fn an_operator_has_a_file_rendered() {
+async fn an_operator_triggers_a_render() {
     let (pages, _context) = pages_with(solo(), Recorder::default());
     let render =
         async |file: &str| post(&pages, "/admin/agent/render", json!({ "file": file })).await;

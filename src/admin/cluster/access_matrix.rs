@@ -8,11 +8,11 @@ use crate::access::{
 use crate::model::AclId;
 use crate::state::{Command, Outcome};
 
-use super::pages;
+use super::endpoints;
 use super::tests::{Harness, harness};
 
 /// Each endpoint with its methods and a request body.
-const PAGES: [(&str, &str, &str); 12] = [
+const ENDPOINTS: [(&str, &str, &str); 12] = [
     ("/admin/snapshot", "GET PUT", ""),
     ("/admin/join-token", "POST", "{}"),
     ("/admin/join-tokens", "GET", ""),
@@ -41,7 +41,7 @@ fn put_token(accessor: u128, secret: &str, policy: AclId) -> Command {
 }
 
 impl Harness {
-    async fn tell(&self, command: Command) {
+    async fn propose(&self, command: Command) {
         let outcome = self.cluster.propose(command).await;
         assert!(matches!(outcome, Ok(Outcome::Done | Outcome::Acl(_))), "{outcome:?}");
     }
@@ -51,11 +51,11 @@ impl Harness {
         for name in ["root", "bob"] {
             let hash = self.cluster.hash_password(Zeroizing::new("pw".to_owned())).await.unwrap();
             let add = UserCommand::UserAdd { name: name.into(), hash: Some(hash) };
-            self.tell(Command::Account(add)).await;
+            self.propose(Command::Account(add)).await;
         }
         let grant = UserCommand::GrantRole { user: "root".into(), role: "root".into() };
-        self.tell(Command::Account(grant)).await;
-        self.tell(Command::Account(UserCommand::Enable)).await;
+        self.propose(Command::Account(grant)).await;
+        self.propose(Command::Account(UserCommand::Enable)).await;
         let login = async |name: &str| {
             self.cluster.login(name, Zeroizing::new("pw".to_owned())).await.expect("a token")
         };
@@ -65,34 +65,34 @@ impl Harness {
     /// Enables ACLs. Adds a management token, and one that may write keys, nodes and services.
     async fn with_tokens(&self) {
         let enable = AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 };
-        self.tell(Command::Acl(enable)).await;
+        self.propose(Command::Acl(enable)).await;
         let rules = "key_prefix \"\" { policy = \"write\" } node_prefix \"\" { policy = \"write\" } \
                      service_prefix \"\" { policy = \"write\" } operator = \"write\"";
         let policy = PolicyPut::made(AclId(70), "much", rules);
-        self.tell(Command::Acl(AclCommand::PolicyPut(policy))).await;
-        self.tell(put_token(71, MANAGER, MANAGEMENT)).await;
-        self.tell(put_token(72, WEAK, AclId(70))).await;
+        self.propose(Command::Acl(AclCommand::PolicyPut(policy))).await;
+        self.propose(put_token(71, MANAGER, MANAGEMENT)).await;
+        self.propose(put_token(72, WEAK, AclId(70))).await;
     }
 
     /// Checks on every endpoint that the first list of tokens gets a 403, and that the second does
     /// not.
-    async fn walk(&self, refused: &[(&str, &str)], masters: &[&str]) {
-        let mut walked: Vec<&str> = PAGES.iter().map(|(path, ..)| *path).collect();
+    async fn check_all_endpoints(&self, refused: &[(&str, &str)], allowed: &[&str]) {
+        let mut walked: Vec<&str> = ENDPOINTS.iter().map(|(path, ..)| *path).collect();
         walked.dedup();
-        let served: Vec<&str> = pages().iter().map(|(path, _)| *path).collect();
+        let served: Vec<&str> = endpoints().iter().map(|(path, _)| *path).collect();
         assert_eq!(walked, served, "each page has its line here");
-        for (path, methods, body) in PAGES {
+        for (path, methods, body) in ENDPOINTS {
             let path = path.replace("{id}", "9").replace("{node}", "ghost");
             for method in methods.split(' ') {
                 for (token, why) in refused {
-                    let (status, said) = self.ask_as(token, method, &path, body).await;
-                    let text = said.as_str().unwrap_or_default();
+                    let (status, response) = self.ask_as(token, method, &path, body).await;
+                    let text = response.as_str().unwrap_or_default();
                     let denied = status == 403 && text.starts_with(why);
-                    assert!(denied, "{method} {path} with {token:?}: {status} {said}");
+                    assert!(denied, "{method} {path} with {token:?}: {status} {response}");
                 }
-                for token in masters {
-                    let (status, said) = self.ask_as(token, method, &path, body).await;
-                    assert_ne!(status, 403, "{method} {path} with {token:?}: {said}");
+                for token in allowed {
+                    let (status, response) = self.ask_as(token, method, &path, body).await;
+                    assert_ne!(status, 403, "{method} {path} with {token:?}: {response}");
                 }
             }
         }
@@ -103,40 +103,48 @@ const DENIED: &str = "Permission denied";
 const UNKNOWN: &str = "ACL not found";
 
 #[tokio::test]
-async fn while_users_count_operators_are_who_has_the_role_root() {
+async fn with_users_enabled_admin_requires_the_root_role() {
     let harness = harness();
     let (root, bob) = harness.with_users().await;
-    harness.walk(&[("", DENIED), (&bob, DENIED), ("x", UNKNOWN), ("x.y", UNKNOWN)], &[&root]).await;
-    let shown = harness.ask("GET", &format!("/admin/servers?token={root}"), "").await;
-    assert_eq!(shown.0, 200, "{shown:?}");
+    harness
+        .check_all_endpoints(
+            &[("", DENIED), (&bob, DENIED), ("x", UNKNOWN), ("x.y", UNKNOWN)],
+            &[&root],
+        )
+        .await;
+    let response = harness.ask("GET", &format!("/admin/servers?token={root}"), "").await;
+    assert_eq!(response.0, 200, "{response:?}");
     assert_eq!(harness.ask("GET", "/status", "").await.0, 200);
 }
 
 #[tokio::test]
-async fn while_tokens_count_operators_are_who_may_do_everything() {
+async fn with_acls_enabled_admin_requires_a_management_token() {
     let harness = harness();
     harness.with_tokens().await;
     harness
-        .walk(&[("", DENIED), (WEAK, DENIED), ("x", UNKNOWN), ("x.y", UNKNOWN)], &[MANAGER])
+        .check_all_endpoints(
+            &[("", DENIED), (WEAK, DENIED), ("x", UNKNOWN), ("x.y", UNKNOWN)],
+            &[MANAGER],
+        )
         .await;
 }
 
 #[tokio::test]
-async fn while_both_count_operators_are_who_may_do_everything_on_either_side() {
+async fn with_both_enabled_admin_accepts_root_or_a_management_token() {
     let harness = harness();
     harness.with_tokens().await;
     let (root, bob) = harness.with_users().await;
     let refused = [("", DENIED), (WEAK, DENIED), (&*bob, DENIED), ("x", UNKNOWN), ("x.y", UNKNOWN)];
-    harness.walk(&refused, &[&root, MANAGER]).await;
+    harness.check_all_endpoints(&refused, &[&root, MANAGER]).await;
 }
 
 #[tokio::test]
-async fn while_tokens_count_an_agent_obeys_who_may_write_it() {
+async fn with_acls_enabled_agent_endpoints_require_agent_permissions() {
     let harness = harness();
     harness.with_tokens().await;
     let policy = PolicyPut::made(AclId(80), "reader", "agent \"n1\" { policy = \"read\" }");
-    harness.tell(Command::Acl(AclCommand::PolicyPut(policy))).await;
-    harness.tell(put_token(81, READER, AclId(80))).await;
+    harness.propose(Command::Acl(AclCommand::PolicyPut(policy))).await;
+    harness.propose(put_token(81, READER, AclId(80))).await;
     let web = r#"{"service": "web", "id": "web-1"}"#;
     for (method, path, body) in [
         ("GET", "/status/files", ""),
@@ -147,14 +155,14 @@ async fn while_tokens_count_an_agent_obeys_who_may_write_it() {
     ] {
         let reads = if method == "GET" { 200 } else { 403 };
         for (token, expected) in [("", 403), (WEAK, 403), (READER, reads), (MANAGER, 200)] {
-            let (status, said) = harness.ask_as(token, method, path, body).await;
-            assert_eq!(status, expected, "{method} {path} with {token:?}: {said}");
+            let (status, response) = harness.ask_as(token, method, path, body).await;
+            assert_eq!(status, expected, "{method} {path} with {token:?}: {response}");
         }
     }
 }
 
 #[tokio::test]
-async fn while_tokens_count_the_status_shows_what_may_be_seen() {
+async fn with_acls_enabled_the_status_is_filtered() {
     let harness = harness();
     let names = |page: &serde_json::Value| page["members"].as_array().unwrap().len();
     let page = harness.ask_as("", "GET", "/status", "").await.1;

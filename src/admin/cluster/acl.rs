@@ -14,7 +14,7 @@ use crate::admin::AdminParts;
 use crate::cluster::Consistency;
 use crate::state::Command;
 
-use super::{Denial, parse, respond};
+use super::{ApiError, parse, respond};
 
 #[derive(Serialize)]
 struct AclSettings {
@@ -29,10 +29,10 @@ struct AclSettings {
 }
 
 pub(super) async fn show(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
-    respond(&parts, shown(&parts).await)
+    respond(&parts, current_settings(&parts).await)
 }
 
-async fn shown(parts: &AdminParts) -> Result<AclSettings, Denial> {
+async fn current_settings(parts: &AdminParts) -> Result<AclSettings, ApiError> {
     let state = parts.cluster.read(Consistency::Local).await?;
     let acl = state.acl();
     let switch = acl.switch();
@@ -52,12 +52,12 @@ async fn shown(parts: &AdminParts) -> Result<AclSettings, Denial> {
 pub(super) struct AclRequest {
     enabled: bool,
     #[serde(default)]
-    default_policy: DefaultWord,
+    default_policy: DefaultPolicyParam,
 }
 
 #[derive(Debug, Default, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum DefaultWord {
+enum DefaultPolicyParam {
     #[default]
     Deny,
     Allow,
@@ -65,21 +65,21 @@ enum DefaultWord {
 
 pub(super) async fn switch(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
     let done = async {
-        let wanted: AclRequest = parse(&body)?;
-        let default = match wanted.default_policy {
-            DefaultWord::Deny => DefaultPolicy::Deny,
-            DefaultWord::Allow => DefaultPolicy::Allow,
+        let request: AclRequest = parse(&body)?;
+        let default = match request.default_policy {
+            DefaultPolicyParam::Deny => DefaultPolicy::Deny,
+            DefaultPolicyParam::Allow => DefaultPolicy::Allow,
         };
         // Shown to operators only; nothing compares it.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let created = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        let command = match wanted.enabled {
+        let command = match request.enabled {
             true => AclCommand::Enable { default, created },
             false => AclCommand::Disable,
         };
         parts.cluster.decide(Command::Acl(command)).await?;
-        tracing::warn!(enabled = wanted.enabled, "ACLs enabled or disabled");
-        shown(&parts).await
+        tracing::warn!(enabled = request.enabled, "ACLs enabled or disabled");
+        current_settings(&parts).await
     };
     respond(&parts, done.await)
 }

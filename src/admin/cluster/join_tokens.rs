@@ -15,14 +15,14 @@ use crate::identity::JoinToken;
 use crate::model::{AclId, ClusterTime, Role, TokenId, limits};
 use crate::state::{self, Command, TokenDef, TokenPut, TokenRow};
 
-use super::{Denial, parse, respond};
+use super::{ApiError, parse, respond};
 
 /// Default TTL of a server's join token, which is meant to be used soon.
 const SERVER_TTL: Duration = Duration::from_secs(24 * 3600);
 const SERVER_USES: u64 = 1;
 /// Maximum number of spent tokens that the error lists when the token limit is reached.
-const NAMED: usize = 20;
-const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const MAX_LISTED_SPENT: usize = 20;
+const MAX_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The body of a request to create a join token.
 #[derive(Debug, Deserialize)]
@@ -55,7 +55,7 @@ struct CreateResponse {
 }
 
 #[derive(Serialize)]
-struct Listed {
+struct TokenSummary {
     id: String,
     role: &'static str,
     /// In cluster time, which does not advance without a leader. 0: the token has expired.
@@ -70,30 +70,35 @@ struct Listed {
 }
 
 #[derive(Serialize)]
-struct Retired {
+struct RetireResponse {
     retired: String,
     /// The bootstrap key was retired too, so tokens that were created offline are no longer valid.
     founding_key_ended: bool,
 }
 
 pub(super) async fn create(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
-    let made = async { make(&parts, parse(&body)?).await };
+    let made = async { create_token(&parts, parse(&body)?).await };
     respond(&parts, made.await)
 }
 
-async fn make(parts: &AdminParts, request: CreateRequest) -> Result<CreateResponse, Denial> {
+async fn create_token(
+    parts: &AdminParts,
+    request: CreateRequest,
+) -> Result<CreateResponse, ApiError> {
     let cluster = &parts.cluster;
     cluster.require_server()?;
-    let (ttl, uses) = terms(&request)?;
+    let (ttl, uses) = ttl_and_uses(&request)?;
     let policies = policies(&cluster.snapshot(), &request)?;
     let root = cluster.snapshot().identity().root.ok_or_else(|| {
-        Denial::Conflict("this cluster has no certificates, so nobody needs a token".to_owned())
+        ApiError::Conflict(
+            "this cluster uses no certificates, so it needs no join tokens".to_owned(),
+        )
     })?;
-    let failed = |error: crate::identity::IdentityError| Denial::Failed(error.to_string());
+    let failed = |error: crate::identity::IdentityError| ApiError::Failed(error.to_string());
     let token = JoinToken::generate(request.role, root).map_err(failed)?;
     let public = token.key().map_err(failed)?.public().to_vec().into();
     let def = TokenDef { id: token.id(), role: request.role, public };
-    has_room(cluster)?;
+    check_token_limit(cluster)?;
     let put = TokenPut { def, ttl, uses };
     let command = match policies.is_empty() {
         true => Command::TokenPut(put),
@@ -112,21 +117,21 @@ async fn make(parts: &AdminParts, request: CreateRequest) -> Result<CreateRespon
 }
 
 /// Returns the policies that the request names.
-fn policies(state: &state::State, request: &CreateRequest) -> Result<Vec<AclId>, Denial> {
+fn policies(state: &state::State, request: &CreateRequest) -> Result<Vec<AclId>, ApiError> {
     if request.policies.is_empty() {
         return Ok(Vec::new());
     }
     if !request.role.follows() {
         let why = "policies: a server holds all keys; use role edge or relay";
-        return Err(Denial::Request(why.to_owned()));
+        return Err(ApiError::Request(why.to_owned()));
     }
     if !state.acl().enabled() {
         let why = "policies: ACLs are not enabled, so every client may read all keys";
-        return Err(Denial::Conflict(why.to_owned()));
+        return Err(ApiError::Conflict(why.to_owned()));
     }
     let find = |name: &String| {
         let policy = state.acl().policy_named(name).map(|policy| policy.id);
-        policy.ok_or_else(|| Denial::Request(format!("policies: there is no policy {name:?}")))
+        policy.ok_or_else(|| ApiError::Request(format!("policies: there is no policy {name:?}")))
     };
     request.policies.iter().map(find).collect()
 }
@@ -134,7 +139,7 @@ fn policies(state: &state::State, request: &CreateRequest) -> Result<Vec<AclId>,
 /// Returns an error if the cluster already keeps `limits::JOIN_TOKENS` tokens. No token is removed
 /// automatically, not even one that admits no new agents: an agent that joined with it may need it
 /// to join again, and nothing records which agents did.
-fn has_room(cluster: &Cluster) -> Result<(), Denial> {
+fn check_token_limit(cluster: &Cluster) -> Result<(), ApiError> {
     let state = cluster.snapshot();
     let known = state.tokens().count();
     if known < limits::JOIN_TOKENS {
@@ -142,47 +147,48 @@ fn has_room(cluster: &Cluster) -> Result<(), Denial> {
     }
     let spent = state.spent_tokens(cluster.now());
     let mut why = format!(
-        "there are {known} join tokens, and no more are kept: retire some with \
+        "the limit of {known} join tokens is reached: retire some with \
          `remora join-token retire ID`"
     );
     if !spent.is_empty() {
-        let named: Vec<String> = spent.iter().take(NAMED).map(ToString::to_string).collect();
+        let named: Vec<String> =
+            spent.iter().take(MAX_LISTED_SPENT).map(ToString::to_string).collect();
         why += &format!(
-            ". {} of them let nobody new in, but an edge that one let in may need it to start \
-             again: {}",
+            ". {} of them admit no new agents, but an edge that joined with one may need it to \
+             start again: {}",
             spent.len(),
             named.join(" ")
         );
     }
-    Err(Denial::Conflict(why))
+    Err(ApiError::Conflict(why))
 }
 
 /// Returns the token's TTL and its number of uses.
-fn terms(request: &CreateRequest) -> Result<(Option<Duration>, Option<u64>), Denial> {
+fn ttl_and_uses(request: &CreateRequest) -> Result<(Option<Duration>, Option<u64>), ApiError> {
     let is_server = request.role == Role::Server;
     let ttl = match &request.ttl {
         None => is_server.then_some(SERVER_TTL),
         Some(text) => Some(humantime::parse_duration(text).map_err(|error| {
-            Denial::Request(format!("ttl: {text:?} is no duration, as 24h is: {error}"))
+            ApiError::Request(format!("ttl: {text:?} is not a duration such as 24h: {error}"))
         })?),
     };
-    if ttl.is_some_and(|ttl| ttl < Duration::from_secs(1) || ttl > LONGEST) {
-        return Err(Denial::Request("ttl: at least 1s and at most ten years".to_owned()));
+    if ttl.is_some_and(|ttl| ttl < Duration::from_secs(1) || ttl > MAX_TTL) {
+        return Err(ApiError::Request("ttl: at least 1s and at most ten years".to_owned()));
     }
     if request.uses == Some(0) {
-        return Err(Denial::Request("uses: a token that lets nobody in is none".to_owned()));
+        return Err(ApiError::Request("uses: must be at least 1".to_owned()));
     }
     Ok((ttl, request.uses.or(is_server.then_some(SERVER_USES))))
 }
 
 pub(super) async fn list(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
-    respond(&parts, listed(&parts).await)
+    respond(&parts, list_tokens(&parts).await)
 }
 
-async fn listed(parts: &AdminParts) -> Result<Vec<Listed>, Denial> {
+async fn list_tokens(parts: &AdminParts) -> Result<Vec<TokenSummary>, ApiError> {
     parts.cluster.require_server()?;
     let read = parts.cluster.read(Consistency::Linearizable).await;
-    let state = read.map_err(|error| Denial::Failed(error.to_string()))?;
+    let state = read.map_err(|error| ApiError::Failed(error.to_string()))?;
     let founding = state.identity().founding;
     let now = parts.cluster.now();
     Ok(state.tokens().map(|row| describe(&state, row, now, founding)).collect())
@@ -193,12 +199,12 @@ fn describe(
     row: &TokenRow,
     now: ClusterTime,
     founding: Option<TokenId>,
-) -> Listed {
+) -> TokenSummary {
     let name = |id: &AclId| {
         state.acl().policy(*id).map_or_else(|| id.to_string(), |policy| policy.name.to_string())
     };
     let policies = state.token_policies(row.def.id).into_iter().flat_map(|all| all.iter());
-    Listed {
+    TokenSummary {
         policies: policies.map(name).collect(),
         id: row.def.id.to_string(),
         role: row.def.role.as_str(),
@@ -216,19 +222,19 @@ pub(super) async fn retire(
     respond(&parts, retired(&parts, &id).await)
 }
 
-async fn retired(parts: &AdminParts, text: &str) -> Result<Retired, Denial> {
+async fn retired(parts: &AdminParts, text: &str) -> Result<RetireResponse, ApiError> {
     let cluster = &parts.cluster;
     cluster.require_server()?;
     // The error does not repeat the text, which may be the whole token.
     let id = TokenId::parse(text).ok_or_else(|| {
-        Denial::Request("a token's id has 16 hex digits: part 4 of the token".to_owned())
+        ApiError::Request("a token's id has 16 hex digits: part 4 of the token".to_owned())
     })?;
     let state = cluster.snapshot();
     if state.token(id).is_none() {
-        return Err(Denial::NotFound(format!("there is no join token {id}")));
+        return Err(ApiError::NotFound(format!("there is no join token {id}")));
     }
     let founding_key_ended = state.identity().founding == Some(id);
     cluster.decide(Command::TokenRetire(id)).await?;
     tracing::info!(%id, founding_key_ended, "join token revoked");
-    Ok(Retired { retired: id.to_string(), founding_key_ended })
+    Ok(RetireResponse { retired: id.to_string(), founding_key_ended })
 }

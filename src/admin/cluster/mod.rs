@@ -30,16 +30,16 @@ use crate::cluster::{
 use crate::net::http::AuditEntry;
 
 use super::credentials::TokenParam;
-use super::{AdminParts, TEXT, answer, snapshot};
+use super::{AdminParts, TEXT, build_response, snapshot};
 
 /// Returns all routes behind one authorization layer, so that none is without it.
 pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
-    let add = |router: Router<Arc<AdminParts>>, (path, page)| router.route(path, page);
-    let router = pages().into_iter().fold(Router::new(), add);
-    router.route_layer(from_fn_with_state(parts.clone(), gate))
+    let add = |router: Router<Arc<AdminParts>>, (path, handler)| router.route(path, handler);
+    let router = endpoints().into_iter().fold(Router::new(), add);
+    router.route_layer(from_fn_with_state(parts.clone(), authorize_request))
 }
 
-fn pages() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 10] {
+fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 10] {
     let snapshot = get(snapshot::save).put(snapshot::restore).layer(snapshot::limiter());
     [
         ("/admin/snapshot", snapshot),
@@ -57,20 +57,20 @@ fn pages() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 10] {
 
 /// Authorizes a request. Once authentication or ACLs are enabled, the caller needs the role root or
 /// a management token. The handler finds the caller in the request's extensions.
-async fn gate(
+async fn authorize_request(
     State(parts): State<Arc<AdminParts>>,
-    Query(shown): Query<TokenParam>,
+    Query(token_param): Query<TokenParam>,
     mut request: Request<Body>,
     next: Next,
 ) -> Response<Body> {
     let entry = request.extensions().get();
-    let credential = shown.credential(request.headers());
+    let credential = token_param.credential(request.headers());
     let mut response = match authenticate(&parts, &credential, entry).await {
         Ok(requester) => {
             request.extensions_mut().insert(requester);
             next.run(request).await
         }
-        Err(denial) => respond::<()>(&parts, Err(denial)),
+        Err(api_error) => respond::<()>(&parts, Err(api_error)),
     };
     // No cache may store a response.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -81,7 +81,7 @@ async fn authenticate(
     parts: &AdminParts,
     credential: &Credential,
     entry: Option<&AuditEntry>,
-) -> Result<AuthenticatedCaller, Denial> {
+) -> Result<AuthenticatedCaller, ApiError> {
     // Fails until the state is synced: rules that have not arrived yet may forbid the request.
     let state = parts.cluster.read(Consistency::Local).await?;
     let requester = parts.cluster.authenticate(credential).await?;
@@ -92,7 +92,7 @@ async fn authenticate(
 
 /// Why an operator's request is rejected.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Denial {
+pub(super) enum ApiError {
     #[error(transparent)]
     Operator(#[from] AdminError),
     #[error("{}", denied(.0))]
@@ -109,19 +109,23 @@ pub(super) enum Denial {
     Failed(String),
 }
 
-impl Denial {
+impl ApiError {
     fn status(&self) -> StatusCode {
         match self {
-            Denial::Operator(AdminError::NotServer(_)) => StatusCode::MISDIRECTED_REQUEST,
-            Denial::Operator(AdminError::NoAgent(_)) | Denial::NotFound(_) => StatusCode::NOT_FOUND,
-            Denial::Operator(AdminError::Refused(_)) | Denial::Conflict(_) => StatusCode::CONFLICT,
-            Denial::Operator(AdminError::Propose(
+            ApiError::Operator(AdminError::NotServer(_)) => StatusCode::MISDIRECTED_REQUEST,
+            ApiError::Operator(AdminError::NoAgent(_)) | ApiError::NotFound(_) => {
+                StatusCode::NOT_FOUND
+            }
+            ApiError::Operator(AdminError::Refused(_)) | ApiError::Conflict(_) => {
+                StatusCode::CONFLICT
+            }
+            ApiError::Operator(AdminError::Propose(
                 ProposeError::NoLeader | ProposeError::NotSynced | ProposeError::Busy(_),
             )) => StatusCode::SERVICE_UNAVAILABLE,
-            Denial::Access(_) => StatusCode::FORBIDDEN,
-            Denial::Read(_) => StatusCode::SERVICE_UNAVAILABLE,
-            Denial::Request(_) => StatusCode::BAD_REQUEST,
-            Denial::Operator(_) | Denial::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            ApiError::Access(_) => StatusCode::FORBIDDEN,
+            ApiError::Read(_) => StatusCode::SERVICE_UNAVAILABLE,
+            ApiError::Request(_) => StatusCode::BAD_REQUEST,
+            ApiError::Operator(_) | ApiError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 }
@@ -136,20 +140,26 @@ fn denied(denied: &Denied) -> String {
 }
 
 /// Responds with the value as JSON, or with the error as one line of text.
-pub(super) fn respond<T: Serialize>(parts: &AdminParts, done: Result<T, Denial>) -> Response<Body> {
+pub(super) fn respond<T: Serialize>(
+    parts: &AdminParts,
+    done: Result<T, ApiError>,
+) -> Response<Body> {
     let encoded = done.and_then(|value| {
-        serde_json::to_vec(&value).map_err(|error| Denial::Failed(error.to_string()))
+        serde_json::to_vec(&value).map_err(|error| ApiError::Failed(error.to_string()))
     });
     match encoded {
-        Ok(body) => {
-            answer(parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
-        }
-        Err(denial) => answer(parts, denial.status(), TEXT, format!("{denial}\n")),
+        Ok(body) => build_response(
+            parts,
+            StatusCode::OK,
+            HeaderValue::from_static("application/json"),
+            body,
+        ),
+        Err(api_error) => build_response(parts, api_error.status(), TEXT, format!("{api_error}\n")),
     }
 }
 
 /// Parses a JSON body. An empty body is an empty object.
-pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Denial> {
+pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ApiError> {
     let body = if body.is_empty() { &b"{}"[..] } else { body };
-    serde_json::from_slice(body).map_err(|error| Denial::Request(format!("the body: {error}")))
+    serde_json::from_slice(body).map_err(|error| ApiError::Request(format!("the body: {error}")))
 }

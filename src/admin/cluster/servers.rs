@@ -14,7 +14,7 @@ use crate::cluster::{AdminRequest, Consistency};
 use crate::model::{NodeId, Role, limits};
 use crate::state::{Command, Settings};
 
-use super::{Denial, parse, respond};
+use super::{ApiError, parse, respond};
 
 #[derive(Serialize)]
 struct Servers {
@@ -36,10 +36,10 @@ struct Server {
 }
 
 pub(super) async fn list(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
-    respond(&parts, listed(&parts).await)
+    respond(&parts, list_servers(&parts).await)
 }
 
-async fn listed(parts: &AdminParts) -> Result<Servers, Denial> {
+async fn list_servers(parts: &AdminParts) -> Result<Servers, ApiError> {
     parts.cluster.require_server()?;
     let silent = parts.cluster.silent().await;
     let (state, cluster_status) = (parts.cluster.snapshot(), parts.cluster.cluster_status());
@@ -78,7 +78,7 @@ pub(super) async fn transfer_leader(
             Some(serde_json::Value::String(name)) => Some(server(&parts, &name)?),
             Some(other) => Some(server(&parts, &other.to_string())?),
         };
-        parts.cluster.operate(AdminRequest::TransferLeader(to)).await?;
+        parts.cluster.admin_request(AdminRequest::TransferLeader(to)).await?;
         let leader = to.or_else(|| parts.cluster.cluster_status().leader);
         Ok(TransferResponse { leader: leader.map(|id| id.0) })
     };
@@ -86,12 +86,12 @@ pub(super) async fn transfer_leader(
 }
 
 /// Returns the server with that name or id.
-fn server(parts: &AdminParts, text: &str) -> Result<NodeId, Denial> {
+fn server(parts: &AdminParts, text: &str) -> Result<NodeId, ApiError> {
     parts.cluster.require_server()?;
     let member = parts.cluster.agent(text)?;
     match member.role {
         Role::Server => Ok(member.id),
-        _ => Err(Denial::Conflict(format!("{text} is not a server"))),
+        _ => Err(ApiError::Conflict(format!("{text} is not a server"))),
     }
 }
 
@@ -127,10 +127,13 @@ pub(super) async fn set(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Re
     respond(&parts, done.await)
 }
 
-async fn change(parts: &AdminParts, wanted: &SettingsRequest) -> Result<SettingsResponse, Denial> {
+async fn change(
+    parts: &AdminParts,
+    wanted: &SettingsRequest,
+) -> Result<SettingsResponse, ApiError> {
     parts.cluster.require_server()?;
     let read = parts.cluster.read(Consistency::Linearizable).await;
-    let state = read.map_err(|error| Denial::Failed(error.to_string()))?;
+    let state = read.map_err(|error| ApiError::Failed(error.to_string()))?;
     let mut settings = state.identity().settings.clone();
     settings.voters = wanted.voters.unwrap_or(settings.voters);
     settings.standbys = wanted.standbys.unwrap_or(settings.standbys);
@@ -139,27 +142,27 @@ async fn change(parts: &AdminParts, wanted: &SettingsRequest) -> Result<Settings
     let agreed = SettingsResponse::from(&settings);
     let (voters, standbys) = (settings.voters, settings.standbys);
     if voters == 0 {
-        return Err(Denial::Request("voters: a cluster needs at least one voter".to_owned()));
+        return Err(ApiError::Request("voters: a cluster needs at least one voter".to_owned()));
     }
     if voters as usize + standbys as usize > limits::SERVERS {
         let most = limits::SERVERS;
-        return Err(Denial::Request(format!("voters and standbys: at most {most} servers")));
+        return Err(ApiError::Request(format!("voters and standbys: at most {most} servers")));
     }
     let (least, most) = limits::QUOTA_RANGE;
     if !(least..=most).contains(&settings.quota) {
-        return Err(Denial::Request(format!("quota: from {least} to {most} bytes are allowed")));
+        return Err(ApiError::Request(format!("quota: from {least} to {most} bytes are allowed")));
     }
     let (least, most) = limits::HISTORY_AGE_RANGE;
     if !(least..=most).contains(&settings.history) {
         let (least, most) = (least.as_secs(), most.as_secs());
-        return Err(Denial::Request(format!("history: from {least} to {most} s are allowed")));
+        return Err(ApiError::Request(format!("history: from {least} to {most} s are allowed")));
     }
     parts.cluster.decide(Command::Settings(settings)).await?;
     Ok(agreed)
 }
 
 #[derive(Serialize)]
-struct Removed {
+struct RemoveResponse {
     removed: u64,
 }
 
@@ -175,14 +178,14 @@ pub(super) async fn remove(
             Ok(number) => NodeId(number),
             Err(_) => server(&parts, &id)?,
         };
-        parts.cluster.operate(AdminRequest::RemoveServer(id)).await?;
-        Ok(Removed { removed: id.0 })
+        parts.cluster.admin_request(AdminRequest::RemoveServer(id)).await?;
+        Ok(RemoveResponse { removed: id.0 })
     };
     respond(&parts, done.await)
 }
 
 #[derive(Serialize)]
-struct Revoked {
+struct RevokeResponse {
     revoked: u64,
 }
 
@@ -192,7 +195,7 @@ pub(super) async fn revoke(
 ) -> Response<Body> {
     let done = async {
         let id = parts.cluster.revoke(&node).await?;
-        Ok(Revoked { revoked: id.0 })
+        Ok(RevokeResponse { revoked: id.0 })
     };
     respond(&parts, done.await)
 }

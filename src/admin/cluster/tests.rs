@@ -82,10 +82,10 @@ impl Harness {
 }
 
 #[tokio::test]
-async fn a_token_is_shown_once_and_lets_in() {
+async fn a_join_token_is_revealed_once_and_admits_an_agent() {
     let harness = harness();
-    let wish = r#"{"role": "relay", "ttl": "2h", "uses": 2}"#;
-    let (status, made) = harness.ask("POST", "/admin/join-token", wish).await;
+    let request = r#"{"role": "relay", "ttl": "2h", "uses": 2}"#;
+    let (status, made) = harness.ask("POST", "/admin/join-token", request).await;
     assert_eq!(status, 200, "{made}");
     let token = JoinToken::parse(made["token"].as_str().expect("a token")).expect("a token");
     assert_eq!((token.role(), token.digest()), (Role::Relay, ROOT));
@@ -110,7 +110,7 @@ async fn a_token_is_shown_once_and_lets_in() {
 }
 
 #[tokio::test]
-async fn a_token_has_the_terms_of_its_role() {
+async fn ttl_and_uses_default_by_role_and_are_validated() {
     let harness = harness();
     let (_, edge) = harness.ask("POST", "/admin/join-token", "").await;
     let terms =
@@ -128,14 +128,17 @@ async fn a_token_has_the_terms_of_its_role() {
         (r#"{"use": 1}"#, "use"),
         ("[", "body"),
     ] {
-        let (status, said) = harness.ask("POST", "/admin/join-token", bad).await;
-        assert_eq!(status, 400, "{bad}: {said}");
-        assert!(said.as_str().is_some_and(|said| said.contains(word)), "{bad}: {said}");
+        let (status, response) = harness.ask("POST", "/admin/join-token", bad).await;
+        assert_eq!(status, 400, "{bad}: {response}");
+        assert!(
+            response.as_str().is_some_and(|response| response.contains(word)),
+            "{bad}: {response}"
+        );
     }
 }
 
 #[tokio::test]
-async fn who_can_make_no_more_tokens_is_told_which_are_spent() {
+async fn the_token_limit_error_lists_spent_tokens() {
     let harness = harness();
     let known = harness.cluster.snapshot().tokens().count();
     let put = |n: usize, uses| {
@@ -149,51 +152,54 @@ async fn who_can_make_no_more_tokens_is_told_which_are_spent() {
     }
     // An edge may still need it to join again.
     let spent = TokenId(known as u64);
-    let (status, said) = harness.ask("POST", "/admin/join-token", "").await;
-    assert_eq!(status, 409, "{said}");
-    assert!(said.to_string().contains(&format!("start again: {spent}")), "{said}");
+    let (status, response) = harness.ask("POST", "/admin/join-token", "").await;
+    assert_eq!(status, 409, "{response}");
+    assert!(response.to_string().contains(&format!("start again: {spent}")), "{response}");
     assert!(harness.cluster.snapshot().token(spent).is_some());
     let retired = harness.cluster.propose(Command::TokenRetire(spent)).await;
     assert_eq!(retired, Ok(Outcome::Done));
     assert_eq!(harness.ask("POST", "/admin/join-token", "").await.0, 200);
     // All tokens that are left admit new agents.
-    let (status, said) = harness.ask("POST", "/admin/join-token", "").await;
-    assert!(status == 409 && !said.to_string().contains("nobody new"), "{status}: {said}");
+    let (status, response) = harness.ask("POST", "/admin/join-token", "").await;
+    assert!(
+        status == 409 && !response.to_string().contains("no new agents"),
+        "{status}: {response}"
+    );
 }
 
 #[tokio::test]
-async fn retiring_the_founding_token_ends_its_key_and_kin() {
+async fn retiring_the_bootstrap_token_revokes_all_offline_tokens() {
     let harness = harness();
     let (_, made) = harness.ask("POST", "/admin/join-token", "").await;
     let own = format!("/admin/join-tokens/{}", made["id"].as_str().expect("an id"));
-    let (status, said) = harness.ask("DELETE", &own, "").await;
-    assert_eq!((status, &said["founding_key_ended"]), (200, &json!(false)));
+    let (status, response) = harness.ask("DELETE", &own, "").await;
+    assert_eq!((status, &response["founding_key_ended"]), (200, &json!(false)));
     assert_eq!(harness.ask("DELETE", &own, "").await.0, 404);
     let whole = format!("/admin/join-tokens/{}", *harness.offline.server.reveal());
-    let (status, said) = harness.ask("DELETE", &whole, "").await;
+    let (status, response) = harness.ask("DELETE", &whole, "").await;
     assert_eq!(status, 400);
-    assert!(!said.to_string().contains(&whole[whole.len() - 16..]), "{said}");
+    assert!(!response.to_string().contains(&whole[whole.len() - 16..]), "{response}");
     let founding = format!("/admin/join-tokens/{}", harness.offline.server.id());
-    let (status, said) = harness.ask("DELETE", &founding, "").await;
-    assert_eq!((status, &said["founding_key_ended"]), (200, &json!(true)));
+    let (status, response) = harness.ask("DELETE", &founding, "").await;
+    assert_eq!((status, &response["founding_key_ended"]), (200, &json!(true)));
     assert_eq!(harness.ask("GET", "/admin/join-tokens", "").await.1, json!([]));
     assert!(matches!(harness.admit("e1", 51, &harness.offline.edge).await, Outcome::Refused(_)));
 }
 
 #[tokio::test]
-async fn servers_are_counted_and_the_last_stays() {
+async fn settings_are_validated_and_the_last_server_cannot_be_removed() {
     let harness = harness();
     let (status, page) = harness.ask("GET", "/admin/servers", "").await;
     assert_eq!((status, &page["voters"]), (200, &json!(3)));
     assert_eq!(page["servers"][0]["raft"], "leader");
-    let (status, said) = harness.ask("POST", "/admin/servers/set", r#"{"voters": 5}"#).await;
+    let (status, response) = harness.ask("POST", "/admin/servers/set", r#"{"voters": 5}"#).await;
     let agreed = json!({"voters": 5, "standbys": 1, "quota": limits::QUOTA, "history": 3600});
-    assert_eq!((status, said), (200, agreed));
+    assert_eq!((status, response), (200, agreed));
     assert_eq!(harness.cluster.snapshot().identity().settings.voters, 5);
-    let (status, said) =
+    let (status, response) =
         harness.ask("POST", "/admin/servers/set", r#"{"quota": 2097152, "history": 90}"#).await;
     let agreed = json!({"voters": 5, "standbys": 1, "quota": 2097152, "history": 90});
-    assert_eq!((status, said), (200, agreed));
+    assert_eq!((status, response), (200, agreed));
     let bad = [
         r#"{"voters": 0}"#,
         r#"{"voters": 60, "standbys": 5}"#,
@@ -207,9 +213,13 @@ async fn servers_are_counted_and_the_last_stays() {
     let settings = harness.cluster.snapshot().identity().settings.clone();
     assert_eq!((settings.quota, settings.history.as_secs()), (2097152, 90));
     for server in ["1", "n1"] {
-        let (status, said) = harness.ask("DELETE", &format!("/admin/servers/{server}"), "").await;
+        let (status, response) =
+            harness.ask("DELETE", &format!("/admin/servers/{server}"), "").await;
         assert_eq!(status, 409);
-        assert!(said.as_str().is_some_and(|said| said.contains("the only one")), "{said}");
+        assert!(
+            response.as_str().is_some_and(|response| response.contains("the only one")),
+            "{response}"
+        );
     }
     assert_eq!(harness.ask("DELETE", "/admin/servers/nobody", "").await.0, 404);
     let to = r#"{"id": "nobody"}"#;
@@ -218,16 +228,16 @@ async fn servers_are_counted_and_the_last_stays() {
 }
 
 #[tokio::test]
-async fn an_agent_is_put_out_by_name() {
+async fn an_agent_is_revoked_by_name() {
     let harness = harness();
     let edge = harness.offline.edge.clone();
     let Outcome::Admitted { id, .. } = harness.admit("e1", 60, &edge).await else {
-        panic!("it is let in");
+        panic!("the agent is not admitted");
     };
-    let (status, said) = harness.ask("POST", "/admin/revoke/E1", "").await;
-    assert_eq!((status, said), (200, json!({"revoked": id.0})));
+    let (status, response) = harness.ask("POST", "/admin/revoke/E1", "").await;
+    assert_eq!((status, response), (200, json!({"revoked": id.0})));
     assert!(harness.cluster.snapshot().member(id).is_none());
     assert_eq!(harness.ask("POST", "/admin/revoke/e1", "").await.0, 404);
-    let (status, said) = harness.ask("POST", "/admin/revoke/n1", "").await;
-    assert_eq!(status, 409, "{said}");
+    let (status, response) = harness.ask("POST", "/admin/revoke/n1", "").await;
+    assert_eq!(status, 409, "{response}");
 }

@@ -13,9 +13,9 @@ use crate::replica::Topic;
 use crate::state::{CheckRow, InstanceView, State};
 
 /// Minimum interval between two comparisons of the catalog, so that a burst of changes is batched.
-const PACE: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Characters of a check's output that a change shows.
-const OUTPUT: usize = 200;
+const MAX_OUTPUT_CHARS: usize = 200;
 
 pub const MAINTENANCE: &str = "maintenance";
 
@@ -38,10 +38,10 @@ pub struct HealthChange {
 
 /// The changes that this agent has seen. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct HealthChanges(Arc<Mutex<Recorded>>);
+pub struct HealthChanges(Arc<Mutex<ChangeLog>>);
 
 #[derive(Debug, Default)]
-struct Recorded {
+struct ChangeLog {
     /// The newest come last.
     last: VecDeque<HealthChange>,
     /// When the health of a service's instances last changed.
@@ -49,7 +49,7 @@ struct Recorded {
 }
 
 impl HealthChanges {
-    fn lock(&self) -> MutexGuard<'_, Recorded> {
+    fn lock(&self) -> MutexGuard<'_, ChangeLog> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -75,7 +75,7 @@ impl HealthChanges {
                 self.record(&before, &state, &at.into());
                 before = state.catalog_only();
                 drop(state);
-                sleep(PACE).await;
+                sleep(MIN_INTERVAL).await;
             }
         }
     }
@@ -106,7 +106,7 @@ impl HealthChanges {
     }
 }
 
-impl Recorded {
+impl ChangeLog {
     fn push(&mut self, change: Option<HealthChange>) {
         self.last.extend(change);
         if self.last.len() > limits::HEALTH_CHANGES {
@@ -176,7 +176,7 @@ fn of_instance(
         id: view.instance.def.id.clone(),
         from,
         to,
-        output: new.map(|view| complaint(view.checks)).unwrap_or_default(),
+        output: new.map(|view| failure_output(view.checks)).unwrap_or_default(),
     })
 }
 
@@ -189,13 +189,13 @@ fn of_node(old: InstanceView<'_>, new: InstanceView<'_>, at: &Arc<str>) -> Optio
         id: "".into(),
         from: Some(from),
         to: Some(to),
-        output: complaint(new.node_checks),
+        output: failure_output(new.node_checks),
     })
 }
 
 /// Returns the beginning of the output of the worst check, if it does not pass.
-fn complaint(checks: &[Arc<CheckRow>]) -> String {
+fn failure_output(checks: &[Arc<CheckRow>]) -> String {
     let worst = checks.iter().max_by_key(|check| check.status);
     let worst = worst.filter(|check| check.status != Health::Passing);
-    worst.map(|check| check.output.chars().take(OUTPUT).collect()).unwrap_or_default()
+    worst.map(|check| check.output.chars().take(MAX_OUTPUT_CHARS).collect()).unwrap_or_default()
 }

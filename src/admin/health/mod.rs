@@ -24,7 +24,7 @@ use super::{AdminParts, json};
 use changes::HealthChanges;
 
 /// State shared by the handlers of the health endpoints.
-struct HealthPages {
+struct HealthState {
     parts: Arc<AdminParts>,
     changes: HealthChanges,
 }
@@ -40,7 +40,7 @@ pub fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     Router::new()
         .route("/status/services", get(list_services))
         .route("/status/changes", get(list_changes))
-        .with_state(Arc::new(HealthPages { parts: parts.clone(), changes }))
+        .with_state(Arc::new(HealthState { parts: parts.clone(), changes }))
 }
 
 /// A service with the number of its instances in each status.
@@ -59,12 +59,12 @@ struct ServiceSummary {
 
 /// Responds from the agent's own state, also without a leader.
 async fn list_services(
-    State(pages): State<Arc<HealthPages>>,
-    Query(shown): Query<TokenParam>,
+    State(pages): State<Arc<HealthState>>,
+    Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
     let state = pages.parts.cluster.snapshot();
-    let visibility = visibility(&pages.parts, &state, &shown, &headers).await;
+    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
     let changed = pages.changes.of_services();
     let names = state.service_names().filter(|name| visibility.service(name.as_str()));
     let summaries = names.filter_map(|name| {
@@ -94,12 +94,12 @@ fn summary(state: &state::State, name: &Folded, sees: &Visibility) -> Option<Ser
 }
 
 async fn list_changes(
-    State(pages): State<Arc<HealthPages>>,
-    Query(shown): Query<TokenParam>,
+    State(pages): State<Arc<HealthState>>,
+    Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
     let state = pages.parts.cluster.snapshot();
-    let visibility = visibility(&pages.parts, &state, &shown, &headers).await;
+    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
     let mut changes = pages.changes.last();
     changes.retain(|change| {
         let is_node = change.service.is_empty();
@@ -111,9 +111,9 @@ async fn list_changes(
 async fn visibility(
     parts: &AdminParts,
     state: &state::State,
-    shown: &TokenParam,
+    token_param: &TokenParam,
     headers: &HeaderMap,
 ) -> Visibility {
-    let caller = parts.caller(&shown.credential(headers)).await;
+    let caller = parts.caller(&token_param.credential(headers)).await;
     state.visibility(&caller, &Visibility::default()).unwrap_or_default()
 }

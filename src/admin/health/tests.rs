@@ -57,7 +57,7 @@ async fn changes(pages: &axum::Router, count: usize) -> Vec<Value> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_name_what_has_changed() {
+async fn health_changes_are_recorded_for_instances_and_nodes() {
     let cluster = Cluster::solo(NodeName::new("n1").expect("a node name"));
     let (pages, _context) = pages_of(cluster.clone());
     write(&cluster, vec![node("a"), node("b"), instance("a", "w1"), instance("b", "w2")]).await;

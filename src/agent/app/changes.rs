@@ -14,7 +14,7 @@ use super::AppSpec;
 use super::environment::{holds, topics, variables};
 
 /// Debounce time: changes within it count as one.
-const QUIET: Duration = Duration::from_secs(1);
+const DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Watcher of the app's files, and of the keys behind its environment variables.
 pub(super) struct Changes {
@@ -62,7 +62,7 @@ impl Changes {
                     () = self.keys.changed() => Change::Key,
                 });
             }
-            while let Ok(Ok(())) = timeout(QUIET, self.files.changed()).await {
+            while let Ok(Ok(())) = timeout(DEBOUNCE, self.files.changed()).await {
                 self.seen = Some(Change::File);
             }
             let is_changed = self.seen == Some(Change::File) || self.current() != self.variables;

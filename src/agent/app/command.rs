@@ -11,25 +11,25 @@ use tokio::time::timeout;
 
 use crate::lifecycle::{orphans, process};
 
-use super::{AppSpec, Ending};
+use super::{AppSpec, StopSettings};
 
 /// The variable by which `remora` finds the agent.
 const API: &str = "REMORA_HTTP_ADDR";
 
 /// A running command. It is killed when this is dropped.
-pub(super) struct Running {
+pub(super) struct RunningCommand {
     child: Child,
-    ending: Ending,
+    stop: StopSettings,
     _claim: orphans::ChildClaim,
 }
 
-impl Running {
+impl RunningCommand {
     /// Starts a program with the app's environment.
     pub(super) fn start(
         argv: &[String],
         spec: &AppSpec,
         variables: &BTreeMap<String, String>,
-    ) -> Result<Running> {
+    ) -> Result<RunningCommand> {
         let (program, arguments) = argv.split_first().context("there is no command")?;
         let mut command = process::command(program);
         if spec.clean_env {
@@ -40,18 +40,18 @@ impl Running {
             command.env(API, api);
         }
         command.args(arguments).envs(variables).kill_on_drop(true);
-        if spec.ending.group {
+        if spec.stop.group {
             command.process_group(0);
         }
         let (child, claim) =
             orphans::spawn(&mut command).with_context(|| format!("cannot start {program}"))?;
         tracing::info!(%program, pid = child.id(), "command started");
-        Ok(Running { child, ending: spec.ending, _claim: claim })
+        Ok(RunningCommand { child, stop: spec.stop, _claim: claim })
     }
 
     /// Sets the signal that stops the command.
-    pub(super) fn ended_by(mut self, signal: Signal) -> Running {
-        self.ending.signal = signal;
+    pub(super) fn with_stop_signal(mut self, signal: Signal) -> RunningCommand {
+        self.stop.signal = signal;
         self
     }
 
@@ -60,11 +60,11 @@ impl Running {
         self.child.wait().await
     }
 
-    pub(super) fn tell(&self, signal: Signal) {
+    pub(super) fn send_signal(&self, signal: Signal) {
         let pid = self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(pid) = pid {
             // It may have ended just now.
-            let _ = match self.ending.group {
+            let _ = match self.stop.group {
                 true => kill_process_group(pid, signal),
                 false => kill_process(pid, signal),
             };
@@ -73,8 +73,8 @@ impl Running {
 
     /// Ends the command with its signal, and with SIGKILL after `grace`.
     pub(super) async fn end(&mut self) -> Option<ExitStatus> {
-        let Ending { signal, grace, .. } = self.ending;
-        self.tell(signal);
+        let StopSettings { signal, grace, .. } = self.stop;
+        self.send_signal(signal);
         if let Ok(ended) = timeout(grace, self.wait()).await {
             return ended.ok();
         }
@@ -83,7 +83,7 @@ impl Running {
     }
 
     pub(super) async fn kill(&mut self) -> Option<ExitStatus> {
-        self.tell(Signal::KILL);
+        self.send_signal(Signal::KILL);
         self.wait().await.ok()
     }
 }

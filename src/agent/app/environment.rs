@@ -29,7 +29,7 @@ pub(super) fn variables(state: &State, prefixes: &[String]) -> BTreeMap<String, 
 
 /// Waits until this agent holds the keys below the prefixes. An agent with policies receives the
 /// keys once `keys` subscribes to them. Returns an error if the agent may not hold the keys.
-pub(super) async fn arrived(
+pub(super) async fn wait_until_held(
     cluster: &Cluster,
     keys: &mut Watch,
     prefixes: &[String],

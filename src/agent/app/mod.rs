@@ -3,18 +3,18 @@
 
 mod changes;
 mod command;
-mod ending;
+mod dependencies;
 mod environment;
-mod life;
-mod needs;
-mod relayed;
+mod forwarded_signals;
 mod steps;
+mod stop;
+mod supervisor;
 
 use std::time::Duration;
 
 use rustix::process::Signal;
 
-pub use needs::Need;
+pub use dependencies::Dependency;
 
 /// Entry on the status board.
 const SUBJECT: &str = "run";
@@ -31,13 +31,13 @@ pub struct AppSpec {
     pub env: Vec<String>,
     /// True if the command inherits only `PATH` from the agent's environment.
     pub clean_env: bool,
-    pub wait_for: Vec<Need>,
+    pub wait_for: Vec<Dependency>,
     /// How long the app may have to wait for its files and for `wait_for`.
     pub wait_timeout: Duration,
     pub on_change: OnChange,
     /// A change takes effect after a random part of this time, so that not all hosts act at once.
     pub splay: Duration,
-    pub ending: Ending,
+    pub stop: StopSettings,
     /// Commands that have to succeed before the app starts.
     pub before: Vec<Step>,
     /// Commands that run after the app has ended.
@@ -59,7 +59,7 @@ pub enum OnChange {
 
 /// Settings for stopping the app.
 #[derive(Debug, Clone, Copy)]
-pub struct Ending {
+pub struct StopSettings {
     /// How long the app still serves after all agents know that it is draining. Some clients cache
     /// its address.
     pub drain: Duration,

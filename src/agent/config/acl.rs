@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_what_stands_in_its_file_without_the_space_around_it() {
+    fn a_token_file_is_trimmed_and_validated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("token");
         for (text, expected) in [

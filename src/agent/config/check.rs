@@ -16,7 +16,7 @@ const KINDS: &str = "http, tcp, udp, grpc, h2ping, exec, alias and ttl";
 /// A check as written. Exactly one of `KINDS` must be set. Consul's keys are accepted too.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct RawCheck {
     #[serde(alias = "check_id")]
     id: Option<String>,
     name: Option<String>,
@@ -28,7 +28,7 @@ struct Written {
     h2ping: Option<String>,
     #[serde(alias = "args", alias = "script_args")]
     exec: Option<Vec<String>>,
-    alias: Option<WrittenAlias>,
+    alias: Option<RawAlias>,
     ttl: Option<Period>,
     method: Option<String>,
     #[serde(alias = "header")]
@@ -57,44 +57,44 @@ struct Written {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenAlias {
+struct RawAlias {
     service: Option<String>,
     node: Option<String>,
 }
 
 /// A valid check. An id or a name that was left out is empty, and the owner fills it in.
 #[derive(Debug, Clone, Deserialize)]
-#[serde(try_from = "Written")]
+#[serde(try_from = "RawCheck")]
 pub struct Check(pub CheckDef);
 
-impl TryFrom<Written> for Check {
+impl TryFrom<RawCheck> for Check {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, Self::Error> {
-        let mut def = CheckDef::new("", "", written.kind()?);
-        if let Some(id) = &written.id {
+    fn try_from(raw: RawCheck) -> Result<Self, Self::Error> {
+        let mut def = CheckDef::new("", "", raw.kind()?);
+        if let Some(id) = &raw.id {
             def.id = id.as_str().into();
         }
-        if let Some(name) = &written.name {
+        if let Some(name) = &raw.name {
             def.name = name.as_str().into();
         }
-        def.flaps = written.flaps()?;
-        def.notes = written.notes.unwrap_or_default();
-        def.initial = written.initial.unwrap_or(Health::Critical);
-        def.output_max = written.output_max.unwrap_or(limits::CHECK_OUTPUT);
+        def.flaps = raw.flaps()?;
+        def.notes = raw.notes.unwrap_or_default();
+        def.initial = raw.initial.unwrap_or(Health::Critical);
+        def.output_max = raw.output_max.unwrap_or(limits::CHECK_OUTPUT);
         if !(1..=limits::CHECK_OUTPUT).contains(&def.output_max) {
             return Err(format!("output_max: must be 1 to {} bytes", limits::CHECK_OUTPUT));
         }
-        def.deregister_after = written.deregister_after.map(|period| period.0);
+        def.deregister_after = raw.deregister_after.map(|period| period.0);
         Ok(Check(def))
     }
 }
 
-impl Written {
+impl RawCheck {
     fn flaps(&self) -> Result<Flaps, String> {
         let (rise, fall) = (self.rise.unwrap_or(1), self.fall.unwrap_or(1));
         if rise == 0 || fall == 0 || self.warn == Some(0) {
-            return Err("rise, warn and fall count results: the least is 1".to_owned());
+            return Err("rise, warn and fall must be at least 1".to_owned());
         }
         if self.warn.is_some_and(|warn| warn > fall) {
             return Err("warn: a check warns before it turns critical: at most fall".to_owned());
@@ -122,7 +122,7 @@ impl Written {
         if let Some(ttl) = self.ttl {
             return Ok(CheckKind::Ttl { ttl: ttl.0 });
         }
-        if let Some(WrittenAlias { service, node }) = &self.alias {
+        if let Some(RawAlias { service, node }) = &self.alias {
             let (service, node) = (service.as_deref(), node.as_deref());
             if service.is_none() && node.is_none() {
                 return Err("alias: needs a service (its id), a node, or both".to_owned());
@@ -192,21 +192,21 @@ impl Written {
         }
         if let Some(whole) = &self.grpc {
             let (address, service) = whole.split_once('/').unwrap_or((whole, ""));
-            let (address, service) = (place("grpc", address)?, service.to_owned());
+            let (address, service) = (host_port("grpc", address)?, service.to_owned());
             return Ok(Target::Grpc { address, service, tls });
         }
         if let Some(address) = &self.udp {
-            return Ok(Target::Udp { address: place("udp", address)? });
+            return Ok(Target::Udp { address: host_port("udp", address)? });
         }
         if let Some(address) = &self.h2ping {
-            return Ok(Target::H2Ping { address: place("h2ping", address)?, tls });
+            return Ok(Target::H2Ping { address: host_port("h2ping", address)?, tls });
         }
-        let address = place("tcp", self.tcp.as_deref().unwrap_or_default())?;
+        let address = host_port("tcp", self.tcp.as_deref().unwrap_or_default())?;
         Ok(Target::Tcp { address, tls })
     }
 }
 
-fn place(key: &str, address: &str) -> Result<String, String> {
+fn host_port(key: &str, address: &str) -> Result<String, String> {
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     if host.is_empty() || port.parse::<u16>().is_err() {
         return Err(format!("{key}: {address:?} is no host:port"));

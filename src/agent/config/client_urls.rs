@@ -41,9 +41,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_are_told_where_they_reach_an_agent() {
+    fn client_urls_prefer_reachable_addresses_and_the_etcd_port() {
         let agent = IpAddr::from([10, 0, 0, 5]);
-        for (listen, told) in [
+        for (listen, expected) in [
             ("127.0.0.1:8500 127.0.0.1:2379", "http://127.0.0.1:2379"),
             ("127.0.0.1:8500", "http://127.0.0.1:8500"),
             ("0.0.0.0:8500", "http://10.0.0.5:8500"),
@@ -56,7 +56,7 @@ mod tests {
         ] {
             let listen: Vec<HttpListen> =
                 listen.split_whitespace().map(|text| text.parse().unwrap()).collect();
-            assert_eq!(of_clients(&listen, agent).join(" "), told, "{listen:?}");
+            assert_eq!(of_clients(&listen, agent).join(" "), expected, "{listen:?}");
         }
     }
 }

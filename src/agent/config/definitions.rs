@@ -12,7 +12,7 @@ use super::load::{self, ConfigError};
 use super::service::{Service, parse_service};
 
 /// The extensions of files that define services. Consul reads the first two.
-const ENDINGS: [&str; 4] = ["hcl", "json", "yaml", "yml"];
+const EXTENSIONS: [&str; 4] = ["hcl", "json", "yaml", "yml"];
 
 /// Parses the definitions in a file, in either form.
 pub fn parse_definitions(file: &Path, text: &str) -> Result<Vec<Definition>, ConfigError> {
@@ -23,7 +23,7 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<Vec<Definition>, Con
         message: error.text,
     };
     let consuls = consul::definitions(text).map_err(wrong);
-    if ending(file) == Some("hcl") {
+    if known_extension(file) == Some("hcl") {
         return consuls;
     }
     let own = match parse_service(file, text) {
@@ -40,19 +40,19 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<Vec<Definition>, Con
         }
         read => read,
     };
-    consuls.map_err(|error| if is_closer(&own, &error) { own } else { error })
+    consuls.map_err(|error| if prefers_own_error(&own, &error) { own } else { error })
 }
 
 /// Returns whether to report the error of Remora's own format. If a file is valid in neither
 /// format, the author meant the format in which all keys are known.
-fn is_closer(own: &ConfigError, consuls: &ConfigError) -> bool {
+fn prefers_own_error(own: &ConfigError, consuls: &ConfigError) -> bool {
     let lacks_key = |error: &ConfigError| error.to_string().contains(UNKNOWN_KEY);
     !lacks_key(own) && lacks_key(consuls)
 }
 
-fn ending(file: &Path) -> Option<&'static str> {
-    let ending = file.extension()?.to_str()?;
-    ENDINGS.into_iter().find(|known| ending.eq_ignore_ascii_case(known))
+fn known_extension(file: &Path) -> Option<&'static str> {
+    let extension = file.extension()?.to_str()?;
+    EXTENSIONS.into_iter().find(|known| extension.eq_ignore_ascii_case(known))
 }
 
 /// Returns the services that the files of a directory define, in the order of the files' names.
@@ -81,7 +81,7 @@ fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
         let path = entry?.path();
         let is_hidden =
             path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        if ending(&path).is_some() && !is_hidden && path.is_file() {
+        if known_extension(&path).is_some() && !is_hidden && path.is_file() {
             files.push(path);
         }
     }
@@ -97,11 +97,12 @@ fn attach(services: &mut [Service], file: &Path, check: CheckDef) -> Result<(), 
         message,
     };
     let Some(id) = &check.service_id else {
-        let why = "it is about the node: `remora register -f` registers such checks";
+        let why =
+            "names no service, so it is a node check: `remora register -f` registers such checks";
         return Err(wrong(why.to_owned()));
     };
     let Some(service) = services.iter_mut().find(|service| service.def.id == *id) else {
-        return Err(wrong(format!("no file beside it defines the service {id:?}")));
+        return Err(wrong(format!("no file in this directory defines the service {id:?}")));
     };
     service.checks.push(check);
     Ok(())

@@ -23,7 +23,7 @@ use super::value_types::{Argv, Mode, Span, given};
 use super::whole_file;
 
 /// The name prefix of the locks that implement `slots`.
-const LOCKS: &str = "remora/reload/";
+const LOCK_PREFIX: &str = "remora/reload/";
 
 /// An entry of `templates`.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -166,7 +166,7 @@ impl<'de> Deserialize<'de> for Percent {
             text.trim().strip_suffix('%').and_then(|number| number.trim_end().parse().ok());
         match number {
             Some(percent @ 0..=99) => Ok(Percent(percent)),
-            _ => Err(de::Error::custom(format!("{text:?} is no share from 0% to 99%"))),
+            _ => Err(de::Error::custom(format!("{text:?} is not a percentage from 0% to 99%"))),
         }
     }
 }
@@ -325,7 +325,7 @@ fn reload_spec(
         (Some(0), _) => {
             return Err(ConfigError::setting(format!("{key}.slots"), "must be at least 1"));
         }
-        (Some(count), Some(name)) => Some(Slots { lock: format!("{LOCKS}{name}"), count }),
+        (Some(count), Some(name)) => Some(Slots { lock: format!("{LOCK_PREFIX}{name}"), count }),
         (Some(_), None) => {
             let message = "only entries of `reloads` have slots: agents share them by their name";
             return Err(ConfigError::setting(format!("{key}.slots"), message));
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_name_their_key() {
+    fn errors_name_their_key() {
         let files =
             "files: [{ prefix: a, directory: /d, reload: { command: [a], rollback: true } }]";
         for (text, expected) in [
@@ -400,15 +400,15 @@ mod tests {
             (template("reload: { signal: HUP }"), "needs either command, or signal and pid_file"),
             (template("reload: { command: [a], slots: 1 }"), "reload.slots: only entries of"),
             (template("reload: 5.5.5"), "`reloads` has no entry \"5.5.5\""),
-            (template("max_shrink: 100%"), "\"100%\" is no share from 0% to 99%"),
+            (template("max_shrink: 100%"), "\"100%\" is not a percentage from 0% to 99%"),
             (template("shrink_wait: 1m"), "templates[0].shrink_wait: needs max_shrink"),
             (template("owner: a:b"), "\"a:b\" is no name of a user or group"),
             (template("group: 4294967295"), "4294967295 is no user or group"),
             ("reloads: { a: { command: [a], slots: 0 } }".to_owned(), "reloads.a.slots: must be"),
             (files.to_owned(), "files[0].reload: rollback is for templates"),
         ] {
-            let said = outputs(&text).expect_err(&text);
-            assert!(said.contains(expected), "{text}: {said}");
+            let message = outputs(&text).expect_err(&text);
+            assert!(message.contains(expected), "{text}: {message}");
         }
     }
 }

@@ -63,7 +63,7 @@ fn program(key: &str, argv: &[String]) -> Result<(), ConfigError> {
         if runs(Path::new(program)) {
             return Ok(());
         }
-        format!("{program} is not there, or cannot be run")
+        format!("{program} does not exist, or is not executable")
     } else {
         let path = env::var_os("PATH").unwrap_or_default();
         if env::split_paths(&path).any(|dir| runs(&dir.join(program))) {

@@ -15,14 +15,14 @@ use super::yaml_error::explain;
 
 /// Maximum size of a config file, far more than any real one has. It keeps a wrong path from
 /// filling the memory.
-const LARGEST: u64 = 4 * 1024 * 1024;
+const MAX_SIZE: u64 = 4 * 1024 * 1024;
 
 /// Why a config cannot be loaded or resolved.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("{}: cannot read the config: {source}", file.display())]
     Read { file: PathBuf, source: io::Error },
-    #[error("{}: the config has {size} bytes, at most {LARGEST} are read", file.display())]
+    #[error("{}: the config has {size} bytes, at most {MAX_SIZE} are read", file.display())]
     Large { file: PathBuf, size: u64 },
     /// `place` is `:line:column` if known. `key` is like `services[0].port: `, or empty.
     #[error("{}{place}: {key}{message}", file.display())]
@@ -46,7 +46,7 @@ impl ConfigError {
 
     /// Returns whether another start may succeed with the same config, because a file or the
     /// network was late.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             ConfigError::Read { .. } | ConfigError::Missing { .. } | ConfigError::Address(_) => {
                 true
@@ -62,8 +62,8 @@ impl ConfigError {
 pub fn load(file: &Path) -> Result<File, ConfigError> {
     let mut config = parse(file, &read(file)?)?;
     for (key, path) in config.paths() {
-        *path =
-            at_home(path, std::env::home_dir()).map_err(|why| ConfigError::setting(key, why))?;
+        *path = expand_home(path, std::env::home_dir())
+            .map_err(|why| ConfigError::setting(key, why))?;
     }
     if let Some(dir) = &config.service_dir {
         config.services.append(&mut services_in(dir)?);
@@ -72,7 +72,7 @@ pub fn load(file: &Path) -> Result<File, ConfigError> {
 }
 
 /// Expands `~` as a shell does, to the home directory of the agent's user.
-fn at_home(path: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {
+fn expand_home(path: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {
     let shown = path.display();
     if !path.as_os_str().as_encoded_bytes().starts_with(b"~") {
         return Ok(path.to_owned());
@@ -80,7 +80,7 @@ fn at_home(path: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {
     match (path.strip_prefix("~"), home.filter(|home| home.is_absolute())) {
         (Ok(rest), Some(home)) => Ok(home.join(rest)),
         (Ok(_), None) => Err(format!("{shown}: no HOME is set that `~` could stand for")),
-        (Err(_), _) => Err(format!("{shown}: `~` stands for the home directory alone, as in ~/a")),
+        (Err(_), _) => Err(format!("{shown}: `~user` is not supported, only `~` as in ~/a")),
     }
 }
 
@@ -88,7 +88,7 @@ fn at_home(path: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {
 pub(super) fn read(file: &Path) -> Result<String, ConfigError> {
     let failed = |source| ConfigError::Read { file: file.to_owned(), source };
     let size = fs::metadata(file).map_err(failed)?.len();
-    if size > LARGEST {
+    if size > MAX_SIZE {
         return Err(ConfigError::Large { file: file.to_owned(), size });
     }
     decode(file, &fs::read(file).map_err(failed)?)
@@ -139,13 +139,13 @@ pub fn parse_as<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T, Confi
 mod tests {
     use crate::agent::config::load::*;
 
-    fn said(text: &str) -> String {
+    fn error_text(text: &str) -> String {
         let error = parse(Path::new("c.yaml"), text).expect_err(text);
         error.to_string().strip_prefix("c.yaml").unwrap().to_owned()
     }
 
     #[test]
-    fn a_section_without_lines_is_as_if_it_were_not_there() {
+    fn an_empty_section_counts_as_missing() {
         let text = "dns:\n  # listen: []\nservices:\ncluster:\n  join:\n    # - a:8300\nmeta:\n\
                     exec_checks:\nhttp: { listen: , insecure: , hosts: }\nacl:\n";
         let config = parse(Path::new("c.yaml"), text).unwrap();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn one_text_does_for_a_list_of_one() {
+    fn a_string_is_accepted_as_a_list_of_one() {
         let text = "cluster: { join: 'a:8300' }\nservices: [{ name: web, tags: v1 }]\n";
         let config = parse(Path::new("c.yaml"), text).unwrap();
         assert_eq!(config.cluster.join, ["a:8300"]);
@@ -164,9 +164,9 @@ mod tests {
 
     /// Errors have a place, a key, and a sentence without terms of a library.
     #[test]
-    fn slips_are_told_to_who_wrote_the_file() {
+    fn yaml_errors_have_a_position_and_a_plain_message() {
         for (text, expected) in [
-            ("node: a\nnode: b\n", ":2:1: `node` stands there twice"),
+            ("node: a\nnode: b\n", ":2:1: duplicate key `node`"),
             ("node: a\n---\nnode: b\n", ":3:1: a second document begins here"),
             ("services:\n  - { name: }\n", ":2:11: services[0].name: has no value"),
             (
@@ -184,15 +184,15 @@ mod tests {
             ("http: { listen: [\n", "is not YAML: look here and above"),
             ("cluster: { presence_ttl: 5 }\n", "cluster.presence_ttl: \"5\" is no duration"),
         ] {
-            let said = said(text);
-            assert!(said.contains(expected), "{text:?}: {said}");
+            let error_text = error_text(text);
+            assert!(error_text.contains(expected), "{text:?}: {error_text}");
         }
     }
 
     #[test]
     fn a_tilde_is_the_home_directory() {
         let home = || Some(PathBuf::from("/home/u"));
-        let path = |path: &str, home| at_home(Path::new(path), home);
+        let path = |path: &str, home| expand_home(Path::new(path), home);
         assert_eq!(path("~/remora", home()), Ok("/home/u/remora".into()));
         assert_eq!(path("~", home()), Ok("/home/u".into()));
         assert_eq!(path("/a/~b", None), Ok("/a/~b".into()));

@@ -42,7 +42,7 @@ mod tests {
         let name = |configured: Option<&NodeName>, dir: Option<&Path>| {
             name(configured, PreviousRun::load(dir).as_ref()).unwrap()
         };
-        assert_eq!(name(None, Some(dir.path())), host, "nobody was here before");
+        assert_eq!(name(None, Some(dir.path())), host, "there is no previous run");
         let files = DataDir::new(Arc::new(RealDisk), dir.path().to_owned());
         files.store_identity(&Identity::new(before.clone(), 1)).unwrap();
         assert_eq!(name(None, Some(dir.path())), before);

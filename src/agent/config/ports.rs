@@ -9,7 +9,7 @@ use super::resolve::Resolved;
 use super::value_types::HttpListen;
 
 /// A listener with its config key. The kernel chooses a port in place of 0.
-type Named = (String, SocketAddr);
+type NamedListener = (String, SocketAddr);
 
 pub(super) fn check_conflicts(config: &Resolved) -> Result<(), ConfigError> {
     let http = config.http.listen.iter().map(HttpListen::addr).enumerate();
@@ -26,7 +26,7 @@ pub(super) fn check_conflicts(config: &Resolved) -> Result<(), ConfigError> {
     find(own.into_iter().chain(http).chain(dns).chain(upstreams).collect())
 }
 
-fn find(listeners: Vec<Named>) -> Result<(), ConfigError> {
+fn find(listeners: Vec<NamedListener>) -> Result<(), ConfigError> {
     for (i, (key, addr)) in listeners.iter().enumerate() {
         if let Some((other, _)) = listeners.iter().take(i).find(|(_, other)| overlap(*addr, *other))
         {
@@ -51,20 +51,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_listeners_of_one_port_are_named() {
-        let said = |text: &str| {
+    fn conflicting_listeners_are_reported() {
+        let check = |text: &str| {
             let all = text.split(' ').enumerate();
             find(all.map(|(i, addr)| (i.to_string(), addr.parse().unwrap())).collect())
                 .map_err(|error| error.to_string())
         };
         for apart in ["1.1.1.1:1 1.1.1.2:1", "1.1.1.1:0 1.1.1.1:0", "0.0.0.0:1 [::1]:1"] {
-            assert_eq!(said(apart), Ok(()), "{apart}");
+            assert_eq!(check(apart), Ok(()), "{apart}");
         }
         for (together, key) in
             [("1.1.1.1:1 1.1.1.1:2 1.1.1.1:2", "2: "), ("0.0.0.0:1 1.1.1.1:1", "1: ")]
         {
-            let said = said(together).unwrap_err();
-            assert!(said.starts_with(key) && said.contains("is taken by"), "{said}");
+            let error = check(together).unwrap_err();
+            assert!(error.starts_with(key) && error.contains("is taken by"), "{error}");
         }
     }
 }

@@ -50,7 +50,7 @@ impl PreviousRun {
             // An expired certificate still tells the role.
             verify_chain(&chain, &trust, leaf.ends(), Duration::ZERO).ok()
         });
-        match role.map(|judged| judged.holder.role) {
+        match role.map(|verified| verified.holder.role) {
             Some(Role::Relay) => Some(ConfiguredRole::Relay),
             _ => Some(ConfiguredRole::Edge),
         }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_shares_its_host_alone_with_others_needs_no_network() {
+    fn loopback_peers_do_not_count_as_remote_peers() {
         let dir = tempfile::tempdir().unwrap();
         let files = DataDir::new(Arc::new(RealDisk), dir.path().to_owned());
         let mut identity = Identity::new(NodeName::new("a").unwrap(), 1);

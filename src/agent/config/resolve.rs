@@ -294,7 +294,7 @@ fn members(
     let expect = expect(section, join)?;
     let presence_ttl = section.presence_ttl.map_or(PRESENCE_TTL, |period| period.0);
     if presence_ttl < Duration::from_secs(1) {
-        return Err(ConfigError::setting("cluster.presence_ttl", "the least is 1s"));
+        return Err(ConfigError::setting("cluster.presence_ttl", "must be at least 1s"));
     }
     let services =
         file.services.iter().map(|service| (service.def.clone(), service.checks.clone()));
@@ -354,7 +354,7 @@ fn timings(section: &ClusterSection) -> Result<cluster::RaftTimings, ConfigError
     let replace_after = section.replace_after.map_or(default.replace_after, |period| period.0);
     let retire_after = section.retire_after.map_or(default.retire_after, |period| period.0);
     if replace_after < Duration::from_secs(1) {
-        return Err(ConfigError::setting("cluster.replace_after", "the least is 1s"));
+        return Err(ConfigError::setting("cluster.replace_after", "must be at least 1s"));
     }
     if retire_after < replace_after {
         let message = format!(
@@ -448,7 +448,7 @@ mod tests {
     use crate::agent::config::resolve::*;
 
     #[test]
-    fn only_who_is_alone_does_without_a_network() {
+    fn only_an_agent_without_peers_starts_without_a_route() {
         let route = || Err(net::RouteError::NoRoute(io::ErrorKind::NetworkUnreachable.into()));
         let (section, flags) = (ClusterSection::default(), Flags::default());
         let (_, advertise) = peer(&section, &flags, &[], true, route).unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, de};
 
-use crate::agent::app::{AppSpec, Ending, Need, OnChange, ServiceWatch, Step};
+use crate::agent::app::{AppSpec, Dependency, OnChange, ServiceWatch, Step, StopSettings};
 use crate::lifecycle::Signal;
 use crate::model::validate_service_name;
 
@@ -130,7 +130,8 @@ pub(super) fn app(
         return Err(ConfigError::setting("run", why));
     }
     if !command.is_empty() && once {
-        let why = "writes the files and ends: with a command that is the default";
+        let why =
+            "cannot be combined with a command: the agent already exits when the command does";
         return Err(ConfigError::setting("run.once", why));
     }
     let spec = AppSpec {
@@ -138,11 +139,11 @@ pub(super) fn app(
         once,
         env: section.env,
         clean_env: section.clean_env.unwrap_or_default(),
-        wait_for: needs(&section.wait_for)?,
+        wait_for: dependencies(&section.wait_for)?,
         wait_timeout: time(section.wait_timeout, WAIT_TIMEOUT),
         on_change: section.on_change.map_or(OnChange::Nothing, |action| action.0),
         splay: time(section.splay, Duration::ZERO),
-        ending: Ending {
+        stop: StopSettings {
             drain: time(section.drain, DRAIN),
             signal: section.stop_signal.unwrap_or(Signal::Term).raw(),
             group: section.signal_group.unwrap_or_default(),
@@ -161,7 +162,7 @@ pub(super) fn app(
     Ok(Some(spec))
 }
 
-fn needs(names: &[String]) -> Result<Vec<Need>, ConfigError> {
+fn dependencies(names: &[String]) -> Result<Vec<Dependency>, ConfigError> {
     let parsed = names.iter().enumerate().map(|(i, name)| {
         name.parse().map_err(|why: String| ConfigError::setting(format!("run.wait_for[{i}]"), why))
     });
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_replace_what_the_file_says() {
+    fn flags_override_the_file() {
         let yaml = "run: { command: [a], env: [x/, y/], grace: 3s, on_change: SIGUSR1 }\n";
         let flags = RunSection {
             command: Some(Argv(vec!["b".into()])),
@@ -234,7 +235,7 @@ mod tests {
         };
         let spec = resolved(yaml, Some(flags)).unwrap().unwrap();
         assert_eq!((&*spec.command, &*spec.env), (&["b".to_owned()][..], &["z/".to_owned()][..]));
-        assert_eq!(spec.ending.grace, Duration::from_secs(3));
+        assert_eq!(spec.stop.grace, Duration::from_secs(3));
         assert_eq!(spec.on_change, OnChange::Signal(Signal::Usr1.raw()));
         assert!(resolved("node: a\n", None).unwrap().is_none());
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::Deserialize;
 
 use crate::cluster::ConfiguredRole;
-use crate::consul::Place;
+use crate::consul::RawLocality;
 use crate::model::NodeName;
 
 use super::acl::DefaultSetting;
@@ -16,7 +16,7 @@ use super::service::Service;
 use super::traces::TracesSection;
 use super::upstream::UpstreamSection;
 use super::value_types::{
-    Advertise, HttpListen, Listen, NodeId, Period, Size, Span, Volume, given, texts,
+    Advertise, HttpListen, Listen, NodeId, Period, QuotaSize, Size, Span, given, texts,
 };
 
 /// The contents of the config file, before flags and defaults are applied.
@@ -31,7 +31,7 @@ pub struct File {
     #[serde(deserialize_with = "given")]
     pub meta: BTreeMap<String, String>,
     /// Where the node runs. Its services run there too, unless they say otherwise.
-    pub locality: Option<Place>,
+    pub locality: Option<RawLocality>,
     pub role: Option<RoleSetting>,
     #[serde(deserialize_with = "given")]
     pub cluster: ClusterSection,
@@ -165,7 +165,7 @@ pub struct LimitsSection {
     pub request: Option<Size>,
     pub txn_ops: Option<usize>,
     pub txn: Option<Size>,
-    pub quota: Option<Volume>,
+    pub quota: Option<QuotaSize>,
     pub history: Option<Period>,
 }
 

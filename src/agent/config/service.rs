@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use crate::consul::{Attributes, NamedPort, Place};
+use crate::consul::{Attributes, NamedPort, RawLocality};
 use crate::model::{
     CheckDef, ServiceDef, TaggedAddress, Weights, host_of, limits, validate_service_name,
 };
@@ -17,7 +17,7 @@ use super::value_types::{given, texts};
 /// A service as written. Consul's keys are accepted too.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct RawService {
     name: String,
     id: Option<String>,
     port: Option<u16>,
@@ -25,14 +25,14 @@ struct Written {
     ports: Vec<NamedPort>,
     address: Option<String>,
     #[serde(default, deserialize_with = "given")]
-    tagged_addresses: BTreeMap<String, Tagged>,
+    tagged_addresses: BTreeMap<String, RawTaggedAddress>,
     socket_path: Option<String>,
-    locality: Option<Place>,
+    locality: Option<RawLocality>,
     #[serde(default, deserialize_with = "texts")]
     tags: Vec<String>,
     #[serde(default, deserialize_with = "given")]
     meta: BTreeMap<String, String>,
-    weights: Option<WrittenWeights>,
+    weights: Option<RawWeights>,
     #[serde(default, deserialize_with = "given")]
     enable_tag_override: bool,
     #[serde(default, deserialize_with = "given")]
@@ -42,7 +42,7 @@ struct Written {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenWeights {
+struct RawWeights {
     passing: u16,
     #[serde(default, deserialize_with = "given")]
     warning: u16,
@@ -50,7 +50,7 @@ struct WrittenWeights {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Tagged {
+struct RawTaggedAddress {
     address: String,
     #[serde(default, deserialize_with = "given")]
     port: u16,
@@ -58,48 +58,48 @@ struct Tagged {
 
 /// A valid service with its checks. Ids and names of checks that were left out are still empty.
 #[derive(Debug, Clone, Deserialize)]
-#[serde(try_from = "Written")]
+#[serde(try_from = "RawService")]
 pub struct Service {
     pub def: ServiceDef,
     pub checks: Vec<CheckDef>,
 }
 
-impl TryFrom<Written> for Service {
+impl TryFrom<RawService> for Service {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, Self::Error> {
-        validate_service_name(&written.name).map_err(|error| error.to_string())?;
-        let id = written.id.as_deref().unwrap_or(&written.name);
+    fn try_from(raw: RawService) -> Result<Self, Self::Error> {
+        validate_service_name(&raw.name).map_err(|error| error.to_string())?;
+        let id = raw.id.as_deref().unwrap_or(&raw.name);
         if id.is_empty() {
             return Err("id: must not be empty".to_owned());
         }
-        if written.tags.len() > limits::TAGS {
+        if raw.tags.len() > limits::TAGS {
             return Err(format!("tags: at most {} are allowed", limits::TAGS));
         }
-        meta(&written.meta)?;
-        let mut def = ServiceDef::new(id, &written.name);
-        def.tags = written.tags.iter().map(|tag| tag.as_str().into()).collect();
-        def.meta = written.meta;
-        def.port = i32::from(written.port.unwrap_or(0));
-        def.address = address(written.address.as_deref().unwrap_or(""))?.into();
-        for (name, Tagged { address, port }) in written.tagged_addresses {
+        meta(&raw.meta)?;
+        let mut def = ServiceDef::new(id, &raw.name);
+        def.tags = raw.tags.iter().map(|tag| tag.as_str().into()).collect();
+        def.meta = raw.meta;
+        def.port = i32::from(raw.port.unwrap_or(0));
+        def.address = address(raw.address.as_deref().unwrap_or(""))?.into();
+        for (name, RawTaggedAddress { address, port }) in raw.tagged_addresses {
             let address = self::address(&address)?.to_owned();
             def.tagged_addresses.insert(name, TaggedAddress { address, port: port.into() });
         }
-        def.enable_tag_override = written.enable_tag_override;
-        if let Some(weights) = written.weights {
+        def.enable_tag_override = raw.enable_tag_override;
+        if let Some(weights) = raw.weights {
             if weights.passing == 0 {
                 return Err("weights.passing: must be greater than 0".to_owned());
             }
             def.weights = Weights { passing: weights.passing, warning: weights.warning };
         }
         let attributes = Attributes {
-            ports: written.ports,
-            locality: written.locality.unwrap_or_default(),
-            socket_path: written.socket_path.unwrap_or_default(),
+            ports: raw.ports,
+            locality: raw.locality.unwrap_or_default(),
+            socket_path: raw.socket_path.unwrap_or_default(),
         };
         attributes.put(&mut def)?;
-        let checks = written.checks.into_iter().chain(written.check).map(|check| check.0).collect();
+        let checks = raw.checks.into_iter().chain(raw.check).map(|check| check.0).collect();
         Ok(Service { def, checks })
     }
 }
@@ -110,9 +110,9 @@ fn address(address: &str) -> Result<&str, String> {
         return Err(format!("address: {address:?} is more than a host: write {host}"));
     }
     match address.parse::<std::net::IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => {
-            Err(format!("address: {address} is every address, not one that others can reach"))
-        }
+        Ok(ip) if ip.is_unspecified() => Err(format!(
+            "address: {address} is a wildcard address, which clients cannot connect to"
+        )),
         _ => Ok(address),
     }
 }

@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn the_engine_is_that_of_the_name_or_the_key() {
+    fn the_engine_comes_from_the_extension_or_the_setting() {
         for (keys, engine) in [
             ("source: a.ctmpl", Engine::ConsulTemplate),
             ("source: a.conf.tmpl", Engine::ConsulTemplateOrJinja),

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use crate::identity::JoinToken;
 use crate::model::{bare, decode_text};
-use crate::net::words;
+use crate::net::os_error_text;
 
 use super::load::ConfigError;
 
@@ -16,7 +16,7 @@ use super::load::ConfigError;
 const VARIABLE: &str = "REMORA_JOIN_TOKEN";
 /// Maximum size of a token file, far more than any token needs. It keeps a wrong path from filling
 /// the memory.
-const LARGEST: usize = 4096;
+const MAX_SIZE: usize = 4096;
 const JOIN: &str = "join token";
 /// Means standard input in place of a path.
 const STDIN: &str = "-";
@@ -70,8 +70,8 @@ pub(super) fn read(source: &TokenSource<'_>) -> Result<Zeroizing<String>, Config
     let TokenSource { key, path, what } = source;
     let failed = |why: String| ConfigError::setting(*key, format!("{}: {why}", path.display()));
     // The buffer never grows, so no copy of the secret is left in memory.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(LARGEST + 1));
-    let most = LARGEST as u64 + 1;
+    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SIZE + 1));
+    let most = MAX_SIZE as u64 + 1;
     let taken = if *path == Path::new(STDIN) {
         std::io::stdin().take(most).read_to_end(&mut bytes)
     } else {
@@ -82,14 +82,15 @@ pub(super) fn read(source: &TokenSource<'_>) -> Result<Zeroizing<String>, Config
         key: (*key).to_owned(),
         message: format!("{}: {why}", path.display()),
     };
-    taken.map_err(|error| missing(&format!("cannot read the {what}: {}", words(&error))))?;
-    if bytes.len() > LARGEST {
+    taken
+        .map_err(|error| missing(&format!("cannot read the {what}: {}", os_error_text(&error))))?;
+    if bytes.len() > MAX_SIZE {
         return Err(failed(format!("too long for a {what}")));
     }
     match decode_text(&bytes) {
         Some(text) if bare(&text).is_empty() => Err(missing(&format!("the {what} is empty"))),
         Some(text) => Ok(Zeroizing::new(text.into_owned())),
-        None => Err(failed(format!("no {what}, not even text"))),
+        None => Err(failed(format!("not a {what}: the file is not text"))),
     }
 }
 
@@ -122,11 +123,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_names_the_place_and_shows_no_secret() {
+    fn errors_name_the_source_and_leak_no_secret() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("token");
         let secret = "0f".repeat(32);
-        let said = |text: &[u8]| {
+        let error_text = |text: &[u8]| {
             std::fs::write(&path, text).expect("written");
             let error = join_token(None, None, Some(&path), false).expect_err("no token");
             error.to_string()
@@ -136,24 +137,24 @@ mod tests {
             format!("rmr1-edge-{secret}"),
             String::new(),
         ] {
-            let said = said(text.as_bytes());
-            assert!(said.starts_with("cluster.token_file: "), "{said}");
-            assert!(!said.contains(&secret), "{said}");
+            let error_text = error_text(text.as_bytes());
+            assert!(error_text.starts_with("cluster.token_file: "), "{error_text}");
+            assert!(!error_text.contains(&secret), "{error_text}");
         }
-        assert!(said(&[0xff; 10]).contains("not even text"));
-        assert!(said(&[b'a'; 5000]).contains("too long"));
+        assert!(error_text(&[0xff; 10]).contains("is not text"));
+        assert!(error_text(&[b'a'; 5000]).contains("too long"));
         std::fs::remove_file(&path).expect("removed");
         let missing = join_token(Some(&path), None, None, false).expect_err("no file").to_string();
         assert!(missing.starts_with("--token-file: "), "{missing}");
         assert!(missing.contains(&path.display().to_string()), "{missing}");
         let error = join_token(Some(&path), None, None, false).expect_err("no file");
-        assert!(error.may_pass(), "the file may come later");
+        assert!(error.is_transient(), "the file may come later");
         std::fs::write(&path, "\n").expect("written");
         let error = join_token(Some(&path), None, None, false).expect_err("no token");
-        assert!(error.may_pass(), "{error}: whoever writes it has begun");
+        assert!(error.is_transient(), "{error}: the file may still be being written");
         std::fs::write(&path, "hello").expect("written");
         let error = join_token(Some(&path), None, None, false).expect_err("no token");
-        assert!(!error.may_pass(), "{error}: it stays wrong");
+        assert!(!error.is_transient(), "{error}: it stays wrong");
         std::fs::remove_file(&path).expect("removed");
         let again = join_token(Some(&path), None, None, true).expect("a member needs none");
         assert!(again.is_none());

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_with_their_key() {
+    fn errors_name_their_key() {
         for (traces, expected) in [
             ("endpoint: 'otel:4318'", "traces.endpoint: \"otel:4318\" is no URL of a collector"),
             ("endpoint: 'grpc://otel:4317'", "traces.endpoint: \"grpc://otel:4317\" is no URL"),

@@ -114,20 +114,21 @@ impl UpstreamSection {
             HttpListen::Unix(path) => proxy::Listen::Unix(path),
         };
         let tls = self.tls.map(|tls| tls.resolve(i)).transpose()?;
-        let usual = proxy::UpstreamConfig::new(&self.service, listen, protocol);
-        let period = |set: Option<Period>, usual: Duration| set.map_or(usual, |period| period.0);
+        let default = proxy::UpstreamConfig::new(&self.service, listen, protocol);
+        let period =
+            |set: Option<Period>, default: Duration| set.map_or(default, |period| period.0);
         let idle = match protocol {
             // Nothing else ends the session of a client that has gone.
             Protocol::Udp => UDP_IDLE,
-            Protocol::Tcp | Protocol::Http => usual.timeouts.idle,
+            Protocol::Tcp | Protocol::Http => default.timeouts.idle,
         };
         let timeouts = proxy::Timeouts {
-            response: period(self.timeout, usual.timeouts.response),
+            response: period(self.timeout, default.timeouts.response),
             attempt: self.try_timeout.map(|period| period.0),
-            connect: period(self.connect_timeout, usual.timeouts.connect),
+            connect: period(self.connect_timeout, default.timeouts.connect),
             idle: period(self.idle, idle),
-            drain: self.drain.map_or(usual.timeouts.drain, |span| span.0),
-            ..usual.timeouts
+            drain: self.drain.map_or(default.timeouts.drain, |span| span.0),
+            ..default.timeouts
         };
         Ok(proxy::UpstreamConfig {
             tag: self.tag,
@@ -137,14 +138,14 @@ impl UpstreamSection {
             tls,
             accept_proxy: self.accept_proxy,
             send_proxy: self.send_proxy,
-            connections: self.max_connections.unwrap_or(usual.connections),
-            instance_requests: self.max_requests.unwrap_or(usual.instance_requests),
-            pending: self.max_pending.unwrap_or(usual.pending),
-            retries: self.retries.unwrap_or(usual.retries),
-            slow_start: self.slow_start.map_or(usual.slow_start, |span| span.0),
+            connections: self.max_connections.unwrap_or(default.connections),
+            instance_requests: self.max_requests.unwrap_or(default.instance_requests),
+            pending: self.max_pending.unwrap_or(default.pending),
+            retries: self.retries.unwrap_or(default.retries),
+            slow_start: self.slow_start.map_or(default.slow_start, |span| span.0),
             access_log: self.access_log,
             timeouts,
-            ..usual
+            ..default
         })
     }
 
@@ -234,7 +235,7 @@ impl InstanceTlsSection {
             }
         };
         if self.skip_verify && self.ca.is_some() {
-            let message = "verifies nothing beside `ca`: leave one of them out";
+            let message = "conflicts with `ca`: remove one of them";
             return Err(ConfigError::setting(format!("upstreams[{i}].tls.skip_verify"), message));
         }
         let ca = self.ca.map(|file| named("ca", file));

@@ -95,12 +95,12 @@ impl<'de> Deserialize<'de> for Size {
 
 /// The quota of a cluster, within `limits::QUOTA_RANGE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Volume(pub u64);
+pub struct QuotaSize(pub u64);
 
-impl<'de> Deserialize<'de> for Volume {
+impl<'de> Deserialize<'de> for QuotaSize {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         bytes(&String::deserialize(from)?, limits::QUOTA_RANGE)
-            .map(Volume)
+            .map(QuotaSize)
             .map_err(de::Error::custom)
     }
 }
@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_http_listener_says_what_is_spoken_there() {
+    fn http_listen_parses_its_scheme() {
         let at = |text: &str| text.parse().unwrap();
         for (text, expected) in [
             ("127.0.0.1:8500", HttpListen::Plain(at("127.0.0.1:8500"))),

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_is_given_or_that_of_the_name() {
+    fn the_format_is_explicit_or_comes_from_the_extension() {
         let yaml = "{{ explode(\"app/\", required=true) | to_yaml }}\n";
         assert_eq!(contents("prefix: app/, file: /etc/app.yml").unwrap(), yaml);
         assert_eq!(contents("prefix: app/, file: /etc/app.conf, format: yaml").unwrap(), yaml);
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_name_their_key() {
+    fn errors_name_their_key() {
         for (entry, expected) in [
             ("prefix: app/, file: /etc/app", "files[0].format: is missing"),
             ("prefix: app/, key: a, file: /a.json", "files[0]: needs one of prefix and key"),
@@ -80,8 +80,8 @@ mod tests {
             ("prefix: a, directory: /d, format: json", "files[0].format: needs file"),
             ("prefix: app/, file: /a, format: xml", "files[0].format: "),
         ] {
-            let said = contents(entry).expect_err(entry);
-            assert!(said.contains(expected), "{entry}: {said}");
+            let message = contents(entry).expect_err(entry);
+            assert!(message.contains(expected), "{entry}: {message}");
         }
     }
 }

@@ -16,23 +16,23 @@ pub(super) fn explain(error: &Error, text: &str) -> String {
         Error::SerdeUnknownVariant { variant, expected, .. } => {
             format!("{variant:?} is none of {}", expected.join(", "))
         }
-        Error::DuplicateMappingKey { key: Some(key), .. } => format!("`{key}` stands there twice"),
-        Error::DuplicateMappingKey { .. } => "the same key stands there twice".to_owned(),
+        Error::DuplicateMappingKey { key: Some(key), .. } => format!("duplicate key `{key}`"),
+        Error::DuplicateMappingKey { .. } => "duplicate key".to_owned(),
         Error::MultipleDocuments { .. } => {
             "a second document begins here: leave out the line `---` before it".to_owned()
         }
         Error::NullIntoString { .. } => "has no value".to_owned(),
-        Error::InvalidScalar { ty, .. } => format!("must be {}", wanted(ty)),
+        Error::InvalidScalar { ty, .. } => format!("must be {}", describe_type(ty)),
         _ if line.contains('\u{a0}') => {
-            "has a space that is none for YAML (a no-break space): type it again".to_owned()
+            "has a no-break space: replace it with a normal space".to_owned()
         }
-        Error::Unexpected { expected, .. } => format!("must be {}", wanted(expected)),
+        Error::Unexpected { expected, .. } => format!("must be {}", describe_type(expected)),
         Error::SerdeInvalidType { unexpected, expected, .. }
         | Error::SerdeInvalidValue { unexpected, expected, .. } => {
-            format!("must be {}, not {unexpected}", wanted(expected))
+            format!("must be {}, not {unexpected}", describe_type(expected))
         }
         _ if line.chars().take_while(|c| c.is_whitespace()).any(|c| c == '\t') => {
-            "is indented by a tab: YAML takes spaces alone".to_owned()
+            "is indented by a tab: YAML allows only spaces".to_owned()
         }
         _ => "is not YAML: look here and above for a colon, quote or bracket that is missing, \
               or for another indentation"
@@ -49,7 +49,7 @@ fn unknown(field: &str, known: &[&str]) -> String {
 }
 
 /// Translates the deserializer's name of a type for the author of the file.
-fn wanted(expected: &str) -> &str {
+fn describe_type(expected: &str) -> &str {
     match expected {
         "sequence start" | "a sequence" => "a list",
         "mapping start" | "a map" => "a block of keys and values",

@@ -5,11 +5,11 @@ use http::StatusCode;
 use serde_json::{Map, Value};
 
 use crate::cli::api::{Api, escape};
-use crate::cli::output::{self, Asked, printable};
+use crate::cli::output::{self, CommonArgs, printable};
 use crate::cli::{Failure, Result};
 
 /// Length of a full ID.
-const ID: usize = 36;
+const ID_LEN: usize = 36;
 /// Fields that are left out of an entry's field list. `Rules` is printed separately.
 const HIDDEN: [&str; 4] = ["Hash", "CreateIndex", "ModifyIndex", "Rules"];
 
@@ -37,9 +37,9 @@ pub(super) enum Name<'a> {
 }
 
 impl Kind {
-    pub(super) fn list(self, asked: &Asked) -> Result {
-        let entries = self.entries(&asked.api.open()?)?;
-        if asked.output.json {
+    pub(super) fn list(self, common: &CommonArgs) -> Result {
+        let entries = self.entries(&common.api.open()?)?;
+        if common.output.json {
             return output::print_json(&entries);
         }
         let cell = |entry: &Entry, column: &&str| entry.get(*column).map(text).unwrap_or_default();
@@ -56,8 +56,8 @@ impl Kind {
     pub(super) fn find(self, api: &Api, name: &Name<'_>) -> Result<Entry> {
         let (path, given) = match name {
             Name::Name(name) => (format!("name/{}", escape(name)), *name),
-            Name::Id(id) if id.len() >= ID => (escape(id), *id),
-            Name::Id(begin) => (self.whole_id(api, begin)?, *begin),
+            Name::Id(id) if id.len() >= ID_LEN => (escape(id), *id),
+            Name::Id(prefix) => (self.complete_id(api, prefix)?, *prefix),
         };
         let reply = api.get(&format!("/v1/acl/{}/{path}", self.name))?;
         if [StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&reply.status) {
@@ -69,34 +69,34 @@ impl Kind {
         reply.success()?.json()
     }
 
-    fn whole_id(self, api: &Api, begin: &str) -> Result<String> {
+    fn complete_id(self, api: &Api, prefix: &str) -> Result<String> {
         let entries = self.entries(api)?;
         let ids = entries.iter().filter_map(|entry| entry.get(self.id)?.as_str());
-        let found: Vec<&str> = ids.filter(|id| id.starts_with(begin)).collect();
+        let found: Vec<&str> = ids.filter(|id| id.starts_with(prefix)).collect();
         match found.as_slice() {
             [id] => Ok((*id).to_owned()),
-            [] => Err(anyhow!("no {} has an ID that begins with {begin:?}", self.name).into()),
+            [] => Err(anyhow!("no {} has an ID that begins with {prefix:?}", self.name).into()),
             more => {
                 let (count, name) = (more.len(), self.name);
-                let why = anyhow!("{count} IDs of a {name} begin with {begin:?}: give more of it");
+                let why = anyhow!("{count} {name} IDs begin with {prefix:?}: give a longer prefix");
                 Err(Failure::usage(why))
             }
         }
     }
 
-    pub(super) fn read(self, asked: &Asked, name: &Name<'_>) -> Result {
-        show(asked, &self.find(&asked.api.open()?, name)?)
+    pub(super) fn read(self, common: &CommonArgs, name: &Name<'_>) -> Result {
+        show(common, &self.find(&common.api.open()?, name)?)
     }
 
-    pub(super) fn create(self, asked: &Asked, api: &Api, entry: &Entry) -> Result {
+    pub(super) fn create(self, common: &CommonArgs, api: &Api, entry: &Entry) -> Result {
         let body = serde_json::to_vec(entry)?;
-        show(asked, &api.put(&format!("/v1/acl/{}", self.name), body)?.success()?.json()?)
+        show(common, &api.put(&format!("/v1/acl/{}", self.name), body)?.success()?.json()?)
     }
 
     /// Replaces the fields that `changes` has, and keeps the others.
     pub(super) fn update(
         self,
-        asked: &Asked,
+        common: &CommonArgs,
         api: &Api,
         name: &Name<'_>,
         changes: Entry,
@@ -104,14 +104,14 @@ impl Kind {
         let mut entry = self.find(api, name)?;
         let path = format!("/v1/acl/{}/{}", self.name, self.id_of(&entry));
         entry.extend(changes);
-        show(asked, &api.put(&path, serde_json::to_vec(&entry)?)?.success()?.json()?)
+        show(common, &api.put(&path, serde_json::to_vec(&entry)?)?.success()?.json()?)
     }
 
-    pub(super) fn delete(self, asked: &Asked, name: &Name<'_>) -> Result {
-        let api = asked.api.open()?;
+    pub(super) fn delete(self, common: &CommonArgs, name: &Name<'_>) -> Result {
+        let api = common.api.open()?;
         let id = self.id_of(&self.find(&api, name)?);
         api.delete(&format!("/v1/acl/{}/{id}", self.name))?.success()?;
-        if asked.output.json {
+        if common.output.json {
             return output::print_json(&serde_json::json!({ "deleted": id }));
         }
         output::print(&format!("deleted {} {id}", self.name))
@@ -122,12 +122,12 @@ impl Kind {
     }
 }
 
-pub(super) fn show(asked: &Asked, entry: &Entry) -> Result {
-    if asked.output.json { output::print_json(entry) } else { output::print(&page(entry)) }
+pub(super) fn show(common: &CommonArgs, entry: &Entry) -> Result {
+    if common.output.json { output::print_json(entry) } else { output::print(&format_entry(entry)) }
 }
 
 /// Formats an entry with one field per line, followed by its rules.
-fn page(entry: &Entry) -> String {
+fn format_entry(entry: &Entry) -> String {
     let fields = entry.iter().filter(|(name, _)| !HIDDEN.contains(&name.as_str()));
     let fields: Vec<_> = fields.map(|(name, value)| (name, text(value))).collect();
     let fields: Vec<_> = fields.into_iter().filter(|(_, value)| !value.is_empty()).collect();
@@ -163,14 +163,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_lines_and_its_rules() {
+    fn an_entry_is_printed_as_fields_and_rules() {
         let entry = json!({
             "ID": "1", "Name": "shop", "Description": "", "Hash": "x", "CreateIndex": 3,
             "Policies": [{ "ID": "2", "Name": "a" }, { "ID": "3", "Name": "b" }],
             "ServiceIdentities": [{ "ServiceName": "web" }], "Datacenters": null,
             "Rules": "key \"a\" {\n\tpolicy = \"read\"\n}\n",
         });
-        let page = page(entry.as_object().expect("an object"));
+        let page = format_entry(entry.as_object().expect("an object"));
         let lines: Vec<&str> = page.lines().collect();
         let expected = [
             "ID:                1",

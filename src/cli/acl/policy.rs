@@ -3,7 +3,7 @@
 use anyhow::anyhow;
 
 use crate::cli::input::read_value;
-use crate::cli::output::Asked;
+use crate::cli::output::CommonArgs;
 use crate::cli::{Failure, Result};
 use crate::model::{decode_text, limits};
 
@@ -24,14 +24,14 @@ enum Command {
     /// List the policies
     List {
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Show a policy with its rules
     Read {
         #[command(flatten)]
         name: NameArgs,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Create a policy
     Create {
@@ -53,7 +53,7 @@ enum Command {
         #[command(flatten)]
         name: NameArgs,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
 }
 
@@ -91,23 +91,23 @@ struct PolicyArgs {
     #[arg(long)]
     rules: Option<String>,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
     match &args.command {
-        Command::List { asked } => POLICY.list(asked),
-        Command::Read { name, asked } => POLICY.read(asked, &name.name()),
-        Command::Delete { name, asked } => POLICY.delete(asked, &name.name()),
+        Command::List { common } => POLICY.list(common),
+        Command::Read { name, common } => POLICY.read(common, &name.name()),
+        Command::Delete { name, common } => POLICY.delete(common, &name.name()),
         Command::Create { name, fields } => {
             let mut entry = fields.entry()?;
             add_text(&mut entry, "Name", Some(name));
-            POLICY.create(&fields.asked, &fields.asked.api.open()?, &entry)
+            POLICY.create(&fields.common, &fields.common.api.open()?, &entry)
         }
         Command::Update { name, fields } => {
             let mut changes = fields.entry()?;
             add_text(&mut changes, "Name", name.new_name());
-            POLICY.update(&fields.asked, &fields.asked.api.open()?, &name.name(), changes)
+            POLICY.update(&fields.common, &fields.common.api.open()?, &name.name(), changes)
         }
     }
 }

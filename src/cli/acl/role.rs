@@ -1,7 +1,7 @@
 //! `remora acl role`: manages roles, which are named sets of policies and identities.
 
 use crate::cli::Result;
-use crate::cli::output::Asked;
+use crate::cli::output::CommonArgs;
 
 use super::entries::{Entry, Kind};
 use super::links::{LinkArgs, add_text};
@@ -25,14 +25,14 @@ enum Command {
     /// List the roles
     List {
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Show a role
     Read {
         #[command(flatten)]
         name: NameArgs,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Create a role
     Create {
@@ -54,7 +54,7 @@ enum Command {
         #[command(flatten)]
         name: NameArgs,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
 }
 
@@ -66,25 +66,25 @@ struct RoleArgs {
     #[command(flatten)]
     links: LinkArgs,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
     match &args.command {
-        Command::List { asked } => ROLE.list(asked),
-        Command::Read { name, asked } => ROLE.read(asked, &name.name()),
-        Command::Delete { name, asked } => ROLE.delete(asked, &name.name()),
+        Command::List { common } => ROLE.list(common),
+        Command::Read { name, common } => ROLE.read(common, &name.name()),
+        Command::Delete { name, common } => ROLE.delete(common, &name.name()),
         Command::Create { name, fields } => {
-            let api = fields.asked.api.open()?;
+            let api = fields.common.api.open()?;
             let mut entry = fields.entry(&api)?;
             add_text(&mut entry, "Name", Some(name));
-            ROLE.create(&fields.asked, &api, &entry)
+            ROLE.create(&fields.common, &api, &entry)
         }
         Command::Update { name, fields } => {
-            let api = fields.asked.api.open()?;
+            let api = fields.common.api.open()?;
             let mut changes = fields.entry(&api)?;
             add_text(&mut changes, "Name", name.new_name());
-            ROLE.update(&fields.asked, &api, &name.name(), changes)
+            ROLE.update(&fields.common, &api, &name.name(), changes)
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::cli::Result;
 use crate::cli::api::Api;
-use crate::cli::output::Asked;
+use crate::cli::output::CommonArgs;
 
 use super::entries::{self, Entry, Kind, Name};
 use super::links::{LinkArgs, add_list, add_text, named};
@@ -25,14 +25,14 @@ enum Command {
     /// List the tokens, without their secrets
     List {
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Show a token with its secret
     Read {
         #[command(flatten)]
         token: TokenName,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Create a token
     Create {
@@ -65,7 +65,7 @@ enum Command {
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Delete a token; requests with its secret fail from then on
     Delete {
@@ -73,7 +73,7 @@ enum Command {
         #[arg(long, value_name = "ID")]
         accessor_id: String,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
 }
 
@@ -102,52 +102,52 @@ struct TokenArgs {
     #[command(flatten)]
     links: LinkArgs,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
     match &args.command {
-        Command::List { asked } => TOKEN.list(asked),
-        Command::Read { token, asked } => {
+        Command::List { common } => TOKEN.list(common),
+        Command::Read { token, common } => {
             // Without an ID, `--self` was given.
             let id = token.accessor_id.as_deref();
             match id {
-                Some(id) => TOKEN.read(asked, &Name::Id(id)),
-                None => own(asked),
+                Some(id) => TOKEN.read(common, &Name::Id(id)),
+                None => read_self(common),
             }
         }
         Command::Create { accessor, secret, expires_ttl, fields } => {
-            let api = fields.asked.api.open()?;
+            let api = fields.common.api.open()?;
             let mut entry = fields.entry(&api)?;
             add_text(&mut entry, "AccessorID", accessor.as_ref());
             add_text(&mut entry, "SecretID", secret.as_ref());
             add_text(&mut entry, "ExpirationTTL", expires_ttl.as_ref());
-            TOKEN.create(&fields.asked, &api, &entry)
+            TOKEN.create(&fields.common, &api, &entry)
         }
         Command::Update { accessor_id, fields } => {
-            let api = fields.asked.api.open()?;
+            let api = fields.common.api.open()?;
             let changes = fields.entry(&api)?;
-            TOKEN.update(&fields.asked, &api, &Name::Id(accessor_id), changes)
+            TOKEN.update(&fields.common, &api, &Name::Id(accessor_id), changes)
         }
-        Command::Clone { accessor_id, description, asked } => {
-            clone(asked, accessor_id, description.as_ref())
+        Command::Clone { accessor_id, description, common } => {
+            clone(common, accessor_id, description.as_ref())
         }
-        Command::Delete { accessor_id, asked } => TOKEN.delete(asked, &Name::Id(accessor_id)),
+        Command::Delete { accessor_id, common } => TOKEN.delete(common, &Name::Id(accessor_id)),
     }
 }
 
-fn own(asked: &Asked) -> Result {
-    let reply = asked.api.open()?.get("/v1/acl/token/self")?.success()?;
-    entries::show(asked, &reply.json()?)
+fn read_self(common: &CommonArgs) -> Result {
+    let reply = common.api.open()?.get("/v1/acl/token/self")?.success()?;
+    entries::show(common, &reply.json()?)
 }
 
-fn clone(asked: &Asked, accessor: &str, description: Option<&String>) -> Result {
-    let api = asked.api.open()?;
+fn clone(common: &CommonArgs, accessor: &str, description: Option<&String>) -> Result {
+    let api = common.api.open()?;
     let id = TOKEN.id_of(&TOKEN.find(&api, &Name::Id(accessor))?);
     let mut changes = Entry::new();
     add_text(&mut changes, "Description", description);
     let reply = api.put(&format!("/v1/acl/token/{id}/clone"), serde_json::to_vec(&changes)?)?;
-    entries::show(asked, &reply.success()?.json()?)
+    entries::show(common, &reply.success()?.json()?)
 }
 
 impl TokenArgs {

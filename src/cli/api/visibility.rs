@@ -9,7 +9,7 @@ use crate::cli::Result;
 /// The effect of ACLs on a response, according to its headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli) enum Visibility {
-    Whole,
+    Complete,
     /// The agent left out results that the token may not read.
     Filtered,
     /// No token was sent, and the default policy is deny. Agents don't tell anonymous callers
@@ -18,24 +18,24 @@ pub(in crate::cli) enum Visibility {
 }
 
 impl Visibility {
-    pub(super) fn of(headers: &HeaderMap, shows_token: bool) -> Visibility {
+    pub(super) fn of(headers: &HeaderMap, has_token: bool) -> Visibility {
         let is = |name, value: &str| headers.get(name).is_some_and(|found| found == value);
         if is("x-consul-results-filtered-by-acls", "true") {
             Visibility::Filtered
-        } else if !shows_token && is("x-consul-default-acl-policy", "deny") {
+        } else if !has_token && is("x-consul-default-acl-policy", "deny") {
             Visibility::Unknown
         } else {
-            Visibility::Whole
+            Visibility::Complete
         }
     }
 
     /// Returns the reason why results may be missing, or none if the response is complete.
     pub(in crate::cli) fn why(self) -> Option<&'static str> {
         match self {
-            Visibility::Whole => None,
-            Visibility::Filtered => Some("the token that was given may not see all"),
+            Visibility::Complete => None,
+            Visibility::Filtered => Some("the token lacks permission to read some results"),
             Visibility::Unknown => {
-                Some("tokens count here, and none was given: see --token and REMORA_TOKEN")
+                Some("ACLs are enabled, and no token was given: see --token and REMORA_TOKEN")
             }
         }
     }
@@ -44,21 +44,21 @@ impl Visibility {
 impl Api {
     /// Warns if ACLs may have filtered a list of keys. If such a list is empty, returns an error
     /// instead.
-    pub(in crate::cli) fn sees_keys(
+    pub(in crate::cli) fn check_keys_visible(
         &self,
         visibility: Visibility,
         prefix: &str,
-        none: bool,
+        is_empty: bool,
     ) -> Result {
         let Some(why) = visibility.why() else { return Ok(()) };
         let hidden = match visibility {
-            Visibility::Unknown if none => {
+            Visibility::Unknown if is_empty => {
                 let key = format!("/v1/kv/{}-", escape_path(prefix));
                 self.get(&key)?.status == StatusCode::FORBIDDEN
             }
             _ => true,
         };
-        match (hidden, none) {
+        match (hidden, is_empty) {
             (true, true) => Err(anyhow!("no keys are shown: {why}").into()),
             (true, false) => {
                 eprintln!("remora: there may be more keys: {why}");
@@ -70,7 +70,7 @@ impl Api {
 
     /// Returns an error that explains an empty list of services or members, which normally has
     /// entries.
-    pub(in crate::cli) fn sees_nothing(&self) -> Result {
+    pub(in crate::cli) fn explain_empty_list(&self) -> Result {
         let reply = self.get("/v1/catalog/services")?.success()?;
         let why = reply.visibility.why().unwrap_or("the agent has nothing to show yet");
         Err(anyhow!("nothing is shown: {why}").into())
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_says_what_it_left_out() {
+    fn visibility_is_read_from_the_acl_headers() {
         let headers = |filtered: &'static str, policy: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert("x-consul-results-filtered-by-acls", HeaderValue::from_static(filtered));
@@ -92,9 +92,9 @@ mod tests {
             headers
         };
         assert_eq!(Visibility::of(&headers("true", "deny"), true), Visibility::Filtered);
-        assert_eq!(Visibility::of(&headers("", "deny"), true), Visibility::Whole);
+        assert_eq!(Visibility::of(&headers("", "deny"), true), Visibility::Complete);
         assert_eq!(Visibility::of(&headers("", "deny"), false), Visibility::Unknown);
-        assert_eq!(Visibility::of(&headers("", "allow"), false), Visibility::Whole);
-        assert_eq!(Visibility::of(&HeaderMap::new(), false), Visibility::Whole);
+        assert_eq!(Visibility::of(&headers("", "allow"), false), Visibility::Complete);
+        assert_eq!(Visibility::of(&HeaderMap::new(), false), Visibility::Complete);
     }
 }

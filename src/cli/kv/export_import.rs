@@ -13,15 +13,15 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::api::Api;
 use crate::cli::input::read_file;
-use crate::cli::output::{self, Asked};
+use crate::cli::output::{self, CommonArgs};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::{Failure, Result};
 use crate::model::{decode_text, limits};
 
-use super::{all_below, over_limit, prefix_path};
+use super::{add_limit_hint, prefix_path, prefix_range};
 
 /// Maximum number of concurrent writes of an import.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT_WRITES: usize = 32;
 
 #[derive(clap::Args)]
 pub(super) struct ExportArgs {
@@ -29,7 +29,7 @@ pub(super) struct ExportArgs {
     #[arg(default_value = "")]
     prefix: String,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 #[derive(clap::Args)]
@@ -40,7 +40,7 @@ pub(super) struct ImportArgs {
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
 }
 
 /// One key of an export.
@@ -59,38 +59,38 @@ struct Entry {
 /// A key as `/v1/kv` lists it.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Listed {
+struct ConsulRow {
     key: String,
     flags: u64,
     value: Option<String>,
 }
 
 pub(super) fn export(args: &ExportArgs) -> Result {
-    let api = args.asked.api.open()?;
+    let api = args.common.api.open()?;
     let reply = api.get(&format!("{}?recurse&consistent", prefix_path(&args.prefix)?))?;
     let (omitted, visibility) = (reply.omitted, reply.visibility);
-    let listed: Vec<Listed> = match reply.status {
+    let listed: Vec<ConsulRow> = match reply.status {
         StatusCode::NOT_FOUND => Vec::new(),
         _ => reply.success()?.json()?,
     };
-    let entry = |listed: Listed| Entry {
+    let entry = |listed: ConsulRow| Entry {
         key: Some(listed.key),
         key64: None,
         flags: listed.flags,
         value: listed.value.unwrap_or_default(),
     };
     let mut entries: Vec<Entry> = listed.into_iter().map(entry).collect();
-    api.sees_keys(visibility, &args.prefix, entries.is_empty() && omitted == 0)?;
+    api.check_keys_visible(visibility, &args.prefix, entries.is_empty() && omitted == 0)?;
     if omitted > 0 {
-        entries.extend(not_text(&api, &args.prefix)?);
+        entries.extend(binary_keys(&api, &args.prefix)?);
     }
     output::print_json(&entries)
 }
 
 /// Fetches the keys that are not UTF-8 through etcd's API. Consul's JSON cannot represent them.
-fn not_text(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
+fn binary_keys(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
     #[derive(Deserialize)]
-    struct Answer {
+    struct RangeResponse {
         #[serde(default)]
         kvs: Vec<Row>,
     }
@@ -100,11 +100,11 @@ fn not_text(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
         #[serde(default)]
         value: String,
     }
-    let ask = all_below(prefix).to_string().into_bytes();
-    let answer: Answer = api.post("/v3/kv/range", ask)?.success()?.json()?;
+    let body = prefix_range(prefix).to_string().into_bytes();
+    let response: RangeResponse = api.post("/v3/kv/range", body)?.success()?.json()?;
     let mut entries = Vec::new();
-    for Row { key, value } in answer.kvs {
-        let bytes = STANDARD.decode(&key).context("a key that is no base64")?;
+    for Row { key, value } in response.kvs {
+        let bytes = STANDARD.decode(&key).context("a key that is not base64")?;
         if std::str::from_utf8(&bytes).is_err() {
             entries.push(Entry { key: None, key64: Some(key), flags: 0, value });
         }
@@ -114,14 +114,15 @@ fn not_text(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
 
 /// Imports a file. The whole file is validated before the first key is written.
 pub(super) fn import(args: &ImportArgs) -> Result {
-    let pairs = parse(&read_file(Path::new(&args.file), limits::CLI_ANSWER)?, &args.prefix)
+    let pairs = parse(&read_file(Path::new(&args.file), limits::CLI_RESPONSE)?, &args.prefix)
         .map_err(|why| Failure::usage(anyhow!("{}: {why}", args.file)))?;
-    let api = args.asked.api.open()?;
+    let api = args.common.api.open()?;
     let count = pairs.len();
     let mut written = 0;
     let progress = Progress::new("importing", Unit::Keys, Some(count as u64));
     let imported: Result = api.block_on(async {
-        let mut puts = stream::iter(pairs).map(|pair| put(&api, pair)).buffer_unordered(AT_ONCE);
+        let mut puts =
+            stream::iter(pairs).map(|pair| put(&api, pair)).buffer_unordered(MAX_CONCURRENT_WRITES);
         while puts.try_next().await?.is_some() {
             written += 1;
             progress.add(1);
@@ -130,10 +131,10 @@ pub(super) fn import(args: &ImportArgs) -> Result {
     });
     drop(progress);
     if let Err(failure) = imported {
-        let said = format!("{written} of {count} keys were written; importing again is safe");
-        return Err(Failure { error: failure.error.context(said), ..failure });
+        let message = format!("{written} of {count} keys were written; importing again is safe");
+        return Err(Failure { error: failure.error.context(message), ..failure });
     }
-    if args.asked.output.json {
+    if args.common.output.json {
         return output::print_json(&json!({ "imported": count }));
     }
     output::print(&format!("imported {count} keys"))
@@ -148,7 +149,7 @@ struct Pair {
 }
 
 fn parse(bytes: &[u8], prefix: &str) -> std::result::Result<Vec<Pair>, String> {
-    let text = decode_text(bytes).ok_or("that is no text, and so no export of keys")?;
+    let text = decode_text(bytes).ok_or("not an export of keys: the file is not text")?;
     let entries: Vec<Map<String, Value>> = serde_json::from_str(&text).map_err(|error| {
         let (line, column) = (error.line(), error.column());
         match error.is_data() {
@@ -159,31 +160,33 @@ fn parse(bytes: &[u8], prefix: &str) -> std::result::Result<Vec<Pair>, String> {
     let mut seen = HashMap::new();
     let mut pairs = Vec::new();
     for (nth, entry) in (1..).zip(entries) {
-        let no = |what: &str| format!("entry {nth}: {what}");
-        let entry = understood(entry).map_err(|what| no(&what))?;
+        let invalid = |what: &str| format!("entry {nth}: {what}");
+        let entry = parse_entry(entry).map_err(|what| invalid(&what))?;
         let key = match (entry.key, entry.key64) {
             (Some(key), None) => key.into_bytes(),
-            (None, Some(key)) => STANDARD.decode(key).map_err(|_| no("key64 is no base64"))?,
-            _ => return Err(no("it has to have a key, or else a key64")),
+            (None, Some(key)) => {
+                STANDARD.decode(key).map_err(|_| invalid("key64 is not base64"))?
+            }
+            _ => return Err(invalid("exactly one of key and key64 is required")),
         };
         let key = [prefix.as_bytes(), &key].concat();
         if key.is_empty() {
-            return Err(no("the key is empty"));
+            return Err(invalid("the key is empty"));
         }
-        let value = STANDARD.decode(entry.value).map_err(|_| no("value is no base64"))?;
+        let value = STANDARD.decode(entry.value).map_err(|_| invalid("value is not base64"))?;
         if let Some(first) = seen.insert(key.clone(), nth) {
-            return Err(no(&format!("the key is that of entry {first}")));
+            return Err(invalid(&format!("the key duplicates entry {first}")));
         }
         pairs.push(Pair { key, flags: entry.flags, value });
     }
     Ok(pairs)
 }
 
-fn understood(mut entry: Map<String, Value>) -> std::result::Result<Entry, String> {
+fn parse_entry(mut entry: Map<String, Value>) -> std::result::Result<Entry, String> {
     let mut text = |name: &str| match entry.remove(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),
-        Some(other) => Err(format!("{name} is no text: {other}")),
+        Some(other) => Err(format!("{name} is not a string: {other}")),
     };
     let (key, key64, value) = (text("key")?, text("key64")?, text("value")?.unwrap_or_default());
     // Recent Consul versions export these fields. The open-source edition has only the defaults.
@@ -194,7 +197,7 @@ fn understood(mut entry: Map<String, Value>) -> std::result::Result<Entry, Strin
     }
     let flags = match entry.remove("flags") {
         None => 0,
-        Some(flags) => flags.as_u64().ok_or_else(|| format!("flags are no number: {flags}"))?,
+        Some(flags) => flags.as_u64().ok_or_else(|| format!("flags is not a number: {flags}"))?,
     };
     match entry.keys().next() {
         Some(name) => Err(format!("there is no field {name:?}")),
@@ -207,23 +210,25 @@ fn understood(mut entry: Map<String, Value>) -> std::result::Result<Entry, Strin
 /// large.
 async fn put(api: &Api, pair: Pair) -> Result {
     let Pair { key, flags, value } = pair;
-    let named = std::str::from_utf8(&key).ok().and_then(|key| prefix_path(key).ok());
-    let shown = String::from_utf8_lossy(&key).into_owned();
+    let url_path = std::str::from_utf8(&key).ok().and_then(|key| prefix_path(key).ok());
+    let key_text = String::from_utf8_lossy(&key).into_owned();
     let failed = |failure: Failure| Failure {
-        error: failure.error.context(format!("{shown:?} was not written")),
+        error: failure.error.context(format!("{key_text:?} was not written")),
         ..failure
     };
-    if let Some(path) = named {
+    if let Some(path) = url_path {
         let path = format!("{path}?flags={flags}");
         let reply = api.send(Method::PUT, &path, value.clone()).await.map_err(failed)?;
-        let bounded = reply.status == StatusCode::PAYLOAD_TOO_LARGE;
-        if !bounded || flags != 0 {
+        let too_large = reply.status == StatusCode::PAYLOAD_TOO_LARGE;
+        if !too_large || flags != 0 {
             let written = reply.success().map(|_| ());
-            let written = if bounded { written.map_err(over_limit) } else { written };
+            let written = if too_large { written.map_err(add_limit_hint) } else { written };
             return written.map_err(failed);
         }
     } else if flags != 0 {
-        return Err(anyhow!("{shown:?}: no URL can name it, and so it has no flags").into());
+        return Err(
+            anyhow!("{key_text:?}: cannot set flags on a key that does not fit in a URL").into()
+        );
     }
     let body = json!({"key": STANDARD.encode(&key), "value": STANDARD.encode(value)});
     let reply = api.send(Method::POST, "/v3/kv/put", body.to_string().into_bytes()).await;
@@ -235,26 +240,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_imported_is_named() {
+    fn import_errors_name_the_entry_and_the_reason() {
         let table = [
             (r#"{"key":"a"}"#, "line 1: a list of keys is expected"),
             (r#"[{"key":"a"}"#, "line 1, column 12: that is no JSON"),
-            (r#"[{"key":7}]"#, "entry 1: key is no text: 7"),
-            (r#"[{"key":"a","flags":"x"}]"#, "entry 1: flags are no number: \"x\""),
-            (r#"[{"value":""}]"#, "entry 1: it has to have a key"),
-            (r#"[{"key":"a"},{"key":"b","value":"*"}]"#, "entry 2: value is no base64"),
-            (r#"[{"key":"a"},{"key64":"YQ=="}]"#, "entry 2: the key is that of entry 1"),
+            (r#"[{"key":7}]"#, "entry 1: key is not a string: 7"),
+            (r#"[{"key":"a","flags":"x"}]"#, "entry 1: flags is not a number: \"x\""),
+            (r#"[{"value":""}]"#, "entry 1: exactly one of key and key64"),
+            (r#"[{"key":"a"},{"key":"b","value":"*"}]"#, "entry 2: value is not base64"),
+            (r#"[{"key":"a"},{"key64":"YQ=="}]"#, "entry 2: the key duplicates entry 1"),
             (r#"[{"key":""}]"#, "entry 1: the key is empty"),
             (r#"[{"key":"a","vlaue":""}]"#, "entry 1: there is no field \"vlaue\""),
         ];
         for (text, expected) in table {
-            let said = parse(text.as_bytes(), "").expect_err(text);
-            assert!(said.contains(expected), "{text}: {said}");
+            let message = parse(text.as_bytes(), "").expect_err(text);
+            assert!(message.contains(expected), "{text}: {message}");
         }
     }
 
     #[test]
-    fn what_consul_exports_is_understood() {
+    fn an_export_of_consul_is_parsed() {
         let text =
             r#"[{"key": "app/a", "flags": 42, "value": "eA=="}, {"key64": "/w==", "value": ""}]"#;
         let pairs = parse(text.as_bytes(), "p/").expect("pairs");

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use crate::model::limits;
 use crate::net::http::url::clean;
 
-use super::api::{Api, escape, escape_path, is_plain};
+use super::api::{Api, escape, escape_path, fits_in_url};
 use super::input::read_value;
-use super::output::{self, Asked, OutputArgs};
+use super::output::{self, CommonArgs, OutputArgs};
 use super::{Failure, Result};
 
 #[derive(clap::Args)]
@@ -31,7 +31,7 @@ enum Command {
         /// Name of the key
         key: String,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Write a key
     Put {
@@ -44,7 +44,7 @@ enum Command {
         #[arg(long, value_name = "N")]
         cas: Option<u64>,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Delete a key
     Del {
@@ -57,7 +57,7 @@ enum Command {
         #[arg(long)]
         recurse: bool,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// List the keys and folders directly below a folder
     Ls {
@@ -65,7 +65,7 @@ enum Command {
         #[arg(default_value = "", hide_default_value = true)]
         folder: String,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// List all keys below a folder, with their values
     Tree {
@@ -73,7 +73,7 @@ enum Command {
         #[arg(default_value = "", hide_default_value = true)]
         folder: String,
         #[command(flatten)]
-        asked: Asked,
+        common: CommonArgs,
     },
     /// Print the changes of a key until interrupted, or run a command for each change
     Watch(watch::Args),
@@ -95,17 +95,17 @@ struct Row {
 
 pub(super) fn run(args: &Args) -> Result {
     match &args.command {
-        Command::Get { key, asked } => get(&asked.api.open()?, key, asked.output),
-        Command::Put { key, value, cas, asked } => {
+        Command::Get { key, common } => get(&common.api.open()?, key, common.output),
+        Command::Put { key, value, cas, common } => {
             // Reads one byte more than any agent accepts, so that the agent reports its own limit.
             let value = read_value(value, limits::CONFIGURABLE_MAX + 1)?;
-            put(&asked.api.open()?, key, value, *cas, asked.output)
+            put(&common.api.open()?, key, value, *cas, common.output)
         }
-        Command::Del { key, cas, recurse, asked } => {
-            del(&asked.api.open()?, key, *cas, *recurse, asked.output)
+        Command::Del { key, cas, recurse, common } => {
+            del(&common.api.open()?, key, *cas, *recurse, common.output)
         }
-        Command::Ls { folder, asked } => ls(&asked.api.open()?, folder, asked.output),
-        Command::Tree { folder, asked } => tree(&asked.api.open()?, folder, asked.output),
+        Command::Ls { folder, common } => ls(&common.api.open()?, folder, common.output),
+        Command::Tree { folder, common } => tree(&common.api.open()?, folder, common.output),
         Command::Watch(args) => watch::run(args),
         Command::Export(args) => export_import::export(args),
         Command::Import(args) => export_import::import(args),
@@ -128,70 +128,76 @@ fn get(api: &Api, key: &str, form: OutputArgs) -> Result {
 /// Resolves a key with a leading or doubled slash. etcd's clients store such keys literally, while
 /// Consul's clients mean the key without the extra slashes. Returns the existing key that the agent
 /// finds for `get`, or else the key as given.
-fn meant(api: &Api, key: &str) -> Result<String> {
+fn resolve_key(api: &Api, key: &str) -> Result<String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
-    struct Found {
+    struct KeyRow {
         key: String,
     }
-    let place = path(key)?;
-    if without_slashes(key).is_none() {
+    let url_path = path(key)?;
+    if without_extra_slashes(key).is_none() {
         return Ok(key.to_owned());
     }
-    let reply = api.get(&place)?;
+    let reply = api.get(&url_path)?;
     if !reply.status.is_success() {
         return Ok(key.to_owned());
     }
-    let found: Vec<Found> = reply.json()?;
+    let found: Vec<KeyRow> = reply.json()?;
     Ok(found.into_iter().next().map_or_else(|| key.to_owned(), |found| found.key))
 }
 
 /// Resolves a prefix with a leading or doubled slash. Returns the cleaned prefix if the agent finds
 /// keys only there, or else the prefix as given.
-fn prefix_meant(api: &Api, prefix: &str) -> Result<String> {
-    let place = prefix_path(prefix)?;
-    let Some(other) = without_slashes(prefix) else { return Ok(prefix.to_owned()) };
-    let reply = api.get(&format!("{place}?keys"))?;
+fn resolve_prefix(api: &Api, prefix: &str) -> Result<String> {
+    let url_path = prefix_path(prefix)?;
+    let Some(other) = without_extra_slashes(prefix) else { return Ok(prefix.to_owned()) };
+    let reply = api.get(&format!("{url_path}?keys"))?;
     let keys: Vec<String> = if reply.status.is_success() { reply.json()? } else { Vec::new() };
     let is_other = keys.first().is_some_and(|key| !key.starts_with(prefix));
     Ok(if is_other { other } else { prefix.to_owned() })
 }
 
 /// Returns the key without leading and doubled slashes, or none if it has no such slashes.
-fn without_slashes(key: &str) -> Option<String> {
+fn without_extra_slashes(key: &str) -> Option<String> {
     let cleaned = clean(format!("/{key}").as_bytes())?;
     Some(String::from_utf8_lossy(cleaned.strip_prefix(b"/")?).into_owned())
 }
 
 fn put(api: &Api, key: &str, value: Vec<u8>, cas: Option<u64>, form: OutputArgs) -> Result {
-    let key = &*meant(api, key)?;
+    let key = &*resolve_key(api, key)?;
     let query = cas.map(|revision| format!("?cas={revision}")).unwrap_or_default();
     let reply = api.put(&format!("{}{query}", path(key)?), value)?;
-    let bounded = reply.status == StatusCode::PAYLOAD_TOO_LARGE;
+    let too_large = reply.status == StatusCode::PAYLOAD_TOO_LARGE;
     let reply = reply.success();
-    let reply = if bounded { reply.map_err(over_limit) } else { reply }?;
-    done(reply.json()?, key, cas, "written", form)
+    let reply = if too_large { reply.map_err(add_limit_hint) } else { reply }?;
+    report_write(reply.json()?, key, cas, "written", form)
 }
 
-fn over_limit(failure: Failure) -> Failure {
-    failure.error.context("`limits.value` in the agent's config bounds a value").into()
+fn add_limit_hint(failure: Failure) -> Failure {
+    failure.error.context("`limits.value` in the agent's config limits the size of a value").into()
 }
 
 fn del(api: &Api, key: &str, cas: Option<u64>, recurse: bool, form: OutputArgs) -> Result {
-    let key = &*if recurse { prefix_meant(api, key)? } else { meant(api, key)? };
-    let (place, query) = match cas {
+    let key = &*if recurse { resolve_prefix(api, key)? } else { resolve_key(api, key)? };
+    let (url_path, query) = match cas {
         Some(revision) => (path(key)?, format!("?cas={revision}")),
         None if recurse => (prefix_path(key)?, "?recurse".to_owned()),
         None => (path(key)?, String::new()),
     };
-    let reply = api.delete(&format!("{place}{query}"))?.success()?;
-    done(reply.json()?, key, cas, "deleted", form)
+    let reply = api.delete(&format!("{url_path}{query}"))?.success()?;
+    report_write(reply.json()?, key, cas, "deleted", form)
 }
 
 /// Prints the result of a write or delete. A failed check-and-set is an error.
-fn done(held: bool, key: &str, cas: Option<u64>, verb: &str, form: OutputArgs) -> Result {
-    match (held, cas) {
-        (true, _) if form.json => output::print_json(&held),
+fn report_write(
+    succeeded: bool,
+    key: &str,
+    cas: Option<u64>,
+    verb: &str,
+    form: OutputArgs,
+) -> Result {
+    match (succeeded, cas) {
+        (true, _) if form.json => output::print_json(&succeeded),
         (true, _) => output::print(&format!("{verb} {}", output::printable(key))),
         (false, Some(revision)) => {
             Err(anyhow!("not {verb}: {key:?} is not at revision {revision}").into())
@@ -201,16 +207,16 @@ fn done(held: bool, key: &str, cas: Option<u64>, verb: &str, form: OutputArgs) -
 }
 
 fn ls(api: &Api, folder: &str, form: OutputArgs) -> Result {
-    let place = prefix_path(&as_folder(folder))?;
-    let reply = api.get(&format!("{place}?keys&separator={}", escape("/")))?;
+    let url_path = prefix_path(&as_folder(folder))?;
+    let reply = api.get(&format!("{url_path}?keys&separator={}", escape("/")))?;
     let omitted = reply.omitted;
-    mention(omitted);
+    warn_omitted(omitted);
     let visibility = reply.visibility;
     let keys: Vec<String> = match reply.status {
         StatusCode::NOT_FOUND => Vec::new(),
         _ => reply.success()?.json()?,
     };
-    api.sees_keys(visibility, folder, keys.is_empty() && omitted == 0)?;
+    api.check_keys_visible(visibility, folder, keys.is_empty() && omitted == 0)?;
     if form.json {
         return output::print_json(&keys);
     }
@@ -219,45 +225,45 @@ fn ls(api: &Api, folder: &str, form: OutputArgs) -> Result {
 }
 
 fn tree(api: &Api, folder: &str, form: OutputArgs) -> Result {
-    let place = prefix_path(&as_folder(folder))?;
-    let reply = api.get(&format!("{place}?recurse"))?;
-    mention(reply.omitted);
+    let url_path = prefix_path(&as_folder(folder))?;
+    let reply = api.get(&format!("{url_path}?recurse"))?;
+    warn_omitted(reply.omitted);
     if reply.status == StatusCode::NOT_FOUND {
-        api.sees_keys(reply.visibility, folder, true)?;
+        api.check_keys_visible(reply.visibility, folder, true)?;
         return if form.json { output::print_json(&Vec::<Value>::new()) } else { Ok(()) };
     }
     let reply = reply.success()?;
-    api.sees_keys(reply.visibility, folder, false)?;
+    api.check_keys_visible(reply.visibility, folder, false)?;
     if form.json {
         return output::print_json(&reply.json::<Value>()?);
     }
     let rows: Vec<Row> = reply.json()?;
-    let rows = rows.into_iter().map(shown).collect::<Result<Vec<_>>>()?;
+    let rows = rows.into_iter().map(table_row).collect::<Result<Vec<_>>>()?;
     output::print(&output::table(["KEY", "REVISION", "VALUE"], rows))
 }
 
 /// Warns of keys that Consul's JSON cannot represent because they are not UTF-8.
-fn mention(omitted: u64) {
+fn warn_omitted(omitted: u64) {
     if omitted > 0 {
         eprintln!("not listed: {omitted} keys that are not text; `remora kv export` has them");
     }
 }
 
 /// Maximum number of characters of a value in a table.
-const SHOWN: usize = 60;
+const MAX_VALUE_CHARS: usize = 60;
 
-fn shown(row: Row) -> Result<[String; 3]> {
+fn table_row(row: Row) -> Result<[String; 3]> {
     let value = STANDARD
         .decode(row.value.unwrap_or_default())
-        .with_context(|| format!("the value of {:?} is no base64", row.key))?;
-    Ok([row.key, row.modify_index.to_string(), shown_value(value)])
+        .with_context(|| format!("the value of {:?} is not base64", row.key))?;
+    Ok([row.key, row.modify_index.to_string(), format_value(value)])
 }
 
 /// Formats a value for one line: truncated, escaped, or only its size if it is not UTF-8.
-fn shown_value(value: Vec<u8>) -> String {
+fn format_value(value: Vec<u8>) -> String {
     match String::from_utf8(value) {
-        Ok(text) if text.chars().count() > SHOWN => {
-            let beginning: String = text.chars().take(SHOWN).collect();
+        Ok(text) if text.chars().count() > MAX_VALUE_CHARS => {
+            let beginning: String = text.chars().take(MAX_VALUE_CHARS).collect();
             format!("{}… ({} bytes)", output::printable(&beginning), text.len())
         }
         Ok(text) => output::printable(&text),
@@ -281,7 +287,7 @@ fn path(key: &str) -> Result<String> {
 }
 
 /// Returns the range of all keys that start with `prefix`, for etcd's JSON gateway.
-pub(super) fn all_below(prefix: &str) -> Value {
+pub(super) fn prefix_range(prefix: &str) -> Value {
     let mut end = prefix.as_bytes().to_vec();
     // The increment cannot overflow: UTF-8 has no byte 0xff.
     match end.last_mut() {
@@ -293,7 +299,7 @@ pub(super) fn all_below(prefix: &str) -> Value {
 }
 
 fn prefix_path(key: &str) -> Result<String> {
-    if !is_plain(key) {
+    if !fits_in_url(key) {
         let what = "a key with a part . or .. cannot be named in a URL; use the etcd API for it";
         return Err(Failure::usage(anyhow!("{key:?}: {what}")));
     }
@@ -304,7 +310,7 @@ fn prefix_path(key: &str) -> Result<String> {
 mod tests {
     use super::*;
 
-    fn said<T>(result: Result<T>) -> String {
+    fn error_of<T>(result: Result<T>) -> String {
         match result {
             Ok(_) => panic!("it should fail"),
             Err(failure) => format!("{:#}", failure.error),
@@ -312,14 +318,14 @@ mod tests {
     }
 
     #[test]
-    fn what_starts_with_a_prefix_ends_before_the_next() {
+    fn a_prefix_range_ends_before_the_next_prefix() {
         let range = |key: &[u8], end: &[u8]| {
             let (key, end) = (STANDARD.encode(key), STANDARD.encode(end));
             json!({"key": key, "range_end": end})
         };
-        assert_eq!(all_below("a/"), range(b"a/", b"a0"));
-        assert_eq!(all_below("é"), range(&[0xc3, 0xa9], &[0xc3, 0xaa]));
-        assert_eq!(all_below(""), range(&[0], &[0]));
+        assert_eq!(prefix_range("a/"), range(b"a/", b"a0"));
+        assert_eq!(prefix_range("é"), range(&[0xc3, 0xa9], &[0xc3, 0xaa]));
+        assert_eq!(prefix_range(""), range(&[0], &[0]));
     }
 
     #[test]
@@ -327,7 +333,7 @@ mod tests {
         let path = |key: &str| path(key).map_err(|failure| failure.error.to_string());
         assert_eq!(path("a/b c"), Ok("/v1/kv/a/b%20c".to_owned()));
         assert_eq!(path("/a"), Ok("/v1/kv//a".to_owned()));
-        assert!(path("a/../b").is_err_and(|said| said.contains("etcd API")));
+        assert!(path("a/../b").is_err_and(|message| message.contains("etcd API")));
         assert!(path("").is_err());
         assert_eq!(
             (as_folder(""), as_folder("a"), as_folder("a/")),
@@ -336,8 +342,8 @@ mod tests {
     }
 
     #[test]
-    fn slashes_that_say_nothing_are_left_out() {
-        let other = |key| without_slashes(key);
+    fn leading_and_doubled_slashes_are_removed() {
+        let other = |key| without_extra_slashes(key);
         assert_eq!((other("a/b"), other("a/b/"), other("")), (None, None, None));
         for key in ["/a/b", "//a/b", "a//b"] {
             assert_eq!(other(key).as_deref(), Some("a/b"), "{key}");
@@ -350,20 +356,20 @@ mod tests {
         let row = |value: &[u8]| {
             let value = Some(STANDARD.encode(value));
             let row = Row { key: "k".to_owned(), value, modify_index: 7 };
-            let [_, _, shown] = shown(row).unwrap_or_else(|_| panic!("a row"));
-            shown
+            let [_, _, cell] = table_row(row).unwrap_or_else(|_| panic!("a row"));
+            cell
         };
         assert_eq!(row(b"plain"), "plain");
         assert_eq!(row(&[255, 254]), "(2 bytes that are not text)");
         assert_eq!(row("ä".repeat(61).as_bytes()), format!("{}… (122 bytes)", "ä".repeat(60)));
         let row = Row { key: "k".to_owned(), value: None, modify_index: 7 };
-        assert_eq!(shown(row).unwrap_or_else(|_| panic!("a row"))[2], "");
+        assert_eq!(table_row(row).unwrap_or_else(|_| panic!("a row"))[2], "");
     }
 
     #[test]
-    fn a_condition_that_did_not_hold_is_a_failure() {
+    fn a_failed_check_and_set_is_an_error() {
         let form = OutputArgs { json: false };
-        let failed = done(false, "a", Some(7), "written", form);
-        assert_eq!(said(failed), "not written: \"a\" is not at revision 7");
+        let failed = report_write(false, "a", Some(7), "written", form);
+        assert_eq!(error_of(failed), "not written: \"a\" is not at revision 7");
     }
 }

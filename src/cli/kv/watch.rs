@@ -1,6 +1,6 @@
 //! `remora kv watch`: prints the changes of keys, or runs a command for each event.
 
-mod known;
+mod key_revisions;
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -14,16 +14,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{all_below, shown_value};
+use super::{format_value, prefix_range};
 use crate::cli::api::{Api, Lines};
-use crate::cli::output::{self, Asked};
-use crate::cli::{Failure, Result, ended_with};
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{Failure, Result, exit_result};
 use crate::lifecycle::Backoff;
 
-use known::{Known, list, value};
+use key_revisions::{KeyRevisions, list, value};
 
 /// Minimum and maximum backoff before reconnecting to the agent.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -36,7 +36,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     rev: Option<i64>,
     #[command(flatten)]
-    asked: Asked,
+    common: CommonArgs,
     /// Command to run for each change, one at a time, with the value on its standard input and
     /// REMORA_EVENT (PUT or DELETE), REMORA_KEY and REMORA_REVISION set; the watch ends when a
     /// command fails
@@ -98,29 +98,29 @@ impl Event {
 
 /// Parses a 64-bit integer, which the gateway encodes as a string.
 fn number(text: &str) -> Result<i64> {
-    Ok(text.parse().with_context(|| format!("{text:?} is no number"))?)
+    Ok(text.parse().with_context(|| format!("{text:?} is not a number"))?)
 }
 
 /// The reason why a watch stream ended.
-enum Broken {
+enum StreamEnd {
     /// The stream failed or was closed. A new stream may succeed.
-    Off(Failure),
+    Disconnected(Failure),
     /// The next events were compacted up to this revision, or a backup was restored at this
     /// revision.
     Compacted(i64),
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.asked.api.open()?;
+    let api = args.common.api.open()?;
     let range = match args.prefix {
         false if args.key.is_empty() => {
             return Err(Failure::usage(anyhow!("a key must not be empty")));
         }
         false => json!({"key": STANDARD.encode(&args.key)}),
-        true => all_below(&args.key),
+        true => prefix_range(&args.key),
     };
-    let mut follower = KeyWatch { api: &api, args, range, next: args.rev, known: None };
-    api.block_on(follower.follow())
+    let mut watch = KeyWatch { api: &api, args, range, next: args.rev, known: None };
+    api.block_on(watch.follow())
 }
 
 /// A watch that resumes after a lost connection.
@@ -131,38 +131,38 @@ struct KeyWatch<'a> {
     /// The next revision to report. `None` means from now on.
     next: Option<i64>,
     /// The keys as last reported. `None` if the keys before the first event are unknown.
-    known: Option<Known>,
+    known: Option<KeyRevisions>,
 }
 
 impl<'a> KeyWatch<'a> {
     /// Runs the watch. After a lost connection, reconnects and resumes at the next revision.
     async fn follow(&mut self) -> Result {
-        let mut backoff = Backoff::new(AGAIN.0, AGAIN.1);
-        let mut begun = false;
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut has_connected = false;
         loop {
-            let broken = match self.open().await {
+            let end = match self.open().await {
                 Ok(lines) => {
-                    begun = true;
+                    has_connected = true;
                     backoff.reset();
                     self.read(lines).await?
                 }
                 // A failure of the first connection is not retried.
-                Err(failure) if !begun => return Err(failure),
-                Err(failure) => Broken::Off(failure),
+                Err(failure) if !has_connected => return Err(failure),
+                Err(failure) => StreamEnd::Disconnected(failure),
             };
-            let failure = match broken {
-                Broken::Off(failure) => failure,
-                Broken::Compacted(to) if self.known.is_none() => {
+            let failure = match end {
+                StreamEnd::Disconnected(failure) => failure,
+                StreamEnd::Compacted(to) if self.known.is_none() => {
                     let from = self.next.unwrap_or(0);
                     let text = format!("history begins at {to} (--rev {to})");
                     return Err(anyhow!("revision {from} has been compacted: {text}").into());
                 }
-                Broken::Compacted(to) => match self.catch_up(to).await? {
+                StreamEnd::Compacted(to) => match self.catch_up(to).await? {
                     None => continue,
                     Some(failure) => failure,
                 },
             };
-            eprintln!("the watch broke off and goes on: {:#}", failure.error);
+            eprintln!("the watch was interrupted, reconnecting: {:#}", failure.error);
             sleep(backoff.next_delay()).await;
         }
     }
@@ -175,50 +175,54 @@ impl<'a> KeyWatch<'a> {
         api.lines(Method::POST, "/v3/watch", body.into_bytes()).await
     }
 
-    async fn read(&mut self, mut lines: Lines<'_>) -> Result<Broken> {
+    async fn read(&mut self, mut lines: Lines<'_>) -> Result<StreamEnd> {
         loop {
             let line = match lines.next().await {
                 Ok(Some(line)) => line,
-                Ok(None) => return Ok(Broken::Off(anyhow!("the agent closed the stream").into())),
-                Err(failure) => return Ok(Broken::Off(failure)),
+                Ok(None) => {
+                    return Ok(StreamEnd::Disconnected(
+                        anyhow!("the agent closed the stream").into(),
+                    ));
+                }
+                Err(failure) => return Ok(StreamEnd::Disconnected(failure)),
             };
             let line: Line =
                 serde_json::from_slice(&line).context("cannot parse the agent's response")?;
             if let Some(error) = line.error {
-                return Ok(Broken::Off(anyhow!("{}", error["message"]).into()));
+                return Ok(StreamEnd::Disconnected(anyhow!("{}", error["message"]).into()));
             }
-            let told = line.result;
-            if told.canceled {
-                return match told.compact_revision.parse() {
-                    Ok(to) => Ok(Broken::Compacted(to)),
+            let result = line.result;
+            if result.canceled {
+                return match result.compact_revision.parse() {
+                    Ok(to) => Ok(StreamEnd::Compacted(to)),
                     Err(_) => {
-                        Err(anyhow!("the watch was cancelled: {}", told.cancel_reason).into())
+                        Err(anyhow!("the watch was cancelled: {}", result.cancel_reason).into())
                     }
                 };
             }
-            if told.created && self.known.is_none() {
-                let begun = number(&told.header.revision)?;
+            if result.created && self.known.is_none() {
+                let current = number(&result.header.revision)?;
                 // Without `--rev`, the watch starts after the revision of this response.
-                let before = self.next.get_or_insert(begun + 1).saturating_sub(1);
+                let before = self.next.get_or_insert(current + 1).saturating_sub(1);
                 match list(self.api, &self.range, Some(before)).await {
-                    Ok(listing) => self.known = Some(Known::from(listing)),
+                    Ok(listing) => self.known = Some(KeyRevisions::from(listing)),
                     // The requested revision is compacted, or still in the future.
                     Err(_) if self.args.rev.is_some() => {}
-                    Err(failure) => return Ok(Broken::Off(failure)),
+                    Err(failure) => return Ok(StreamEnd::Disconnected(failure)),
                 }
             }
-            for event in &told.events {
-                self.tell(event)?;
+            for event in &result.events {
+                self.report(event)?;
             }
-            if let Some(last) = told.events.last() {
+            if let Some(last) = result.events.last() {
                 self.next = Some(number(&last.kv.mod_revision)? + 1);
             }
         }
     }
 
-    fn tell(&mut self, event: &Event) -> Result {
-        self.known.get_or_insert_default().note(event)?;
-        tell(event, self.args)
+    fn report(&mut self, event: &Event) -> Result {
+        self.known.get_or_insert_default().apply(event)?;
+        report(event, self.args)
     }
 
     /// Reports the changes that were missed, by comparing with a new listing, and resumes after
@@ -231,7 +235,7 @@ impl<'a> KeyWatch<'a> {
         };
         match to > from {
             true => eprintln!("events of the revisions {from} to {} are lost: compacted", to - 1),
-            false => eprintln!("a backup was restored: events tell what it has changed"),
+            false => eprintln!("a backup was restored: the following events are its changes"),
         }
         let changes = self.known.get_or_insert_default().changes(&listing);
         for mut event in changes {
@@ -241,22 +245,22 @@ impl<'a> KeyWatch<'a> {
                     Err(failure) => return Ok(Some(failure)),
                 }
             }
-            self.tell(&event)?;
+            self.report(&event)?;
         }
         self.next = Some(listing.revision + 1);
         Ok(None)
     }
 }
 
-fn tell(event: &Event, args: &Args) -> Result {
-    let decode = |text: &str| STANDARD.decode(text).context("a key or value that is no base64");
+fn report(event: &Event, args: &Args) -> Result {
+    let decode = |text: &str| STANDARD.decode(text).context("a key or value that is not base64");
     let (key, value) = (decode(&event.kv.key)?, decode(&event.kv.value)?);
     if let Some((program, arguments)) = args.command.split_first() {
-        return react(program, arguments, event, &key, &value);
+        return run_command(program, arguments, event, &key, &value);
     }
     let revision = &event.kv.mod_revision;
     let text = std::str::from_utf8(&key);
-    if args.asked.output.json {
+    if args.common.output.json {
         let mut row = json!({"event": event.kind, "revision": revision.parse::<i64>().ok()});
         match text {
             Ok(key) => row["key"] = key.into(),
@@ -267,12 +271,18 @@ fn tell(event: &Event, args: &Args) -> Result {
         }
         return output::print(&row.to_string());
     }
-    let key = text.map_or_else(|_| shown_value(key.clone()), output::printable);
-    output::print(&format!("{} {key} {revision} {}", event.kind, shown_value(value)))
+    let key = text.map_or_else(|_| format_value(key.clone()), output::printable);
+    output::print(&format!("{} {key} {revision} {}", event.kind, format_value(value)))
 }
 
 /// Runs the command for one event.
-fn react(program: &str, arguments: &[String], event: &Event, key: &[u8], value: &[u8]) -> Result {
+fn run_command(
+    program: &str,
+    arguments: &[String],
+    event: &Event,
+    key: &[u8],
+    value: &[u8],
+) -> Result {
     use std::os::unix::ffi::OsStrExt as _;
     let mut child = Command::new(program)
         .args(arguments)
@@ -286,7 +296,7 @@ fn react(program: &str, arguments: &[String], event: &Event, key: &[u8], value: 
         // Errors are ignored: the command need not read its input.
         let _ = input.write_all(value);
     }
-    ended_with(child.wait()?)
+    exit_result(child.wait()?)
 }
 
 #[cfg(test)]
@@ -294,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_the_gateway_is_understood() {
+    fn a_line_of_the_gateway_is_parsed() {
         let line = r#"{"result":{"header":{"revision":"7"},"events":[
             {"kv":{"key":"YQ==","mod_revision":"7","value":"Yg=="}},
             {"type":"DELETE","kv":{"key":"YQ==","mod_revision":"8"}}]}}"#;

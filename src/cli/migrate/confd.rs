@@ -35,13 +35,13 @@ pub(super) fn translate(settings: Option<Block>, resources: Vec<Block>, dir: &st
     if let Some(mut settings) = settings {
         prefix = settings.text("prefix");
         let _ = settings.value("confdir");
-        settings.rest(&GLOBAL, &mut migrated.notes);
+        settings.note_remaining(&GLOBAL, &mut migrated.notes);
     }
     for mut resource in resources {
         for block in resource.blocks("template") {
             template(block, prefix.as_deref(), dir, &mut migrated);
         }
-        resource.rest(&[], &mut migrated.notes);
+        resource.note_remaining(&[], &mut migrated.notes);
     }
     migrated
 }
@@ -77,7 +77,7 @@ fn template(mut block: Block, prefix: Option<&str>, dir: &str, migrated: &mut Mi
     }
     // Remora finds the keys in the template itself.
     let _ = block.value("keys");
-    block.rest(&[], &mut migrated.notes);
+    block.note_remaining(&[], &mut migrated.notes);
     migrated.templates.push(template);
 }
 

@@ -73,7 +73,7 @@ pub(super) fn translate(mut files: Vec<Block>) -> Migrated {
         for mut block in file.blocks("default_delimiters") {
             defaults.left_delimiter = block.text("left").or(defaults.left_delimiter);
             defaults.right_delimiter = block.text("right").or(defaults.right_delimiter);
-            block.rest(&[], &mut migrated.notes);
+            block.note_remaining(&[], &mut migrated.notes);
         }
     }
     for mut file in files {
@@ -83,7 +83,7 @@ pub(super) fn translate(mut files: Vec<Block>) -> Migrated {
         for block in file.blocks("exec") {
             exec(block, &mut migrated);
         }
-        file.rest(&GLOBAL, &mut migrated.notes);
+        file.note_remaining(&GLOBAL, &mut migrated.notes);
     }
     migrated
 }
@@ -139,9 +139,12 @@ fn template(mut block: Block, defaults: &Defaults, migrated: &mut Migrated) {
     let wait = wait(&mut block, migrated).or_else(|| defaults.wait.clone());
     template.extend(wait.map(|wait| ("wait", Yaml::Map(wait))));
     for exec in commands {
-        exec.rest(&[("env", "a command takes the agent's environment")], &mut migrated.notes);
+        exec.note_remaining(
+            &[("env", "a command takes the agent's environment")],
+            &mut migrated.notes,
+        );
     }
-    block.rest(&TEMPLATE, &mut migrated.notes);
+    block.note_remaining(&TEMPLATE, &mut migrated.notes);
     migrated.templates.push(template);
 }
 
@@ -194,7 +197,7 @@ fn wait(block: &mut Block, migrated: &mut Migrated) -> Option<Map> {
             return None;
         }
         (min, max) = (wait.text("min"), wait.text("max"));
-        wait.rest(&[("enabled", "")], &mut migrated.notes);
+        wait.note_remaining(&[("enabled", "")], &mut migrated.notes);
     }
     if let Some(text) = block.text("wait") {
         let (first, second) = text.split_once(':').unwrap_or((&text, ""));
@@ -226,7 +229,7 @@ pub(super) fn exec(mut block: Block, migrated: &mut Migrated) {
             run.push(("clean_env", Yaml::Word("true".to_owned())));
         }
         let reason = "the program gets the agent's environment, or none with `clean_env`";
-        env.rest(&[("allowlist", reason), ("denylist", reason)], &mut migrated.notes);
+        env.note_remaining(&[("allowlist", reason), ("denylist", reason)], &mut migrated.notes);
     }
     run.insert(0, ("command", Yaml::List(command)));
     let on_change = block.text("reload_signal").unwrap_or_else(|| "restart".to_owned());
@@ -240,6 +243,6 @@ pub(super) fn exec(mut block: Block, migrated: &mut Migrated) {
         let text = block.text(name).or_else(|| default.map(str::to_owned));
         run.extend(text.map(|text| (key, Yaml::Text(text))));
     }
-    block.rest(&[], &mut migrated.notes);
+    block.note_remaining(&[], &mut migrated.notes);
     migrated.run.extend(run);
 }

@@ -39,7 +39,7 @@ pub(super) fn translate(files: Vec<Block>) -> Migrated {
             prefixes.extend(prefix.text("path").map(|path| format!("{}/", path.trim_matches('/'))));
             let names = "a variable has the name of its key below the path";
             let known = [("no_prefix", ""), ("format", names), ("key_format", names)];
-            prefix.rest(&known, &mut migrated.notes);
+            prefix.note_remaining(&known, &mut migrated.notes);
         }
         for block in file.blocks("exec") {
             exec(block, &mut migrated);
@@ -52,7 +52,7 @@ pub(super) fn translate(files: Vec<Block>) -> Migrated {
             migrated.notes.push(file.note("upcase", reason));
         }
         let _ = file.value("sanitize");
-        file.rest(&GLOBAL, &mut migrated.notes);
+        file.note_remaining(&GLOBAL, &mut migrated.notes);
     }
     migrated.run.extend(run);
     migrated.run.push(("env", Yaml::List(prefixes)));

@@ -35,19 +35,20 @@ pub(super) fn run(args: &Args) -> Result {
 }
 
 /// The usual extensions of config files. consul-template itself reads all files of a directory.
-const ENDINGS: [&str; 5] = ["hcl", "json", "conf", "cfg", "config"];
+const EXTENSIONS: [&str; 5] = ["hcl", "json", "conf", "cfg", "config"];
 
 fn translate(paths: &[PathBuf]) -> anyhow::Result<Migrated> {
     if let [path] = paths
         && let Some(dir) = confd_dir(path)
     {
-        return of_confd(path, &dir);
+        return translate_confd(path, &dir);
     }
     let mut files = Vec::new();
     for path in paths {
-        let found = if path.is_dir() { files_below(path, &ENDINGS)? } else { vec![path.clone()] };
+        let found =
+            if path.is_dir() { files_below(path, &EXTENSIONS)? } else { vec![path.clone()] };
         for file in found {
-            files.push(Block::of_hcl(&file.display().to_string(), &read(&file)?)?);
+            files.push(Block::from_hcl(&file.display().to_string(), &read(&file)?)?);
         }
     }
     if files.is_empty() {
@@ -70,11 +71,11 @@ fn confd_dir(path: &Path) -> Option<PathBuf> {
     Some(if is_resource { parent.parent().unwrap_or(parent) } else { parent }.to_owned())
 }
 
-fn of_confd(path: &Path, dir: &Path) -> anyhow::Result<Migrated> {
+fn translate_confd(path: &Path, dir: &Path) -> anyhow::Result<Migrated> {
     let settings = dir.join("confd.toml");
     let mut dir = dir.to_owned();
     let settings = if settings.is_file() {
-        let mut settings = Block::of_toml(&settings.display().to_string(), &read(&settings)?)?;
+        let mut settings = Block::from_toml(&settings.display().to_string(), &read(&settings)?)?;
         // `confdir` may exist only on the machine where confd runs.
         let named = settings.text("confdir").map(PathBuf::from);
         dir = named.filter(|named| named.join("conf.d").is_dir()).unwrap_or(dir);
@@ -89,7 +90,7 @@ fn of_confd(path: &Path, dir: &Path) -> anyhow::Result<Migrated> {
     };
     let mut resources = Vec::new();
     for file in files {
-        resources.push(Block::of_toml(&file.display().to_string(), &read(&file)?)?);
+        resources.push(Block::from_toml(&file.display().to_string(), &read(&file)?)?);
     }
     let templates = dir.join("templates").display().to_string();
     Ok(confd::translate(settings, resources, &templates))
@@ -100,7 +101,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
 }
 
 /// Returns the files with one of the extensions, recursively and sorted.
-fn files_below(dir: &Path, endings: &[&str]) -> anyhow::Result<Vec<PathBuf>> {
+fn files_below(dir: &Path, extensions: &[&str]) -> anyhow::Result<Vec<PathBuf>> {
     let listed = || format!("cannot list {}", dir.display());
     let entries = fs::read_dir(dir).with_context(listed)?;
     let mut paths = Vec::new();
@@ -110,11 +111,11 @@ fn files_below(dir: &Path, endings: &[&str]) -> anyhow::Result<Vec<PathBuf>> {
     paths.sort();
     let mut files = Vec::new();
     for path in paths {
-        let is_wanted = |ending: &str| endings.contains(&ending);
+        let is_wanted = |extension: &str| extensions.contains(&extension);
         // A symlink to a directory could form a cycle.
         if path.is_dir() && !path.is_symlink() {
-            files.append(&mut files_below(&path, endings)?);
-        } else if path.extension().and_then(|ending| ending.to_str()).is_some_and(is_wanted) {
+            files.append(&mut files_below(&path, extensions)?);
+        } else if path.extension().and_then(|extension| extension.to_str()).is_some_and(is_wanted) {
             files.push(path);
         }
     }

@@ -50,14 +50,14 @@ impl Migrated {
         for template in &self.templates {
             for (at, (key, value)) in template.iter().enumerate() {
                 let start = if at == 0 { "  - " } else { "    " };
-                let _ = writeln!(yaml, "{start}{key}: {}", value.written(6));
+                let _ = writeln!(yaml, "{start}{key}: {}", value.render(6));
             }
         }
         if !self.run.is_empty() {
             yaml.push_str("run:\n");
         }
         for (key, value) in &self.run {
-            let _ = writeln!(yaml, "  {key}: {}", value.written(4));
+            let _ = writeln!(yaml, "  {key}: {}", value.render(4));
         }
         yaml
     }
@@ -69,7 +69,7 @@ impl Yaml {
     }
 
     /// Formats the value. `indent` applies to the lines of a multi-line string.
-    fn written(&self, indent: usize) -> String {
+    fn render(&self, indent: usize) -> String {
         match self {
             Yaml::Text(text) if is_block(text) => {
                 let spaces = " ".repeat(indent);
@@ -97,7 +97,7 @@ impl Yaml {
     fn flow(&self) -> String {
         match self {
             Yaml::Text(text) => scalar(text),
-            other => other.written(0),
+            other => other.render(0),
         }
     }
 }
@@ -120,9 +120,9 @@ fn scalar(text: &str) -> String {
     // A plain scalar that starts with a letter or slash can only be mistaken for a YAML keyword.
     let starts = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/');
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    let has_meaning = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"]
+    let is_keyword = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"]
         .contains(&text.to_ascii_lowercase().as_str());
-    if starts && text.chars().all(is_plain) && !has_meaning {
+    if starts && text.chars().all(is_plain) && !is_keyword {
         return text.to_owned();
     }
     quoted(text)

@@ -22,15 +22,15 @@ pub(super) struct Note {
 
 impl Block {
     /// Parses HCL or JSON.
-    pub(super) fn of_hcl(file: &str, text: &str) -> anyhow::Result<Block> {
+    pub(super) fn from_hcl(file: &str, text: &str) -> anyhow::Result<Block> {
         let items = hcl::document(text)
             .map_err(|error| anyhow!("{file}:{}:{}: {}", error.line, error.column, error.what))?;
         Ok(Block { file: file.to_owned(), path: String::new(), items })
     }
 
-    pub(super) fn of_toml(file: &str, text: &str) -> anyhow::Result<Block> {
+    pub(super) fn from_toml(file: &str, text: &str) -> anyhow::Result<Block> {
         let table: toml::Table = toml::from_str(text).with_context(|| file.to_owned())?;
-        Ok(Block { file: file.to_owned(), path: String::new(), items: of_table(table, text) })
+        Ok(Block { file: file.to_owned(), path: String::new(), items: convert_table(table, text) })
     }
 
     pub(super) fn has(&self, name: &str) -> bool {
@@ -38,8 +38,8 @@ impl Block {
     }
 
     fn take_all(&mut self, name: &str) -> Vec<Item> {
-        let is_it = |item: &mut Item| item.names.first().is_some_and(|first| first == name);
-        self.items.extract_if(.., is_it).collect()
+        let has_name = |item: &mut Item| item.names.first().is_some_and(|first| first == name);
+        self.items.extract_if(.., has_name).collect()
     }
 
     /// Removes a setting and returns its value, the last one if the setting is repeated.
@@ -50,7 +50,7 @@ impl Block {
     /// Removes a string, number or boolean and returns it as a string. An empty one counts as
     /// missing.
     pub(super) fn text(&mut self, name: &str) -> Option<String> {
-        self.value(name).and_then(plain).filter(|text| !text.is_empty())
+        self.value(name).and_then(scalar).filter(|text| !text.is_empty())
     }
 
     pub(super) fn is_set(&mut self, name: &str, expected: bool) -> bool {
@@ -86,7 +86,7 @@ impl Block {
 
     /// Adds a note for each remaining setting, with its reason from `known`. A setting with an
     /// empty reason gets no note, because dropping it loses nothing.
-    pub(super) fn rest(self, known: &[(&str, &str)], notes: &mut Vec<Note>) {
+    pub(super) fn note_remaining(self, known: &[(&str, &str)], notes: &mut Vec<Note>) {
         for item in self.items {
             let name = item.names.join(".");
             let known =
@@ -102,7 +102,7 @@ impl Block {
 }
 
 /// Returns a scalar as a string.
-fn plain(value: Value) -> Option<String> {
+fn scalar(value: Value) -> Option<String> {
     match value {
         Value::Text(text) | Value::Other(text) => Some(text),
         Value::List(_) | Value::Object(_) => None,
@@ -112,16 +112,16 @@ fn plain(value: Value) -> Option<String> {
 /// Returns a list of strings. A scalar counts as a list of one.
 pub(super) fn texts(value: Value) -> Vec<String> {
     match value {
-        Value::List(values) => values.into_iter().filter_map(plain).collect(),
-        other => plain(other).into_iter().collect(),
+        Value::List(values) => values.into_iter().filter_map(scalar).collect(),
+        other => scalar(other).into_iter().collect(),
     }
 }
 
-fn of_table(table: toml::Table, text: &str) -> Vec<Item> {
+fn convert_table(table: toml::Table, text: &str) -> Vec<Item> {
     let item = |(name, value): (String, toml::Value)| {
         let sets = |line: &str| line.trim_start().strip_prefix(&name).is_some_and(is_assignment);
         let line = text.lines().position(sets).map_or(0, |at| at + 1);
-        Item { value: of_toml(value, text), names: vec![name], line }
+        Item { value: convert_toml(value, text), names: vec![name], line }
     };
     table.into_iter().map(item).collect()
 }
@@ -130,13 +130,13 @@ fn is_assignment(behind_name: &str) -> bool {
     behind_name.trim_start().starts_with('=')
 }
 
-fn of_toml(value: toml::Value, text: &str) -> Value {
+fn convert_toml(value: toml::Value, text: &str) -> Value {
     match value {
         toml::Value::String(text) => Value::Text(text),
         toml::Value::Array(values) => {
-            Value::List(values.into_iter().map(|value| of_toml(value, text)).collect())
+            Value::List(values.into_iter().map(|value| convert_toml(value, text)).collect())
         }
-        toml::Value::Table(table) => Value::Object(of_table(table, text)),
+        toml::Value::Table(table) => Value::Object(convert_table(table, text)),
         other => Value::Other(other.to_string()),
     }
 }

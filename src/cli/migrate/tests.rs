@@ -185,9 +185,9 @@ fn modes_are_octal_in_hcl_and_decimal_in_json() {
 
 #[test]
 fn errors_name_the_file_and_line() {
-    let error = Block::of_hcl("a.hcl", "template {\n  source = \n").map(|_| ()).unwrap_err();
+    let error = Block::from_hcl("a.hcl", "template {\n  source = \n").map(|_| ()).unwrap_err();
     assert!(error.to_string().starts_with("a.hcl:3:"), "{error}");
-    let error = Block::of_toml("a.toml", "a = \n").map(|_| ()).unwrap_err();
+    let error = Block::from_toml("a.toml", "a = \n").map(|_| ()).unwrap_err();
     assert!(format!("{error:#}").contains("a.toml: TOML parse error at line 1"), "{error:#}");
     let error = translate(&[Path::new("/nothing/here.hcl").to_owned()]).unwrap_err();
     assert!(error.to_string().contains("cannot read /nothing/here.hcl"));

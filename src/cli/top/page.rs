@@ -13,7 +13,7 @@ use crate::cli::services;
 use super::traffic::UpstreamTraffic;
 
 /// Minimum number of lines of each table, including its header.
-const LEAST: usize = 3;
+const MIN_TABLE_LINES: usize = 3;
 
 /// The data of one refresh. The fields are those of `--json`.
 #[derive(Serialize)]
@@ -70,22 +70,22 @@ pub(super) fn text(view: &View, now: SystemTime, lines: Option<usize>) -> String
 
     let tables: Vec<Vec<&str>> = tables.iter().map(|table| table.lines().collect()).collect();
     // The report keeps its worst lines, and leaves room for the tables.
-    let reserved: usize = tables.iter().map(|table| table.len().min(LEAST) + 1).sum();
+    let reserved: usize = tables.iter().map(|table| table.len().min(MIN_TABLE_LINES) + 1).sum();
     let room = lines.map(|lines| lines.saturating_sub(reserved + 1).max(2));
     let mut page = vec![title];
-    page.extend(cut(&view.report.iter().map(String::as_str).collect::<Vec<_>>(), room));
+    page.extend(truncate(&view.report.iter().map(String::as_str).collect::<Vec<_>>(), room));
     for (nth, table) in tables.iter().enumerate() {
         let later: usize =
-            tables.iter().skip(nth + 1).map(|table| table.len().min(LEAST) + 1).sum();
+            tables.iter().skip(nth + 1).map(|table| table.len().min(MIN_TABLE_LINES) + 1).sum();
         let room = lines.map(|lines| lines.saturating_sub(page.len() + later + 1).max(2));
         page.push(String::new());
-        page.extend(cut(table, room));
+        page.extend(truncate(table, room));
     }
     page.join("\n")
 }
 
 /// Truncates the lines to fit. The last line then says how many were left out.
-fn cut(lines: &[&str], room: Option<usize>) -> Vec<String> {
+fn truncate(lines: &[&str], room: Option<usize>) -> Vec<String> {
     let room = room.unwrap_or(lines.len());
     if lines.len() <= room {
         return lines.iter().map(|line| (*line).to_owned()).collect();
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_terminal_shows_the_begin_of_each_table() {
+    fn a_small_terminal_shows_the_start_of_each_table() {
         for lines in [16, 24, 50] {
             let text = text(&view(100), SystemTime::UNIX_EPOCH, Some(lines));
             assert!(text.lines().count() <= lines, "{lines}: {text}");

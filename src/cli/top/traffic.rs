@@ -9,10 +9,10 @@ use crate::telemetry::{Kind, Sample, samples};
 
 /// The agent's counters for each upstream, cumulative since its start.
 #[derive(Debug, Default)]
-pub(super) struct Counts(BTreeMap<String, Counted>);
+pub(super) struct Counts(BTreeMap<String, UpstreamCounters>);
 
 #[derive(Debug, Default, Clone)]
-struct Counted {
+struct UpstreamCounters {
     requests: f64,
     failed_requests: f64,
     connections: f64,
@@ -45,23 +45,23 @@ impl Counts {
         let mut counts = Counts::default();
         for Sample { name, labels, kind } in samples(openmetrics) {
             let Some(service) = labels.get("service") else { continue };
-            let counted = counts.0.entry(service.clone()).or_default();
+            let counters = counts.0.entry(service.clone()).or_default();
             match (name.as_str(), kind) {
                 ("remora_proxy_requests_total", Kind::Counter(value)) => {
-                    counted.requests += value;
+                    counters.requests += value;
                     if labels.get("class").is_some_and(|class| class == "5xx") {
-                        counted.failed_requests += value;
+                        counters.failed_requests += value;
                     }
                 }
                 ("remora_proxy_connections_total", Kind::Counter(value)) => {
-                    counted.connections += value;
+                    counters.connections += value;
                 }
                 ("remora_proxy_connect_failures_total", Kind::Counter(value)) => {
-                    counted.failed_connections += value;
+                    counters.failed_connections += value;
                 }
-                ("remora_proxy_active", Kind::Gauge(value)) => counted.open += value,
+                ("remora_proxy_active", Kind::Gauge(value)) => counters.open += value,
                 ("remora_proxy_response_seconds", Kind::Histogram { buckets, .. }) => {
-                    add(&mut counted.responses, &buckets);
+                    add(&mut counters.responses, &buckets);
                 }
                 _ => {}
             }
@@ -90,8 +90,8 @@ impl UpstreamTraffic {
         let of = |counts: &Counts| counts.0.get(service).cloned().unwrap_or_default();
         let (before, now) = (of(before), of(now));
         // An agent that has restarted counts from 0 again.
-        let more = |before: f64, now: f64| if now < before { now } else { now - before };
-        let rate = |before, now| more(before, now) / elapsed.as_secs_f64().max(0.001);
+        let increase = |before: f64, now: f64| if now < before { now } else { now - before };
+        let rate = |before, now| increase(before, now) / elapsed.as_secs_f64().max(0.001);
         let (calls_per_s, errors_per_s) = if now.requests > 0.0 {
             let errors = rate(before.failed_requests, now.failed_requests);
             (rate(before.requests, now.requests), errors)
@@ -101,8 +101,9 @@ impl UpstreamTraffic {
         };
         let earlier = |nth: usize| before.responses.get(nth).map_or(0.0, |(_, count)| *count);
         let responses = now.responses.iter().enumerate();
-        let responses: Vec<_> =
-            responses.map(|(nth, (bound, count))| (*bound, more(earlier(nth), *count))).collect();
+        let responses: Vec<_> = responses
+            .map(|(nth, (bound, count))| (*bound, increase(earlier(nth), *count)))
+            .collect();
         UpstreamTraffic {
             service: service.to_owned(),
             open: now.open,

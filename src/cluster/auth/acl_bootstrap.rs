@@ -46,13 +46,13 @@ impl Cluster {
     }
 
     async fn matches_reset_file(&self, put: &AclTokenPut) -> bool {
-        let (Some(dir), Some(SecretId::Open(shown))) = (self.directory(), &put.secret) else {
+        let (Some(dir), Some(SecretId::Open(presented))) = (self.directory(), &put.secret) else {
             return false;
         };
         match run_blocking(move || dir.load_reset()).await {
             // Compares digests, so that the time it takes reveals nothing about the secret.
             Ok(Ok(Some(left))) => {
-                identity::digest_of_secret(&left) == identity::digest_of_secret(shown)
+                identity::digest_of_secret(&left) == identity::digest_of_secret(presented)
             }
             Ok(Ok(None)) | Err(_) => false,
             Ok(Err(error)) => {
@@ -72,7 +72,7 @@ impl AclReset {
     pub fn leave(data_dir: &Path, secret: &str) -> Result<AclReset, ClusterError> {
         let dir = DataDir::new(Arc::new(RealDisk), data_dir.to_owned());
         if dir.read_identity()?.is_none() || dir.load_authority()?.is_none() {
-            let why = format!("{} is that of no server", data_dir.display());
+            let why = format!("{} is not a server's data directory", data_dir.display());
             return Err(ClusterError::Config { key: "data_dir", why });
         }
         dir.store_reset(secret)?;
@@ -84,14 +84,14 @@ impl AclReset {
         match owned {
             Ok(()) => Ok(reset),
             Err(source) => {
-                reset.take_back()?;
+                reset.remove()?;
                 Err(IdentityError::File { path: file, source }.into())
             }
         }
     }
 
     /// Deletes the reset file, so that the secret can no longer be used.
-    pub fn take_back(self) -> Result<(), ClusterError> {
+    pub fn remove(self) -> Result<(), ClusterError> {
         Ok(self.0.forget_reset()?)
     }
 }

@@ -23,7 +23,7 @@ use super::login::{self, AuthenticatedCaller, Credential, LoginError};
 /// The user name with which etcd's clients send the secret of an ACL token as their password.
 const TOKEN: &str = "token";
 /// Minimum and maximum backoff before the upstream is asked again.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 impl Cluster {
     /// Authenticates a credential. Returns the anonymous caller while neither etcd's auth nor ACLs
@@ -146,7 +146,7 @@ impl Cluster {
             }
             Some(Backend::Server(server)) => server.login(name, password).boxed().await,
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(_)) => {
+            Some(Backend::SingleNode(_)) => {
                 self.authenticator.login(&self.snapshot(), name, password).await
             }
         }
@@ -176,7 +176,7 @@ impl Cluster {
         match (self.backend_slot.backend()?, &requester.sent) {
             (Backend::Server(server), _) => server.reveal(accessor, &requester.caller),
             #[cfg(debug_assertions)]
-            (Backend::Solo(_), _) => {
+            (Backend::SingleNode(_), _) => {
                 let state = self.snapshot();
                 state.secret(accessor).and_then(|sealed| self.authenticator.open(sealed))
             }
@@ -241,7 +241,7 @@ async fn call_with_retry<T>(
     read: impl Fn(PeerResponse) -> Option<T>,
 ) -> Option<T> {
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
-    let mut pauses = Backoff::new(AGAIN.0, AGAIN.1);
+    let mut pauses = Backoff::new(BACKOFF.0, BACKOFF.1);
     loop {
         let reply = timeout_at(deadline, edge.ask_upstream(&request())).await.ok()?;
         if let Some(read) = reply.and_then(&read) {

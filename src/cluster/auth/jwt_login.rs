@@ -86,7 +86,7 @@ impl Cluster {
                 }
             }
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(_)) => Err(JwtLoginError::NoMethod),
+            Some(Backend::SingleNode(_)) => Err(JwtLoginError::NoMethod),
         }?;
         let deadline = Instant::now() + limits::LEADER_TIMEOUT;
         // The token is valid even if this agent does not know it yet.
@@ -103,7 +103,7 @@ impl Server {
         let method = method.ok_or(JwtLoginError::NoMethod)?;
         let config = Config::kept(&method.config);
         let config = config.map_err(|error| JwtLoginError::Wrong(error.to_string()))?;
-        let Binding { links, roles } = self.bound(&state, login, &config).await?;
+        let Binding { links, roles } = self.verify_and_bind(&state, login, &config).await?;
         let id = || AclId(Builder::from_random_bytes(rng::random()).into_uuid().as_u128());
         let secret = id().to_string();
         let created = self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -132,7 +132,7 @@ impl Server {
 
     /// Verifies the JWT, and returns what the binding rules grant. If no known key has signed the
     /// JWT, the issuer may have new keys, so they are fetched again.
-    async fn bound(
+    async fn verify_and_bind(
         &self,
         state: &State,
         login: &JwtLogin,
@@ -140,16 +140,16 @@ impl Server {
     ) -> Result<Binding, JwtLoginError> {
         let now = self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let keys = async |anew| {
-            self.authenticator.key_sets.keys(config, anew).await.map_err(JwtLoginError::Wrong)
+        let keys = async |refresh| {
+            self.authenticator.key_sets.keys(config, refresh).await.map_err(JwtLoginError::Wrong)
         };
         let verified = match verify(&login.jwt.0, config, &keys(false).await?, now) {
             Err(JwtRejected::Signature) => verify(&login.jwt.0, config, &keys(true).await?, now),
             verified => verified,
         };
         let claims = Claims::mapped(&verified?, config).map_err(JwtLoginError::Wrong)?;
-        let bound = bind(state.acl(), &login.method, &claims, &login.datacenter);
-        bound.map_err(JwtLoginError::Wrong)?.ok_or(JwtLoginError::Denied)
+        let binding = bind(state.acl(), &login.method, &claims, &login.datacenter);
+        binding.map_err(JwtLoginError::Wrong)?.ok_or(JwtLoginError::Denied)
     }
 }
 

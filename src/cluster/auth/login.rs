@@ -316,10 +316,10 @@ impl Authenticator {
             *known = (token_info.caller.clone(), until);
             return;
         }
-        if known.len() >= limits::TOKENS_KNOWN {
+        if known.len() >= limits::LOGIN_TOKEN_CACHE {
             known.retain(|_, (_, until)| *until > now);
         }
-        if known.len() >= limits::TOKENS_KNOWN {
+        if known.len() >= limits::LOGIN_TOKEN_CACHE {
             let first = known.iter().min_by_key(|(_, (_, until))| *until);
             if let Some(first) = first.map(|(token, _)| token.clone()) {
                 known.remove(&first);

@@ -6,7 +6,7 @@ use crate::state::{BackupError, backup_end};
 
 const SECTOR: usize = 512;
 /// More than a trailer and the end of the backup take up together.
-const HELD: usize = 2 * SECTOR;
+const HELD_BACK: usize = 2 * SECTOR;
 
 /// Returns the number of zeros that follow a backup of this length.
 pub fn padding(len: u64) -> usize {
@@ -26,7 +26,7 @@ impl TrailerStripper {
     /// Takes the next piece of the file, and returns the next piece of the backup.
     pub fn push(&mut self, piece: &[u8]) -> Vec<u8> {
         self.held.extend_from_slice(piece);
-        let last = self.held.split_off(self.held.len().saturating_sub(HELD));
+        let last = self.held.split_off(self.held.len().saturating_sub(HELD_BACK));
         let known = std::mem::replace(&mut self.held, last);
         self.sum.update(&known);
         known
@@ -37,14 +37,14 @@ impl TrailerStripper {
         let TrailerStripper { mut held, mut sum } = self;
         let Some(end) = backup_end(&held) else { return Ok(held) };
         let after = held.get(end..).unwrap_or_default();
-        let Some((zeros, told)) = after.split_last_chunk::<{ Sha256::LEN }>() else {
+        let Some((zeros, expected)) = after.split_last_chunk::<{ Sha256::LEN }>() else {
             return Ok(held);
         };
         if zeros.len() >= SECTOR || zeros.iter().any(|byte| *byte != 0) {
             return Ok(held);
         }
         sum.update(held.get(..end + zeros.len()).unwrap_or_default());
-        if sum.finish() != *told {
+        if sum.finish() != *expected {
             return Err(BackupError::Checksum);
         }
         held.truncate(end);

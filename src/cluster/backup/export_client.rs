@@ -28,7 +28,7 @@ pub async fn back_up(edge: &Edge, request: &Request) -> Result<Backup, ExportErr
     };
     let pieces = stream::unfold(Some(frames), |rest| async {
         let mut frames = rest?;
-        match next(&mut frames, limits::BACKUP_PAUSE).await {
+        match next(&mut frames, limits::BACKUP_CHUNK_TIMEOUT).await {
             Ok(Some(Frame::Piece(piece))) => Some((Ok(piece), Some(frames))),
             Ok(Some(frame)) => Some((Err(unexpected(frame)), None)),
             Ok(None) => None,

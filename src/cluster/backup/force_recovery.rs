@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::cluster::ClusterError;
-use crate::identity::{Admitted, DataDir};
+use crate::identity::{DataDir, LocalMember};
 use crate::lifecycle::rng;
 use crate::model::{NodeId, NodeName, Role};
 use crate::raft::{self, Disk, RealDisk, RecoveredLog};
@@ -13,7 +13,7 @@ use crate::state::{Command, State};
 /// A stopped server that can become a cluster of its own. Its data directory is locked against
 /// other processes.
 pub struct ForceRecovery {
-    me: Admitted,
+    me: LocalMember,
     pub name: NodeName,
     dir: DataDir,
     remains: RecoveredLog,

@@ -26,7 +26,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Cluster(#[from] ProposeError),
     #[error("an unexpected response type")]
-    Odd,
+    UnexpectedResponse,
 }
 
 /// The result of a restore.
@@ -39,13 +39,13 @@ pub struct Restored {
 
 /// A restore in progress, which takes pieces of any length. It buffers no more than one piece of
 /// the log.
-struct Restoring {
+struct RestoreSession {
     cluster: Cluster,
     /// The caller, which is authorized again with every piece. The agent that accepted the request
     /// may have had an older state than the log.
     requester: AuthenticatedCaller,
     id: u128,
-    unwrapping: TrailerStripper,
+    stripper: TrailerStripper,
     gathered: BytesMut,
     offset: u64,
 }
@@ -78,27 +78,27 @@ impl Cluster {
     }
 
     /// Begins to restore a backup. Must be called on a server.
-    fn begin_restore(&self, requester: AuthenticatedCaller) -> Restoring {
+    fn begin_restore(&self, requester: AuthenticatedCaller) -> RestoreSession {
         let (cluster, id) = (self.clone(), rng::random());
-        let (unwrapping, gathered) = (TrailerStripper::default(), BytesMut::new());
-        Restoring { cluster, requester, id, unwrapping, gathered, offset: 0 }
+        let (stripper, gathered) = (TrailerStripper::default(), BytesMut::new());
+        RestoreSession { cluster, requester, id, stripper, gathered, offset: 0 }
     }
 }
 
-impl Restoring {
+impl RestoreSession {
     /// Takes the next bytes of the file: a backup, or one that `etcdctl` has saved.
     async fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let bytes = self.unwrapping.push(bytes);
+        let bytes = self.stripper.push(bytes);
         self.gather(&bytes).await
     }
 
     async fn gather(&mut self, mut bytes: &[u8]) -> Result<(), RestoreError> {
         while !bytes.is_empty() {
-            let room = limits::BACKUP_PIECE - self.gathered.len();
+            let room = limits::RESTORE_CHUNK - self.gathered.len();
             let (now, rest) = bytes.split_at(bytes.len().min(room));
             self.gathered.extend_from_slice(now);
             bytes = rest;
-            if self.gathered.len() >= limits::BACKUP_PIECE {
+            if self.gathered.len() >= limits::RESTORE_CHUNK {
                 self.stage().await?;
             }
         }
@@ -115,7 +115,7 @@ impl Restoring {
     }
 
     async fn commit(&mut self) -> Result<Restored, RestoreError> {
-        let last = std::mem::take(&mut self.unwrapping).finish()?;
+        let last = std::mem::take(&mut self.stripper).finish()?;
         self.gather(&last).await?;
         self.stage().await?;
         let command = Command::Restore { id: self.id, lineage: rng::random() };
@@ -125,7 +125,7 @@ impl Restoring {
                 Ok(Restored { revision, keys })
             }
             Outcome::Refused(refusal) => Err(refusal.into()),
-            _ => Err(RestoreError::Odd),
+            _ => Err(RestoreError::UnexpectedResponse),
         }
     }
 

@@ -18,13 +18,13 @@ use crate::raft::MembershipError;
 use crate::state::{Command, CommandRejected, Outcome};
 
 use super::removal_plan::{self, RemovalPlan, Servers};
-use super::voters::is_near;
+use super::voters::is_caught_up;
 
 /// Timeout for the transferee to become the leader.
-const HANDOVER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a request at the leader. A change of voters takes two log entries.
-const OPERATE: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(50);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An operator's request that only the leader can carry out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub enum AdminResponse {
 /// The reason why an operator's request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    #[error("operators are answered by servers, and this agent is none: ask {0}")]
+    #[error("only servers handle this request, and this agent is not a server: ask {0}")]
     NotServer(String),
     #[error("there is no agent {0}")]
     NoAgent(String),
@@ -81,7 +81,7 @@ impl Cluster {
             return Ok(());
         }
         #[cfg(debug_assertions)]
-        if matches!(self.backend_slot.backend(), Some(Backend::Solo(_))) {
+        if matches!(self.backend_slot.backend(), Some(Backend::SingleNode(_))) {
             return Ok(());
         }
         let state = self.snapshot();
@@ -101,12 +101,12 @@ impl Cluster {
 
     /// Has the leader carry out a request. Repeating a request is safe: what is already done is
     /// left alone. Only `TransferLeader(None)` transfers leadership once more.
-    pub async fn operate(&self, operation: AdminRequest) -> Result<(), AdminError> {
+    pub async fn admin_request(&self, operation: AdminRequest) -> Result<(), AdminError> {
         self.require_server()?;
         match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => operate(server, operation).await,
+            Some(Backend::Server(server)) => send_to_leader(server, operation).await,
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(_)) => {
+            Some(Backend::SingleNode(_)) => {
                 let one = std::collections::BTreeSet::from([NodeId(1)]);
                 let alone = Servers {
                     leader: NodeId(1),
@@ -118,7 +118,7 @@ impl Cluster {
                 let (AdminRequest::TransferLeader(Some(id)) | AdminRequest::RemoveServer(id)) =
                     operation
                 else {
-                    return Err(AdminError::Refused(ALONE.to_owned()));
+                    return Err(AdminError::Refused(NO_OTHER_VOTER.to_owned()));
                 };
                 let verdict = removal_plan::decide(&alone, id).map(|_| ());
                 verdict.map_err(|stays| AdminError::Refused(stays.to_string()))
@@ -134,7 +134,7 @@ impl Cluster {
         let state = self.snapshot();
         match self.backend_slot.backend() {
             Some(Backend::Server(_)) if state.servers().any(|member| member.id != id) => {
-                self.operate(AdminRequest::RemoveServer(id)).await.map(|()| true)
+                self.admin_request(AdminRequest::RemoveServer(id)).await.map(|()| true)
             }
             _ => Ok(false),
         }
@@ -151,7 +151,7 @@ impl Cluster {
         };
         let id = member.id;
         if member.role == Role::Server {
-            self.operate(AdminRequest::RemoveServer(id)).await?;
+            self.admin_request(AdminRequest::RemoveServer(id)).await?;
         } else {
             self.decide(Command::RemoveMember(id)).await?;
         }
@@ -176,8 +176,8 @@ impl Cluster {
     }
 }
 
-const ALONE: &str = "no other server votes: there is nobody to lead instead";
-const UNHEARD: &str =
+const NO_OTHER_VOTER: &str = "there is no other voter to transfer leadership to";
+const NO_TRANSFEREE: &str =
     "no other server has answered the leader yet, so none can take over the leadership";
 
 fn place(server: &Arc<Member>) -> String {
@@ -189,12 +189,12 @@ fn place(server: &Arc<Member>) -> String {
 
 /// Sends a request to the leader. Retries until a timeout while there is no leader, or while the
 /// leader changes or is not ready.
-async fn operate(server: &Arc<Server>, operation: AdminRequest) -> Result<(), AdminError> {
+async fn send_to_leader(server: &Arc<Server>, operation: AdminRequest) -> Result<(), AdminError> {
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
     loop {
         let leader = server.raft.status().borrow().leader;
         let operated = match leader {
-            Some(id) if id == server.id() => server.operate(operation).await,
+            Some(id) if id == server.id() => server.admin_request(operation).await,
             Some(id) => ask(server, id, operation).await,
             None => AdminResponse::Elsewhere,
         };
@@ -208,7 +208,7 @@ async fn operate(server: &Arc<Server>, operation: AdminRequest) -> Result<(), Ad
             AdminResponse::NotYet(why) if Instant::now() >= deadline => {
                 return Err(AdminError::Failed(why));
             }
-            AdminResponse::Elsewhere | AdminResponse::NotYet(_) => sleep(PAUSE).await,
+            AdminResponse::Elsewhere | AdminResponse::NotYet(_) => sleep(RETRY_INTERVAL).await,
         }
     }
 }
@@ -216,7 +216,7 @@ async fn operate(server: &Arc<Server>, operation: AdminRequest) -> Result<(), Ad
 async fn ask(server: &Server, leader: NodeId, operation: AdminRequest) -> AdminResponse {
     let Some(addr) = server.peer_addresses.addr(leader) else { return AdminResponse::Elsewhere };
     let request = messages::encode(&PeerRequest::Admin(operation));
-    match traced::call(&server.pool, addr, request, OPERATE).await {
+    match traced::call(&server.pool, addr, request, REQUEST_TIMEOUT).await {
         Ok(answer) => match messages::decode(&answer) {
             Ok(PeerResponse::Admin(operated)) => operated,
             Ok(_) => {
@@ -231,10 +231,10 @@ async fn ask(server: &Server, leader: NodeId, operation: AdminRequest) -> AdminR
 
 impl Server {
     /// Carries out a request if this server is the leader.
-    pub async fn operate(&self, operation: AdminRequest) -> AdminResponse {
+    pub async fn admin_request(&self, operation: AdminRequest) -> AdminResponse {
         match operation {
             AdminRequest::TransferLeader(to) => self.transfer(to).await,
-            AdminRequest::RemoveServer(id) => self.take_out(id).await,
+            AdminRequest::RemoveServer(id) => self.remove_server(id).await,
             AdminRequest::Promote(id) => self.promote(id).await,
         }
     }
@@ -250,7 +250,7 @@ impl Server {
             return AdminResponse::Done;
         }
         let status = self.raft.status().borrow().clone();
-        if !status.learners.contains(&id) || !is_near(&status, id) {
+        if !status.learners.contains(&id) || !is_caught_up(&status, id) {
             return AdminResponse::Refused(format!("server {id} does not have the log yet"));
         }
         let mut settings = self.replica.snapshot().identity().settings.clone();
@@ -276,7 +276,7 @@ impl Server {
         if !status.leads() {
             return AdminResponse::Elsewhere;
         }
-        let anybody = to.is_none();
+        let any_voter = to.is_none();
         let to = match to.or_else(|| status.transferee()) {
             Some(to) if status.voters.contains(&to) => to,
             Some(to) => {
@@ -284,24 +284,26 @@ impl Server {
                     "server {to} does not vote, so it cannot lead"
                 ));
             }
-            None if status.voters.len() > 1 => return AdminResponse::NotYet(UNHEARD.to_owned()),
-            None => return AdminResponse::Refused(ALONE.to_owned()),
+            None if status.voters.len() > 1 => {
+                return AdminResponse::NotYet(NO_TRANSFEREE.to_owned());
+            }
+            None => return AdminResponse::Refused(NO_OTHER_VOTER.to_owned()),
         };
-        match self.hand_over(to).await {
-            AdminResponse::NotYet(_) if anybody && !self.raft.status().borrow().leads() => {
+        match self.transfer_to(to).await {
+            AdminResponse::NotYet(_) if any_voter && !self.raft.status().borrow().leads() => {
                 AdminResponse::Done
             }
             operated => operated,
         }
     }
 
-    async fn hand_over(&self, to: NodeId) -> AdminResponse {
+    async fn transfer_to(&self, to: NodeId) -> AdminResponse {
         if let Err(error) = self.raft.transfer_leader(to).await {
             return failed(&error);
         }
         let mut status = self.raft.status();
         let led = status.wait_for(|status| status.leader == Some(to));
-        match timeout(HANDOVER, led).await {
+        match timeout(TRANSFER_TIMEOUT, led).await {
             Ok(Ok(_)) => AdminResponse::Done,
             // The transferee may have lacked the newest entry when it was asked.
             _ => AdminResponse::NotYet(format!("server {to} did not take over in time")),
@@ -310,7 +312,7 @@ impl Server {
 
     /// Removes a server from Raft first, then from the member table. Of two voters, one cannot vote
     /// the other out, so the removed server must still be a member for that vote.
-    async fn take_out(&self, id: NodeId) -> AdminResponse {
+    async fn remove_server(&self, id: NodeId) -> AdminResponse {
         let servers = self.servers().await;
         if servers.leader != self.id() {
             return AdminResponse::Elsewhere;
@@ -318,18 +320,18 @@ impl Server {
         let _leaving = self.peer_addresses.remove(id);
         match removal_plan::decide(&servers, id) {
             Err(stays) => return AdminResponse::Refused(stays.to_string()),
-            Ok(RemovalPlan::HandOver(transferee)) => {
-                return match self.hand_over(transferee).await {
+            Ok(RemovalPlan::TransferFirst(transferee)) => {
+                return match self.transfer_to(transferee).await {
                     AdminResponse::Done => AdminResponse::Elsewhere,
                     other => other,
                 };
             }
-            Ok(RemovalPlan::TakeOut) => match self.raft.remove(id).await {
+            Ok(RemovalPlan::RemoveFromRaft) => match self.raft.remove(id).await {
                 Ok(()) => {}
                 Err(MembershipError::NotLeader { .. }) => return AdminResponse::Elsewhere,
                 Err(error) => return failed(&error),
             },
-            Ok(RemovalPlan::Retire) => {}
+            Ok(RemovalPlan::RemoveMember) => {}
         }
         if !servers.members.contains(&id) {
             return AdminResponse::Done;

@@ -22,12 +22,12 @@ use super::state_checksum::{ChecksumReport, ChecksumVerdict, StateChecksum, comp
 const SUBJECT: &str = "cluster/replicas";
 /// Interval at which replicas ask the leader, and at which the leader checks whether a checkpoint
 /// is due.
-const PACE: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(250);
 /// How long the leader waits for servers that have not reported.
-const WAIT: Duration = Duration::from_secs(10);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a replica keeps asking the leader.
-const PATIENCE: Duration = Duration::from_secs(30);
-const CALL: Duration = Duration::from_secs(2);
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The checksums that servers reported after the last checkpoint. Used on the leader.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl ChecksumReports {
                 compare_checksums(
                     &current.sums,
                     servers,
-                    now.saturating_duration_since(current.begun) >= WAIT,
+                    now.saturating_duration_since(current.begun) >= REPORT_TIMEOUT,
                 )
             }
             // The report is late: there has been another checkpoint since.
@@ -73,7 +73,7 @@ impl ChecksumReports {
 pub async fn propose(server: &Server, timings: RaftTimings) {
     let mut last = (Instant::now(), server.replica.snapshot());
     loop {
-        sleep(PACE).await;
+        sleep(INTERVAL).await;
         let state = server.replica.snapshot();
         let grown = state.applied().index.saturating_sub(last.1.applied().index);
         let enough = timings.compare_entries > 0 && grown >= timings.compare_entries;
@@ -105,13 +105,13 @@ pub async fn run(
         let verdict =
             compare_with_leader(server, ChecksumReport { id: server.id(), at, sum }).await;
         tracing::debug!(at = at.index, ?verdict, "compared the servers' checksums");
-        let differ = matches!(verdict, ChecksumVerdict::Odd(_) | ChecksumVerdict::Split);
+        let differ = matches!(verdict, ChecksumVerdict::Diverged(_) | ChecksumVerdict::Split);
         replicas_differ.set(i64::from(differ));
-        if verdict.is_for(server.id()) {
+        if verdict.agrees_with(server.id()) {
             server.replica.agree(Checksum { at, sum: sum.shared });
         }
         match verdict {
-            ChecksumVerdict::Odd(ids) if ids.contains(&server.id()) => {
+            ChecksumVerdict::Diverged(ids) if ids.contains(&server.id()) => {
                 let text = "this server's state differs from that of the others: the agent stops, \
                             and joins again as a new server when it is started";
                 tracing::error!(at = at.index, "{text}");
@@ -121,7 +121,7 @@ pub async fn run(
                 }
                 return stop.begin();
             }
-            ChecksumVerdict::Odd(ids) => {
+            ChecksumVerdict::Diverged(ids) => {
                 let text = format!("the state of {} differs from this server's", list(&ids));
                 tracing::error!(at = at.index, "{text}");
                 status_board.set(SUBJECT, Level::Warning, text);
@@ -161,10 +161,10 @@ fn list(ids: &[NodeId]) -> String {
 }
 
 async fn compare_with_leader(server: &Server, report: ChecksumReport) -> ChecksumVerdict {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + VERDICT_TIMEOUT;
     while Instant::now() < deadline {
         match ask_leader(server, report).await {
-            None | Some(ChecksumVerdict::Pending) => sleep(PACE).await,
+            None | Some(ChecksumVerdict::Pending) => sleep(INTERVAL).await,
             Some(verdict) => return verdict,
         }
     }
@@ -178,7 +178,7 @@ async fn ask_leader(server: &Server, report: ChecksumReport) -> Option<ChecksumV
     }
     let addr = server.peer_addresses.addr(leader)?;
     let request = messages::encode(&PeerRequest::ReportChecksum(report));
-    let answer = server.pool.call(addr, RpcChannel::Control, request, CALL).await.ok()?;
+    let answer = server.pool.call(addr, RpcChannel::Control, request, CALL_TIMEOUT).await.ok()?;
     match messages::decode(&answer).ok()? {
         PeerResponse::ChecksumVerdict(verdict) => Some(verdict),
         _ => None,

@@ -20,15 +20,15 @@ use super::consistency_check::ChecksumReports;
 use super::ttl_table::{Due, Moment, TICK, TtlTable, TtlVerdict, prologue};
 
 /// Interval at which old tombstones and history are pruned.
-const FORGET: Duration = Duration::from_secs(60);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of compactions for the quota in one tick. Expired agents are looked for in
 /// between.
-const STEPS: usize = 8;
+const MAX_COMPACTIONS: usize = 8;
 /// Maximum number of expirations that are proposed concurrently.
-const AT_ONCE: usize = 256;
+const CONCURRENT_EXPIRATIONS: usize = 256;
 /// Once no leader has been heard for this long, time does not count towards TTLs: no heartbeat can
 /// be acknowledged meanwhile.
-const UNHEARD: Duration = Duration::from_secs(1);
+const LEADER_SILENCE: Duration = Duration::from_secs(1);
 /// Interval at which a server that is not the leader updates its TTL table from the state.
 const SYNC: Duration = Duration::from_secs(1);
 const TOPICS: [Topic; 4] = [Topic::Leases, Topic::Sessions, Topic::Presences, Topic::Members];
@@ -76,14 +76,15 @@ impl LeaderTasks {
     /// Renews TTLs by heartbeats, after a quorum has confirmed this leader. Returns None if this
     /// server is not the leader, or cannot log the first heartbeat of a subject.
     pub async fn renew(&self, heartbeats: &[Heartbeat]) -> Option<Vec<TtlVerdict>> {
-        let (term, news) = self.prepare(heartbeats)?;
+        let (term, first_heartbeats) = self.prepare(heartbeats)?;
         let mut logged = true;
-        for first in news {
+        for first in first_heartbeats {
             // The command changes nothing. Its log entry tells the next leader of this heartbeat.
             logged &= self.raft.propose(first).await.is_ok();
         }
         let mut deadlines = self.deadlines();
-        let taken = (deadlines.told() == Some(term)).then(|| self.take(&mut deadlines, heartbeats));
+        let taken =
+            (deadlines.logging_term() == Some(term)).then(|| self.take(&mut deadlines, heartbeats));
         // If the log accepts no entry, the TTL is renewed all the same, but the heartbeat is not
         // acknowledged.
         taken.filter(|_| logged)
@@ -96,7 +97,8 @@ impl LeaderTasks {
         let (mut deadlines, now) = (self.deadlines(), self.now());
         let state = self.replica.snapshot();
         heartbeats.iter().for_each(|heartbeat| deadlines.sync_subject(*heartbeat, &state, now));
-        (deadlines.told() == Some(term)).then(|| (term, deadlines.first_heartbeats(heartbeats)))
+        (deadlines.logging_term() == Some(term))
+            .then(|| (term, deadlines.first_heartbeats(heartbeats)))
     }
 
     fn take(&self, deadlines: &mut TtlTable, heartbeats: &[Heartbeat]) -> Vec<TtlVerdict> {
@@ -144,7 +146,7 @@ impl LeaderTasks {
     /// Advances the clock of the TTL table, but only while heartbeats can be accepted.
     fn advance_clock(&self) {
         let mut deadlines = self.deadlines();
-        if deadlines.told().is_some() && self.raft.silence() < UNHEARD {
+        if deadlines.logging_term().is_some() && self.raft.silence() < LEADER_SILENCE {
             deadlines.advance_clock(self.now());
         }
     }
@@ -158,13 +160,13 @@ impl LeaderTasks {
         {
             let (mut deadlines, now) = (self.deadlines(), self.now());
             deadlines.sync(&self.replica.snapshot(), now);
-            if deadlines.told() == Some(term) {
+            if deadlines.logging_term() == Some(term) {
                 deadlines.resume(now);
                 return true;
             }
         }
-        let told = self.while_leading(term, self.raft.propose(prologue())).await;
-        told.is_some_and(|told| told.is_ok())
+        let logged = self.while_leading(term, self.raft.propose(prologue())).await;
+        logged.is_some_and(|logged| logged.is_ok())
     }
 
     async fn lead(&self, number: u64, lineage: u64) {
@@ -180,12 +182,12 @@ impl LeaderTasks {
             tokio::select! {
                 () = watch.changed(), if !changed => changed = true,
                 _ = tick.tick() => {
-                    let due = self.look(std::mem::take(&mut changed));
-                    if old.is_none() && forgotten.elapsed() >= FORGET {
+                    let due = self.take_due(std::mem::take(&mut changed));
+                    if old.is_none() && forgotten.elapsed() >= PRUNE_INTERVAL {
                         (forgotten, old) = (Instant::now(), Some(self.raft.now()));
                     }
                     let work = async {
-                        self.end(number, due).await;
+                        self.expire(number, due).await;
                         self.compact_for_quota().await;
                         self.expire_tokens().await;
                         match old {
@@ -220,7 +222,7 @@ impl LeaderTasks {
         }
     }
 
-    fn look(&self, changed: bool) -> Due {
+    fn take_due(&self, changed: bool) -> Due {
         let (mut deadlines, now) = (self.deadlines(), self.now());
         if changed {
             deadlines.sync(&self.replica.snapshot(), now);
@@ -230,9 +232,11 @@ impl LeaderTasks {
 
     /// Proposes the expirations. Each command carries the term, and is void in an entry of another
     /// term.
-    async fn end(&self, term: u64, due: Due) {
+    async fn expire(&self, term: u64, due: Due) {
         let commands = stream::iter(due.commands(term));
-        commands.for_each_concurrent(AT_ONCE, |command| self.decide(term, command)).await;
+        commands
+            .for_each_concurrent(CONCURRENT_EXPIRATIONS, |command| self.decide(term, command))
+            .await;
         if due != Due::default() {
             let Due { expired, sessions, .. } = &due;
             // Only sessions are logged at the info level. Leases expire all the time: Kubernetes
@@ -272,8 +276,8 @@ impl LeaderTasks {
 
     /// Compacts history for the quota, long before a write would be rejected.
     async fn compact_for_quota(&self) {
-        for _ in 0..STEPS {
-            if !self.replica.snapshot().is_pressed() {
+        for _ in 0..MAX_COMPACTIONS {
+            if !self.replica.snapshot().needs_compaction() {
                 return;
             }
             if let Err(error) = self.raft.propose(Command::CompactForQuota).await {

@@ -22,11 +22,11 @@ pub struct Servers {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RemovalPlan {
     /// Remove the server from Raft, then from the member table.
-    TakeOut,
+    RemoveFromRaft,
     /// Remove the server from the member table. Raft does not know it.
-    Retire,
+    RemoveMember,
     /// The server is the leader: transfer leadership to this voter, then send it the request.
-    HandOver(NodeId),
+    TransferFirst(NodeId),
 }
 
 /// The reason why a server cannot be removed.
@@ -52,7 +52,7 @@ pub fn decide(servers: &Servers, id: NodeId) -> Result<RemovalPlan, RemovalError
         return Err(RemovalError::Unknown(id));
     }
     if !servers.voters.contains(&id) {
-        return Ok(if known { RemovalPlan::TakeOut } else { RemovalPlan::Retire });
+        return Ok(if known { RemovalPlan::RemoveFromRaft } else { RemovalPlan::RemoveMember });
     }
     let left: BTreeSet<NodeId> = servers.voters.iter().copied().filter(|v| *v != id).collect();
     if left.is_empty() {
@@ -63,11 +63,11 @@ pub fn decide(servers: &Servers, id: NodeId) -> Result<RemovalPlan, RemovalError
         return Err(RemovalError::NoQuorum { id, left: left.len(), answer });
     }
     if id != servers.leader {
-        return Ok(RemovalPlan::TakeOut);
+        return Ok(RemovalPlan::RemoveFromRaft);
     }
     let transferee = servers
         .transferee
         .filter(|transferee| left.contains(transferee) && servers.answering.contains(transferee));
     let transferee = transferee.or_else(|| left.intersection(&servers.answering).next().copied());
-    transferee.map(RemovalPlan::HandOver).ok_or(RemovalError::LastVoter(id))
+    transferee.map(RemovalPlan::TransferFirst).ok_or(RemovalError::LastVoter(id))
 }

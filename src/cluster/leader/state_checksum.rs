@@ -31,7 +31,7 @@ pub enum ChecksumVerdict {
     Pending,
     Equal,
     /// These servers differ from the majority, which consists of at least two equal ones.
-    Odd(Vec<NodeId>),
+    Diverged(Vec<NodeId>),
     /// The checksums differ, and there is no majority that shows which one is right.
     Split,
     /// These servers did not report in time. All checksums that were reported are equal, which is
@@ -41,10 +41,10 @@ pub enum ChecksumVerdict {
 
 impl ChecksumVerdict {
     /// Returns true if this replica's checksum is the one that the servers agree on.
-    pub fn is_for(&self, id: NodeId) -> bool {
+    pub fn agrees_with(&self, id: NodeId) -> bool {
         match self {
             ChecksumVerdict::Equal => true,
-            ChecksumVerdict::Odd(ids) => !ids.contains(&id),
+            ChecksumVerdict::Diverged(ids) => !ids.contains(&id),
             ChecksumVerdict::Pending | ChecksumVerdict::Split | ChecksumVerdict::Unknown(_) => {
                 false
             }
@@ -74,7 +74,7 @@ pub fn compare_checksums(
     match (others, *count) {
         (0, _) if missing.is_empty() => ChecksumVerdict::Equal,
         (0, _) => ChecksumVerdict::Unknown(missing),
-        (others, count) if count >= 2 && count > others => ChecksumVerdict::Odd(
+        (others, count) if count >= 2 && count > others => ChecksumVerdict::Diverged(
             sums.iter().filter(|(_, sum)| *sum != most).map(|(id, _)| *id).collect(),
         ),
         _ => ChecksumVerdict::Split,
@@ -85,35 +85,38 @@ pub fn compare_checksums(
 mod tests {
     use super::*;
 
-    fn judged(all: &[(u64, u32)], servers: u64, waited: bool) -> ChecksumVerdict {
+    fn verdict_of(all: &[(u64, u32)], servers: u64, waited: bool) -> ChecksumVerdict {
         let sum = |server| StateChecksum { shared: 1, server };
         let sums = all.iter().map(|(id, server)| (NodeId(*id), sum(*server))).collect();
         compare_checksums(&sums, &(1..=servers).map(NodeId).collect::<Vec<_>>(), waited)
     }
 
     #[test]
-    fn all_are_heard_before_anything_is_said() {
-        assert_eq!(judged(&[(1, 7), (2, 8)], 3, false), ChecksumVerdict::Pending);
-        assert_eq!(judged(&[(1, 7), (2, 7), (3, 7)], 3, false), ChecksumVerdict::Equal);
+    fn the_verdict_is_pending_until_all_have_reported() {
+        assert_eq!(verdict_of(&[(1, 7), (2, 8)], 3, false), ChecksumVerdict::Pending);
+        assert_eq!(verdict_of(&[(1, 7), (2, 7), (3, 7)], 3, false), ChecksumVerdict::Equal);
     }
 
     #[test]
-    fn the_odd_one_is_found_against_two_that_are_equal() {
+    fn a_replica_that_differs_from_two_equal_ones_is_found() {
         assert_eq!(
-            judged(&[(1, 7), (2, 8), (3, 7)], 3, false),
-            ChecksumVerdict::Odd(vec![NodeId(2)])
+            verdict_of(&[(1, 7), (2, 8), (3, 7)], 3, false),
+            ChecksumVerdict::Diverged(vec![NodeId(2)])
         );
         let five = [(1, 7), (2, 8), (3, 7), (4, 9), (5, 7)];
-        assert_eq!(judged(&five, 5, false), ChecksumVerdict::Odd(vec![NodeId(2), NodeId(4)]));
         assert_eq!(
-            judged(&[(1, 7), (3, 8), (4, 7)], 4, true),
-            ChecksumVerdict::Odd(vec![NodeId(3)])
+            verdict_of(&five, 5, false),
+            ChecksumVerdict::Diverged(vec![NodeId(2), NodeId(4)])
+        );
+        assert_eq!(
+            verdict_of(&[(1, 7), (3, 8), (4, 7)], 4, true),
+            ChecksumVerdict::Diverged(vec![NodeId(3)])
         );
     }
 
     #[test]
-    fn only_what_is_agreed_on_is_told_to_those_who_follow() {
-        let agreed = |all: &[(u64, u32)]| judged(all, 3, true).is_for(NodeId(1));
+    fn only_an_agreed_checksum_is_sent_to_receivers() {
+        let agreed = |all: &[(u64, u32)]| verdict_of(all, 3, true).agrees_with(NodeId(1));
         assert!(agreed(&[(1, 7), (2, 7), (3, 7)]));
         assert!(agreed(&[(1, 7), (2, 7), (3, 8)]), "another one is odd");
         assert!(!agreed(&[(1, 8), (2, 7), (3, 7)]), "it is the odd one");
@@ -122,16 +125,19 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_nobody_is_odd() {
-        assert_eq!(judged(&[(1, 7), (2, 8)], 2, false), ChecksumVerdict::Split);
-        assert_eq!(judged(&[(1, 7), (2, 8), (3, 7), (4, 8)], 4, false), ChecksumVerdict::Split);
-        assert_eq!(judged(&[(1, 7), (2, 8), (3, 9)], 3, false), ChecksumVerdict::Split);
+    fn without_a_majority_the_verdict_is_split() {
+        assert_eq!(verdict_of(&[(1, 7), (2, 8)], 2, false), ChecksumVerdict::Split);
+        assert_eq!(verdict_of(&[(1, 7), (2, 8), (3, 7), (4, 8)], 4, false), ChecksumVerdict::Split);
+        assert_eq!(verdict_of(&[(1, 7), (2, 8), (3, 9)], 3, false), ChecksumVerdict::Split);
     }
 
     #[test]
-    fn what_could_not_be_compared_is_not_equal() {
-        assert_eq!(judged(&[(1, 7), (2, 7)], 3, true), ChecksumVerdict::Unknown(vec![NodeId(3)]));
-        assert_eq!(judged(&[], 1, true), ChecksumVerdict::Unknown(vec![NodeId(1)]));
-        assert_eq!(judged(&[(1, 7)], 1, false), ChecksumVerdict::Equal);
+    fn missing_reports_give_an_unknown_verdict() {
+        assert_eq!(
+            verdict_of(&[(1, 7), (2, 7)], 3, true),
+            ChecksumVerdict::Unknown(vec![NodeId(3)])
+        );
+        assert_eq!(verdict_of(&[], 1, true), ChecksumVerdict::Unknown(vec![NodeId(1)]));
+        assert_eq!(verdict_of(&[(1, 7)], 1, false), ChecksumVerdict::Equal);
     }
 }

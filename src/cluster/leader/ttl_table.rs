@@ -26,7 +26,7 @@ pub const TICK: Duration = Duration::from_millis(100);
 /// load.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of expirations in one tick, so that heartbeats are handled in between.
-const MOST: usize = 1024;
+const MAX_EXPIRATIONS: usize = 1024;
 
 /// The subject of a deadline.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -155,25 +155,26 @@ pub fn prologue() -> Command {
 #[derive(Debug)]
 pub struct TtlTable {
     table: BTreeMap<TtlOwner, Deadline>,
-    woken: Moment,
+    last_tick: Moment,
     /// The term that the log has reached.
     term: u64,
     /// True if the leader of `term` logs first heartbeats. Leaders of older releases do not.
-    told: bool,
+    logs_heartbeats: bool,
 }
 
 impl TtlTable {
     /// Returns a table in which everything has its full TTL.
     pub fn begin(state: &State, now: Moment) -> TtlTable {
         let term = state.applied().term;
-        let mut deadlines = TtlTable { table: BTreeMap::new(), woken: now, term, told: false };
+        let mut deadlines =
+            TtlTable { table: BTreeMap::new(), last_tick: now, term, logs_heartbeats: false };
         deadlines.sync(state, now);
         deadlines
     }
 
     /// Returns the current term if its leader logs first heartbeats.
-    pub fn told(&self) -> Option<u64> {
-        self.told.then_some(self.term)
+    pub fn logging_term(&self) -> Option<u64> {
+        self.logs_heartbeats.then_some(self.term)
     }
 
     fn fresh(&self, entry: TtlEntry, now: Moment) -> Deadline {
@@ -182,9 +183,9 @@ impl TtlTable {
 
     /// Updates the table from the state. New and changed subjects get their full TTL from now on.
     pub fn sync(&mut self, state: &State, now: Moment) {
-        let living = living(state);
-        self.table.retain(|subject, deadline| living.get(subject) == Some(&deadline.entry));
-        for (subject, entry) in living {
+        let ttl_entries = ttl_entries(state);
+        self.table.retain(|subject, deadline| ttl_entries.get(subject) == Some(&deadline.entry));
+        for (subject, entry) in ttl_entries {
             let fresh = self.fresh(entry, now);
             self.table.entry(subject).or_insert(fresh);
         }
@@ -195,7 +196,7 @@ impl TtlTable {
         match signal {
             StatusSignal::Term(term) => self.begin_term(*term, now),
             StatusSignal::Void(command) => {
-                self.told = true;
+                self.logs_heartbeats = true;
                 for subject in named(command) {
                     if let Some(deadline) = self.table.get_mut(&subject) {
                         deadline.at = deadline.at.max(now + deadline.entry.ttl);
@@ -204,7 +205,7 @@ impl TtlTable {
                 }
             }
             StatusSignal::Skipped => {
-                self.told = false;
+                self.logs_heartbeats = false;
                 for deadline in self.table.values_mut() {
                     deadline.at = now + deadline.entry.ttl;
                     deadline.term = self.term;
@@ -222,14 +223,14 @@ impl TtlTable {
         // The time without a leader is added first, so that it is not added to the TTLs that start
         // anew below.
         self.advance_clock(now);
-        let (ended, told) = (self.term, self.told);
+        let (ended, logs_heartbeats) = (self.term, self.logs_heartbeats);
         for (subject, deadline) in &mut self.table {
-            if subject.is_kept_alive() && (deadline.term == ended || !told) {
+            if subject.is_kept_alive() && (deadline.term == ended || !logs_heartbeats) {
                 deadline.at = deadline.at.max(now + deadline.entry.ttl);
             }
             deadline.ending = false;
         }
-        (self.term, self.told) = (term, false);
+        (self.term, self.logs_heartbeats) = (term, false);
     }
 
     /// Continues after the same leader has regained its quorum, without which it could not accept
@@ -305,8 +306,8 @@ impl TtlTable {
     /// for: a later call indicates a pause. All deadlines then move by the length of the pause,
     /// because no heartbeat could be handled.
     pub fn advance_clock(&mut self, now: Moment) {
-        let late = now.saturating_sub(self.woken).saturating_sub(TICK);
-        self.woken = now;
+        let late = now.saturating_sub(self.last_tick).saturating_sub(TICK);
+        self.last_tick = now;
         if late > PAUSE {
             self.table.values_mut().for_each(|deadline| deadline.at += late);
         }
@@ -317,7 +318,7 @@ impl TtlTable {
         self.advance_clock(now);
         let mut due = Due::default();
         let over = self.table.iter_mut().filter(|(_, d)| !d.ending && d.at <= now);
-        for (subject, deadline) in over.take(MOST) {
+        for (subject, deadline) in over.take(MAX_EXPIRATIONS) {
             deadline.ending = true;
             due.push(subject.clone(), deadline.entry);
         }
@@ -400,14 +401,14 @@ fn session_entry(state: &State, session: &SessionRow) -> Option<TtlEntry> {
 }
 
 /// Returns everything that has a deadline.
-fn living(state: &State) -> BTreeMap<TtlOwner, TtlEntry> {
+fn ttl_entries(state: &State) -> BTreeMap<TtlOwner, TtlEntry> {
     let grace = state.identity().settings.node_grace;
     let leases = state.leases().map(|lease| (TtlOwner::Lease(lease.id), lease_entry(lease)));
-    let mut living: BTreeMap<TtlOwner, TtlEntry> = leases.collect();
-    living.extend(state.sessions().filter_map(|session| {
+    let mut ttl_entries: BTreeMap<TtlOwner, TtlEntry> = leases.collect();
+    ttl_entries.extend(state.sessions().filter_map(|session| {
         Some((TtlOwner::Session(session.def.id), session_entry(state, session)?))
     }));
-    living.extend(state.lock_delays().map(|(key, delay)| {
+    ttl_entries.extend(state.lock_delays().map(|(key, delay)| {
         (TtlOwner::Delay(key.clone()), TtlEntry { ttl: delay.lasts, since: delay.index })
     }));
     for presence in state.agent_health() {
@@ -416,7 +417,7 @@ fn living(state: &State) -> BTreeMap<TtlOwner, TtlEntry> {
         } else {
             (TtlOwner::Presence(presence.agent), presence.ttl)
         };
-        living.insert(subject, TtlEntry { ttl, since: 0 });
+        ttl_entries.insert(subject, TtlEntry { ttl, since: 0 });
     }
-    living
+    ttl_entries
 }

@@ -17,7 +17,7 @@ pub struct ServerView {
     /// the new ones.
     pub halfway: bool,
     /// Servers that answer now, the leader included.
-    pub there: BTreeSet<NodeId>,
+    pub reachable: BTreeSet<NodeId>,
     /// Learners that have nearly all of the log, and have answered for some time without
     /// interruption.
     pub ready: BTreeSet<NodeId>,
@@ -35,26 +35,28 @@ pub enum VoterChange {
     /// Commit the second half of the last change of voters.
     Finish,
     /// Add a member that Raft does not know yet as a learner.
-    Learn(NodeId),
+    AddLearner(NodeId),
     /// Make these servers the voters. Previous voters that are not among them become learners.
-    Vote(BTreeSet<NodeId>),
+    SetVoters(BTreeSet<NodeId>),
     /// Remove a server from Raft that is no longer a member.
-    Drop(NodeId),
+    RemoveFromRaft(NodeId),
     /// Remove a learner that is gone for good from the members.
-    Retire(NodeId),
+    RemoveMember(NodeId),
 }
 
 impl fmt::Display for VoterChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             VoterChange::Finish => f.write_str("finish the last change of voters"),
-            VoterChange::Learn(id) => write!(f, "add server {id} as a learner"),
-            VoterChange::Vote(voters) => {
+            VoterChange::AddLearner(id) => write!(f, "add server {id} as a learner"),
+            VoterChange::SetVoters(voters) => {
                 let voters: Vec<String> = voters.iter().map(ToString::to_string).collect();
                 write!(f, "set the voters to {}", voters.join(", "))
             }
-            VoterChange::Drop(id) => write!(f, "remove server {id} from Raft: it is not a member"),
-            VoterChange::Retire(id) => {
+            VoterChange::RemoveFromRaft(id) => {
+                write!(f, "remove server {id} from Raft: it is not a member")
+            }
+            VoterChange::RemoveMember(id) => {
                 write!(f, "remove server {id}: it was silent for too long")
             }
         }
@@ -78,23 +80,23 @@ pub fn next_step(view: &ServerView) -> Option<VoterChange> {
         return Some(VoterChange::Finish);
     }
     if let Some(id) = view.retired().find(|id| view.learners.contains(id)) {
-        return Some(VoterChange::Drop(id));
+        return Some(VoterChange::RemoveFromRaft(id));
     }
     let unknown = |id: &&NodeId| !view.voters.contains(id) && !view.learners.contains(id);
     if let Some(id) = view.members.iter().find(unknown) {
-        return Some(VoterChange::Learn(*id));
+        return Some(VoterChange::AddLearner(*id));
     }
     if let Some(voters) = next_voters(view).filter(|voters| is_safe(view, voters)) {
-        return Some(VoterChange::Vote(voters));
+        return Some(VoterChange::SetVoters(voters));
     }
     let gone = view.gone.iter().find(|id| view.learners.contains(id) && **id != view.leader)?;
-    Some(VoterChange::Retire(*gone))
+    Some(VoterChange::RemoveMember(*gone))
 }
 
 /// Returns true if a majority of the new voters answers, and one of the current voters: no change
 /// may cost the quorum.
 fn is_safe(view: &ServerView, voters: &BTreeSet<NodeId>) -> bool {
-    let majority = |of: &BTreeSet<NodeId>| of.intersection(&view.there).count() > of.len() / 2;
+    let majority = |of: &BTreeSet<NodeId>| of.intersection(&view.reachable).count() > of.len() / 2;
     majority(voters) && majority(&view.voters)
 }
 
@@ -109,7 +111,7 @@ fn next_voters(view: &ServerView) -> Option<BTreeSet<NodeId>> {
         // There are more voters than configured. A dead one leaves first, then one that does not
         // answer, then the newest.
         let mut others = voters.iter().rev().filter(|id| **id != view.leader).copied();
-        let absent = others.clone().find(|id| !view.there.contains(id));
+        let absent = others.clone().find(|id| !view.reachable.contains(id));
         let leaving = lost.or(absent).or_else(|| others.next())?;
         voters.remove(&leaving);
         return Some(voters);
@@ -137,7 +139,7 @@ fn next_voters(view: &ServerView) -> Option<BTreeSet<NodeId>> {
             if voters.len().is_multiple_of(2) && voters.len() < view.wanted {
                 match spares.next() {
                     Some(second) => drop(voters.insert(second)),
-                    None if another_is_near(view) => return None,
+                    None if another_is_catching_up(view) => return None,
                     None => {}
                 }
             }
@@ -149,6 +151,6 @@ fn next_voters(view: &ServerView) -> Option<BTreeSet<NodeId>> {
 
 /// Returns true if more than one learner answers, which means that one of them is still catching
 /// up.
-fn another_is_near(view: &ServerView) -> bool {
-    view.learners.intersection(&view.there).count() > 1
+fn another_is_catching_up(view: &ServerView) -> bool {
+    view.learners.intersection(&view.reachable).count() > 1
 }

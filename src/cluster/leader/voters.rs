@@ -19,13 +19,13 @@ use crate::state::Command;
 use super::feature_level;
 use super::voter_plan::{ServerView, VoterChange, next_step};
 
-const PACE: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(250);
 /// Interval while a cluster is bootstrapped: all of its servers wait for these changes.
-const QUICK: Duration = Duration::from_millis(50);
+const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which a server that is not the leader calls the other servers.
-const CALLS: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A learner this many entries behind counts as caught up.
-const NEAR: u64 = 256;
+const MAX_LAG: u64 = 256;
 
 /// Runs on every server, to find out which other servers answer. Changes the membership only on the
 /// leader.
@@ -35,15 +35,17 @@ pub async fn run(server: Arc<Server>, mut timings: RaftTimings, peer_service: &P
     let (mut answered, stabilization_time) = (BTreeMap::new(), timings.stabilization_time);
     let mut called: Option<Instant> = None;
     loop {
-        let founding = bootstrap.is_on();
-        timings.stabilization_time = if founding { Duration::ZERO } else { stabilization_time };
+        let bootstrapping = bootstrap.is_on();
+        timings.stabilization_time =
+            if bootstrapping { Duration::ZERO } else { stabilization_time };
         // A change of the members wakes the loop at once.
-        let _ = timeout(if founding { QUICK } else { PACE }, watch.changed()).await;
+        let _ = timeout(if bootstrapping { BOOTSTRAP_INTERVAL } else { INTERVAL }, watch.changed())
+            .await;
         let status = server.raft.status().borrow().clone();
         if !status.leads() || !server.replica.snapshot().is_bootstrapped() {
             answered.clear();
-            if called.is_none_or(|called| called.elapsed() >= CALLS) {
-                call_on(&server, contacts, &mut BTreeMap::new()).await;
+            if called.is_none_or(|called| called.elapsed() >= PROBE_INTERVAL) {
+                probe_servers(&server, contacts, &mut BTreeMap::new()).await;
                 called = Some(Instant::now());
             }
             continue;
@@ -57,12 +59,15 @@ pub async fn run(server: Arc<Server>, mut timings: RaftTimings, peer_service: &P
                 tracing::warn!(%error, "cannot raise the feature level");
             }
         }
-        call_on(&server, contacts, &mut answered).await;
+        probe_servers(&server, contacts, &mut answered).await;
         let view = view(&server, &status, &answered, timings);
-        server.note_live(view.members.difference(&view.dead).count(), view.there.clone());
+        server.record_live_servers(
+            view.members.difference(&view.dead).count(),
+            view.reachable.clone(),
+        );
         let Some(step) = next_step(&view) else { continue };
         // An operator may have begun to remove the server since the servers were called.
-        if matches!(step, VoterChange::Learn(id) if !server.peer_addresses.keeps(id)) {
+        if matches!(step, VoterChange::AddLearner(id) if !server.peer_addresses.keeps(id)) {
             continue;
         }
         tracing::info!(%step, "changing the Raft membership");
@@ -75,10 +80,10 @@ pub async fn run(server: Arc<Server>, mut timings: RaftTimings, peer_service: &P
 async fn apply_change(server: &Server, step: VoterChange) -> Result<(), String> {
     let changed = match step {
         VoterChange::Finish => server.raft.finish_change().await,
-        VoterChange::Learn(id) => server.raft.add_learner(id).await,
-        VoterChange::Vote(voters) => server.raft.change_voters(voters).await,
-        VoterChange::Drop(id) => server.raft.remove(id).await,
-        VoterChange::Retire(id) => {
+        VoterChange::AddLearner(id) => server.raft.add_learner(id).await,
+        VoterChange::SetVoters(voters) => server.raft.change_voters(voters).await,
+        VoterChange::RemoveFromRaft(id) => server.raft.remove(id).await,
+        VoterChange::RemoveMember(id) => {
             let retired = server.raft.propose(Command::RemoveMember(id)).await;
             return retired.map(|_| ()).map_err(|error| error.to_string());
         }
@@ -88,10 +93,10 @@ async fn apply_change(server: &Server, step: VoterChange) -> Result<(), String> 
 
 /// Calls every other server, and records whether it answers. For a server that was not called
 /// before, the time starts now.
-async fn call_on(
+async fn probe_servers(
     server: &Server,
     contacts: &PeerContacts,
-    answered: &mut BTreeMap<NodeId, Answered>,
+    answered: &mut BTreeMap<NodeId, Reachability>,
 ) {
     let state = server.replica.snapshot();
     let others = state.servers().filter(|m| m.id != server.id());
@@ -99,23 +104,23 @@ async fn call_on(
     answered.retain(|id, _| others.contains(id));
     contacts.prune(&state);
     for (id, missed) in join_all(others.into_iter().map(|id| call(server, id))).await {
-        let (now, there) = (Instant::now(), missed.is_none());
+        let (now, reachable) = (Instant::now(), missed.is_none());
         match missed {
             None => contacts.heard(id),
             Some(why) => contacts.missed(id, why),
         }
-        let last = answered.entry(id).or_insert(Answered { there, since: now, last: now });
-        if there {
+        let last = answered.entry(id).or_insert(Reachability { reachable, since: now, last: now });
+        if reachable {
             last.last = now;
         }
-        if last.there != there {
-            *last = Answered { there, since: now, last: last.last };
+        if last.reachable != reachable {
+            *last = Reachability { reachable, since: now, last: last.last };
         }
     }
 }
 
-struct Answered {
-    there: bool,
+struct Reachability {
+    reachable: bool,
     /// When the server last began or ceased to answer.
     since: Instant,
     /// When the server answered last, or was called first.
@@ -123,25 +128,25 @@ struct Answered {
 }
 
 /// Returns true if the leader knows that the server has nearly all of the log.
-pub fn is_near(status: &Status, id: NodeId) -> bool {
+pub fn is_caught_up(status: &Status, id: NodeId) -> bool {
     let end = status.last_log.map_or(0, |last| last.index);
     let matched = status.matched.get(&id).copied().flatten();
-    matched.is_some_and(|matched| matched + NEAR >= end)
+    matched.is_some_and(|matched| matched + MAX_LAG >= end)
 }
 
 fn view(
     server: &Server,
     status: &Status,
-    answered: &BTreeMap<NodeId, Answered>,
+    answered: &BTreeMap<NodeId, Reachability>,
     timings: RaftTimings,
 ) -> ServerView {
     let state = server.replica.snapshot();
     let lost = server.raft.lost_servers();
-    let near = |id: &NodeId| is_near(status, *id) && !lost.contains(id);
+    let near = |id: &NodeId| is_caught_up(status, *id) && !lost.contains(id);
     let is_stable = |id: &NodeId| {
         let answered = answered.get(id);
         answered.is_some_and(|answered| {
-            answered.there && answered.since.elapsed() >= timings.stabilization_time
+            answered.reachable && answered.since.elapsed() >= timings.stabilization_time
         })
     };
     let silent = |time: Duration| {
@@ -149,13 +154,13 @@ fn view(
         silent.map(|(id, _)| *id)
     };
     let learners: BTreeSet<NodeId> = status.learners.iter().copied().collect();
-    let there = answered.iter().filter(|(id, one)| one.there && !lost.contains(id));
+    let reachable = answered.iter().filter(|(id, one)| one.reachable && !lost.contains(id));
     ServerView {
         leader: status.id,
         members: state.servers().map(|m| m.id).collect(),
         voters: status.voters.iter().copied().collect(),
         halfway: server.raft.is_halfway(),
-        there: there.map(|(id, _)| *id).chain([status.id]).collect(),
+        reachable: reachable.map(|(id, _)| *id).chain([status.id]).collect(),
         ready: learners.iter().copied().filter(|id| near(id) && is_stable(id)).collect(),
         learners,
         dead: silent(timings.replace_after).chain(lost.iter().copied()).collect(),

@@ -37,7 +37,7 @@ impl BootstrapCandidate {
     }
 
     /// Returns true if this candidate gathers pledges, which means that it is pledged to itself.
-    fn stands(&self) -> bool {
+    fn gathers_pledges(&self) -> bool {
         self.is_held_by(self)
     }
 
@@ -56,18 +56,18 @@ pub enum Discovered {
     /// This agent itself, which is ignored.
     Myself,
     /// An agent that does not belong to a cluster yet.
-    Newcomer(SocketAddr, Option<BootstrapCandidate>),
+    NonMember(SocketAddr, Option<BootstrapCandidate>),
     Member(SocketAddr, PeerInfo),
     /// No agent answered. The text names the address or host name, and the reason.
-    Nobody(String),
+    Unreachable(String),
     /// An agent answered, but this agent cannot join through it, for this reason.
-    Stranger(String),
+    Unusable(String),
 }
 
 /// The next step of an agent that belongs to no cluster yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BootstrapDecision {
-    Found,
+    Bootstrap,
     /// Make this promise durable, and only then tell the other candidates.
     Promise(BootstrapPromise),
     /// Ask this member to admit the agent.
@@ -78,7 +78,7 @@ pub enum BootstrapDecision {
 
 /// Decides the next step. `me` is this agent as a candidate, or None without `expect`.
 pub fn decide(me: Option<&BootstrapCandidate>, met: Vec<Discovered>) -> BootstrapDecision {
-    let mut whys = Vec::new();
+    let mut reasons = Vec::new();
     let mut newcomers = Vec::new();
     for one in met {
         match one {
@@ -87,27 +87,27 @@ pub fn decide(me: Option<&BootstrapCandidate>, met: Vec<Discovered>) -> Bootstra
             Discovered::Member(addr, peer_info) => {
                 return BootstrapDecision::Join(addr, peer_info);
             }
-            Discovered::Newcomer(addr, candidate) => newcomers.push((addr, candidate)),
-            Discovered::Nobody(why) | Discovered::Stranger(why) => whys.push(why),
+            Discovered::NonMember(addr, candidate) => newcomers.push((addr, candidate)),
+            Discovered::Unreachable(why) | Discovered::Unusable(why) => reasons.push(why),
         }
     }
     match me {
-        Some(me) => choose(me, newcomers, whys),
-        None if newcomers.is_empty() && whys.is_empty() => BootstrapDecision::Found,
+        Some(me) => choose(me, newcomers, reasons),
+        None if newcomers.is_empty() && reasons.is_empty() => BootstrapDecision::Bootstrap,
         None => {
             let newcomers = newcomers.iter();
-            whys.extend(newcomers.map(|(addr, _)| format!("{addr} belongs to no cluster yet")));
-            BootstrapDecision::Wait(whys.join("; "))
+            reasons.extend(newcomers.map(|(addr, _)| format!("{addr} belongs to no cluster yet")));
+            BootstrapDecision::Wait(reasons.join("; "))
         }
     }
 }
 
 /// Returns advice for the operator if agents are missing. A candidate gets none, because its
-/// decision says what is missing. `founds`: this agent may bootstrap a cluster.
-pub fn advice(candidate: bool, founds: bool, met: &[Discovered]) -> Option<&'static str> {
+/// decision says what is missing. `may_bootstrap`: this agent may bootstrap a cluster.
+pub fn advice(candidate: bool, may_bootstrap: bool, met: &[Discovered]) -> Option<&'static str> {
     let missing =
-        |one: &Discovered| matches!(one, Discovered::Nobody(_) | Discovered::Newcomer(..));
-    match (candidate, founds) {
+        |one: &Discovered| matches!(one, Discovered::Unreachable(_) | Discovered::NonMember(..));
+    match (candidate, may_bootstrap) {
         _ if !met.iter().any(missing) => None,
         (true, _) => None,
         (false, true) => Some(
@@ -124,17 +124,17 @@ pub fn advice(candidate: bool, founds: bool, met: &[Discovered]) -> Option<&'sta
 fn choose(
     me: &BootstrapCandidate,
     newcomers: Vec<(SocketAddr, Option<BootstrapCandidate>)>,
-    mut whys: Vec<String>,
+    mut reasons: Vec<String>,
 ) -> BootstrapDecision {
     let mut seen = BTreeMap::new();
     for (addr, candidate) in newcomers {
         match candidate {
-            Some(other) if other.expect != me.expect => whys.push(format!(
+            Some(other) if other.expect != me.expect => reasons.push(format!(
                 "cluster.expect is {} at {} and {} here: set it to the same on each",
                 other.expect, other.name, me.expect
             )),
             Some(other) => drop(seen.insert(other.nonce, other)),
-            None => whys
+            None => reasons
                 .push(format!("{addr} has no cluster.expect: it does not bootstrap with others")),
         }
     }
@@ -155,24 +155,24 @@ fn choose(
         ));
     }
     match &me.promise.pledge {
-        Some(_) if me.stands() => gather(me, &names, &whys),
+        Some(_) if me.gathers_pledges() => gather(me, &names, &reasons),
         Some(pledge) => match seen.get(&pledge.nonce) {
-            Some(holder) if holder.promise.round > pledge.round => pledge_to(me, &names, &whys),
+            Some(holder) if holder.promise.round > pledge.round => pledge_to(me, &names, &reasons),
             Some(holder) => wait(
                 format!("pledged to {}, which is to bootstrap the cluster", holder.name),
-                &whys,
+                &reasons,
             ),
             None => wait(
                 format!("pledged to {}, which alone can release this agent", pledge.name),
-                &whys,
+                &reasons,
             ),
         },
-        None => pledge_to(me, &names, &whys),
+        None => pledge_to(me, &names, &reasons),
     }
 }
 
-fn wait(why: String, whys: &[String]) -> BootstrapDecision {
-    let all: Vec<&str> = std::iter::once(&why).chain(whys).map(String::as_str).collect();
+fn wait(why: String, reasons: &[String]) -> BootstrapDecision {
+    let all: Vec<&str> = std::iter::once(&why).chain(reasons).map(String::as_str).collect();
     BootstrapDecision::Wait(all.join("; "))
 }
 
@@ -181,35 +181,35 @@ fn wait(why: String, whys: &[String]) -> BootstrapDecision {
 fn gather(
     me: &BootstrapCandidate,
     names: &BTreeMap<Folded, &BootstrapCandidate>,
-    whys: &[String],
+    reasons: &[String],
 ) -> BootstrapDecision {
     let pledged = names.values().filter(|one| one.is_held_by(me)).count();
     if pledged >= me.expect as usize {
-        return BootstrapDecision::Found;
+        return BootstrapDecision::Bootstrap;
     }
-    match names.values().find(|one| one.stands()) {
+    match names.values().find(|one| one.gathers_pledges()) {
         Some(lower) if lower.nonce != me.nonce => BootstrapDecision::Promise(me.pledged_to(lower)),
-        _ => wait(format!("{pledged} of {} agents have pledged to this one", me.expect), whys),
+        _ => wait(format!("{pledged} of {} agents have pledged to this one", me.expect), reasons),
     }
 }
 
 fn pledge_to(
     me: &BootstrapCandidate,
     names: &BTreeMap<Folded, &BootstrapCandidate>,
-    whys: &[String],
+    reasons: &[String],
 ) -> BootstrapDecision {
     if names.len() < me.expect as usize {
         let met: Vec<&str> = names.values().map(|one| one.name.as_str()).collect();
         let met = met.join(", ");
-        return wait(format!("met {} of {} agents: {met}", names.len(), me.expect), whys);
+        return wait(format!("met {} of {} agents: {met}", names.len(), me.expect), reasons);
     }
     match names.values().next() {
-        Some(lowest) if lowest.nonce == me.nonce || lowest.stands() => {
+        Some(lowest) if lowest.nonce == me.nonce || lowest.gathers_pledges() => {
             BootstrapDecision::Promise(me.pledged_to(lowest))
         }
         Some(lowest) => {
-            wait(format!("{} has not contacted the other candidates yet", lowest.name), whys)
+            wait(format!("{} has not contacted the other candidates yet", lowest.name), reasons)
         }
-        None => wait("there is no candidate".to_owned(), whys),
+        None => wait("there is no candidate".to_owned(), reasons),
     }
 }

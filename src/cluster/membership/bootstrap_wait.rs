@@ -18,7 +18,7 @@ use super::identity_store::IdentityStore;
 
 /// Time until a warning is logged. All servers that bootstrap the cluster were running, so one that
 /// takes longer has probably failed.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// A flag that is set while a new cluster waits for its voters and serves no clients. Clones share
 /// the flag.
@@ -32,7 +32,7 @@ impl Bootstrap {
 
     /// Returns true for proposals and reads, which have to wait. Changes of the members do not,
     /// because they are needed to get more voters.
-    pub fn defers(&self, ask: &PeerRequest) -> bool {
+    pub fn defers(&self, request: &PeerRequest) -> bool {
         let joins = |command: &Command| {
             matches!(
                 command,
@@ -40,7 +40,7 @@ impl Bootstrap {
             )
         };
         self.is_on()
-            && match ask {
+            && match request {
                 PeerRequest::Propose { command, .. } => !joins(command),
                 PeerRequest::ReadIndex { .. } => true,
                 _ => false,
@@ -66,8 +66,8 @@ impl BootstrapWait {
 
     pub async fn run(self) {
         let mut status = self.server.raft.status();
-        let patience = Instant::now() + PATIENCE;
-        let mut told = false;
+        let warn_at = Instant::now() + WARN_AFTER;
+        let mut warned = false;
         loop {
             let now = status.borrow_and_update().clone();
             let needed = self.needed();
@@ -75,19 +75,19 @@ impl BootstrapWait {
                 break;
             }
             let text = format!(
-                "the cluster is founded, and serves once {needed} servers vote: {} do; start those \
+                "the cluster is bootstrapped, and serves once {needed} servers vote: {} do; start those \
                  that are missing",
                 now.voters.len()
             );
-            if Instant::now() >= patience && !std::mem::replace(&mut told, true) {
+            if Instant::now() >= warn_at && !std::mem::replace(&mut warned, true) {
                 tracing::warn!("{text}");
             }
             self.status_board.set(SUBJECT, Level::Warning, text);
             let changed = status.changed();
-            let changed = if told {
+            let changed = if warned {
                 changed.await
             } else {
-                timeout_at(patience, changed).await.unwrap_or(Ok(()))
+                timeout_at(warn_at, changed).await.unwrap_or(Ok(()))
             };
             if changed.is_err() {
                 return;

@@ -16,11 +16,11 @@ use super::join_client::request_renewal;
 
 const SUBJECT: &str = "cluster/certificate";
 /// Interval at which the clock is checked, because it may jump.
-const LOOK: Duration = Duration::from_secs(10);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Time from a change of the members to the check of all connections.
-const PACE: Duration = Duration::from_millis(100);
+const RECHECK_DELAY: Duration = Duration::from_millis(100);
 /// The pause after a check. While thousands of agents join, each check looks at all of them.
-const REST: Duration = Duration::from_millis(400);
+const RECHECK_PAUSE: Duration = Duration::from_millis(400);
 
 /// The tasks that renew this agent's certificate and disconnect removed members.
 pub struct CertRenewal {
@@ -52,17 +52,18 @@ impl CertRenewal {
     }
 
     async fn run(&self, left: &Gauge) {
-        let mut dice: f64 = rng::random();
+        let mut jitter: f64 = rng::random();
         let pause = self.agent_credentials.lifetimes().leaf / 50;
         // Without a valid certificate the agent is cut off, and its servers may start later than it
         // does. So it retries more often than it checks the clock.
-        let mut backoff = Backoff::new(pause.min(Duration::from_secs(1)), pause.min(LOOK));
+        let mut backoff =
+            Backoff::new(pause.min(Duration::from_secs(1)), pause.min(CLOCK_CHECK_INTERVAL));
         let (mut wait, mut repeats) = (Duration::ZERO, Repeats::default());
         loop {
             sleep(wait).await;
             left.set(seconds_left(self.agent_credentials.ends(), self.agent_credentials.now()));
-            if !self.agent_credentials.is_due(dice) {
-                wait = pause.min(LOOK);
+            if !self.agent_credentials.is_due(jitter) {
+                wait = pause.min(CLOCK_CHECK_INTERVAL);
                 continue;
             }
             match self.renew().await {
@@ -70,7 +71,7 @@ impl CertRenewal {
                     tracing::info!("certificate renewed");
                     self.context.status_board.clear(SUBJECT);
                     backoff.reset();
-                    dice = rng::random();
+                    jitter = rng::random();
                     wait = Duration::ZERO;
                 }
                 Err(why) => {
@@ -115,8 +116,8 @@ async fn recheck(tls: &PeerTls, replica: &Replica, agent_credentials: &AgentCred
         if let Err(error) = agent_credentials.update_trust(&replica.snapshot()) {
             tracing::error!(%error, "cannot retire the bootstrap key");
         }
-        sleep(REST).await;
+        sleep(RECHECK_PAUSE).await;
         watch.changed().await;
-        sleep(PACE).await;
+        sleep(RECHECK_DELAY).await;
     }
 }

@@ -38,27 +38,27 @@ pub struct AgentCredentials {
     replica: Replica,
     lifetimes: Lifetimes,
     clock: Clock,
-    held: Mutex<Held>,
+    held: Mutex<CurrentCredentials>,
     /// Agents that have rejected this agent's certificate since another one last accepted it.
-    refused_by: watch::Sender<BTreeSet<SocketAddr>>,
+    rejected_by: watch::Sender<BTreeSet<SocketAddr>>,
     /// Agents that say that this server was removed from the cluster.
-    dismissed_by: watch::Sender<BTreeSet<SocketAddr>>,
+    reported_removed_by: watch::Sender<BTreeSet<SocketAddr>>,
 }
 
 /// The credentials that change while the agent joins a cluster.
 #[derive(Default)]
-struct Held {
+struct CurrentCredentials {
     /// None before this agent has bootstrapped a cluster without a join token.
     trust: Option<Trust>,
     me: Option<Peer>,
     key: Option<Key>,
     /// The certificate of a member, or of a bootstrap candidate.
-    own: Option<Own>,
+    own: Option<OwnCertificate>,
     /// Only on servers.
     authority: Option<Arc<CertificateAuthority>>,
 }
 
-struct Own {
+struct OwnCertificate {
     certificate: Arc<LocalCertificate>,
     begins: SystemTime,
     ends: SystemTime,
@@ -66,14 +66,18 @@ struct Own {
     candidate: bool,
 }
 
-impl Own {
-    fn new(key: &Key, chain: Vec<Vec<u8>>, candidate: bool) -> Result<Own, IdentityError> {
+impl OwnCertificate {
+    fn new(
+        key: &Key,
+        chain: Vec<Vec<u8>>,
+        candidate: bool,
+    ) -> Result<OwnCertificate, IdentityError> {
         let copy = Key::from_pkcs8(&key.pkcs8()?)?;
         let leaf = AgentCertificate::new(copy, chain)?;
         let (begins, ends) = (leaf.begins(), leaf.ends());
         let certificate =
             LocalCertificate { chain: leaf.chain().to_vec(), key: leaf.key().pkcs8()?.to_vec() };
-        Ok(Own { certificate: Arc::new(certificate), begins, ends, candidate })
+        Ok(OwnCertificate { certificate: Arc::new(certificate), begins, ends, candidate })
     }
 }
 
@@ -103,8 +107,8 @@ impl AgentCredentials {
             lifetimes: config.lifetimes,
             clock: config.environment.clock.clone(),
             held: Mutex::default(),
-            refused_by: watch::Sender::default(),
-            dismissed_by: watch::Sender::default(),
+            rejected_by: watch::Sender::default(),
+            reported_removed_by: watch::Sender::default(),
         };
         let known = agent_credentials.load_from_disk()?;
         if !known && !config.join.is_empty() && agent_credentials.token.is_none() {
@@ -112,8 +116,8 @@ impl AgentCredentials {
                        member prints one, and cluster.token_file names the file it is in";
             return Err(ClusterError::Config { key: "cluster.token_file", why: why.to_owned() });
         }
-        if !known && config.expect > 1 && !agent_credentials.may_found()? {
-            let why = "servers that found a cluster together need the server token made by \
+        if !known && config.expect > 1 && !agent_credentials.may_bootstrap()? {
+            let why = "servers that bootstrap a cluster together need the server token made by \
                        `remora join-token --offline`, in cluster.token_file";
             return Err(ClusterError::Config { key: "cluster.expect", why: why.to_owned() });
         }
@@ -122,14 +126,14 @@ impl AgentCredentials {
 
     /// Returns true if the agent could bootstrap a cluster that other agents recognize by their
     /// join token.
-    fn may_found(&self) -> Result<bool, IdentityError> {
+    fn may_bootstrap(&self) -> Result<bool, IdentityError> {
         match &self.token {
             Some(token) => Ok(token.bootstrap_key()?.is_some()),
             None => Ok(false),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Held> {
+    fn lock(&self) -> MutexGuard<'_, CurrentCredentials> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -139,9 +143,9 @@ impl AgentCredentials {
 
     /// Loads the credentials from disk. Returns true if this agent already belongs to a cluster.
     fn load_from_disk(&self) -> Result<bool, ClusterError> {
-        let mut held = Held {
+        let mut held = CurrentCredentials {
             trust: self.token.as_ref().map(|token| Trust::Token(token.digest())),
-            ..Held::default()
+            ..CurrentCredentials::default()
         };
         let identity = self.identity_store.as_ref().and_then(IdentityStore::identity);
         let admitted = identity.as_ref().and_then(|identity| identity.admitted);
@@ -172,7 +176,7 @@ impl AgentCredentials {
         &self,
         dir: &DataDir,
         identity: Option<&Identity>,
-        held: &mut Held,
+        held: &mut CurrentCredentials,
     ) -> Result<bool, ClusterError> {
         let admitted = identity.and_then(|identity| identity.admitted);
         let root = identity.and_then(|identity| identity.root);
@@ -189,7 +193,7 @@ impl AgentCredentials {
         let verified = verify_for_renewal(&chain, &trust, self.now(), self.lifetimes.grace);
         if let Ok(identity::VerifiedCertificate { holder, .. }) = verified {
             held.me = Some(Peer { id: holder.node, role: holder.role });
-            held.own = Some(Own::new(leaf.key(), leaf.chain().to_vec(), false)?);
+            held.own = Some(OwnCertificate::new(leaf.key(), leaf.chain().to_vec(), false)?);
         }
         held.key = dir.load_key()?;
         Ok(held.me.is_some())
@@ -210,7 +214,7 @@ impl AgentCredentials {
 
     /// Returns true if the join token, or the authority on disk, allows the agent to become a
     /// server.
-    pub fn lets_serve(&self) -> bool {
+    pub fn allows_server_role(&self) -> bool {
         match &self.token {
             Some(token) => token.role() == Role::Server,
             None => self.lock().authority.is_some(),
@@ -237,13 +241,13 @@ impl AgentCredentials {
 
     /// Creates the authority of a new cluster and this server's certificate. The authority is
     /// durable. Returns the cluster's id.
-    pub fn found(&self) -> Result<u128, ClusterError> {
+    pub fn bootstrap(&self) -> Result<u128, ClusterError> {
         let cluster = rng::random();
         let founding = match &self.token {
             Some(token) => BootstrapAuthority::of(token)?,
             None => None,
         };
-        let authority = CertificateAuthority::found(cluster, founding.as_ref())?;
+        let authority = CertificateAuthority::generate(cluster, founding.as_ref())?;
         if let Some(dir) = self.dir() {
             dir.store_authority(&authority)?;
         }
@@ -261,11 +265,11 @@ impl AgentCredentials {
     pub fn forget(&self) {
         let mut held = self.lock();
         let trust = held.trust;
-        *held = Held { trust, ..Held::default() };
+        *held = CurrentCredentials { trust, ..CurrentCredentials::default() };
     }
 
     /// Returns the trust settings for a cluster that this agent bootstraps.
-    pub fn founding_trust(&self) -> Result<state::Trust, IdentityError> {
+    pub fn bootstrap_trust(&self) -> Result<state::Trust, IdentityError> {
         let offline_tokens = match &self.token {
             Some(token) => {
                 token.offline_tokens().map_err(|error| IdentityError::Crypto(error.to_string()))?
@@ -289,7 +293,7 @@ impl AgentCredentials {
         Ok((key.request()?, key.spki()))
     }
 
-    fn key<'a>(&self, held: &'a mut Held) -> Result<&'a Key, IdentityError> {
+    fn key<'a>(&self, held: &'a mut CurrentCredentials) -> Result<&'a Key, IdentityError> {
         if held.key.is_none() {
             let known = match self.dir() {
                 Some(dir) => dir.load_key()?,
@@ -333,7 +337,7 @@ impl AgentCredentials {
             }
             _ => {}
         }
-        let own = Own::new(self.key(&mut held)?, membership.chain.clone(), false)?;
+        let own = OwnCertificate::new(self.key(&mut held)?, membership.chain.clone(), false)?;
         self.store(&membership, root)?;
         held.trust = Some(Trust::Root { root, cluster: membership.cluster });
         held.me = Some(Peer { id: membership.id, role: membership.role });
@@ -354,7 +358,8 @@ impl AgentCredentials {
                 identity_store.files().store_chain(&membership.chain)?;
                 let (cluster, node) = (membership.cluster, membership.id);
                 identity_store.write(|identity| {
-                    identity.admitted = Some(identity::Admitted { cluster, node, founder: false });
+                    identity.admitted =
+                        Some(identity::LocalMember { cluster, node, founder: false });
                     identity.root = Some(root);
                 })?;
                 Ok(())
@@ -365,8 +370,8 @@ impl AgentCredentials {
     /// Adopts a renewed certificate. Connections made with the old one stay open.
     pub fn renew(&self, chain: Vec<Vec<u8>>) -> Result<(), IdentityError> {
         let mut held = self.lock();
-        let own = Own::new(self.key(&mut held)?, chain, false)?;
-        let Held { trust: Some(trust), me: Some(me), .. } = &*held else {
+        let own = OwnCertificate::new(self.key(&mut held)?, chain, false)?;
+        let CurrentCredentials { trust: Some(trust), me: Some(me), .. } = &*held else {
             return Err(IdentityError::Crypto("this agent is not a member yet".to_owned()));
         };
         let chain: Vec<&[u8]> = own.certificate.chain.iter().map(Vec::as_slice).collect();
@@ -404,7 +409,7 @@ impl AgentCredentials {
         } else {
             return Ok(false);
         };
-        let own = Own::new(self.key(&mut held)?, chain, candidate)?;
+        let own = OwnCertificate::new(self.key(&mut held)?, chain, candidate)?;
         held.own = Some(own);
         Ok(true)
     }
@@ -437,29 +442,29 @@ impl AgentCredentials {
         self.lock().own.as_ref().map(|own| own.ends)
     }
 
-    /// Returns true if the certificate is to be renewed now. `dice` is a random number in [0, 1).
-    pub fn is_due(&self, dice: f64) -> bool {
+    /// Returns true if the certificate is to be renewed now. `jitter` is a random number in [0, 1).
+    pub fn is_due(&self, jitter: f64) -> bool {
         let now = self.now();
-        self.lock().own.as_ref().is_some_and(|own| is_due(own.begins, own.ends, now, dice))
+        self.lock().own.as_ref().is_some_and(|own| is_due(own.begins, own.ends, now, jitter))
     }
 
     /// Watches the agents that reject this agent's certificate. The set is empty once another agent
     /// accepts it.
-    pub fn refused_by(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
-        self.refused_by.subscribe()
+    pub fn rejected_by(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
+        self.rejected_by.subscribe()
     }
 
     /// Watches the agents that say that this server was removed from the cluster.
-    pub fn dismissed_by(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
-        self.dismissed_by.subscribe()
+    pub fn reported_removed_by(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
+        self.reported_removed_by.subscribe()
     }
 
     /// Returns true if the certificate is no longer accepted, in general or at this address.
-    fn is_spent(&self, held: &Held, at: SocketAddr) -> bool {
+    fn is_rejected(&self, held: &CurrentCredentials, at: SocketAddr) -> bool {
         let over = held.own.as_ref().is_none_or(|own| {
             self.now().duration_since(own.ends).unwrap_or_default() > self.lifetimes.grace
         });
-        let refused = self.refused_by.borrow().contains(&at);
+        let refused = self.rejected_by.borrow().contains(&at);
         over || refused || held.me.is_some_and(|me| self.check_member(me).is_err())
     }
 
@@ -474,7 +479,7 @@ impl AgentCredentials {
             Some(member) if member.role == peer.role => Ok(()),
             Some(member) => {
                 let (was, is) = (member.role.as_str(), peer.role.as_str());
-                Err(format!("{} was admitted as {was}, and comes as {is}", peer.id).into())
+                Err(format!("{} was admitted as {was}, but presents the role {is}", peer.id).into())
             }
             None if peer.id.0 >= state.identity().next_node => Ok(()),
             // The peer was removed for its silence, and comes back.
@@ -500,13 +505,16 @@ fn explained(rejection: &CertificateRejected, trust: &Trust, now: SystemTime) ->
 }
 
 impl PeerAuthenticator for AgentCredentials {
-    fn shown(&self, calling: Option<(SocketAddr, RpcChannel)>) -> Option<Arc<LocalCertificate>> {
+    fn presented(
+        &self,
+        calling: Option<(SocketAddr, RpcChannel)>,
+    ) -> Option<Arc<LocalCertificate>> {
         let held = self.lock();
         let own = held.own.as_ref()?;
         // To join, an agent connects without a certificate. A candidate's certificate means nothing
         // to a cluster, and one that is no longer accepted would only be rejected.
         match calling {
-            Some((at, RpcChannel::Join)) if own.candidate || self.is_spent(&held, at) => None,
+            Some((at, RpcChannel::Join)) if own.candidate || self.is_rejected(&held, at) => None,
             _ => Some(own.certificate.clone()),
         }
     }
@@ -519,11 +527,11 @@ impl PeerAuthenticator for AgentCredentials {
             Err(rejection) => return Err(explained(&rejection, &trust, self.now()).into()),
         };
         let peer = Peer { id: verified.holder.node, role: verified.holder.role };
-        self.knows(peer)?;
+        self.check_peer(peer)?;
         Ok(VerifiedPeer { peer, late })
     }
 
-    fn knows(&self, peer: Peer) -> Result<(), PeerRejected> {
+    fn check_peer(&self, peer: Peer) -> Result<(), PeerRejected> {
         match PeerKind::of(Some(peer)) {
             // Candidates are verified by the bootstrap key alone.
             PeerKind::Candidate => Ok(()),
@@ -542,11 +550,11 @@ impl PeerAuthenticator for AgentCredentials {
     fn certificate_rejected(&self, by: SocketAddr, retired: bool) {
         match self.lock().me {
             Some(me) if me.role.follows() => {
-                self.refused_by.send_if_modified(|by_whom| by_whom.insert(by));
+                self.rejected_by.send_if_modified(|by_whom| by_whom.insert(by));
             }
             // One agent's answer is not enough: that agent may be the one that is wrong.
             Some(_) if retired => {
-                self.dismissed_by.send_if_modified(|by_whom| by_whom.insert(by));
+                self.reported_removed_by.send_if_modified(|by_whom| by_whom.insert(by));
             }
             _ => {}
         }
@@ -555,6 +563,6 @@ impl PeerAuthenticator for AgentCredentials {
     /// Discards earlier rejections. The agents that rejected the certificate were wrong: a clock
     /// that is behind is enough for that.
     fn certificate_accepted(&self) {
-        self.refused_by.send_if_modified(|by_whom| !std::mem::take(by_whom).is_empty());
+        self.rejected_by.send_if_modified(|by_whom| !std::mem::take(by_whom).is_empty());
     }
 }

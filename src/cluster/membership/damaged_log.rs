@@ -11,10 +11,10 @@ use crate::net::rpc::{ConnectionPool, RpcChannel};
 use crate::raft::OpenError;
 
 /// Timeout for one server to have a quorum confirm the leader.
-const CONFIRM: Duration = Duration::from_secs(3);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns once one of `others` reports that a quorum has confirmed a leader.
-pub async fn until_spared(
+pub async fn wait_for_quorum(
     pool: &ConnectionPool,
     others: &[String],
     status_board: &StatusBoard,
@@ -22,7 +22,7 @@ pub async fn until_spared(
 ) {
     let mut pauses = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
     let mut repeats = Repeats::default();
-    while !go_on(pool, others).await {
+    while !has_quorum(pool, others).await {
         let why = format!(
             "{damage}; this server rejoins as a new member once the others have a leader. Where \
              they are gone for good, begin in an empty data_dir, from a backup"
@@ -35,14 +35,14 @@ pub async fn until_spared(
     }
 }
 
-async fn go_on(pool: &ConnectionPool, others: &[String]) -> bool {
+async fn has_quorum(pool: &ConnectionPool, others: &[String]) -> bool {
     for name in others {
         for addr in pool.resolve(name).await.unwrap_or_default() {
             let request = messages::encode(&PeerRequest::ReadIndex {
                 heartbeats: Vec::new(),
                 reach: Forwarding::Cluster,
             });
-            let answer = pool.call(addr, RpcChannel::Control, request, CONFIRM).await;
+            let answer = pool.call(addr, RpcChannel::Control, request, READ_INDEX_TIMEOUT).await;
             if messages::confirmed(answer).is_ok() {
                 return true;
             }

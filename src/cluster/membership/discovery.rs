@@ -39,20 +39,20 @@ async fn identify(pool: &ConnectionPool, addr: SocketAddr, me: &PeerInfo) -> Dis
     let mut connection = match pool.exchange(addr, RpcChannel::Join).await {
         Ok(connection) => connection,
         Err(error) if error.get_ref().is_some() => {
-            return Discovered::Stranger(unreached(addr, &error));
+            return Discovered::Unusable(connect_error_text(addr, &error));
         }
-        Err(error) => return Discovered::Nobody(unreached(addr, &error)),
+        Err(error) => return Discovered::Unreachable(connect_error_text(addr, &error)),
     };
     match hello_over(&mut connection, addr, me).await {
         Ok(other) if other.run == me.run => Discovered::Myself,
-        Ok(other) if other.cluster == 0 => Discovered::Newcomer(addr, other.candidate),
+        Ok(other) if other.cluster == 0 => Discovered::NonMember(addr, other.candidate),
         Ok(other) => Discovered::Member(addr, other),
-        Err(why) => Discovered::Nobody(why),
+        Err(why) => Discovered::Unreachable(why),
     }
 }
 
 /// Describes why there is no connection to the agent at `addr`.
-pub fn unreached(addr: SocketAddr, error: &io::Error) -> String {
+pub fn connect_error_text(addr: SocketAddr, error: &io::Error) -> String {
     format!("{addr}: {}", reason(error))
 }
 
@@ -87,10 +87,10 @@ pub async fn discover(pool: &ConnectionPool, join: &[String], me: &PeerInfo) -> 
 async fn discover_at(pool: &ConnectionPool, name: &str, me: &PeerInfo) -> Vec<Discovered> {
     let addrs = match pool.resolve(name).await {
         Ok(addrs) if addrs.is_empty() => {
-            return vec![Discovered::Nobody(format!("{name} has no address"))];
+            return vec![Discovered::Unreachable(format!("{name} has no address"))];
         }
         Ok(addrs) => addrs,
-        Err(error) => return vec![Discovered::Nobody(error.to_string())],
+        Err(error) => return vec![Discovered::Unreachable(error.to_string())],
     };
     // All addresses are asked at the same time: there may be a different agent behind each.
     let met = addrs.into_iter().map(async |addr| {
@@ -105,7 +105,7 @@ async fn discover_at(pool: &ConnectionPool, name: &str, me: &PeerInfo) -> Vec<Di
 /// family. Hosts often have addresses of both families, while their agents listen on one, so no
 /// agent is missing there.
 fn without_silent_family(met: Vec<(SocketAddr, Discovered)>) -> Vec<Discovered> {
-    let is_nobody = |met: &Discovered| matches!(met, Discovered::Nobody(_));
+    let is_nobody = |met: &Discovered| matches!(met, Discovered::Unreachable(_));
     let answers = |v6| met.iter().any(|(addr, met)| addr.is_ipv6() == v6 && !is_nobody(met));
     let (v4, v6) = (answers(false), answers(true));
     let counts = |addr: &SocketAddr| if addr.is_ipv6() { v6 || !v4 } else { v4 || !v6 };
@@ -152,8 +152,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_that_listens_at_one_of_its_families_is_not_missing() {
-        let nobody = || Discovered::Nobody("refused".to_owned());
+    fn a_host_that_answers_in_one_address_family_is_not_missing() {
+        let nobody = || Discovered::Unreachable("refused".to_owned());
         let at = |ip: &str, met| (SocketAddr::new(ip.parse().unwrap(), 1), met);
         let found = |met: Vec<(SocketAddr, Discovered)>| without_silent_family(met).len();
         assert_eq!(found(vec![at("10.0.0.1", Discovered::Myself), at("fd00::1", nobody())]), 1);

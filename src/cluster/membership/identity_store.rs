@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::cluster::ClusterError;
 use crate::cluster::config::Config;
-use crate::identity::{Admitted, DataDir, Identity, IdentityError};
+use crate::identity::{DataDir, Identity, IdentityError, LocalMember};
 use crate::lifecycle::rng;
 use crate::model::{NodeId, NodeName};
 use crate::raft::{self, Disk, LogMark};
@@ -14,7 +14,7 @@ use super::bootstrap_expect::BootstrapCandidate;
 use super::join_server::nonce_hash;
 
 /// The id of the server that bootstraps a cluster.
-const FOUNDER: NodeId = NodeId(1);
+const FIRST_SERVER: NodeId = NodeId(1);
 
 /// The identity file and its content. Clones share both.
 #[derive(Clone)]
@@ -52,12 +52,12 @@ impl IdentityStore {
         self.lock().clone()
     }
 
-    pub fn admitted(&self) -> Option<Admitted> {
+    pub fn admitted(&self) -> Option<LocalMember> {
         self.lock().as_ref()?.admitted
     }
 
     /// Returns true if the agent last asked to join as a server.
-    pub fn are_known(&self) -> bool {
+    pub fn asked_as_server(&self) -> bool {
         self.lock().as_ref().is_some_and(|identity| !identity.surplus)
     }
 
@@ -96,16 +96,16 @@ impl IdentityStore {
 
     /// Returns the nonce for joining as a server. It is durable.
     pub fn nonce(&self) -> Result<u128, IdentityError> {
-        self.ask_as(false)
+        self.record_request(false)
     }
 
     /// Returns the nonce for joining as an edge. It differs from the one for a server, but is as
     /// durable, so that the join token is used once.
     pub fn follower_nonce(&self) -> Result<u128, IdentityError> {
-        self.ask_as(true).map(|nonce| !nonce)
+        self.record_request(true).map(|nonce| !nonce)
     }
 
-    fn ask_as(&self, surplus: bool) -> Result<u128, IdentityError> {
+    fn record_request(&self, surplus: bool) -> Result<u128, IdentityError> {
         Ok(self.write(|identity| identity.surplus = surplus)?.nonce)
     }
 
@@ -125,7 +125,7 @@ impl IdentityStore {
     }
 
     /// Records that the agent was admitted. Moves the log of a former membership aside.
-    pub fn admit(&self, admitted: Admitted) -> Result<(), ClusterError> {
+    pub fn admit(&self, admitted: LocalMember) -> Result<(), ClusterError> {
         self.set_aside()?;
         let expect = self.expect;
         self.write(|identity| {
@@ -140,8 +140,8 @@ impl IdentityStore {
     }
 
     /// Records that this agent bootstraps a cluster, whose authority is already on disk.
-    pub fn found(&self, cluster: u128) -> Result<Admitted, ClusterError> {
-        let admitted = Admitted { cluster, node: FOUNDER, founder: true };
+    pub fn bootstrap(&self, cluster: u128) -> Result<LocalMember, ClusterError> {
+        let admitted = LocalMember { cluster, node: FIRST_SERVER, founder: true };
         self.admit(admitted)?;
         Ok(admitted)
     }
@@ -166,9 +166,9 @@ impl IdentityStore {
     /// Opens the log, which keeps its mark in the identity file.
     pub async fn open(
         &self,
-        me: Admitted,
+        me: LocalMember,
         shape: impl FnOnce(&mut raft::Config),
-    ) -> Result<raft::Ready, ClusterError> {
+    ) -> Result<raft::PreparedRaft, ClusterError> {
         let mut config = raft::Config::new(me.node, self.files.path());
         shape(&mut config);
         config.mark = self.identity().and_then(|identity| identity.log);

@@ -6,15 +6,15 @@ use std::time::Duration;
 use crate::cluster::rpc::messages::{
     self, JoinRequest, JoinResponse, PeerInfo, PeerRequest, PeerResponse,
 };
-use crate::identity::{Admitted, CertificateAuthority, IdentityError, prove};
+use crate::identity::{CertificateAuthority, IdentityError, LocalMember, prove};
 use crate::model::{Role, limits};
 use crate::net::rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
 use crate::state::Admission;
 
 use super::credentials::{AgentCredentials, Membership};
-use super::discovery::{JoinRejection, unreached};
+use super::discovery::{JoinRejection, connect_error_text};
 
-const RENEWAL: Duration = Duration::from_secs(5);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn not_yet(error: CallError) -> JoinRejection {
     let (CallError::NotSent(why) | CallError::Lost(why)) = error;
@@ -32,7 +32,7 @@ async fn connect(
     addr: SocketAddr,
 ) -> Result<DedicatedConnection, JoinRejection> {
     let connection = pool.exchange(addr, RpcChannel::Join).await;
-    connection.map_err(|error| JoinRejection::NotYet(unreached(addr, &error)))
+    connection.map_err(|error| JoinRejection::NotYet(connect_error_text(addr, &error)))
 }
 
 async fn call(
@@ -52,7 +52,7 @@ pub async fn request_join(
     pool: &ConnectionPool,
     addr: SocketAddr,
     admission: &Admission,
-) -> Result<Admitted, JoinRejection> {
+) -> Result<LocalMember, JoinRejection> {
     let Some(token) = agent_credentials.token() else {
         return Err(JoinRejection::Refused("a join token is required to join".to_owned()));
     };
@@ -61,7 +61,7 @@ pub async fn request_join(
     let proof = prove(&token.key()?, &connection.caller.binding, &spki)?;
     let (admission, role) = (admission.clone(), admission.role);
     let join_request = Box::new(JoinRequest { token: token.id(), request, admission, proof });
-    match call(&mut connection, &PeerRequest::Join(join_request), limits::ADMISSION).await? {
+    match call(&mut connection, &PeerRequest::Join(join_request), limits::JOIN_TIMEOUT).await? {
         PeerResponse::Joined(join_response) => adopt(agent_credentials, role, *join_response),
         PeerResponse::Denied(why) => Err(JoinRejection::Refused(why)),
         PeerResponse::Failed(error) => Err(JoinRejection::NotYet(error.to_string())),
@@ -76,7 +76,7 @@ pub async fn join_any(
     addr: SocketAddr,
     member: &PeerInfo,
     admission: &Admission,
-) -> Result<Admitted, JoinRejection> {
+) -> Result<LocalMember, JoinRejection> {
     let mut asked = request_join(credentials, pool, addr, admission).await;
     for (_, addr) in &member.others {
         if !matches!(asked, Err(JoinRejection::NotYet(_))) {
@@ -91,14 +91,14 @@ fn adopt(
     agent_credentials: &AgentCredentials,
     role: Role,
     join_response: JoinResponse,
-) -> Result<Admitted, JoinRejection> {
+) -> Result<LocalMember, JoinRejection> {
     let JoinResponse { id, cluster, chain, authority } = join_response;
     let authority = match authority {
         Some(bundle) => Some(CertificateAuthority::from_bundle(&bundle)?),
         None => None,
     };
     agent_credentials.adopt_membership(Membership { cluster, id, role, chain, authority })?;
-    Ok(Admitted { cluster, node: id, founder: false })
+    Ok(LocalMember { cluster, node: id, founder: false })
 }
 
 /// Asks the server at `addr` for a new certificate for this member's key.
@@ -109,7 +109,7 @@ pub async fn request_renewal(
 ) -> Result<(), JoinRejection> {
     let mut connection = connect(pool, addr).await?;
     let (request, _) = agent_credentials.request()?;
-    match call(&mut connection, &PeerRequest::Renew { request }, RENEWAL).await? {
+    match call(&mut connection, &PeerRequest::Renew { request }, RENEWAL_TIMEOUT).await? {
         PeerResponse::Renewed(chain) => Ok(agent_credentials.renew(chain)?),
         PeerResponse::Denied(why) => Err(JoinRejection::Refused(why)),
         _ => Err(JoinRejection::NotYet(format!("{addr} gave an unexpected response type"))),

@@ -17,15 +17,16 @@ pub struct JoinRateLimiter {
     /// For each address, the time when all its rejections will be forgotten.
     until: BTreeMap<IpAddr, Duration>,
     /// Like `until`, shared by all addresses that do not fit into the table.
-    crowd: Duration,
+    overflow_until: Duration,
 }
 
 impl JoinRateLimiter {
     /// Returns true if this address may make a join request now.
     pub fn may_try(&self, from: IpAddr, now: Duration) -> bool {
         let until = self.until.get(&from).copied().unwrap_or_default();
-        let crowded = self.until.len() >= limits::REJECTED_JOINS && !self.until.contains_key(&from);
-        let until = if crowded { self.crowd } else { until };
+        let overflows =
+            self.until.len() >= limits::REJECTED_JOINS && !self.until.contains_key(&from);
+        let until = if overflows { self.overflow_until } else { until };
         until.saturating_sub(now) + PAUSE <= PAUSE * BURST
     }
 
@@ -37,7 +38,7 @@ impl JoinRateLimiter {
         let until = if self.until.len() < limits::REJECTED_JOINS || self.until.contains_key(&from) {
             self.until.entry(from).or_default()
         } else {
-            &mut self.crowd
+            &mut self.overflow_until
         };
         *until = (*until).max(now) + PAUSE;
     }
@@ -52,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_denied_too_often_waits_and_nobody_else_does() {
+    fn only_an_address_with_too_many_rejections_is_limited() {
         let (mut rate_limiter, mut now) = (JoinRateLimiter::default(), Duration::from_secs(100));
         for _ in 0..BURST {
             assert!(rate_limiter.may_try(at(1), now));
@@ -66,16 +67,16 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_bounded_and_those_without_room_share_one_line() {
+    fn the_table_is_bounded_and_further_addresses_share_one_limit() {
         let (mut rate_limiter, now) = (JoinRateLimiter::default(), Duration::from_secs(100));
         for n in 0..u32::try_from(limits::REJECTED_JOINS).unwrap() + BURST {
             rate_limiter.record_rejection(at(n), now);
         }
         assert_eq!(rate_limiter.until.len(), limits::REJECTED_JOINS);
-        assert!(!rate_limiter.may_try(at(u32::MAX), now), "the crowd has used up its tries");
-        assert!(rate_limiter.may_try(at(5), now), "who is in the table has not");
+        assert!(!rate_limiter.may_try(at(u32::MAX), now), "the shared limit is used up");
+        assert!(rate_limiter.may_try(at(5), now), "an address in the table has its own limit");
         let later = now + PAUSE + PAUSE;
         rate_limiter.record_rejection(at(u32::MAX), later);
-        assert!(rate_limiter.until.len() == 1, "what is over makes room");
+        assert!(rate_limiter.until.len() == 1, "expired rows are removed");
     }
 }

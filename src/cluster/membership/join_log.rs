@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::cluster::SUBJECT;
-use crate::identity::Admitted;
+use crate::identity::LocalMember;
 use crate::lifecycle::{Level, Repeats, StatusBoard};
 use crate::model::{NodeId, NodeName, Role};
 
@@ -15,7 +15,7 @@ use super::join_server::TOO_MANY;
 
 /// No warning is logged before this time: agents that start together take a moment to find each
 /// other.
-const NORMAL: Duration = Duration::from_secs(3);
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// The reason why an agent has not joined yet, for the log and the status board.
 pub struct JoinFailures {
@@ -39,13 +39,13 @@ impl JoinFailures {
             return;
         }
         status_board.set(SUBJECT, Level::Warning, format!("waiting to join: {text}"));
-        if (decided || self.since.elapsed() >= NORMAL) && self.repeats.is_new(text) {
+        if (decided || self.since.elapsed() >= WARN_AFTER) && self.repeats.is_new(text) {
             tracing::warn!(why = text, "cannot join the cluster yet");
         }
     }
 }
 
-pub fn founded(node: &NodeName, me: Admitted, alone: bool) {
+pub fn bootstrapped(node: &NodeName, me: LocalMember, alone: bool) {
     let (id, cluster) = (me.node, format_args!("{:032x}", me.cluster).to_string());
     if alone {
         tracing::info!(%node, %id, cluster, "bootstrapped a new cluster: cluster.join is empty");
@@ -59,6 +59,6 @@ pub fn joined(node: &NodeName, id: NodeId, role: Role, through: SocketAddr) {
 }
 
 /// Logs that the agent was already a member before it started.
-pub fn returned(node: &NodeName, id: NodeId, role: Role) {
+pub fn resumed(node: &NodeName, id: NodeId, role: Role) {
     tracing::info!(%node, %id, role = role.as_str(), "rejoined the cluster as a known member");
 }

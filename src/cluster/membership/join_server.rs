@@ -33,7 +33,7 @@ pub fn nonce_hash(nonce: u128) -> u128 {
 /// A server that does not answer for this long is gone, and another server may take its name.
 const SILENCE: Duration = Duration::from_secs(2);
 /// Timeout for the leader to check that.
-const PROBE: Duration = Duration::from_secs(4);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Handles join requests and certificate renewals on a server.
 pub struct JoinServer {
@@ -99,9 +99,9 @@ impl JoinServer {
             }
             Err(JoinRefusal::Denied(why)) => {
                 let role = role.as_str();
-                let news = format!("{} {name} {why}", from.ip());
+                let line = format!("{} {name} {why}", from.ip());
                 let mut repeats = self.repeats.lock().unwrap_or_else(PoisonError::into_inner);
-                if repeats.is_new(&news) {
+                if repeats.is_new(&line) {
                     tracing::warn!(%from, %name, role, %token, why, "join request rejected");
                 }
                 drop(repeats);
@@ -244,9 +244,9 @@ async fn ask_leader(server: &Server, id: NodeId) -> Option<bool> {
     }
     let addr = server.peer_addresses.addr(leader)?;
     let request = messages::encode(&PeerRequest::CheckReachable(id));
-    let answer = server.pool.call(addr, RpcChannel::Control, request, PROBE).await.ok()?;
+    let answer = server.pool.call(addr, RpcChannel::Control, request, PROBE_TIMEOUT).await.ok()?;
     match messages::decode(&answer).ok()? {
-        PeerResponse::Reachable(there) => Some(there),
+        PeerResponse::Reachable(reachable) => Some(reachable),
         _ => None,
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::handler::PeerService;
+use crate::net::os_error_text;
 use crate::net::rpc::{ConnectionPool, RpcChannel};
-use crate::net::words;
 
 use super::discovery;
 
@@ -16,11 +16,11 @@ pub enum ProbeResult {
     /// A member of this cluster, or this agent itself.
     Member,
     /// The name has no address.
-    Nowhere,
+    NoAddress,
     /// The address does not accept the connection, for this reason.
     Unreachable(SocketAddr, String),
     /// Something other than a member of this cluster. The text says what.
-    Stranger(String),
+    Foreign(String),
 }
 
 /// Asks other agents who they are.
@@ -34,11 +34,11 @@ impl Cluster {
     /// configuration says.
     pub async fn probe(&self, name: &str) -> ProbeResult {
         let Some(prober) = self.backend_slot.prober() else {
-            return ProbeResult::Stranger("this agent cannot contact others".to_owned());
+            return ProbeResult::Foreign("this agent cannot contact others".to_owned());
         };
         let addrs = prober.pool.resolve(name).await.unwrap_or_default();
         let own = self.snapshot().identity().cluster;
-        let mut last = ProbeResult::Nowhere;
+        let mut last = ProbeResult::NoAddress;
         for addr in addrs {
             last = prober.probe(addr, own).await;
             if last == ProbeResult::Member {
@@ -59,13 +59,13 @@ impl Prober {
         let mut connection = match self.pool.exchange(addr, RpcChannel::Join).await {
             Ok(connection) => connection,
             Err(error) if error.raw_os_error().is_some() => {
-                return ProbeResult::Unreachable(addr, words(&error));
+                return ProbeResult::Unreachable(addr, os_error_text(&error));
             }
-            Err(error) => return ProbeResult::Stranger(format!("{addr}: {error}")),
+            Err(error) => return ProbeResult::Foreign(format!("{addr}: {error}")),
         };
-        let stranger = |why: &str| ProbeResult::Stranger(format!("{addr} {why}"));
+        let stranger = |why: &str| ProbeResult::Foreign(format!("{addr} {why}"));
         match discovery::hello_over(&mut connection, addr, &me).await {
-            Err(why) => ProbeResult::Stranger(why),
+            Err(why) => ProbeResult::Foreign(why),
             Ok(other) if other.run == me.run => ProbeResult::Member,
             Ok(other) if other.cluster == 0 => stranger("belongs to no cluster yet"),
             Ok(_) if own == 0 => stranger(

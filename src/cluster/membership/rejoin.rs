@@ -17,7 +17,7 @@ use super::join_client::request_join;
 
 const SUBJECT: &str = "cluster/admission";
 /// Logged for an agent that has to join again.
-pub const FORGOTTEN: &str = "the cluster has removed this agent, and does not admit it again";
+pub const REJOIN_FAILED: &str = "the cluster has removed this agent, and does not admit it again";
 
 /// The task that joins again when servers reject this edge's or relay's certificate.
 pub struct Rejoin {
@@ -33,13 +33,13 @@ pub struct Rejoin {
 impl Rejoin {
     pub async fn run(self) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-        let (mut refused_by, mut repeats) =
-            (self.agent_credentials.refused_by(), Repeats::default());
+        let (mut rejected_by, mut repeats) =
+            (self.agent_credentials.rejected_by(), Repeats::default());
         loop {
-            if refused_by.borrow_and_update().is_empty() {
+            if rejected_by.borrow_and_update().is_empty() {
                 self.status_board.clear(SUBJECT);
                 backoff.reset();
-                if refused_by.changed().await.is_err() {
+                if rejected_by.changed().await.is_err() {
                     return;
                 }
                 continue;
@@ -50,7 +50,7 @@ impl Rejoin {
                 }
                 Err(why) => {
                     if repeats.is_new(&why) {
-                        tracing::warn!(why, "{FORGOTTEN}");
+                        tracing::warn!(why, "{REJOIN_FAILED}");
                     }
                     self.status_board.set(
                         SUBJECT,

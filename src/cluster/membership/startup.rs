@@ -22,24 +22,24 @@ use crate::cluster::server::{Server, ServerParts};
 use crate::cluster::server_stability::ServerStability;
 use crate::cluster::server_tasks::ServerTasks;
 use crate::cluster::{Backend, BackendSlot, Cluster, ClusterError, SUBJECT, event_log};
-use crate::identity::Admitted;
+use crate::identity::LocalMember;
 use crate::lifecycle::{Backoff, Level, Shutdown, TaskContext, rng};
 use crate::model::{NodeId, Role};
 use crate::net::rpc::{ConnectionPool, PeerTls, serve};
 use crate::raft::{self, OpenError};
 use crate::replica::{self, Replica, Writer};
-use crate::state::{Admission, Command, Effect, Founding, Outcome, SnapshotScope, State};
+use crate::state::{Admission, ClusterBootstrap, Command, Effect, Outcome, SnapshotScope, State};
 use crate::telemetry::{Counter, Gauge, Metrics};
 
 use super::bootstrap_expect::{BootstrapCandidate, BootstrapDecision, Discovered, advice, decide};
 use super::bootstrap_wait::BootstrapWait;
 use super::cert_renewal::CertRenewal;
 use super::credentials::AgentCredentials;
-use super::damaged_log::until_spared;
+use super::damaged_log::wait_for_quorum;
 use super::discovery::{JoinRejection, discover};
 use super::identity_store::IdentityStore;
 use super::join_client::join_any;
-use super::join_log::{JoinFailures, founded, joined, returned};
+use super::join_log::{JoinFailures, bootstrapped, joined, resumed};
 use super::join_server::TOO_MANY;
 use super::probe::Prober;
 use super::rejoin::Rejoin;
@@ -85,7 +85,7 @@ pub async fn start(
     };
     // The port is 0 until this agent listens. Another process may be using the configured port.
     let addr = SocketAddr::new(config.advertise.ip(), 0);
-    let peer_info = PeerInfo::without_authority(rng::random(), addr);
+    let peer_info = PeerInfo::without_cluster(rng::random(), addr);
     let mut startup = Startup {
         pool,
         tls,
@@ -106,7 +106,7 @@ pub async fn start(
     };
     let prober = Prober { pool: startup.pool.clone(), peer_service: startup.peer_service.clone() };
     startup.backend_slot.set_prober(prober);
-    if startup.config.may_serve() || startup.config.follows_as() == Role::Relay {
+    if startup.config.may_serve() || startup.config.follower_role() == Role::Relay {
         startup.listen()?;
     }
     let identity_store = identity_store.filter(|_| startup.config.may_serve());
@@ -136,8 +136,8 @@ struct Startup {
 /// The result of one attempt to join or bootstrap.
 enum JoinAttempt {
     /// The agent is a server, and its log is open.
-    Serves(Admitted, IdentityStore, Box<raft::Ready>),
-    Follows(NodeId, Admission),
+    Server(LocalMember, IdentityStore, Box<raft::PreparedRaft>),
+    Follower(NodeId, Admission),
     /// The agent has changed its promise, and has to tell the other candidates.
     Promised,
     Failed(JoinRejection),
@@ -179,10 +179,10 @@ impl Startup {
         let alone = self.config.join.is_empty() && identity_store.loss().is_none();
         let me = match identity_store.admitted() {
             Some(me) => {
-                returned(&self.config.name, me.node, Role::Server);
+                resumed(&self.config.name, me.node, Role::Server);
                 me
             }
-            None if alone => identity_store.found(self.agent_credentials.found()?)?,
+            None if alone => identity_store.bootstrap(self.agent_credentials.bootstrap()?)?,
             None => {
                 self.spawn(writer, Some(identity_store), None);
                 return Ok(());
@@ -243,16 +243,16 @@ impl Startup {
     ) -> Result<(), ClusterError> {
         if let (Some(damage), Some(identity_store)) = (damage, &identity_store) {
             let others = self.others(identity_store);
-            until_spared(&self.pool, &others, &self.context.status_board, &damage).await;
+            wait_for_quorum(&self.pool, &others, &self.context.status_board, &damage).await;
             tracing::error!(%damage, "this server rejoins as a new member");
             identity_store.forget()?;
             self.agent_credentials.forget();
         }
         if let Some(me) =
-            self.agent_credentials.me().filter(|me| me.role == self.config.follows_as())
+            self.agent_credentials.me().filter(|me| me.role == self.config.follower_role())
         {
             let admission = self.follower_admission(identity_store.as_ref())?;
-            returned(&self.config.name, me.id, me.role);
+            resumed(&self.config.name, me.id, me.role);
             self.follow(me.id, admission, writer);
             return Ok(());
         }
@@ -262,10 +262,10 @@ impl Startup {
         let mut rejected_as_server = false;
         loop {
             match self.attempt(identity_store.as_ref(), &mut rejected_as_server).await? {
-                JoinAttempt::Serves(me, identity_store, ready) => {
+                JoinAttempt::Server(me, identity_store, ready) => {
                     return self.serve(me, identity_store, *ready, writer).await;
                 }
-                JoinAttempt::Follows(id, admission) => {
+                JoinAttempt::Follower(id, admission) => {
                     self.follow(id, admission, writer);
                     return Ok(());
                 }
@@ -285,19 +285,19 @@ impl Startup {
         rejected_as_server: &mut bool,
     ) -> Result<JoinAttempt, ClusterError> {
         let (me, met) = self.discover(identity_store).await?;
-        let founds = identity_store.is_some_and(|identity_store| identity_store.loss().is_none());
-        let advice = advice(me.is_some(), founds, &met);
+        let eligible = identity_store.is_some_and(|identity_store| identity_store.loss().is_none());
+        let advice = advice(me.is_some(), eligible, &met);
         let why = match (decide(me.as_ref(), met), identity_store) {
-            (BootstrapDecision::Found, Some(identity_store)) => {
-                let me = identity_store.found(self.agent_credentials.found()?)?;
+            (BootstrapDecision::Bootstrap, Some(identity_store)) => {
+                let me = identity_store.bootstrap(self.agent_credentials.bootstrap()?)?;
                 let ready = self.open_log(identity_store, me).await?;
-                return Ok(JoinAttempt::Serves(me, identity_store.clone(), Box::new(ready)));
+                return Ok(JoinAttempt::Server(me, identity_store.clone(), Box::new(ready)));
             }
             (BootstrapDecision::Promise(promise), Some(identity_store)) => {
                 identity_store.write(|identity| identity.promise = promise)?;
                 return Ok(JoinAttempt::Promised);
             }
-            (BootstrapDecision::Found | BootstrapDecision::Promise(_), None) => {
+            (BootstrapDecision::Bootstrap | BootstrapDecision::Promise(_), None) => {
                 JoinRejection::NotYet("cluster.join names no other agent".to_owned())
             }
             (BootstrapDecision::Join(addr, member), Some(identity_store))
@@ -307,7 +307,7 @@ impl Startup {
                     Ok(me) => {
                         joined(&self.config.name, me.node, Role::Server, addr);
                         let ready = self.open_log(identity_store, me).await?;
-                        return Ok(JoinAttempt::Serves(
+                        return Ok(JoinAttempt::Server(
                             me,
                             identity_store.clone(),
                             Box::new(ready),
@@ -327,7 +327,7 @@ impl Startup {
                 {
                     Ok(admitted) => {
                         joined(&self.config.name, admitted.node, admission.role, addr);
-                        return Ok(JoinAttempt::Follows(admitted.node, admission));
+                        return Ok(JoinAttempt::Follower(admitted.node, admission));
                     }
                     Err(why) => {
                         *rejected_as_server = false;
@@ -357,14 +357,15 @@ impl Startup {
         }
         self.peer_service.introduce(|peer_info| peer_info.candidate = me.clone());
         let mut met = discover(&self.pool, &names, &self.peer_service.peer_info()).await;
-        met.extend(loss.map(Discovered::Nobody));
+        met.extend(loss.map(Discovered::Unreachable));
         Ok((me, met))
     }
 
     /// Returns true if this agent should be a server of the cluster that `member` belongs to.
     fn serves(&self, identity_store: &IdentityStore, member: &PeerInfo) -> bool {
-        let wanted = identity_store.are_known() || member.wants_servers;
-        self.config.role == ConfiguredRole::Server || self.agent_credentials.lets_serve() && wanted
+        let wanted = identity_store.asked_as_server() || member.wants_servers;
+        self.config.role == ConfiguredRole::Server
+            || self.agent_credentials.allows_server_role() && wanted
     }
 
     /// Returns the join request of this agent as an edge or relay.
@@ -376,7 +377,7 @@ impl Startup {
             Some(identity_store) => identity_store.follower_nonce()?,
             None => self.agent_credentials.follower_nonce()?,
         };
-        Ok(self.admission(self.config.follows_as(), nonce))
+        Ok(self.admission(self.config.follower_role(), nonce))
     }
 
     fn admission(&self, role: Role, nonce: u128) -> Admission {
@@ -399,7 +400,7 @@ impl Startup {
         identity_store: &IdentityStore,
         addr: SocketAddr,
         member: &PeerInfo,
-    ) -> Result<Result<Admitted, JoinRejection>, ClusterError> {
+    ) -> Result<Result<LocalMember, JoinRejection>, ClusterError> {
         let admission = self.admission(Role::Server, identity_store.nonce()?);
         let asked = join_any(&self.agent_credentials, &self.pool, addr, member, &admission).await;
         if let Ok(admitted) = asked {
@@ -411,15 +412,15 @@ impl Startup {
     async fn open_log(
         &self,
         identity_store: &IdentityStore,
-        me: Admitted,
-    ) -> Result<raft::Ready, ClusterError> {
+        me: LocalMember,
+    ) -> Result<raft::PreparedRaft, ClusterError> {
         let (timings, sizes, level) = (self.config.timings, self.config.sizes, self.config.level);
         let shape = |config: &mut raft::Config| {
             config.heartbeat = timings.heartbeat;
             config.sizes = sizes;
             config.election_min = timings.election_min;
             config.election_max = timings.election_max;
-            config.proposal_timeout = timings.patience();
+            config.proposal_timeout = timings.proposal_timeout();
             config.level = level;
         };
         identity_store.open(me, shape).await
@@ -428,9 +429,9 @@ impl Startup {
     /// Runs the agent as a server, with its open log.
     async fn serve(
         self,
-        me: Admitted,
+        me: LocalMember,
         identity_store: IdentityStore,
-        ready: raft::Ready,
+        ready: raft::PreparedRaft,
         writer: Writer,
     ) -> Result<(), ClusterError> {
         let peer_addresses = Arc::new(PeerAddresses::new(self.replica.clone()));
@@ -453,11 +454,11 @@ impl Startup {
         };
         let server = Server::start(parts, &self.context);
         if self.peer_service.member_role.set(MemberRole::Server(server.clone())).is_err() {
-            return Err(ClusterError::Founding("the member role was set twice".to_owned()));
+            return Err(ClusterError::Bootstrap("the member role was set twice".to_owned()));
         }
         if me.founder && !self.replica.snapshot().is_bootstrapped() {
             self.begin_cluster(&server).await?;
-            founded(&self.config.name, me, self.config.join.is_empty());
+            bootstrapped(&self.config.name, me, self.config.join.is_empty());
         }
         let reads =
             ReadBatcher::start(&self.context, Arc::downgrade(&server), self.replica.clone());
@@ -511,14 +512,14 @@ impl Startup {
     }
 
     async fn begin_cluster(&self, server: &Server) -> Result<(), ClusterError> {
-        let failed = |why: String| ClusterError::Founding(why);
-        server.raft.found().await.map_err(|error| failed(error.to_string()))?;
-        let founding = Founding {
+        let failed = |why: String| ClusterError::Bootstrap(why);
+        server.raft.bootstrap().await.map_err(|error| failed(error.to_string()))?;
+        let founding = ClusterBootstrap {
             cluster: server.me.cluster,
             lineage: rng::random(),
             settings: self.config.settings.clone(),
             founder: self.admission(Role::Server, rng::random()),
-            trust: self.agent_credentials.founding_trust()?,
+            trust: self.agent_credentials.bootstrap_trust()?,
             acl: self.config.acl.clone().map(Box::new),
         };
         match retry::propose(server, &Command::Bootstrap(founding)).await {

@@ -133,7 +133,7 @@ impl StreamApplier {
             }
             ReplicationFrame::Declined(why) => return Err(StreamError::Declined(why)),
             ReplicationFrame::Agreed(checksum) => {
-                self.comparison.hear(checksum);
+                self.comparison.set_expected(checksum);
                 if self.writer.state().view().is_some() {
                     self.writer.checkpoint();
                 }
@@ -165,7 +165,7 @@ impl StreamApplier {
 
     fn take_chunk(&mut self, chunk: &[u8]) -> Result<(), StreamError> {
         let Some((mut decoder, missing, view)) = self.arriving.take() else {
-            return Err(BadFrame("a chunk of no snapshot").into());
+            return Err(BadFrame("a chunk outside of a snapshot").into());
         };
         let Some(missing) = missing.checked_sub(chunk.len() as u64) else {
             return Err(BadFrame("more snapshot than announced").into());
@@ -186,7 +186,7 @@ impl StreamApplier {
 
     /// Replaces the state with a snapshot. Within one lineage the state never goes back.
     fn install(&mut self, mut state: State) -> Result<(), StreamError> {
-        self.speaks(state.identity().level)?;
+        self.check_level(state.identity().level)?;
         let (old, new) = (self.writer.state(), &state);
         let same = (old.identity().cluster, old.identity().lineage)
             == (new.identity().cluster, new.identity().lineage);
@@ -207,7 +207,7 @@ impl StreamApplier {
         if self.state().view().is_none() || changes.applied() < self.state().applied() {
             return Err(BadFrame("changes of a view that this agent does not have").into());
         }
-        self.speaks(changes.level())?;
+        self.check_level(changes.level())?;
         self.writer.apply_view_changes(changes);
         Ok(())
     }
@@ -225,7 +225,7 @@ impl StreamApplier {
         }
         for change in &changes.rows {
             if let Change::Identity(identity) = change {
-                self.speaks(identity.level)?;
+                self.check_level(identity.level)?;
             }
         }
         if self.relay {
@@ -238,7 +238,7 @@ impl StreamApplier {
 
     /// Checks a feature level. Rows of a higher level may have a meaning that this agent does not
     /// know.
-    fn speaks(&self, current: u32) -> Result<(), StreamError> {
+    fn check_level(&self, current: u32) -> Result<(), StreamError> {
         let spoken = self.level;
         if current > spoken { Err(StreamError::Outdated { spoken, current }) } else { Ok(()) }
     }

@@ -26,7 +26,7 @@ impl ChecksumComparison {
         self.own.clone()
     }
 
-    pub fn hear(&mut self, theirs: Checksum) {
+    pub fn set_expected(&mut self, theirs: Checksum) {
         self.theirs = Some(theirs);
     }
 
@@ -57,7 +57,7 @@ impl ChecksumComparison {
 }
 
 /// Computes the checksum of the state after each checkpoint, on a blocking thread.
-pub(super) async fn sum_up(replica: Replica, own: watch::Sender<Option<Checksum>>) {
+pub(super) async fn compute_checksums(replica: Replica, own: watch::Sender<Option<Checksum>>) {
     let mut checkpoints = replica.checkpoints();
     while checkpoints.changed().await.is_ok() {
         let Some(state) = replica.take_checkpoint() else { continue };
@@ -78,31 +78,31 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_is_told_once_whoever_speaks_first() {
+    fn a_mismatch_is_reported_once_whichever_checksum_comes_first() {
         let mut both = ChecksumComparison::new(Counter::default());
-        both.hear(checksum(5, 7));
+        both.set_expected(checksum(5, 7));
         assert!(!both.differs(), "its own is not known yet");
         both.own().send_replace(Some(checksum(5, 8)));
         assert!(both.differs());
-        assert!(!both.differs(), "told already");
+        assert!(!both.differs(), "already reported");
         both.own().send_replace(Some(checksum(9, 1)));
-        both.hear(checksum(9, 2));
+        both.set_expected(checksum(9, 2));
         assert!(both.differs());
         assert_eq!(both.differed.get(), 2);
     }
 
     #[test]
-    fn only_one_place_of_one_state_is_compared() {
+    fn only_checksums_of_the_same_index_and_state_are_compared() {
         let mut both = ChecksumComparison::new(Counter::default());
         both.own().send_replace(Some(checksum(5, 8)));
-        both.hear(checksum(4, 7));
-        assert!(!both.differs(), "it is beyond that place");
-        both.hear(checksum(5, 8));
+        both.set_expected(checksum(4, 7));
+        assert!(!both.differs(), "it is past that index");
+        both.set_expected(checksum(5, 8));
         assert!(!both.differs(), "equal");
-        both.hear(checksum(5, 7));
+        both.set_expected(checksum(5, 7));
         both.begin();
         assert!(!both.differs(), "a new state");
-        both.hear(checksum(5, 7));
+        both.set_expected(checksum(5, 7));
         assert!(!both.differs(), "what was known of the old one is forgotten");
     }
 }

@@ -19,10 +19,10 @@ use super::messages::{ReplicationFrame, ReplicationRequest, UpstreamStatus};
 use super::sender::ReplicationSender;
 use super::snapshot_cache::SnapshotCache;
 use super::upstream_selection::too_deep;
-use super::view_sender::{ViewSender, ViewTurns};
+use super::view_sender::{ViewLimiter, ViewSender};
 
 /// How long a receiver waits for this agent to learn of its admission. Then it asks another one.
-const ADMISSION: Duration = Duration::from_secs(2);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Current status of this agent, as reported to its receivers.
 pub struct UpstreamState {
@@ -35,7 +35,7 @@ pub struct UpstreamState {
 pub(super) struct Source {
     pub replica: Replica,
     pub snapshots: SnapshotCache,
-    pub view_turns: ViewTurns,
+    pub view_limiter: ViewLimiter,
     followers: Gauge,
     upstream_state: Box<dyn Fn() -> Option<UpstreamState> + Send + Sync>,
 }
@@ -47,13 +47,13 @@ pub fn replication_service(
     followers: Gauge,
     upstream_state: impl Fn() -> Option<UpstreamState> + Send + Sync + 'static,
 ) -> Streamer {
-    let (snapshots, view_turns) = Default::default();
+    let (snapshots, view_limiter) = Default::default();
     let upstream_state = Box::new(upstream_state);
-    let source = Arc::new(Source { replica, snapshots, view_turns, followers, upstream_state });
-    Arc::new(move |caller: PeerCaller, ask: Bytes, stream: StreamSender| {
+    let source = Arc::new(Source { replica, snapshots, view_limiter, followers, upstream_state });
+    Arc::new(move |caller: PeerCaller, body: Bytes, stream: StreamSender| {
         let source = source.clone();
         async move {
-            let Some(request) = ReplicationRequest::decode(&ask) else { return };
+            let Some(request) = ReplicationRequest::decode(&body) else { return };
             let receiver = caller.peer.map(|peer| peer.id);
             if let Err(error) = Downstream::new(&source, stream).serve(receiver, request).await {
                 tracing::debug!(%error, "replication client disconnected");
@@ -106,7 +106,7 @@ impl<'a> Downstream<'a> {
         }
         self.send_heartbeat().await?;
         let replica = &self.source.replica;
-        let admitted = timeout(ADMISSION, admission_of(replica, receiver));
+        let admitted = timeout(ADMISSION_TIMEOUT, admission_of(replica, receiver));
         let is_admitted = self.wait_for(admitted).await?.is_ok();
         let state = replica.snapshot();
         if !state.is_bootstrapped() {

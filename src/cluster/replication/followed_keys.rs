@@ -19,14 +19,14 @@ use crate::replica::{Replica, Topic};
 use crate::state::HeldKeys;
 
 /// How long a server waits for a change before it answers that there was none.
-const WAIT: Duration = Duration::from_secs(10);
+const LONG_POLL: Duration = Duration::from_secs(10);
 /// How long a server may take to catch up with the edge. The edge then asks another server.
-const BEHIND: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a request: longer than the two waits above together.
-const ANSWER: Duration = Duration::from_secs(14);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(14);
 
 /// Keys that have arrived, and the channel that reports that readers see them.
-pub(super) type Arrived = (HeldKeys, oneshot::Sender<()>);
+pub(super) type KeyUpdate = (HeldKeys, oneshot::Sender<()>);
 
 /// Returns the keys in these ranges that an edge may hold, and the log index at which they were
 /// read. Waits for a while if their checksum is `held`, because the edge has them already. Returns
@@ -39,11 +39,11 @@ pub async fn changed_keys(
 ) -> Result<(u64, FollowedKeys), NotHandled> {
     // The edge may have had its changes and its keys from agents that are ahead of this one.
     let behind = |_| NotHandled("this server is behind the agent that asks it".to_owned());
-    timeout(BEHIND, replica.wait_for(seen)).await.map_err(behind)?;
+    timeout(CATCH_UP_TIMEOUT, replica.wait_for(seen)).await.map_err(behind)?;
     // Subscribe before anything is read, so that no change is missed.
     let ranges = asked.iter().cloned().map(Topic::Range);
     let mut watch = replica.watch(ranges.chain([Topic::Acl, Topic::Policies(edge)]));
-    let deadline = Instant::now() + WAIT;
+    let deadline = Instant::now() + LONG_POLL;
     loop {
         let is_over = Instant::now() >= deadline;
         let state = replica.snapshot();
@@ -63,7 +63,7 @@ pub async fn changed_keys(
 pub(super) struct KeyFollower {
     pub replica: Replica,
     pub edge: Arc<Edge>,
-    pub arrived: mpsc::Sender<Arrived>,
+    pub arrived: mpsc::Sender<KeyUpdate>,
 }
 
 impl KeyFollower {
@@ -92,7 +92,7 @@ impl KeyFollower {
             seen = self.replica.snapshot().applied().index.max(seen);
             let request = PeerRequest::FollowKeys { asked, held: held.checksum(), seen };
             let answer = tokio::select! {
-                answer = self.edge.ask_server_on(&pool, &request, ANSWER) => answer,
+                answer = self.edge.ask_server_on(&pool, &request, REQUEST_TIMEOUT) => answer,
                 _ = subscriptions.changed() => continue,
             };
             let Some(PeerResponse::Keys(index, keys)) = answer else {
@@ -113,11 +113,11 @@ impl KeyFollower {
                     held
                 }
             };
-            let (shown, is_shown) = oneshot::channel();
-            if self.arrived.send((keys, shown)).await.is_err() {
+            let (published, is_published) = oneshot::channel();
+            if self.arrived.send((keys, published)).await.is_err() {
                 return;
             }
-            let _ = is_shown.await;
+            let _ = is_published.await;
             backoff.reset();
         }
     }

@@ -164,7 +164,8 @@ impl ReplicationFrame {
             CHANGES => {
                 let mut all = Vec::new();
                 while bytes.has_remaining() {
-                    let length = bytes.try_get_u64_le().map_err(|_| BadFrame("half a length"))?;
+                    let length =
+                        bytes.try_get_u64_le().map_err(|_| BadFrame("a truncated length"))?;
                     let length = usize::try_from(length).unwrap_or(usize::MAX);
                     if length > bytes.len() {
                         return Err(BadFrame("changes cut short"));

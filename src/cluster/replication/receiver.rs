@@ -17,16 +17,16 @@ use crate::replica::Writer;
 use crate::telemetry::Counter;
 
 use super::apply_stream::{StreamApplier, StreamError};
-use super::checksum::{ChecksumComparison, sum_up};
-use super::followed_keys::{Arrived, KeyFollower};
+use super::checksum::{ChecksumComparison, compute_checksums};
+use super::followed_keys::{KeyFollower, KeyUpdate};
 use super::local_node::LocalNode;
 use super::messages::UpstreamStatus;
-use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unfit};
+use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
 
 /// An upstream that has lost the leader for this long is replaced if there are others.
 const LEADERLESS: Duration = Duration::from_secs(3);
 /// Minimum time between two such replacements.
-const RESTLESS: Duration = Duration::from_secs(15);
+const MIN_SWITCH_INTERVAL: Duration = Duration::from_secs(15);
 /// Maximum delay after an upstream has failed, so that its receivers do not all reconnect at once.
 const JITTER: Duration = Duration::from_millis(150);
 /// Retry interval of an agent that does not support the cluster's feature level.
@@ -108,7 +108,7 @@ impl ReplicationReceiver {
     /// Replicates until the shutdown begins. `edge` asks for the keys that this agent may hold.
     pub async fn run(mut self, edge: Arc<Edge>) {
         let shutdown = self.context.shutdown.clone();
-        let summing = sum_up(self.applier.replica(), self.applier.comparison().own());
+        let summing = compute_checksums(self.applier.replica(), self.applier.comparison().own());
         let (arrivals, arrived) = mpsc::channel(1);
         let key_follower = KeyFollower { replica: self.applier.replica(), edge, arrived: arrivals };
         let all = async { tokio::join!(self.replicate(arrived), summing, key_follower.run()) };
@@ -116,7 +116,7 @@ impl ReplicationReceiver {
     }
 
     /// Replicates from one upstream after the other. `keys` arrive apart from the streams.
-    async fn replicate(&mut self, mut keys: mpsc::Receiver<Arrived>) {
+    async fn replicate(&mut self, mut keys: mpsc::Receiver<KeyUpdate>) {
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         loop {
             let mut candidates = self.member_candidates();
@@ -212,7 +212,7 @@ impl ReplicationReceiver {
     async fn session(
         &mut self,
         addr: SocketAddr,
-        keys: &mut mpsc::Receiver<Arrived>,
+        keys: &mut mpsc::Receiver<KeyUpdate>,
         backoff: &mut Backoff,
     ) -> String {
         self.applier.begin();
@@ -239,15 +239,15 @@ impl ReplicationReceiver {
         &mut self,
         addr: SocketAddr,
         stream: &mut StreamReceiver,
-        keys: &mut mpsc::Receiver<Arrived>,
+        keys: &mut mpsc::Receiver<KeyUpdate>,
     ) -> Result<bool, String> {
         let silence = self.applier.silence();
         let frame = tokio::select! {
             frame = stream.next_within(silence) => frame,
-            Some((held, shown)) = keys.recv() => {
+            Some((held, published)) = keys.recv() => {
                 self.applier.hold_keys(&held);
                 // The sender may have ended.
-                let _ = shown.send(());
+                let _ = published.send(());
                 return Ok(false);
             }
         };
@@ -263,20 +263,20 @@ impl ReplicationReceiver {
         if let Some(key) = self.me.to_corrupt() {
             self.applier.corrupt(key);
         }
-        let taken = self.applier.take(frame).map_err(|unfit| {
-            match unfit {
+        let taken = self.applier.take(frame).map_err(|unsuitable| {
+            match unsuitable {
                 StreamError::Outdated { current, .. } => self.me.set_cluster_level(current),
                 StreamError::RightsChanged => {
-                    tracing::info!("{unfit}");
+                    tracing::info!("{unsuitable}");
                     self.leaving = true;
                 }
                 _ => {}
             }
-            unfit.to_string()
+            unsuitable.to_string()
         })?;
         let Some(status) = taken else { return Ok(false) };
         let begun_at = *self.begun_at.get_or_insert(status.applied.index);
-        if let Some(why) = unfit(self.me.id(), self.me.role, &status.path) {
+        if let Some(why) = unsuitable(self.me.id(), self.me.role, &status.path) {
             return Err(why);
         }
         if self.should_leave_leader(&status).await {
@@ -285,7 +285,7 @@ impl ReplicationReceiver {
         }
         let lost = status.last_contact > LEADERLESS && self.member_candidates().len() > 1;
         let may_switch =
-            self.last_switch.is_none_or(|last_switch| last_switch.elapsed() > RESTLESS);
+            self.last_switch.is_none_or(|last_switch| last_switch.elapsed() > MIN_SWITCH_INTERVAL);
         let heard = Instant::now();
         let losses = self.losses;
         self.upstream.send_replace(Some(Upstream { addr, status, heard, lost: false, losses }));

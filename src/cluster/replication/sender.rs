@@ -16,11 +16,11 @@ use super::messages::{ReplicationFrame, before_changes};
 use super::snapshot_cache::SharedSnapshot;
 
 /// Maximum number of entries taken from the feed at once.
-const MOST: usize = 512;
+const MAX_ENTRIES: usize = 512;
 /// Maximum size of encoded changes that are copied into one frame. Each receiver gets its own copy.
-const GATHER: usize = 64 << 10;
+const MAX_COPIED_BYTES: usize = 64 << 10;
 /// How long a snapshot is kept for other receivers after it was sent: many agents start together.
-const KEEP: Duration = Duration::from_secs(5);
+const KEEP_SNAPSHOT: Duration = Duration::from_secs(5);
 
 /// The sending side of one replication stream.
 pub(super) struct ReplicationSender<'a> {
@@ -57,7 +57,7 @@ impl<'a> ReplicationSender<'a> {
             // A state is published shortly before its entries reach the feed. In that case, wait
             // for the entries.
             if position <= end {
-                position = match replica.feed().after(position, MOST) {
+                position = match replica.feed().after(position, MAX_ENTRIES) {
                     Fetch::Snapshot => self.push_snapshot(position).await?,
                     Fetch::Tail(tail) if tail.is_empty() => position,
                     Fetch::Tail(tail) => self.push_tail(&tail).await?,
@@ -91,7 +91,7 @@ impl<'a> ReplicationSender<'a> {
     }
 
     async fn send_heartbeat(&mut self) -> io::Result<()> {
-        if self.held_snapshot.as_ref().is_some_and(|(_, since)| since.elapsed() > KEEP) {
+        if self.held_snapshot.as_ref().is_some_and(|(_, since)| since.elapsed() > KEEP_SNAPSHOT) {
             self.held_snapshot = None;
         }
         self.downstream.send_heartbeat().await
@@ -137,7 +137,7 @@ impl<'a> ReplicationSender<'a> {
         self.held_snapshot = Some((snapshot, Instant::now()));
         self.send_heartbeat().await?;
         while matches!(feed.after(applied, 0), Fetch::Snapshot) {
-            let tail = backlog.take(MOST);
+            let tail = backlog.take(MAX_ENTRIES);
             if tail.is_empty() {
                 break;
             }
@@ -156,7 +156,7 @@ fn fitting(tail: &[Arc<Published>]) -> usize {
     let mut bytes = 0;
     let gathered = tail.iter().take_while(|entry| {
         bytes += entry.encoded().len();
-        bytes <= GATHER
+        bytes <= MAX_COPIED_BYTES
     });
     gathered.count().max(1)
 }
@@ -234,14 +234,16 @@ mod tests {
     async fn small_entries_travel_together_and_a_large_one_alone() {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let begin = cluster.replica.snapshot().applied();
-        let large = GATHER * 8;
-        let lengths = [1, 2, 3, GATHER / 2, GATHER / 2, large, 4, large, large];
+        let large = MAX_COPIED_BYTES * 8;
+        let lengths = [1, 2, 3, MAX_COPIED_BYTES / 2, MAX_COPIED_BYTES / 2, large, 4, large, large];
         for (n, length) in (0..).zip(lengths) {
             let (key, value) = (Bytes::from_static(b"k"), Bytes::from(vec![n; length]));
             let command = KvCommand::Set { key, value, flags: 0, cas: None };
             cluster.propose(Command::Kv(command)).await.unwrap();
         }
-        let Fetch::Tail(tail) = cluster.replica.feed().after(begin, MOST) else { panic!("a gap") };
+        let Fetch::Tail(tail) = cluster.replica.feed().after(begin, MAX_ENTRIES) else {
+            panic!("a gap")
+        };
         let (mut rest, mut frames) = (&tail[..], Vec::new());
         while !rest.is_empty() {
             let count = fitting(rest);

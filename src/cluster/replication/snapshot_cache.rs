@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_who_come_together_share_one_snapshot() {
+    async fn concurrent_receivers_share_one_snapshot() {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let replica: Replica = cluster.replica.clone();
         let snapshots = SnapshotCache::default();

@@ -11,8 +11,8 @@ use crate::model::{AclId, Applied, ClusterTime, Member, NodeId, NodeName, Role};
 use crate::net::rpc::{Peer, PeerCaller, StreamSender};
 use crate::replica::{self, Checksum, Writer};
 use crate::state::{
-    Admission, Change, Changes, Command, Founding, Identity, KvCommand, LEVEL, Outcome, Proposal,
-    Settings, SnapshotScope,
+    Admission, Change, Changes, ClusterBootstrap, Command, Identity, KvCommand, LEVEL, Outcome,
+    Proposal, Settings, SnapshotScope,
 };
 use crate::telemetry::{Counter, Gauge};
 
@@ -20,10 +20,10 @@ use super::apply_stream::{StreamApplier, StreamError};
 use super::checksum::ChecksumComparison;
 use super::downstream::{UpstreamState, replication_service};
 use super::messages::{ReplicationFrame, ReplicationRequest, UpstreamStatus};
-use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unfit};
+use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
 
 #[test]
-fn frames_come_out_as_they_went_in_and_garbage_as_an_error() {
+fn frames_round_trip_and_garbage_is_an_error() {
     let changes = vec![Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
     let status = UpstreamStatus {
         id: NodeId(3),
@@ -58,7 +58,7 @@ fn frames_come_out_as_they_went_in_and_garbage_as_an_error() {
 }
 
 #[test]
-fn followers_spread_over_the_best_and_those_that_failed_come_last() {
+fn receivers_spread_over_the_best_upstreams_and_failed_ones_come_last() {
     let addr = |port| SocketAddr::from(([127, 0, 0, 1], port));
     let candidate = |port, rank, failed| UpstreamCandidate { addr: addr(port), rank, failed };
     let all = vec![
@@ -70,8 +70,8 @@ fn followers_spread_over_the_best_and_those_that_failed_come_last() {
         candidate(5, Rank::Second, false),
     ];
     let mut firsts = std::collections::BTreeSet::new();
-    for dice in 0..20 {
-        let ports: Vec<u16> = order(all.clone(), dice).iter().map(SocketAddr::port).collect();
+    for random in 0..20 {
+        let ports: Vec<u16> = order(all.clone(), random).iter().map(SocketAddr::port).collect();
         assert_eq!(ports[2..], [5, 1, 3]);
         firsts.insert(ports[0]);
     }
@@ -80,7 +80,7 @@ fn followers_spread_over_the_best_and_those_that_failed_come_last() {
 }
 
 #[test]
-fn edges_spare_the_servers_and_the_leader_most_and_relays_stay_close_to_them() {
+fn edges_prefer_relays_and_relays_prefer_servers() {
     use Role::{Edge, Relay, Server};
     let rising = |mine, all: [(Role, bool); 3]| {
         let ranks = all.map(|(theirs, leads)| rank(mine, theirs, leads));
@@ -102,13 +102,13 @@ fn changes_pass_three_relays_at_most_and_never_run_in_a_circle() {
         (ids(&[9]), false, false),
         (ids(&[1, 9]), false, false),
     ] {
-        assert_eq!(unfit(me, Role::Edge, &path).is_none(), edge, "{path:?}");
-        assert_eq!(unfit(me, Role::Relay, &path).is_none(), relay, "{path:?}");
+        assert_eq!(unsuitable(me, Role::Edge, &path).is_none(), edge, "{path:?}");
+        assert_eq!(unsuitable(me, Role::Relay, &path).is_none(), relay, "{path:?}");
     }
 }
 
 #[test]
-fn what_is_beyond_an_agents_level_is_not_taken_in() {
+fn an_unsupported_feature_level_is_not_applied() {
     let (mut source, mut edge) = (Source::new(9, 1), edge());
     for frame in source.snapshot() {
         edge.take(frame).unwrap();
@@ -147,7 +147,7 @@ impl Source {
             token: None,
         };
         let settings = Settings::default();
-        source.apply(Command::Bootstrap(Founding {
+        source.apply(Command::Bootstrap(ClusterBootstrap {
             cluster,
             lineage,
             settings,
@@ -224,7 +224,7 @@ fn a_snapshot_and_the_tail_behind_it_give_the_servers_state() {
 }
 
 #[test]
-fn half_a_snapshot_is_worth_nothing_and_a_gap_is_not_stepped_over() {
+fn a_partial_snapshot_is_discarded_and_a_gap_is_an_error() {
     let (mut source, mut edge) = (Source::new(9, 1), edge());
     let [begin, half, rest] = source.snapshot();
     edge.take(begin).unwrap();
@@ -249,7 +249,7 @@ fn half_a_snapshot_is_worth_nothing_and_a_gap_is_not_stepped_over() {
 }
 
 #[test]
-fn nobody_goes_back_but_into_another_lineage() {
+fn the_state_goes_back_only_in_another_lineage() {
     let (mut source, mut edge) = (Source::new(9, 1), edge());
     let old = source.snapshot();
     source.put("a");

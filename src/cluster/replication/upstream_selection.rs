@@ -35,25 +35,25 @@ pub struct UpstreamCandidate {
     pub failed: bool,
 }
 
-/// Sorts the candidates. Those that failed come last. `dice` selects among equals, so that the
+/// Sorts the candidates. Those that failed come last. `random` selects among equals, so that the
 /// receivers of a failed upstream spread over the others.
-pub fn order(mut all: Vec<UpstreamCandidate>, dice: u64) -> Vec<SocketAddr> {
+pub fn order(mut all: Vec<UpstreamCandidate>, random: u64) -> Vec<SocketAddr> {
     all.sort_by_key(|candidate| (candidate.addr, candidate.rank));
     all.dedup_by_key(|candidate| candidate.addr);
     all.sort_by_key(|candidate| (candidate.failed, candidate.rank));
     let rest = all.split_first().map(|(first, _)| (first.failed, first.rank));
     let best = all.iter().take_while(|c| Some((c.failed, c.rank)) == rest).count();
     if let Some(equals) = all.get_mut(..best) {
-        equals.rotate_left(usize::try_from(dice % best.max(1) as u64).unwrap_or(0));
+        equals.rotate_left(usize::try_from(random % best.max(1) as u64).unwrap_or(0));
     }
     all.into_iter().map(|candidate| candidate.addr).collect()
 }
 
 /// Returns why an agent must not replicate from an upstream with this `path`, or `None` if it may.
 /// An agent never replicates from itself through others, so there are no loops.
-pub fn unfit(me: NodeId, mine: Role, path: &[NodeId]) -> Option<String> {
+pub fn unsuitable(me: NodeId, mine: Role, path: &[NodeId]) -> Option<String> {
     if path.contains(&me) {
-        return Some("it has its changes from this agent".to_owned());
+        return Some("it replicates from this agent".to_owned());
     }
     too_deep(mine == Role::Relay, path)
 }

@@ -32,15 +32,15 @@ const LARGEST_CHANGES: usize = limits::PEER_FRAME / 2;
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// Bounds the work for whole views, which many receivers need at the same moment.
-pub(super) struct ViewTurns {
+pub(super) struct ViewLimiter {
     encodings: Semaphore,
     /// When the next checksum may be computed.
     next_checksum: Mutex<Instant>,
 }
 
-impl Default for ViewTurns {
-    fn default() -> ViewTurns {
-        ViewTurns { encodings: Semaphore::new(ENCODINGS), next_checksum: Instant::now().into() }
+impl Default for ViewLimiter {
+    fn default() -> ViewLimiter {
+        ViewLimiter { encodings: Semaphore::new(ENCODINGS), next_checksum: Instant::now().into() }
     }
 }
 
@@ -74,8 +74,8 @@ impl<'a> ViewSender<'a> {
 
     /// Sends the whole view, and returns the subscription to its later changes.
     async fn send_snapshot(&mut self) -> io::Result<ViewWatch> {
-        let Source { replica, view_turns, .. } = self.downstream.source;
-        let turn = self.downstream.wait_for(view_turns.encodings.acquire()).await?;
+        let Source { replica, view_limiter, .. } = self.downstream.source;
+        let turn = self.downstream.wait_for(view_limiter.encodings.acquire()).await?;
         let watched = replica.views().watch(self.receiver);
         let watched = watched.filter(|(_, state)| state.can_serve(state.view(), self.receiver));
         let (watch, state) = watched.ok_or_else(policies_changed)?;
@@ -91,7 +91,7 @@ impl<'a> ViewSender<'a> {
 
     /// Sends changes, heartbeats and checksums. Returns once the receiver needs a snapshot.
     async fn send_changes(&mut self, watch: &ViewWatch) -> io::Result<()> {
-        let mut next_turn = pin!(checksum_turn(self.downstream.source));
+        let mut next_turn = pin!(checksum_permit(self.downstream.source));
         loop {
             let (mut is_due, mut turn) = (false, None);
             tokio::select! {
@@ -115,7 +115,7 @@ impl<'a> ViewSender<'a> {
             watch.mark_sent();
             if let Some(turn) = turn {
                 self.send_checksum(watch.view.clone(), state, turn).await?;
-                next_turn.set(checksum_turn(self.downstream.source));
+                next_turn.set(checksum_permit(self.downstream.source));
             }
         }
     }
@@ -150,10 +150,10 @@ impl<'a> ViewSender<'a> {
 }
 
 /// Waits until this agent's own state has been compared again, and then for a stream's turn.
-async fn checksum_turn(source: &Source) -> MutexGuard<'_, Instant> {
+async fn checksum_permit(source: &Source) -> MutexGuard<'_, Instant> {
     // The channel lives as long as the replica.
     let _ = source.replica.agreed().changed().await;
-    let turn = source.view_turns.next_checksum.lock().await;
+    let turn = source.view_limiter.next_checksum.lock().await;
     sleep_until(*turn).await;
     turn
 }

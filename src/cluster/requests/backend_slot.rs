@@ -30,12 +30,12 @@ pub struct BackendSlot {
 }
 
 /// A proposal in flight, until its outcome is known or the caller is cancelled.
-pub struct Proposing<'a> {
+pub struct ProposalGuard<'a> {
     slot: &'a BackendSlot,
     begun: Instant,
 }
 
-impl Proposing<'_> {
+impl ProposalGuard<'_> {
     pub fn ended(self, ok: bool) {
         self.slot.proposals.inc();
         self.slot.durations.observe(self.begun.elapsed().as_secs_f64());
@@ -45,7 +45,7 @@ impl Proposing<'_> {
     }
 }
 
-impl Drop for Proposing<'_> {
+impl Drop for ProposalGuard<'_> {
     fn drop(&mut self) {
         self.slot.pending.dec();
     }
@@ -59,13 +59,17 @@ impl BackendSlot {
             Counter::default(),
         );
         let known = "etcd_server_proposals_failed";
-        metrics.register_known(known, "The same, as etcd calls it", failures.clone());
+        metrics.register_unprefixed(
+            known,
+            "Commands proposed by this agent whose outcome is unknown",
+            failures.clone(),
+        );
         BackendSlot {
             backend: OnceLock::new(),
             waiting_server: OnceLock::new(),
             prober: OnceLock::new(),
             reads: OnceLock::new(),
-            expected_role: if config.may_serve() { Role::Server } else { config.follows_as() },
+            expected_role: if config.may_serve() { Role::Server } else { config.follower_role() },
             since: Instant::now(),
             proposals: metrics.register(
                 "cluster_proposals",
@@ -73,7 +77,7 @@ impl BackendSlot {
                 Counter::default(),
             ),
             failures,
-            pending: metrics.register_known(
+            pending: metrics.register_unprefixed(
                 "etcd_server_proposals_pending",
                 "Commands proposed by this agent that are in flight",
                 Gauge::default(),
@@ -122,9 +126,9 @@ impl BackendSlot {
         self.prober.get()
     }
 
-    pub fn proposing(&self) -> Proposing<'_> {
+    pub fn proposing(&self) -> ProposalGuard<'_> {
         self.pending.inc();
-        Proposing { slot: self, begun: Instant::now() }
+        ProposalGuard { slot: self, begun: Instant::now() }
     }
 
     /// Returns the status of an agent that has not joined yet.

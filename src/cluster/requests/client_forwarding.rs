@@ -31,13 +31,13 @@ impl Cluster {
         };
         let (addr, connection) = edge.open_bare(RpcChannel::Client, within).await?;
         let (stream, revoked) = connection.split();
-        let rights_changed = self.rights_changed();
+        let permissions_changed = self.permissions_changed();
         let is_left = async move {
             tokio::select! {
                 _ = revoked => {}
                 () = edge.server_left(addr) => {}
                 // The buffers of the connection may have what this agent may no longer read.
-                () = rights_changed => {}
+                () = permissions_changed => {}
             }
         };
         Ok((stream, is_left.boxed()))

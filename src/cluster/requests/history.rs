@@ -19,7 +19,7 @@ use super::retry::{LeaderClient, pause, pauses};
 /// Time for a server to apply as much of the log as the caller has. The request is retried.
 const CATCH_UP: Duration = Duration::from_secs(1);
 /// Timeout of the response, which may come through relays.
-pub const ANSWER: Duration = Duration::from_secs(4);
+pub const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Reads past revisions from a server's history. Returns `None` if the server does not reach the
 /// log index `seen` in time.
@@ -33,7 +33,7 @@ pub async fn read_history(
 }
 
 /// Reads past revisions through the upstream. Retries for up to `limits::LEADER_TIMEOUT`.
-pub async fn ask_on(
+pub async fn read_via_upstream(
     edge: &Arc<Edge>,
     replica: &Replica,
     query: &HistoryQuery,

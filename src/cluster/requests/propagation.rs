@@ -16,10 +16,10 @@ use crate::replica::Replica;
 /// How long an agent waits until its receivers have been sent an entry.
 const WAIT: Duration = Duration::from_secs(2);
 /// Timeouts of the request to one agent, and of the request that covers all agents.
-const ANSWER: Duration = Duration::from_secs(3);
-const ANSWER_OF_ALL: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT_FOR_ALL: Duration = Duration::from_secs(4);
 /// Polling interval. Replicating a change takes milliseconds.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Returns whether this agent has applied the entry at `index` in time, and has sent it to all
 /// agents that replicate from it.
@@ -27,7 +27,7 @@ pub async fn is_sent(replica: &Replica, index: u64) -> bool {
     let sent = async {
         replica.wait_for(index).await;
         while !(replica.feed().is_sent(index) && replica.views().is_sent(index)) {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     timeout(WAIT, sent).await.is_ok()
@@ -38,7 +38,7 @@ pub async fn is_sent_everywhere(server: &Server, index: u64) -> bool {
     let state = server.replica.snapshot();
     let others = state
         .servers_and_relays()
-        .filter(|member| member.id != server.id() && state.is_there(member));
+        .filter(|member| member.id != server.id() && state.is_alive(member));
     let others = join_all(others.map(|other| confirms(server, other, index)));
     let (own, others) = tokio::join!(is_sent(&server.replica, index), others);
     own && others.into_iter().all(|confirmed| confirmed)
@@ -47,7 +47,7 @@ pub async fn is_sent_everywhere(server: &Server, index: u64) -> bool {
 async fn confirms(server: &Server, other: &Member, index: u64) -> bool {
     let addr = server.peer_addresses.addr(other.id).unwrap_or(other.peer_addr);
     let request = messages::encode(&PeerRequest::WaitReplicated { index, everywhere: false });
-    let response = server.pool.call(addr, RpcChannel::Control, request, ANSWER).await;
+    let response = server.pool.call(addr, RpcChannel::Control, request, TIMEOUT).await;
     let response = response.ok().and_then(|response| messages::decode(&response).ok());
     matches!(response, Some(PeerResponse::Replicated(true)))
 }
@@ -55,7 +55,7 @@ async fn confirms(server: &Server, other: &Member, index: u64) -> bool {
 /// Asks a server whether all servers and relays have sent the entry at `index`.
 pub async fn ask_upstream(edge: &Edge, index: u64) -> bool {
     let request = PeerRequest::WaitReplicated { index, everywhere: true };
-    let response = edge.call_upstream(&request, ANSWER_OF_ALL).await;
+    let response = edge.call_upstream(&request, TIMEOUT_FOR_ALL).await;
     matches!(response, Some(PeerResponse::Replicated(true)))
 }
 
@@ -69,7 +69,7 @@ impl Cluster {
             Some(Backend::Server(server)) => is_sent_everywhere(server, index).await,
             Some(Backend::Edge(edge)) => ask_upstream(edge, index).await,
             #[cfg(debug_assertions)]
-            Some(Backend::Solo(_)) => true,
+            Some(Backend::SingleNode(_)) => true,
             None => false,
         }
     }

@@ -18,13 +18,13 @@ use crate::telemetry::Scope;
 use super::retry::{self, LeaderClient};
 
 /// Maximum number of times that a batch yields to other tasks before it is sent.
-const TURNS: u8 = 16;
+const MAX_YIELDS: u8 = 16;
 /// A batch is sent after this many yields in a row without a new read.
-const QUIET: u8 = 2;
+const IDLE_YIELDS: u8 = 2;
 
 type Answer = Result<Arc<State>, ReadError>;
 
-struct Waiting {
+struct PendingRead {
     /// When the read fails because there is no leader.
     until: Instant,
     scope: Scope,
@@ -34,7 +34,7 @@ struct Waiting {
 /// Batches reads. One batch is in flight; later reads go into the next one.
 #[derive(Clone)]
 pub struct ReadBatcher {
-    queue: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<PendingRead>,
 }
 
 impl ReadBatcher {
@@ -58,7 +58,7 @@ impl ReadBatcher {
         let until = Instant::now() + limits::LEADER_TIMEOUT;
         async move {
             let (reply, answer) = oneshot::channel();
-            match queue.try_send(Waiting { until, scope: Scope::current(), reply }) {
+            match queue.try_send(PendingRead { until, scope: Scope::current(), reply }) {
                 Ok(()) => {}
                 Err(TrySendError::Full(waiting)) => {
                     let queued = timeout_at(until, queue.send(waiting)).await;
@@ -76,7 +76,7 @@ fn stopped() -> ReadError {
 }
 
 async fn gather(
-    mut queue: mpsc::Receiver<Waiting>,
+    mut queue: mpsc::Receiver<PendingRead>,
     client: &Weak<impl LeaderClient>,
     replica: &Replica,
 ) {
@@ -104,9 +104,9 @@ async fn gather(
 
 /// Yields to all runnable tasks, so that callers that are about to read join the batch. This costs
 /// an idle agent nothing, and saves a busy one most of its messages.
-async fn collect(queue: &mut mpsc::Receiver<Waiting>, batch: &mut Vec<Waiting>) {
+async fn collect(queue: &mut mpsc::Receiver<PendingRead>, batch: &mut Vec<PendingRead>) {
     let mut quiet = 0;
-    for _ in 0..TURNS {
+    for _ in 0..MAX_YIELDS {
         let before = batch.len();
         yield_now().await;
         while batch.len() < limits::READS
@@ -115,7 +115,7 @@ async fn collect(queue: &mut mpsc::Receiver<Waiting>, batch: &mut Vec<Waiting>) 
             batch.push(waiting);
         }
         quiet = if batch.len() == before { quiet + 1 } else { 0 };
-        if quiet == QUIET {
+        if quiet == IDLE_YIELDS {
             return;
         }
     }

@@ -1,8 +1,8 @@
 //! Batches read-index requests and heartbeats: at most one message to the leader is in flight.
 //!
 //! Heartbeats, and requests that are forwarded for edges and relays, make at most one message per
-//! `MERGE`. A read of this agent's own clients is sent at once, together with everything that
-//! waits.
+//! `MERGE_INTERVAL`. A read of this agent's own clients is sent at once, together with everything
+//! that waits.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::model::limits;
 use crate::telemetry::Scope;
 
 /// Minimum time between two messages that are not urgent.
-pub const MERGE: Duration = Duration::from_millis(20);
+pub const MERGE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The urgency of a request: sent at once, or delayed to be batched with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Urgency {
 
 type Answer = Result<ReadIndex, ReadIndexUnavailable>;
 
-struct Waiting {
+struct PendingRequest {
     heartbeats: Vec<Heartbeat>,
     urgency: Urgency,
     scope: Scope,
@@ -49,7 +49,7 @@ struct Waiting {
 /// Batches the reads and heartbeats of one agent on their way to the leader.
 #[derive(Clone)]
 pub struct ReadIndexBatcher {
-    queue: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<PendingRequest>,
 }
 
 /// One attempt to have the leader confirmed. Idempotent.
@@ -74,19 +74,19 @@ impl ReadIndexBatcher {
         let queue = self.queue.clone();
         async move {
             let (reply, answer) = oneshot::channel();
-            let waiting = Waiting { heartbeats, urgency, scope: Scope::current(), reply };
+            let waiting = PendingRequest { heartbeats, urgency, scope: Scope::current(), reply };
             queue.send(waiting).await.map_err(|_| ReadIndexUnavailable::NotYet)?;
             answer.await.unwrap_or(Err(ReadIndexUnavailable::NotYet))
         }
     }
 }
 
-async fn gather(mut queue: mpsc::Receiver<Waiting>, route: Route) {
+async fn gather(mut queue: mpsc::Receiver<PendingRequest>, route: Route) {
     let mut batch = Vec::new();
     let mut next = Instant::now();
     while queue.recv_many(&mut batch, limits::READ_INDEX_REQUESTS).await > 0 {
         fill(&mut queue, &mut batch, next).await;
-        next = Instant::now() + MERGE;
+        next = Instant::now() + MERGE_INTERVAL;
         let heartbeats: Vec<Heartbeat> =
             batch.iter().flat_map(|w| w.heartbeats.iter().copied()).collect();
         let wanted = heartbeats.len();
@@ -111,7 +111,11 @@ async fn gather(mut queue: mpsc::Receiver<Waiting>, route: Route) {
 }
 
 /// Adds requests to the batch until `ready`, while none of them is urgent and there is room.
-async fn fill(queue: &mut mpsc::Receiver<Waiting>, batch: &mut Vec<Waiting>, ready: Instant) {
+async fn fill(
+    queue: &mut mpsc::Receiver<PendingRequest>,
+    batch: &mut Vec<PendingRequest>,
+    ready: Instant,
+) {
     while batch.len() < limits::READ_INDEX_REQUESTS
         && batch.iter().all(|w| w.urgency == Urgency::Merged)
     {

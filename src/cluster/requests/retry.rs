@@ -85,7 +85,7 @@ pub async fn propose(
 
 /// Like `propose`, and waits until this agent has applied the command. Returns the key space's
 /// revision right after the command, because other clients may have written since.
-pub async fn propose_and_see(
+pub async fn propose_and_wait(
     client: &impl LeaderClient,
     replica: &Replica,
     command: &Command,

@@ -16,9 +16,9 @@ use crate::lifecycle::Backoff;
 use crate::net::rpc::{BareConnection, ConnectionPool, RpcChannel};
 
 /// How often an agent checks that the server in use is up to date.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// This agent switches to another server if its server has not caught up after this time.
-const BEHIND: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Edge {
     /// Returns whether this agent has policies, or does not know yet whether it has.
@@ -41,14 +41,14 @@ impl Edge {
         }
         let state = self.replica.snapshot();
         let servers: Vec<SocketAddr> = state.servers().map(|member| member.peer_addr).collect();
-        let turn = self.server_turn.load(Ordering::Relaxed) % servers.len().max(1);
+        let turn = self.server_index.load(Ordering::Relaxed) % servers.len().max(1);
         servers.get(turn).copied()
     }
 
     /// Chooses another server if this one is still the choice, and not the upstream.
     pub fn avoid_server(&self, addr: SocketAddr) {
         if self.server_addr() == Some(addr) {
-            self.server_turn.fetch_add(1, Ordering::Relaxed);
+            self.server_index.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -111,7 +111,7 @@ impl Edge {
     /// longer the upstream, or has lost the others.
     pub async fn server_left(&self, addr: SocketAddr) {
         loop {
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
             match self.server_addr() {
                 Some(now) if now != addr => return,
                 Some(_) if self.is_behind(addr).await => return self.avoid_server(addr),
@@ -126,6 +126,6 @@ impl Edge {
         let seen = self.replica.snapshot().applied().index;
         let request = PeerRequest::FollowKeys { asked: BTreeSet::new(), held: 0, seen };
         let request = messages::encode(&request);
-        self.pool.call(addr, RpcChannel::Control, request, BEHIND).await.is_err()
+        self.pool.call(addr, RpcChannel::Control, request, CATCH_UP_TIMEOUT).await.is_err()
     }
 }

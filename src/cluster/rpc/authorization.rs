@@ -11,7 +11,7 @@ use super::messages::{self, Forwarding, Heartbeat, PeerRequest, RequestKind};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerKind {
     /// Has presented no certificate.
-    Stranger,
+    Unauthenticated,
     /// Holds the bootstrap key, and belongs to no cluster yet.
     Candidate,
     Edge,
@@ -22,7 +22,7 @@ pub enum PeerKind {
 impl PeerKind {
     pub fn of(peer: Option<Peer>) -> PeerKind {
         match peer {
-            None => PeerKind::Stranger,
+            None => PeerKind::Unauthenticated,
             Some(Peer { id: NodeId(0), .. }) => PeerKind::Candidate,
             Some(Peer { role: Role::Edge, .. }) => PeerKind::Edge,
             Some(Peer { role: Role::Relay, .. }) => PeerKind::Relay,
@@ -33,7 +33,7 @@ impl PeerKind {
     fn is_member(self) -> bool {
         match self {
             PeerKind::Edge | PeerKind::Relay | PeerKind::Server => true,
-            PeerKind::Stranger | PeerKind::Candidate => false,
+            PeerKind::Unauthenticated | PeerKind::Candidate => false,
         }
     }
 }
@@ -152,7 +152,9 @@ fn may_ask(caller: Option<Peer>, request: &PeerRequest) -> Result<(), String> {
         PeerRequest::ReadIndex { heartbeats, reach } => {
             may_reach(kind, *reach)?;
             match caller {
-                Some(peer) if heartbeats.iter().all(|heartbeat| may_beat(peer, *heartbeat)) => {
+                Some(peer)
+                    if heartbeats.iter().all(|heartbeat| may_send_heartbeat(peer, *heartbeat)) =>
+                {
                     Ok(())
                 }
                 _ => forbidden("the heartbeat of another agent"),
@@ -176,14 +178,14 @@ fn may_reach(kind: PeerKind, reach: Forwarding) -> Result<(), String> {
 /// Returns whether a peer may send a heartbeat. Relays forward those of the agents below them, and
 /// servers those of every agent. An edge may renew any lease or session, but no other agent's
 /// presence.
-fn may_beat(peer: Peer, heartbeat: Heartbeat) -> bool {
+fn may_send_heartbeat(peer: Peer, heartbeat: Heartbeat) -> bool {
     match (PeerKind::of(Some(peer)), heartbeat) {
         (PeerKind::Server | PeerKind::Relay, _) => true,
         (PeerKind::Edge, Heartbeat::Lease(_) | Heartbeat::LeaseLeft(_) | Heartbeat::Session(_)) => {
             true
         }
         (PeerKind::Edge, Heartbeat::Presence(id)) => id == peer.id,
-        (PeerKind::Stranger | PeerKind::Candidate, _) => false,
+        (PeerKind::Unauthenticated | PeerKind::Candidate, _) => false,
     }
 }
 
@@ -195,9 +197,9 @@ enum CommandPermission {
     /// Requests of clients, whose permissions are checked when the command is applied. Only a
     /// server may state an authenticated identity, or propose such a command for the cluster
     /// itself.
-    Somebody,
+    Clients,
     /// An agent's reports about itself. Servers and relays forward such reports.
-    Oneself(NodeId),
+    OwnMember(NodeId),
     /// Requests of operators, which servers propose.
     Servers,
     /// Decisions of the leader, which no peer may propose.
@@ -223,10 +225,10 @@ fn permission_for(command: &Command) -> CommandPermission {
         | Command::EventFire(_)
         | Command::Autopilot { .. }
         | Command::Acl(_)
-        | Command::Alarm { .. } => CommandPermission::Somebody,
+        | Command::Alarm { .. } => CommandPermission::Clients,
         // The caller checks the inner command instead. A nested wrapper is rejected.
         Command::OnBehalfOf(_) => CommandPermission::Leader,
-        Command::UpdateMember { id, .. } => CommandPermission::Oneself(*id),
+        Command::UpdateMember { id, .. } => CommandPermission::OwnMember(*id),
         Command::AddMember(_)
         | Command::RemoveMember(_)
         | Command::Settings(_)
@@ -254,7 +256,7 @@ fn permission_for(command: &Command) -> CommandPermission {
 pub fn is_own(command: &Command) -> bool {
     match command {
         Command::OnBehalfOf(_) => true,
-        command => permission_for(command) != CommandPermission::Somebody,
+        command => permission_for(command) != CommandPermission::Clients,
     }
 }
 
@@ -271,14 +273,14 @@ fn may_propose(caller: Option<Peer>, command: &Command) -> Result<(), String> {
     }
     let may = match permission_for(inner) {
         CommandPermission::Members => kind.is_member(),
-        CommandPermission::Somebody => {
+        CommandPermission::Clients => {
             kind == PeerKind::Server || (kind.is_member() && client.is_some())
         }
         // A relay forwards what the agents below it report about themselves.
-        CommandPermission::Oneself(id) => match kind {
+        CommandPermission::OwnMember(id) => match kind {
             PeerKind::Server | PeerKind::Relay => true,
             PeerKind::Edge => caller.is_some_and(|peer| peer.id == id),
-            PeerKind::Stranger | PeerKind::Candidate => false,
+            PeerKind::Unauthenticated | PeerKind::Candidate => false,
         },
         CommandPermission::Servers => kind == PeerKind::Server,
         CommandPermission::Leader => false,
@@ -297,7 +299,7 @@ pub fn may_report(
     let is_server = |id| state.member(id).is_some_and(|member| member.role == Role::Server);
     let violation = match request {
         PeerRequest::Propose { command: Command::Catalog(ops), .. }
-            if !is_of_own(peer, state, ops) =>
+            if !concerns_own_node(peer, state, ops) =>
         {
             "an agent may register only its own node, and a relay only that of an edge or relay"
         }
@@ -335,7 +337,7 @@ fn contact(command: &Command) -> Option<NodeId> {
 
 /// Returns whether all operations concern a single node: the peer's own or, if the peer is a relay,
 /// that of any edge or relay.
-fn is_of_own(peer: Peer, state: &State, ops: &[CatalogOp]) -> bool {
+fn concerns_own_node(peer: Peer, state: &State, ops: &[CatalogOp]) -> bool {
     let Some(node) = ops.first().map(CatalogOp::node) else { return true };
     let owner = match peer.role {
         Role::Relay => state.member_named(node.as_str()).filter(|member| member.role.follows()),
@@ -375,7 +377,7 @@ fn may_client_request(state: &State, command: &Command) -> bool {
 
 fn name(kind: PeerKind) -> &'static str {
     match kind {
-        PeerKind::Stranger => "agents without a certificate",
+        PeerKind::Unauthenticated => "agents without a certificate",
         PeerKind::Candidate => "candidates",
         PeerKind::Edge => "the role edge",
         PeerKind::Relay => "the role relay",

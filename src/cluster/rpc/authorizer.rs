@@ -47,28 +47,28 @@ impl RequestAuthorizer {
 
     /// Answers a request that arrived on a connection for `channel`.
     pub fn answer(&self, caller: PeerCaller, channel: RpcChannel, body: &[u8]) -> Answer {
-        let allowed = decode_permitted(caller.peer, channel, body).and_then(|(ask, rest)| {
-            let told = may_report(caller.peer, &self.replica.snapshot(), &ask);
-            told.map(|()| (ask, rest)).map_err(NotHandled)
+        let allowed = decode_permitted(caller.peer, channel, body).and_then(|(request, rest)| {
+            let permitted = may_report(caller.peer, &self.replica.snapshot(), &request);
+            permitted.map(|()| (request, rest)).map_err(NotHandled)
         });
-        let (ask, rest) = match allowed {
+        let (request, rest) = match allowed {
             Ok(allowed) => allowed,
             Err(refused) => return ready(Err(refused)).boxed(),
         };
         let span = caller.peer.and_then(|_| traced::begin(&self.tracer, body, rest));
         match span {
-            Some(span) => traced::answered(span, self.dispatch(caller, ask)).boxed(),
-            None => self.dispatch(caller, ask),
+            Some(span) => traced::answered(span, self.dispatch(caller, request)).boxed(),
+            None => self.dispatch(caller, request),
         }
     }
 
-    fn dispatch(&self, caller: PeerCaller, ask: PeerRequest) -> Answer {
-        if self.peer_service.bootstrap.defers(&ask) {
+    fn dispatch(&self, caller: PeerCaller, request: PeerRequest) -> Answer {
+        if self.peer_service.bootstrap.defers(&request) {
             let why = "the cluster is being bootstrapped".to_owned();
             return ready(Err(NotHandled(why))).boxed();
         }
-        self.note(caller, &ask);
-        match ask {
+        self.record_contact(caller, &request);
+        match request {
             PeerRequest::Hello(other) => self.introduce(caller, other),
             PeerRequest::Join(join_request) => {
                 let server = match self.peer_service.server() {
@@ -93,7 +93,7 @@ impl RequestAuthorizer {
                 let sent = advance_view(self.replica.clone(), edge, index);
                 sent.map(|sent| Ok(messages::encode(&PeerResponse::Replicated(sent)))).boxed()
             }
-            ask => self.peer_service.answer(ask),
+            request => self.peer_service.answer(request),
         }
     }
 
@@ -120,17 +120,17 @@ impl RequestAuthorizer {
     }
 
     /// Records that the caller is alive, and so are the agents whose heartbeats it forwards.
-    fn note(&self, caller: PeerCaller, ask: &PeerRequest) {
+    fn record_contact(&self, caller: PeerCaller, request: &PeerRequest) {
         let caller = caller.peer.map(|peer| peer.id).filter(|id| *id != NodeId(0));
-        let beats = match ask {
+        let heartbeats = match request {
             PeerRequest::ReadIndex { heartbeats, .. } => heartbeats.as_slice(),
             _ => &[],
         };
-        let beating = beats.iter().filter_map(|heartbeat| match heartbeat {
+        let alive = heartbeats.iter().filter_map(|heartbeat| match heartbeat {
             Heartbeat::Presence(id) => Some(*id),
             _ => None,
         });
-        caller.into_iter().chain(beating).for_each(|id| self.peer_service.contacts.heard(id));
+        caller.into_iter().chain(alive).for_each(|id| self.peer_service.contacts.heard(id));
     }
 
     /// Answers `Hello`. Only a server that has shown its certificate may state its cluster and id.
@@ -145,10 +145,10 @@ impl RequestAuthorizer {
             other.id = NodeId(0);
         }
         let answer = self.peer_service.answer(PeerRequest::Hello(other));
-        if caller.peer.is_some() || self.peer_service.points_on() {
+        if caller.peer.is_some() || self.peer_service.shares_server_addresses() {
             return answer;
         }
-        let discreet = async move {
+        let redacted = async move {
             let answer = answer.await?;
             match messages::decode(&answer)? {
                 PeerResponse::Hello(mut me) => {
@@ -158,7 +158,7 @@ impl RequestAuthorizer {
                 _ => Ok(answer),
             }
         };
-        discreet.boxed()
+        redacted.boxed()
     }
 
     /// Handles a Raft message. A server may send messages only in its own name.

@@ -88,7 +88,7 @@ impl PeerService {
 
     /// Returns whether this agent tells peers without a certificate where the servers are. A relay
     /// does, because it cannot admit them itself.
-    pub fn points_on(&self) -> bool {
+    pub fn shares_server_addresses(&self) -> bool {
         matches!(self.member_role.get(), Some(MemberRole::Relay(_)))
     }
 

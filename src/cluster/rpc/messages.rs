@@ -251,7 +251,7 @@ pub struct PeerInfo {
 
 impl PeerInfo {
     /// Returns the info of an agent that belongs to no cluster yet.
-    pub fn without_authority(run: u128, addr: SocketAddr) -> PeerInfo {
+    pub fn without_cluster(run: u128, addr: SocketAddr) -> PeerInfo {
         PeerInfo {
             run,
             cluster: 0,
@@ -330,8 +330,8 @@ pub fn decode_request(bytes: &[u8]) -> Result<(PeerRequest, &[u8]), NotHandled> 
 }
 
 /// Returns the kind of an encoded request. Does not decode the rest.
-pub fn request_kind(ask: &[u8]) -> Result<RequestKind, NotHandled> {
-    postcard::take_from_bytes(ask).map(|(request_kind, _)| request_kind).map_err(not_understood)
+pub fn request_kind(request: &[u8]) -> Result<RequestKind, NotHandled> {
+    postcard::take_from_bytes(request).map(|(request_kind, _)| request_kind).map_err(not_understood)
 }
 
 fn not_understood(error: postcard::Error) -> NotHandled {

@@ -111,7 +111,7 @@ impl Relay {
         // A relay passes on the connections of the agents behind it.
         let most = match peer.role {
             Role::Relay => usize::MAX,
-            Role::Edge | Role::Server => limits::PASSED_CONNECTIONS_OF_ONE,
+            Role::Edge | Role::Server => limits::RELAYED_CONNECTIONS_PER_EDGE,
         };
         let permit = self.passed_connections.permit(peer.id, most);
         let _permit = permit.ok_or_else(|| refused("too many connections pass through"))?;

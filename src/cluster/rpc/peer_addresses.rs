@@ -10,7 +10,7 @@ use crate::replica::Replica;
 /// An address that was announced since the last change of the member table. It overrides the table
 /// until the server's row changes.
 #[derive(Debug, Clone, Copy)]
-struct Heard {
+struct AnnouncedAddress {
     addr: SocketAddr,
     /// Announced by the server itself, not by another agent.
     first_hand: bool,
@@ -21,18 +21,18 @@ struct Heard {
 /// The current address of each server, and the servers that are being removed.
 pub struct PeerAddresses {
     replica: Replica,
-    heard: Mutex<BTreeMap<NodeId, Heard>>,
+    heard: Mutex<BTreeMap<NodeId, AnnouncedAddress>>,
     /// Servers that are being removed. Raft removes them before the member table does.
     leaving: Mutex<BTreeSet<NodeId>>,
 }
 
 /// Marks a server as being removed, until this is dropped.
-pub struct Leaving<'a> {
+pub struct RemovalGuard<'a> {
     peer_addresses: &'a PeerAddresses,
     id: NodeId,
 }
 
-impl Drop for Leaving<'_> {
+impl Drop for RemovalGuard<'_> {
     fn drop(&mut self) {
         self.peer_addresses.leaving().remove(&self.id);
     }
@@ -48,9 +48,9 @@ impl PeerAddresses {
     }
 
     /// Marks a server as being removed. The caller holds the guard until the removal has ended.
-    pub fn remove(&self, id: NodeId) -> Leaving<'_> {
+    pub fn remove(&self, id: NodeId) -> RemovalGuard<'_> {
         self.leaving().insert(id);
-        Leaving { peer_addresses: self, id }
+        RemovalGuard { peer_addresses: self, id }
     }
 
     /// Returns whether a server is a member and is not being removed.
@@ -84,7 +84,7 @@ impl PeerAddresses {
         if instead_of == Some(addr) {
             heard.remove(&id);
         } else if has_room(&mut heard, id, &self.replica) {
-            heard.insert(id, Heard { addr, first_hand, instead_of });
+            heard.insert(id, AnnouncedAddress { addr, first_hand, instead_of });
         }
     }
 
@@ -113,7 +113,7 @@ mod tests {
     use crate::model::NodeName;
 
     #[test]
-    fn a_server_that_is_being_removed_is_given_the_log_no_more() {
+    fn a_server_that_is_being_removed_is_not_added_as_a_learner() {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let peer_addresses = PeerAddresses::new(cluster.replica.clone());
         assert!(peer_addresses.keeps(NodeId(1)));

@@ -14,7 +14,7 @@ use crate::identity;
 use crate::model::{AclId, NodeName, limits};
 use crate::state::{Command, KvCommand};
 
-use super::trust::clock;
+use super::credentials::clock;
 use super::world::{Agent, World};
 
 fn bob() -> Caller {
@@ -36,7 +36,7 @@ fn secret(text: &str) -> Zeroizing<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_server_said_of_a_token_holds_until_it_ends_and_bounds_hold() {
+async fn the_token_cache_expires_entries_and_is_bounded() {
     let authenticator = Authenticator::new(None);
     let left = Duration::from_secs(300);
     let token = |n: usize| -> Arc<str> { format!("token {n}").into() };
@@ -48,17 +48,17 @@ async fn what_a_server_said_of_a_token_holds_until_it_ends_and_bounds_hold() {
     tokio::time::advance(Duration::from_millis(1)).await;
     assert_eq!(authenticator.cached_caller("token 0"), None);
     // One more than the cache holds: the token that expires first is evicted.
-    for n in 0..=limits::TOKENS_KNOWN {
+    for n in 0..=limits::LOGIN_TOKEN_CACHE {
         let left = left + Duration::from_secs(n as u64);
         authenticator.cache_token(&token(n), &TokenInfo { caller: bob(), left });
     }
-    let known =
-        (0..=limits::TOKENS_KNOWN).filter(|n| authenticator.cached_caller(&token(*n)).is_some());
-    assert_eq!(known.collect::<Vec<_>>(), (1..=limits::TOKENS_KNOWN).collect::<Vec<_>>());
+    let known = (0..=limits::LOGIN_TOKEN_CACHE)
+        .filter(|n| authenticator.cached_caller(&token(*n)).is_some());
+    assert_eq!(known.collect::<Vec<_>>(), (1..=limits::LOGIN_TOKEN_CACHE).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_is_good_for_as_long_as_it_is_in_use() {
+async fn a_login_token_stays_valid_while_it_is_in_use() {
     let world = World::new();
     let (ahead, clock) = clock();
     let mut config = world.server("s1", &[]);
@@ -76,7 +76,7 @@ async fn a_token_is_good_for_as_long_as_it_is_in_use() {
     let idle = login().await;
     assert!(matches!(caller(&used).await, Caller::User { .. }));
     ahead.fetch_add(limits::ACCESS_TOKEN_TTL.as_secs(), Ordering::Relaxed);
-    assert!(matches!(caller(&used).await, Caller::User { .. }), "it was shown lately");
+    assert!(matches!(caller(&used).await, Caller::User { .. }), "it was used recently");
     assert!(matches!(caller(&idle).await, Caller::TokenHash(_)), "nobody ever used it");
     server.stop().await;
 }
@@ -102,7 +102,7 @@ fn no_token_enters_the_log() {
 }
 
 #[test]
-fn a_secret_is_sealed_before_it_is_logged_and_opened_again() {
+fn a_secret_is_encrypted_before_it_is_logged_and_can_be_decrypted() {
     let authenticator = Authenticator::new(None);
     let put = |secret| AclTokenPut::new(AclId(1), Some(secret));
     let open = put(SecretId::Open("b0d5-1".into()));
@@ -137,7 +137,7 @@ fn a_secret_is_sealed_before_it_is_logged_and_opened_again() {
 }
 
 #[tokio::test]
-async fn more_passwords_than_can_wait_are_turned_away() {
+async fn logins_beyond_the_hashing_queue_are_rejected() {
     let cluster = Cluster::solo(NodeName::new("n1").unwrap());
     with_root(&cluster).await;
     let at_once = limits::HASHES_AT_ONCE + limits::HASHES_WAITING;

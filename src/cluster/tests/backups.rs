@@ -39,7 +39,7 @@ async fn restore_for(
 }
 
 #[tokio::test]
-async fn a_backup_is_restored_for_who_may_do_everything_whoever_let_it_in() {
+async fn a_restore_needs_full_permissions_when_it_is_applied() {
     let cluster = Cluster::solo(NodeName::new("n1").unwrap());
     let mut bytes = Vec::new();
     cluster.snapshot().back_up(&mut bytes).unwrap();
@@ -97,7 +97,7 @@ async fn a_backup_is_restored_over_servers_and_edges() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_damaged_or_broken_off_leaves_the_old_state() {
+async fn a_damaged_or_interrupted_restore_leaves_the_old_state() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
     server.put("old", "v").await;

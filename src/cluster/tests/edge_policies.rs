@@ -112,7 +112,7 @@ async fn an_edge_follows_the_keys_that_it_reads_for_as_long_as_it_may() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_way_around_the_policies_leads_to_a_key() {
+async fn no_request_gets_a_key_that_the_policies_deny() {
     let world = World::new();
     let server = Agent::start(server(&world)).await;
     set_rules(&server, r#"key "web" { policy = "read" }"#).await;
@@ -151,12 +151,12 @@ async fn no_way_around_the_policies_leads_to_a_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_relay_needs_no_keys_to_serve_edges_that_reach_the_servers_only_through_it() {
-    let (world, wires) = World::wired();
+    let (world, test_network) = World::with_test_network();
     let server = Agent::start(server(&world)).await;
     set_rules(&server, r#"key_prefix "web/" { policy = "read" }"#).await;
     server.put("web/a", "1").await;
     let (relay, edge) = relay_and_edge(&world, &server).await;
-    wires.wall("e1", "s1");
+    test_network.block("e1", "s1");
     assert_eq!(edge.cluster.cluster_status().upstream, Some(relay.addr()));
 
     let state = || edge.cluster.snapshot();
@@ -188,7 +188,7 @@ async fn a_relay_needs_no_keys_to_serve_edges_that_reach_the_servers_only_throug
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relays_pass_connections_on_to_servers_and_to_no_other_agent() {
-    let (world, wires) = World::wired();
+    let (world, test_network) = World::with_test_network();
     let server = Agent::start(server(&world)).await;
     set_rules(&server, r#"key "web" { policy = "read" }"#).await;
     server.cluster.serve_edges(Arc::new(|_, mut stream| {
@@ -213,7 +213,7 @@ async fn relays_pass_connections_on_to_servers_and_to_no_other_agent() {
     let edge = Agent::start(config).await;
     edge.synced().await;
     for (one, other) in [("r2", "s1"), ("e1", "s1"), ("e1", "r1")] {
-        wires.wall(one, other);
+        test_network.block(one, other);
     }
     assert_eq!(edge.cluster.cluster_status().upstream, Some(above));
     let (mut stream, _) = edge.cluster.connect_to_server(SOON).await.unwrap();
@@ -235,7 +235,7 @@ async fn relays_pass_connections_on_to_servers_and_to_no_other_agent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_without_policies_is_told_to_leave_a_relay_with_policies() {
-    let (world, wires) = World::wired();
+    let (world, test_network) = World::with_test_network();
     let server = Agent::start(server(&world)).await;
     set_rules(&server, r#"key "web" { policy = "read" }"#).await;
     server.put("other", "1").await;
@@ -253,7 +253,7 @@ async fn an_edge_without_policies_is_told_to_leave_a_relay_with_policies() {
     let config = relay.stop().await;
     let relay = Agent::start(edge_with(&server, &[], config).await).await;
     until("the edge has every key", || edge.has("other")).await;
-    wires.wall("e1", "s1");
+    test_network.block("e1", "s1");
     assert_eq!(edge.cluster.cluster_status().upstream, Some(relay.addr()));
     // Without them again, it ends the edge's stream instead of leaving keys out.
     let config = relay.stop().await;

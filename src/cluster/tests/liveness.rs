@@ -11,7 +11,7 @@ use crate::cluster::liveness::{Contact, LivenessCheck, SILENCE};
 use crate::model::{Member, NodeId, NodeName, Role};
 
 #[test]
-fn a_server_is_silent_once_it_was_called_in_vain_for_some_time() {
+fn a_server_is_silent_once_calls_have_failed_for_some_time() {
     let cluster = Cluster::solo(NodeName::new("s1").unwrap());
     let state = cluster.snapshot();
     let other = Member { id: NodeId(2), ..Member::clone(state.member(NodeId(1)).unwrap()) };
@@ -28,7 +28,7 @@ fn a_server_is_silent_once_it_was_called_in_vain_for_some_time() {
 }
 
 #[test]
-fn without_a_quorum_only_heartbeats_that_came_here_say_that_an_edge_lives() {
+fn without_a_quorum_an_edge_is_alive_only_by_local_heartbeats() {
     let cluster = Cluster::solo(NodeName::new("s1").unwrap());
     let state = cluster.snapshot();
     let server = Member::clone(state.member(NodeId(1)).unwrap());
@@ -41,7 +41,7 @@ fn without_a_quorum_only_heartbeats_that_came_here_say_that_an_edge_lives() {
         look.answers(&edge, heard.then_some(&contact))
     };
     // The edge has no node, so the state does not show it as alive.
-    assert!(!answers(None, true), "the leader has the word");
+    assert!(!answers(None, true), "with a quorum the replicated state decides");
     assert!(answers(Some(SILENCE), true));
     assert!(!answers(Some(SILENCE), false));
 }
@@ -64,7 +64,7 @@ async fn until_silent(agent: &Agent, expected: &BTreeSet<NodeId>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_answers_is_known_without_a_quorum_and_nobody_takes_leave_then() {
+async fn without_a_quorum_liveness_is_known_and_agents_count_as_cut_off() {
     let world = World::new();
     let mut agents = world.servers(3).await;
     let edge = Agent::start(world.edge("e1", &[agents[0].addr()])).await;
@@ -73,7 +73,7 @@ async fn who_answers_is_known_without_a_quorum_and_nobody_takes_leave_then() {
         until_silent(agent, &BTreeSet::new()).await;
     }
     let cut_off = timeout(Duration::from_millis(500), agents[0].cluster.until_cut_off()).await;
-    assert!(cut_off.is_err(), "with a quorum there is always somebody to tell");
+    assert!(cut_off.is_err(), "with a quorum the agent is not cut off");
     let last = agents.remove(0);
     let gone: BTreeSet<NodeId> =
         agents.iter().map(|agent| agent.cluster.cluster_status().id).collect();

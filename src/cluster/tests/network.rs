@@ -18,47 +18,47 @@ const WINDOW: usize = 64 * 1024;
 const FIRST_PORT: u16 = 40_000;
 
 #[derive(Default)]
-struct Plan {
+struct Topology {
     /// Name and queue of the agent that listens on each address.
-    owners: BTreeMap<SocketAddr, (String, mpsc::UnboundedSender<Arrived>)>,
+    owners: BTreeMap<SocketAddr, (String, mpsc::UnboundedSender<Accepted>)>,
     ports: u16,
     /// Links that hold back what the first agent sends to the second.
     cut: BTreeSet<(String, String)>,
     /// Pairs of agents without a route: connecting fails at once.
-    walls: BTreeSet<(String, String)>,
+    blocked: BTreeSet<(String, String)>,
 }
 
-type Arrived = (Connection, SocketAddr);
+type Accepted = (Connection, SocketAddr);
 
 /// The simulated network.
 #[derive(Clone)]
-pub(super) struct Wires {
-    plan: Arc<Mutex<Plan>>,
+pub(super) struct TestNetwork {
+    plan: Arc<Mutex<Topology>>,
     changed: Arc<watch::Sender<()>>,
 }
 
 /// One agent's access to the network.
-struct Port {
-    wires: Wires,
+struct Endpoint {
+    test_network: TestNetwork,
     name: String,
 }
 
-impl Wires {
-    pub fn new() -> Wires {
-        Wires { plan: Arc::default(), changed: Arc::new(watch::Sender::new(())) }
+impl TestNetwork {
+    pub fn new() -> TestNetwork {
+        TestNetwork { plan: Arc::default(), changed: Arc::new(watch::Sender::new(())) }
     }
 
     /// Returns the environment of the agent with that name.
     pub fn environment(&self, name: &str) -> Environment {
-        let port = Port { wires: self.clone(), name: name.to_owned() };
+        let port = Endpoint { test_network: self.clone(), name: name.to_owned() };
         Environment { network: Arc::new(port), ..Environment::default() }
     }
 
-    fn plan(&self) -> MutexGuard<'_, Plan> {
+    fn plan(&self) -> MutexGuard<'_, Topology> {
         self.plan.lock().unwrap()
     }
 
-    fn change(&self, change: impl FnOnce(&mut Plan)) {
+    fn change(&self, change: impl FnOnce(&mut Topology)) {
         change(&mut self.plan());
         self.changed.send_replace(());
     }
@@ -69,7 +69,7 @@ impl Wires {
     }
 
     /// Cuts the link in both directions.
-    pub fn sever(&self, one: &str, other: &str) {
+    pub fn cut_both_ways(&self, one: &str, other: &str) {
         self.cut(one, other);
         self.cut(other, one);
     }
@@ -80,9 +80,9 @@ impl Wires {
     }
 
     /// Makes connections between the two agents fail at once.
-    pub fn wall(&self, one: &str, other: &str) {
+    pub fn block(&self, one: &str, other: &str) {
         let (one, other) = (one.to_owned(), other.to_owned());
-        self.change(|plan| plan.walls.extend([(one.clone(), other.clone()), (other, one)]));
+        self.change(|plan| plan.blocked.extend([(one.clone(), other.clone()), (other, one)]));
     }
 
     pub fn open(&self, one: &str, other: &str) {
@@ -90,10 +90,10 @@ impl Wires {
             [pair.0.as_str(), pair.1.as_str()] == [one, other]
                 || [pair.1.as_str(), pair.0.as_str()] == [one, other]
         };
-        self.change(|plan| plan.walls.retain(|pair| !among(pair)));
+        self.change(|plan| plan.blocked.retain(|pair| !among(pair)));
     }
 
-    async fn until(&self, holds: impl Fn(&Plan) -> bool) {
+    async fn until(&self, holds: impl Fn(&Topology) -> bool) {
         let mut changed = self.changed.subscribe();
         while !holds(&self.plan()) {
             changed.changed().await.unwrap();
@@ -108,7 +108,7 @@ impl Wires {
 
 /// Copies bytes from `from` to `to`. The end of the stream also waits while the link is cut.
 async fn carry(
-    wires: Wires,
+    test_network: TestNetwork,
     link: (String, String),
     mut from: ReadHalf<DuplexStream>,
     mut to: WriteHalf<DuplexStream>,
@@ -116,7 +116,7 @@ async fn carry(
     let mut bytes = vec![0; 16 * 1024];
     loop {
         let read = from.read(&mut bytes).await.unwrap_or(0);
-        wires.passes(&link.0, &link.1).await;
+        test_network.passes(&link.0, &link.1).await;
         if read == 0 || to.write_all(&bytes[..read]).await.is_err() {
             let _ = to.shutdown().await;
             return;
@@ -124,25 +124,25 @@ async fn carry(
     }
 }
 
-impl PeerNetwork for Port {
+impl PeerNetwork for Endpoint {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Connection>> {
-        let (wires, name) = (self.wires.clone(), self.name.clone());
+        let (test_network, name) = (self.test_network.clone(), self.name.clone());
         async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-            let known = wires.plan().owners.get(&to).cloned();
+            let known = test_network.plan().owners.get(&to).cloned();
             let (owner, arrivals) = known.ok_or_else(refused)?;
-            if wires.plan().walls.contains(&(name.clone(), owner.clone())) {
+            if test_network.plan().blocked.contains(&(name.clone(), owner.clone())) {
                 return Err(io::ErrorKind::HostUnreachable.into());
             }
             // A new connection needs both directions.
-            wires.passes(&name, &owner).await;
-            wires.passes(&owner, &name).await;
+            test_network.passes(&name, &owner).await;
+            test_network.passes(&owner, &name).await;
             let (mine, near) = duplex(WINDOW);
             let (far, theirs) = duplex(WINDOW);
             let ((near_read, near_write), (far_read, far_write)) = (split(near), split(far));
             let (there, back) = ((name.clone(), owner.clone()), (owner, name));
-            tokio::spawn(carry(wires.clone(), there, near_read, far_write));
-            tokio::spawn(carry(wires, back, far_read, near_write));
+            tokio::spawn(carry(test_network.clone(), there, near_read, far_write));
+            tokio::spawn(carry(test_network, back, far_read, near_write));
             let from = SocketAddr::from(([127, 0, 0, 1], 1));
             arrivals.send((Box::new(theirs), from)).map_err(|_| refused())?;
             Ok(Box::new(mine) as Connection)
@@ -152,7 +152,7 @@ impl PeerNetwork for Port {
 
     fn listen(&self, _: &str, at: SocketAddr) -> Result<Box<dyn PeerListener>, BindError> {
         let (sender, queue) = mpsc::unbounded_channel();
-        let mut plan = self.wires.plan();
+        let mut plan = self.test_network.plan();
         let mut addr = at;
         if addr.port() == 0 {
             addr.set_port(FIRST_PORT + plan.ports);
@@ -170,7 +170,7 @@ impl PeerNetwork for Port {
 
 struct Socket {
     addr: SocketAddr,
-    queue: mpsc::UnboundedReceiver<Arrived>,
+    queue: mpsc::UnboundedReceiver<Accepted>,
 }
 
 impl PeerListener for Socket {
@@ -178,7 +178,7 @@ impl PeerListener for Socket {
         Ok(self.addr)
     }
 
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Arrived>> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         async move { self.queue.recv().await.ok_or_else(|| io::ErrorKind::NotConnected.into()) }
             .boxed()
     }

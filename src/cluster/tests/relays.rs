@@ -2,22 +2,22 @@
 
 use std::time::{Duration, Instant};
 
-use super::network::Wires;
+use super::network::TestNetwork;
 use super::world::{Agent, World, until};
 use crate::cluster::{Consistency, KeepAlive, TtlStatus};
 use crate::model::{Applied, LeaseId, Role};
 use crate::state::{Command, Outcome};
 
 /// Removes an agent's routes to others, after a server has admitted it.
-fn wall_off(wires: &Wires, name: &str, others: &[&str]) {
+fn block_routes(test_network: &TestNetwork, name: &str, others: &[&str]) {
     for other in others {
-        wires.wall(name, other);
+        test_network.block(name, other);
     }
 }
 
 /// Like a container with a volume that is restarted on another host.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_relay_with_a_disk_says_where_it_is_now() {
+async fn a_relay_with_a_disk_updates_its_address() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
     let mut config = world.relay("r1", &[server.addr()]);
@@ -53,7 +53,7 @@ async fn a_change_is_known_to_have_reached_all_agents() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_chain_of_relays_carries_changes_down_and_everything_else_up() {
-    let (world, wires) = World::wired();
+    let (world, test_network) = World::with_test_network();
     let server = Agent::start(world.server("s1", &[])).await;
     server.synced().await;
     let mut relays: Vec<Agent> = Vec::new();
@@ -63,7 +63,7 @@ async fn a_chain_of_relays_carries_changes_down_and_everything_else_up() {
         // The relay only knows its upstream, which tells it where the server is.
         let relay = Agent::start(world.relay(name, &[above])).await;
         relay.synced().await;
-        wall_off(&wires, name, &chain[..at - 1]);
+        block_routes(&test_network, name, &chain[..at - 1]);
         let cluster_status = relay.cluster.cluster_status();
         assert_eq!((cluster_status.role, cluster_status.upstream), (Role::Relay, Some(above)));
         above = relay.addr();
@@ -71,7 +71,7 @@ async fn a_chain_of_relays_carries_changes_down_and_everything_else_up() {
     }
     let edge = Agent::start(world.edge("e1", &[above])).await;
     edge.synced().await;
-    wall_off(&wires, "e1", &chain[..3]);
+    block_routes(&test_network, "e1", &chain[..3]);
     assert_eq!(edge.cluster.cluster_status().upstream, Some(above));
     assert_eq!(edge.cluster.cluster_status().leader, server.cluster.cluster_status().leader);
 
@@ -102,7 +102,7 @@ async fn a_chain_of_relays_carries_changes_down_and_everything_else_up() {
     fourth.stop().await;
 
     // The second relay stops. The third one finds the first, and the edge is not affected.
-    wires.open("r1", "r3");
+    test_network.open("r1", "r3");
     let second = relays.remove(1);
     let gone = second.addr();
     second.stop().await;
@@ -143,7 +143,7 @@ async fn edges_prefer_relays_and_do_without_them_when_they_are_gone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_leaves_an_upstream_that_goes_silent_and_never_goes_back() {
-    let (world, wires) = World::wired();
+    let (world, test_network) = World::with_test_network();
     let servers = world.servers(3).await;
     let join: Vec<_> = servers.iter().map(Agent::addr).collect();
     let edge = Agent::start(world.edge("e1", &join)).await;
@@ -157,7 +157,7 @@ async fn an_edge_leaves_an_upstream_that_goes_silent_and_never_goes_back() {
     for round in 0..2 {
         let upstream = edge.cluster.cluster_status().upstream.unwrap();
         let silent = servers.iter().find(|server| server.addr() == upstream).unwrap();
-        wires.sever("e1", silent.name());
+        test_network.cut_both_ways("e1", silent.name());
         let cut = Instant::now();
         let write = edge
             .cluster
@@ -176,7 +176,7 @@ async fn an_edge_leaves_an_upstream_that_goes_silent_and_never_goes_back() {
         applied = now;
         assert_eq!(edge.put("through another", "v").await, Outcome::Kv(true));
         assert!(edge.cluster.read(Consistency::Linearizable).await.is_ok());
-        wires.heal();
+        test_network.heal();
     }
     edge.stop().await;
     for server in servers {

@@ -22,32 +22,39 @@ fn servers(voters: &[u64], learners: &[u64], answering: &[u64]) -> Servers {
 }
 
 #[test]
-fn one_that_others_do_without_goes() {
+fn a_server_that_the_quorum_does_not_need_is_removed() {
     let three = servers(&[1, 2, 3], &[4], &[1, 2, 3]);
-    assert_eq!(decide(&three, NodeId(2)), Ok(RemovalPlan::TakeOut));
-    assert_eq!(decide(&three, NodeId(4)), Ok(RemovalPlan::TakeOut), "a standby, answering or not");
-    assert_eq!(decide(&servers(&[1, 2], &[], &[1, 2]), NodeId(2)), Ok(RemovalPlan::TakeOut));
+    assert_eq!(decide(&three, NodeId(2)), Ok(RemovalPlan::RemoveFromRaft));
+    assert_eq!(
+        decide(&three, NodeId(4)),
+        Ok(RemovalPlan::RemoveFromRaft),
+        "a standby, answering or not"
+    );
+    assert_eq!(decide(&servers(&[1, 2], &[], &[1, 2]), NodeId(2)), Ok(RemovalPlan::RemoveFromRaft));
     // The server that does not answer is the one to remove.
-    assert_eq!(decide(&servers(&[1, 2, 3], &[], &[1, 2]), NodeId(3)), Ok(RemovalPlan::TakeOut));
+    assert_eq!(
+        decide(&servers(&[1, 2, 3], &[], &[1, 2]), NodeId(3)),
+        Ok(RemovalPlan::RemoveFromRaft)
+    );
     // Known only to the member table, or only to Raft.
     let mut half = servers(&[1, 2, 3], &[], &[1, 2, 3]);
     half.members.insert(NodeId(9));
-    assert_eq!(decide(&half, NodeId(9)), Ok(RemovalPlan::Retire));
+    assert_eq!(decide(&half, NodeId(9)), Ok(RemovalPlan::RemoveMember));
     half.members.remove(&NodeId(2));
-    assert_eq!(decide(&half, NodeId(2)), Ok(RemovalPlan::TakeOut));
+    assert_eq!(decide(&half, NodeId(2)), Ok(RemovalPlan::RemoveFromRaft));
 }
 
 #[test]
-fn the_leader_goes_once_another_leads() {
+fn the_leader_transfers_leadership_before_its_removal() {
     let three = servers(&[1, 2, 3], &[], &[1, 2, 3]);
-    assert_eq!(decide(&three, NodeId(1)), Ok(RemovalPlan::HandOver(NodeId(3))));
+    assert_eq!(decide(&three, NodeId(1)), Ok(RemovalPlan::TransferFirst(NodeId(3))));
     // The best candidate for a transfer does not answer.
     let three = servers(&[1, 2, 3, 4], &[], &[1, 2, 3]);
-    assert_eq!(decide(&three, NodeId(1)), Ok(RemovalPlan::HandOver(NodeId(2))));
+    assert_eq!(decide(&three, NodeId(1)), Ok(RemovalPlan::TransferFirst(NodeId(2))));
 }
 
 #[test]
-fn the_last_voter_and_whoever_the_quorum_needs_stay() {
+fn the_last_voter_and_voters_that_the_quorum_needs_are_not_removed() {
     let one = servers(&[1], &[2], &[1, 2]);
     assert_eq!(decide(&one, NodeId(1)), Err(RemovalError::LastVoter(NodeId(1))));
     assert_eq!(decide(&one, NodeId(7)), Err(RemovalError::Unknown(NodeId(7))));

@@ -16,7 +16,7 @@ const LEASES: i64 = 20;
 /// Returns the key of each lease, and the revision at which the revocation is reported to have
 /// deleted the key.
 async fn revoke(cluster: &Cluster, client: i64) -> Vec<(Bytes, Revision)> {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for nth in 1..=LEASES {
         let lease = LeaseId(client * LEASES + nth);
         let grant = Command::LeaseGrant { id: lease, ttl: Duration::from_secs(60) };
@@ -35,9 +35,9 @@ async fn revoke(cluster: &Cluster, client: i64) -> Vec<(Bytes, Revision)> {
             cluster.apply_for(&AuthenticatedCaller::nobody(), Command::LeaseRevoke(lease)).await;
         let (outcome, revision) = revoked.unwrap();
         assert_eq!(outcome, Outcome::Done);
-        told.push((key, revision));
+        reported.push((key, revision));
     }
-    told
+    reported
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,10 +51,10 @@ async fn a_command_comes_with_its_own_revision_through_every_agent() {
     // All clients write at the same time, so that the log is applied in batches.
     let agents = servers.iter().chain([&relay, &edge]);
     let clients = agents.zip(0..).map(|(agent, client)| revoke(&agent.cluster, client));
-    let told = join_all(clients).await.concat();
+    let reported = join_all(clients).await.concat();
     let state = servers[0].cluster.read(Consistency::Linearizable).await.unwrap();
     let history = state.history().unwrap();
-    for (key, revision) in told {
+    for (key, revision) in reported {
         let did = history.from(revision).next().filter(|(at, _)| *at == revision);
         let events = did.map(|(_, log)| log.events.as_slice()).unwrap_or_default();
         let took = events.iter().any(|event| event.key == key && event.row.is_none());

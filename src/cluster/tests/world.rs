@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::network::Wires;
+use super::network::TestNetwork;
 
 use crate::cluster::{Cluster, Config, ConfiguredRole, Environment, RaftTimings, start};
 use crate::identity::OfflineTokens;
@@ -25,7 +25,7 @@ pub(super) const SOON: Duration = Duration::from_secs(15);
 pub(super) struct World {
     dir: TempDir,
     pub tokens: OfflineTokens,
-    wires: Option<Wires>,
+    test_network: Option<TestNetwork>,
 }
 
 pub(super) struct Agent {
@@ -39,7 +39,7 @@ pub(super) struct Agent {
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + SOON;
     while !holds() {
-        assert!(Instant::now() < deadline, "in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until: {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }
@@ -47,17 +47,19 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 impl World {
     pub fn new() -> World {
         let (dir, tokens) = (TempDir::new().unwrap(), OfflineTokens::generate().unwrap());
-        World { dir, tokens, wires: None }
+        World { dir, tokens, test_network: None }
     }
 
     /// Creates a world whose agents use a simulated network with links that can be cut.
-    pub fn wired() -> (World, Wires) {
-        let wires = Wires::new();
-        (World { wires: Some(wires.clone()), ..World::new() }, wires)
+    pub fn with_test_network() -> (World, TestNetwork) {
+        let test_network = TestNetwork::new();
+        (World { test_network: Some(test_network.clone()), ..World::new() }, test_network)
     }
 
     fn environment(&self, name: &str) -> Environment {
-        self.wires.as_ref().map_or_else(Environment::default, |wires| wires.environment(name))
+        self.test_network
+            .as_ref()
+            .map_or_else(Environment::default, |test_network| test_network.environment(name))
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

@@ -109,7 +109,7 @@ async fn put(call: &ConsulRequest<'_>, path: &str, body: Body) -> HttpResult {
     };
     let state = call.front.cluster.snapshot();
     let old = state.acl().auth_methods().method(&name);
-    let put = wanted(&name, fields, old)?;
+    let put = requested(&name, fields, old)?;
     let command = AclCommand::AuthMethod(AuthMethodCommand::Put(Box::new(put)));
     match change(call, command).await? {
         AclRow::AuthMethod(method) => {
@@ -119,7 +119,7 @@ async fn put(call: &ConsulRequest<'_>, path: &str, body: Body) -> HttpResult {
     }
 }
 
-fn wanted(
+fn requested(
     name: &str,
     mut fields: Fields,
     old: Option<&Arc<AuthMethod>>,

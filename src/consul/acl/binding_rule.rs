@@ -5,7 +5,7 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 
 use crate::access::{AclCommand, AclRow, AuthMethodCommand, BindType, BindingRule, BindingRulePut};
-use crate::auth_method::{Config, flaw};
+use crate::auth_method::{Config, rule_error};
 use crate::consul::blocking::cached_query::CachedBody;
 use crate::consul::http::decode::DecodeError;
 use crate::consul::http::error::Failure;
@@ -120,8 +120,8 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
     if let Some(method) = known.method(&rule.method) {
         let config = Config::kept(&method.config);
         let config = config.map_err(|error| Failure::internal(error.to_string()))?;
-        if let Some(flaw) = flaw(&rule, &config) {
-            return Err(Failure::internal(flaw));
+        if let Some(rule_error) = rule_error(&rule, &config) {
+            return Err(Failure::internal(rule_error));
         }
     }
     let put = BindingRulePut { new: path.is_none(), rule };

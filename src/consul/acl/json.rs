@@ -256,6 +256,6 @@ impl<'a> Expanded<'a> {
 }
 
 /// Returns a hash of 32 bytes, as Consul's. It is equal for equal content.
-fn hash<T: std::fmt::Debug>(said: &T) -> String {
-    STANDARD.encode(identity::digest_of_secret(&format!("{said:?}")).0)
+fn hash<T: std::fmt::Debug>(content: &T) -> String {
+    STANDARD.encode(identity::digest_of_secret(&format!("{content:?}")).0)
 }

@@ -36,7 +36,7 @@ pub(super) fn take(
             .ok_or_else(|| Failure::internal(format!("No such ACL policy with name {name:?}"))),
         (link, _) => looked_up(link, "policy"),
     });
-    let policies = once(policies.collect::<Result<_, _>>()?);
+    let policies = deduplicated(policies.collect::<Result<_, _>>()?);
     let mut services = Vec::new();
     for mut item in
         fields.objects(&["ServiceIdentities"], "structs.ACLServiceIdentity").map_err(wrong)?
@@ -48,7 +48,7 @@ pub(super) fn take(
             let why = "Service identity is missing the service name field on this token";
             return Err(Failure::internal(why));
         }
-        count_here(call, &datacenters)?;
+        check_datacenters(call, &datacenters)?;
         services.push(ServiceIdentity { name, datacenters });
     }
     let mut nodes = Vec::new();
@@ -62,7 +62,7 @@ pub(super) fn take(
                 return Err(Failure::internal(why));
             }
         }
-        count_here(call, std::slice::from_ref(&datacenter))?;
+        check_datacenters(call, std::slice::from_ref(&datacenter))?;
         nodes.push(NodeIdentity { name, datacenter });
     }
     Ok(Links { policies, services, nodes })
@@ -77,11 +77,11 @@ pub(super) fn roles(fields: &mut Fields, acl: &Acl) -> Result<Vec<AclId>, Failur
             .ok_or_else(|| Failure::internal(format!("No such ACL role with name {name:?}"))),
         (link, _) => looked_up(link, "role"),
     };
-    roles.into_iter().map(role).collect::<Result<_, _>>().map(once)
+    roles.into_iter().map(role).collect::<Result<_, _>>().map(deduplicated)
 }
 
 /// Removes duplicates: a client may link to one item by its id and by its name.
-fn once(links: Vec<AclId>) -> Vec<AclId> {
+fn deduplicated(links: Vec<AclId>) -> Vec<AclId> {
     let mut known = BTreeSet::new();
     links.into_iter().filter(|id| known.insert(*id)).collect()
 }
@@ -110,7 +110,10 @@ fn looked_up(text: &str, kind: &str) -> Result<AclId, Failure> {
 
 /// Rejects a link that is restricted to other datacenters: it would have no effect, because a
 /// cluster is one datacenter. An empty list means all datacenters.
-pub(super) fn count_here(call: &ConsulRequest<'_>, datacenters: &[String]) -> Result<(), Failure> {
+pub(super) fn check_datacenters(
+    call: &ConsulRequest<'_>,
+    datacenters: &[String],
+) -> Result<(), Failure> {
     let ours = &call.front.config.datacenter;
     if datacenters.is_empty() || datacenters.contains(ours) {
         return Ok(());

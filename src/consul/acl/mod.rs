@@ -72,7 +72,7 @@ pub async fn answer(call: ConsulRequest<'_>, path: Path, body: Body) -> HttpResu
         Path::Bootstrap => token::bootstrap(&call, body).await,
         Path::Tokens => token::list(&call).await,
         Path::TokenNew => token::put(&call, None, body).await,
-        Path::TokenSelf => token::of_oneself(&call).await,
+        Path::TokenSelf => token::read_self(&call).await,
         Path::Token => token::one(&call, body).await,
         Path::Policies => policy::list(&call).await,
         Path::PolicyNew => policy::put(&call, None, body).await,
@@ -88,7 +88,7 @@ pub async fn answer(call: ConsulRequest<'_>, path: Path, body: Body) -> HttpResu
         Path::BindingRule => binding_rule::one(&call, body).await,
         Path::Login => login::login(&call, body).await,
         Path::Logout => login::logout(&call).await,
-        Path::Replication => Ok(response::json(&not_replicated(), call.pretty())),
+        Path::Replication => Ok(response::json(&replication_disabled(), call.pretty())),
         Path::Legacy => {
             let why = "This endpoint of the legacy ACL system was removed in Consul 1.11.";
             Ok(plain(StatusCode::GONE, why))
@@ -147,11 +147,11 @@ fn draw() -> AclId {
 }
 
 /// A list of all items of one kind, as a cacheable query. All kinds share one index.
-struct Listed<F> {
+struct ListQuery<F> {
     rows: F,
 }
 
-impl<F: Fn(&Acl) -> CachedBody + Send + Sync> CacheableQuery for Listed<F> {
+impl<F: Fn(&Acl) -> CachedBody + Send + Sync> CacheableQuery for ListQuery<F> {
     fn topics(&self) -> Vec<Topic> {
         vec![Topic::Acl]
     }
@@ -170,13 +170,13 @@ async fn listed(
     rows: impl Fn(&Acl) -> CachedBody + Send + Sync + 'static,
 ) -> HttpResult {
     let options = call.options()?;
-    let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(Listed { rows })) };
-    let told = cached_query::read(call, Class::Keys, &options, call.key(""), make).await?;
+    let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(ListQuery { rows })) };
+    let cached = cached_query::read(call, Class::Keys, &options, call.key(""), make).await?;
     admit_again(call, &options).await?;
-    let Some(mut response) = response::content(&told.evaluated.content) else {
+    let Some(mut response) = response::content(&cached.evaluated.content) else {
         return Err(Failure::internal("the ACL query returned no rows"));
     };
-    response::add_freshness(response.headers_mut(), &told.freshness);
+    response::add_freshness(response.headers_mut(), &cached.freshness);
     Ok(response)
 }
 
@@ -234,7 +234,7 @@ async fn delete(call: &ConsulRequest<'_>, command: AclCommand) -> HttpResult {
     Ok(response::json(&true, call.pretty()))
 }
 
-fn not_replicated() -> serde_json::Value {
+fn replication_disabled() -> serde_json::Value {
     json!({
         "Enabled": false,
         "Running": false,

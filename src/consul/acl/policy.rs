@@ -65,7 +65,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
     let id = id_of(path, &given, KIND)?;
-    links::count_here(call, &datacenters)?;
+    links::check_datacenters(call, &datacenters)?;
     let new = path.is_none();
     let put = PolicyPut { id, new, name, description, text: text.into(), datacenters };
     respond(call, id, change(call, AclCommand::PolicyPut(put)).await?)

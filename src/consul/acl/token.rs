@@ -29,7 +29,7 @@ const SECRETS_AT_ONCE: usize = 32;
 pub const HIDDEN: &str = "<hidden>";
 
 /// The fields of a token in a request body.
-struct Wanted {
+struct TokenRequest {
     accessor: String,
     secret: String,
     description: Option<String>,
@@ -73,7 +73,7 @@ pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
 }
 
 /// Returns the caller's own token.
-pub(super) async fn of_oneself(call: &ConsulRequest<'_>) -> HttpResult {
+pub(super) async fn read_self(call: &ConsulRequest<'_>) -> HttpResult {
     let view = read(call).await?;
     let own = call.authorizer(&view.state).ok().and_then(|authorizer| authorizer.token());
     let Some(token) = own.and_then(|id| view.state.acl().token(id)) else {
@@ -150,9 +150,9 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
         }
     };
     let (secret, ttl) = match path {
-        None => (Some(own_secret(&wanted.secret)?), lives(wanted.ttl, &wanted.ends)?),
+        None => (Some(own_secret(&wanted.secret)?), requested_ttl(wanted.ttl, &wanted.ends)?),
         Some(_) => {
-            state.acl().token(accessor).map_or(Ok(()), |token| wanted.keeps(token))?;
+            state.acl().token(accessor).map_or(Ok(()), |token| wanted.check_immutable(token))?;
             (None, None)
         }
     };
@@ -258,7 +258,11 @@ fn now() -> u64 {
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn wanted(call: &ConsulRequest<'_>, state: &State, mut fields: Fields) -> Result<Wanted, Failure> {
+fn wanted(
+    call: &ConsulRequest<'_>,
+    state: &State,
+    mut fields: Fields,
+) -> Result<TokenRequest, Failure> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
     let accessor = fields.string(&["AccessorID"]).map_err(wrong)?;
     let secret = fields.string(&["SecretID"]).map_err(wrong)?;
@@ -270,13 +274,13 @@ fn wanted(call: &ConsulRequest<'_>, state: &State, mut fields: Fields) -> Result
     let roles = links::roles(&mut fields, state.acl())?;
     fields.skip(&["CreateTime", "Hash", "CreateIndex", "ModifyIndex", "AuthMethod"]);
     fields.finish().map_err(wrong)?;
-    Ok(Wanted { accessor, secret, description, links, roles, local, ttl, ends })
+    Ok(TokenRequest { accessor, secret, description, links, roles, local, ttl, ends })
 }
 
-impl Wanted {
+impl TokenRequest {
     /// Checks that an update does not change what is fixed when a token is created. Clients may
     /// send back the values that they read, but no TTL, because it would count from now.
-    fn keeps(&self, token: &AclToken) -> Result<(), Failure> {
+    fn check_immutable(&self, token: &AclToken) -> Result<(), Failure> {
         let id = token.accessor;
         let same = match &*self.secret {
             "" | HIDDEN => true,
@@ -305,7 +309,7 @@ fn date(text: &str) -> Result<SystemTime, Failure> {
 }
 
 /// Returns the requested TTL, which is given as a duration or as an expiration time.
-fn lives(ttl: i64, time: &str) -> Result<Option<Duration>, Failure> {
+fn requested_ttl(ttl: i64, time: &str) -> Result<Option<Duration>, Failure> {
     let ttl = match (ttl, time) {
         (0, "") => return Ok(None),
         (0, time) => date(time)?.duration_since(SystemTime::now()).unwrap_or_default(),

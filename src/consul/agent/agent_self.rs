@@ -15,13 +15,13 @@ use crate::model::{CheckKind, Health, Role};
 use crate::state::State;
 
 use super::is_registered;
-use super::members::{INTERFACE, MemberJson, member};
+use super::members::{CONSUL_VERSION, MemberJson, member};
 
 const REVISION: &str = concat!("remora-", env!("CARGO_PKG_VERSION"));
 /// The build date. It is unknown, so this is Go's zero time.
-const BUILT: &str = "0001-01-01T00:00:00Z";
+const BUILD_DATE: &str = "0001-01-01T00:00:00Z";
 /// The port that Consul shows for a listener that is off.
-const CLOSED: i32 = -1;
+const PORT_DISABLED: i32 = -1;
 /// The coordinate of a Consul agent without measurements: a vector of 8 dimensions, error,
 /// adjustment and height.
 const COORDINATE: ([f64; 8], f64, f64, f64) = ([0.0; 8], 1.5, 0.0, 0.000_01);
@@ -75,8 +75,8 @@ pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
             node_id: node.map(|row| &*row.def.uuid).unwrap_or_default(),
             revision: REVISION,
             server: cluster_status.role == Role::Server,
-            version: INTERFACE,
-            build_date: BUILT,
+            version: CONSUL_VERSION,
+            build_date: BUILD_DATE,
             session_ttl_min: nanoseconds(call.front.config.session_ttl_min),
         },
         debug_config: debug_config(&call, &state, &cluster_status),
@@ -89,8 +89,8 @@ pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
         meta: node.map(|row| row.def.meta.clone()).unwrap_or_default(),
         xds: json!({
             "SupportedProxies": {},
-            "Port": CLOSED,
-            "Ports": { "Plaintext": CLOSED, "TLS": CLOSED },
+            "Port": PORT_DISABLED,
+            "Ports": { "Plaintext": PORT_DISABLED, "TLS": PORT_DISABLED },
         }),
     };
     Ok(response::json(&itself, call.pretty()))
@@ -104,7 +104,7 @@ fn nanoseconds(duration: Duration) -> u64 {
 fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus) -> Value {
     let config = &call.front.config;
     let agent_settings = &config.agent_settings;
-    let port = |addr: Option<&SocketAddr>| addr.map_or(CLOSED, |addr| addr.port().into());
+    let port = |addr: Option<&SocketAddr>| addr.map_or(PORT_DISABLED, |addr| addr.port().into());
     let plain: Vec<SocketAddr> =
         agent_settings.http.iter().filter_map(|addr| addr.parse().ok()).collect();
     let secure =
@@ -128,8 +128,8 @@ fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &Cluste
         "DataDir": agent_settings.data_dir.as_ref().map(|dir| dir.display().to_string()),
         "Datacenter": config.datacenter,
         "EnableDebug": false,
-        "GRPCPort": CLOSED,
-        "GRPCTLSPort": CLOSED,
+        "GRPCPort": PORT_DISABLED,
+        "GRPCTLSPort": PORT_DISABLED,
         "HTTPAddrs": written(&plain),
         "HTTPPort": port(plain.first()),
         "HTTPSAddrs": written(&secure),
@@ -142,7 +142,7 @@ fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &Cluste
         "ServerPort": agent_settings.peer.port(),
         "SessionTTLMin": go_duration::format(config.session_ttl_min),
         "TxnMaxReqLen": config.txn_body_limit,
-        "Version": INTERFACE,
+        "Version": CONSUL_VERSION,
     })
 }
 
@@ -157,7 +157,7 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
     let server = cluster_status.role == Role::Server;
     let leads = cluster_status.leader.is_some() && cluster_status.leader == Some(cluster_status.id);
     let members = state.member_count();
-    let silent = state.members().filter(|member| state.is_silent(&member.name.folded())).count();
+    let silent = state.members().filter(|member| state.is_failed(&member.name.folded())).count();
     let critical = checks.iter().filter(|row| row.status == Health::Critical).count();
     let leader = cluster_status.leader_addr.map(|addr| addr.to_string()).unwrap_or_default();
     let mut stats = BTreeMap::from([
@@ -171,7 +171,10 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
                 ("services", services.to_string()),
             ]),
         ),
-        ("build", words(&[("revision", REVISION.to_owned()), ("version", INTERFACE.to_owned())])),
+        (
+            "build",
+            words(&[("revision", REVISION.to_owned()), ("version", CONSUL_VERSION.to_owned())]),
+        ),
         (
             "consul",
             words(&[
@@ -217,8 +220,8 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
 pub fn version(call: &ConsulRequest<'_>) -> Response {
     let version = json!({
         "SHA": REVISION,
-        "BuildDate": BUILT,
-        "HumanVersion": INTERFACE,
+        "BuildDate": BUILD_DATE,
+        "HumanVersion": CONSUL_VERSION,
         "FIPS": "",
     });
     response::json(&version, call.pretty())

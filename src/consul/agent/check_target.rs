@@ -20,7 +20,7 @@ pub enum CheckRequest {
         service: Option<Arc<str>>,
     },
     /// A kind of check that Consul runs and Remora does not.
-    Unable(&'static str),
+    Unsupported(&'static str),
 }
 
 impl CheckRequest {
@@ -47,7 +47,7 @@ impl CheckRequest {
         let udp = fields.string(&["UDP"])?;
         let ping = fields.string(&["H2PING"])?;
         // The only kind that uses TLS by default.
-        let plain = fields.opposite(&["H2PingUseTLS"])?;
+        let plain = fields.is_false(&["H2PingUseTLS"])?;
         let argv = match fields.strings(&["Args"])? {
             none if none.is_empty() => fields.strings(&["ScriptArgs"])?,
             argv => argv,
@@ -70,13 +70,13 @@ impl CheckRequest {
             let [node, service] = alias.map(|name| some(name).map(Arc::from));
             CheckRequest::Alias { node, service }
         } else if !docker.is_empty() {
-            CheckRequest::Unable("Docker")
+            CheckRequest::Unsupported("Docker")
         } else if !argv.is_empty() {
             CheckRequest::Probe(Target::Exec { argv })
         } else if !ping.is_empty() {
             CheckRequest::Probe(Target::H2Ping { address: ping, tls: with(!plain) })
         } else if !system.is_empty() {
-            CheckRequest::Unable("OSService")
+            CheckRequest::Unsupported("OSService")
         } else {
             CheckRequest::Nothing
         })
@@ -84,9 +84,9 @@ impl CheckRequest {
 }
 
 /// A serializer of the fields that say what is checked. Unset fields are omitted, as in Consul.
-pub struct Members<M>(pub M);
+pub struct CheckFieldsWriter<M>(pub M);
 
-impl<M: SerializeMap> Members<M> {
+impl<M: SerializeMap> CheckFieldsWriter<M> {
     pub fn span(&mut self, name: &str, span: Duration) -> Result<(), M::Error> {
         self.put(name, !span.is_zero(), &go_duration::format(span))
     }

@@ -12,7 +12,7 @@ use crate::model::Role;
 use crate::state::{CatalogOp, Command};
 
 /// The port on which agents listen for each other, for addresses without a port.
-const PEER: u16 = 8300;
+const DEFAULT_PEER_PORT: u16 = 8300;
 
 pub async fn leave(call: ConsulRequest<'_>) -> HttpResult {
     ordered(&call, ControlRequest::Leave).await
@@ -36,20 +36,20 @@ pub async fn join(call: ConsulRequest<'_>) -> HttpResult {
     let error = |text: String| Failure::internal(format!("1 error occurred:\n\t* {text}\n\n"));
     let (host, port) = match asked.rsplit_once(':') {
         Some((host, port)) if port.parse::<u16>().is_ok() => (host.to_owned(), port.to_owned()),
-        _ => (asked.to_string(), PEER.to_string()),
+        _ => (asked.to_string(), DEFAULT_PEER_PORT.to_string()),
     };
-    let nowhere = || error(format!("Failed to resolve {host}: lookup {host}: no such host"));
+    let unresolved = || error(format!("Failed to resolve {host}: lookup {host}: no such host"));
     if host.is_empty() || host.contains(char::is_whitespace) {
-        return Err(nowhere());
+        return Err(unresolved());
     }
     let failed = |why: String| error(format!("Failed to join {host}: {why}"));
     match call.front.cluster.probe(&format!("{host}:{port}")).await {
         ProbeResult::Member => Ok(response::empty(StatusCode::OK)),
-        ProbeResult::Nowhere => Err(nowhere()),
+        ProbeResult::NoAddress => Err(unresolved()),
         ProbeResult::Unreachable(addr, why) => {
             Err(failed(format!("dial tcp {addr}: connect: {why}")))
         }
-        ProbeResult::Stranger(why) => Err(failed(why)),
+        ProbeResult::Foreign(why) => Err(failed(why)),
     }
 }
 
@@ -65,13 +65,13 @@ pub async fn force_leave(call: ConsulRequest<'_>) -> HttpResult {
     };
     let node = member.name.folded();
     let known = state.node(node.as_str()).is_some();
-    let lives = known && !state.is_silent(&node);
+    let lives = known && !state.is_failed(&node);
     if lives {
         return Ok(response::empty(StatusCode::OK));
     }
     let prune = call.params.has("prune");
     if member.role == Role::Server {
-        cluster.operate(AdminRequest::RemoveServer(member.id)).await.map_err(failed)?;
+        cluster.admin_request(AdminRequest::RemoveServer(member.id)).await.map_err(failed)?;
     } else if prune {
         cluster.revoke(member.name.as_str()).await.map_err(failed)?;
     } else if known {

@@ -16,7 +16,7 @@ use crate::model::{
 use super::check_target::CheckRequest;
 
 /// The shortest interval of a check.
-const INTERVAL_LEAST: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The default timeout of a check. Scripts have a longer one.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,17 +43,17 @@ impl From<DefinitionError> for Failure {
     }
 }
 
-type Defined<T> = Result<T, DefinitionError>;
+type DefinitionResult<T> = Result<T, DefinitionError>;
 
 /// Decodes the body of `agent/service/register`.
-pub fn service(body: &[u8]) -> Defined<(ServiceDef, Vec<CheckDef>)> {
+pub fn service(body: &[u8]) -> DefinitionResult<(ServiceDef, Vec<CheckDef>)> {
     let fields = decode::object_of_type(body, "", "structs.ServiceDefinition")?;
     service_of(fields.in_either_spelling())
 }
 
 /// Decodes the definition of a service. Checks without an id or name get one when the service is
 /// registered.
-pub fn service_of(mut fields: Fields) -> Defined<(ServiceDef, Vec<CheckDef>)> {
+pub fn service_of(mut fields: Fields) -> DefinitionResult<(ServiceDef, Vec<CheckDef>)> {
     let attributes = Attributes::read(&mut fields)?;
     let (mut def, weights, checks) = read_service(&mut fields)?;
     fields.finish()?;
@@ -64,11 +64,11 @@ pub fn service_of(mut fields: Fields) -> Defined<(ServiceDef, Vec<CheckDef>)> {
         return Err(Failure::bad("Invalid service address").into());
     }
     if let Some((passing, warning)) = weights {
-        def.weights = shares(passing, warning)?;
+        def.weights = parse_weights(passing, warning)?;
     }
     check_meta(&def.meta)?;
     attributes.put(&mut def).map_err(Failure::bad)?;
-    checks.iter().try_for_each(Check::reconcile)?;
+    checks.iter().try_for_each(RawCheck::reconcile)?;
     let mut verified = Vec::new();
     for check in checks {
         verified.push(check.verify("Status for checks must 'passing', 'warning', 'critical'")?);
@@ -78,9 +78,11 @@ pub fn service_of(mut fields: Fields) -> Defined<(ServiceDef, Vec<CheckDef>)> {
     Ok((def, verified))
 }
 
-type Shares = Option<(i64, i64)>;
+type RawWeights = Option<(i64, i64)>;
 
-fn read_service(fields: &mut Fields) -> Result<(ServiceDef, Shares, Vec<Check>), DecodeError> {
+fn read_service(
+    fields: &mut Fields,
+) -> Result<(ServiceDef, RawWeights, Vec<RawCheck>), DecodeError> {
     let (id, name) = (fields.string(&["ID"])?, fields.string(&["Name"])?);
     let mut def = ServiceDef::new(if id.is_empty() { &name } else { &id }, &name);
     def.tags = fields.strings(&["Tags"])?.into_iter().map(Arc::from).collect();
@@ -105,7 +107,7 @@ fn read_service(fields: &mut Fields) -> Result<(ServiceDef, Shares, Vec<Check>),
     given.extend(fields.object_or_blocks(&["Check"], "structs.CheckType")?);
     let mut checks = Vec::new();
     for check in given.into_iter().filter(|check| !check.is_empty()) {
-        checks.push(Check::read(check)?);
+        checks.push(RawCheck::read(check)?);
     }
     fields.skip(&["Kind", "Proxy", "Connect", "Token"]);
     Ok((def, weights, checks))
@@ -137,7 +139,7 @@ fn check_meta(meta: &BTreeMap<String, String>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn shares(passing: i64, warning: i64) -> Result<Weights, Failure> {
+fn parse_weights(passing: i64, warning: i64) -> Result<Weights, Failure> {
     if passing < 1 {
         return Err(Failure::bad("Invalid Weights: Passing must be greater than 0"));
     }
@@ -177,14 +179,14 @@ fn fill_tagged(def: &mut ServiceDef) {
 }
 
 /// Decodes the body of `agent/check/register`.
-pub fn check(body: &[u8]) -> Defined<CheckDef> {
+pub fn check(body: &[u8]) -> DefinitionResult<CheckDef> {
     let fields = decode::object_of_type(body, "", "structs.CheckDefinition")?;
     check_of(fields.in_either_spelling())
 }
 
 /// Decodes a check that is defined outside of a service.
-pub fn check_of(fields: Fields) -> Defined<CheckDef> {
-    let check = Check::read(fields)?;
+pub fn check_of(fields: Fields) -> DefinitionResult<CheckDef> {
+    let check = RawCheck::read(fields)?;
     if check.def.name.is_empty() {
         return Err(Failure::bad("Missing check name").into());
     }
@@ -208,7 +210,7 @@ pub fn update(body: &[u8]) -> Result<(Health, String), Failure> {
 }
 
 /// A decoded check that has not been validated yet.
-struct Check {
+struct RawCheck {
     def: CheckDef,
     status: String,
     /// In nanoseconds. Signed, because clients may send negative values.
@@ -221,8 +223,8 @@ struct Check {
     asked: CheckRequest,
 }
 
-impl Check {
-    fn read(mut fields: Fields) -> Result<Check, DecodeError> {
+impl RawCheck {
+    fn read(mut fields: Fields) -> Result<RawCheck, DecodeError> {
         let (id, own) = (fields.string(&["CheckID"])?, fields.string(&["ID"])?);
         let name = fields.string(&["Name"])?;
         let mut def =
@@ -238,7 +240,7 @@ impl Check {
             warn: count(warning),
             fall: count(critical).unwrap_or(1),
         };
-        let check = Check {
+        let check = RawCheck {
             def,
             status: fields.string(&["Status"])?,
             interval: fields.nanoseconds(&["Interval"])?,
@@ -274,11 +276,11 @@ impl Check {
                 let long = matches!(target, Target::Exec { .. });
                 let default = if long { EXEC_TIMEOUT } else { TIMEOUT };
                 let timeout = self.timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(default);
-                let interval = nanoseconds(self.interval).max(INTERVAL_LEAST);
+                let interval = nanoseconds(self.interval).max(MIN_INTERVAL);
                 CheckKind::probe(target, interval, timeout)
             }
             CheckRequest::Alias { node, service } => CheckKind::Alias { node, service },
-            CheckRequest::Unable(kind) => {
+            CheckRequest::Unsupported(kind) => {
                 return invalid(&format!("this agent runs no {kind} checks"));
             }
         };
@@ -298,7 +300,7 @@ impl Check {
             CheckRequest::Nothing if self.ttl <= 0 => {
                 return invalid("TTL must be > 0 for TTL checks");
             }
-            CheckRequest::Probe(_) | CheckRequest::Unable(_) if self.interval <= 0 => {
+            CheckRequest::Probe(_) | CheckRequest::Unsupported(_) if self.interval <= 0 => {
                 return invalid(
                     "Interval must be > 0 for Script, HTTP, H2PING, TCP, UDP or OSService checks",
                 );

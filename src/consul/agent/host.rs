@@ -174,11 +174,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_words_become_numbers() {
-        let told = memory("MemTotal: 1000 kB\nMemFree: 300 kB\nCached: 100 kB\nHugePages: 0\n");
-        assert_eq!(told["total"], 1_024_000);
-        assert_eq!(told["used"], 600 * 1024);
-        assert_eq!(told["usedPercent"], 60.0);
+    fn proc_files_are_parsed() {
+        let parsed = memory("MemTotal: 1000 kB\nMemFree: 300 kB\nCached: 100 kB\nHugePages: 0\n");
+        assert_eq!(parsed["total"], 1_024_000);
+        assert_eq!(parsed["used"], 600 * 1024);
+        assert_eq!(parsed["usedPercent"], 60.0);
         let cpus =
             processors("processor\t: 0\ncpu MHz\t\t: 2000.5\nflags\t: a b\n\nprocessor : 1\n");
         assert_eq!(
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_said() {
+    fn unreadable_files_are_listed_as_errors() {
         let nowhere = Path::new("/does/not/exist");
         let info = collect(nowhere, nowhere, nowhere);
         assert_eq!(info["Errors"].as_array().map(Vec::len), Some(6), "{info}");

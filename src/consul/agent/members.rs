@@ -14,7 +14,7 @@ use crate::model::{Health, Member, NodeId, Role};
 use crate::state::{self, PRESENCE_CHECK, State};
 
 /// The version of Consul whose API this is. Clients read it to learn which features they can use.
-pub const INTERFACE: &str = "1.21.0";
+pub const CONSUL_VERSION: &str = "1.21.0";
 
 /// Consul's numbers for the status of a member.
 const ALIVE: u8 = 1;
@@ -44,7 +44,7 @@ impl Row for MemberJson<'_> {
             "Name" => Datum::Text(&self.name),
             "Addr" => Datum::Text(&self.addr),
             "Port" => Datum::Number(self.port.into()),
-            "Tags" => Datum::Words(&self.tags),
+            "Tags" => Datum::TextMap(&self.tags),
             "Status" => Datum::Number(self.status.into()),
             "ProtocolMin" => Datum::Number(self.protocol_min.into()),
             "ProtocolMax" => Datum::Number(self.protocol_max.into()),
@@ -80,7 +80,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
         .filter(|row| acl_filter.node(row.name.as_str()))
         .map(|row| match wan {
             false => member(&state, &silent, row, datacenter),
-            true => across(member(&state, &silent, row, datacenter), datacenter),
+            true => with_wan_name(member(&state, &silent, row, datacenter), datacenter),
         })
         .filter(|row| filter.keeps(row))
         .collect();
@@ -88,7 +88,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
 }
 
 /// Returns a member with its WAN name, `<node>.<datacenter>`.
-fn across<'a>(member: MemberJson<'a>, datacenter: &str) -> MemberJson<'a> {
+fn with_wan_name<'a>(member: MemberJson<'a>, datacenter: &str) -> MemberJson<'a> {
     MemberJson { name: format!("{}.{datacenter}", member.name).into(), ..member }
 }
 
@@ -113,7 +113,7 @@ pub fn member<'a>(
     let port = member.peer_addr.port();
     let mut tags = BTreeMap::from([
         ("acls", u8::from(state.acl().enabled()).to_string()),
-        ("build", format!("{INTERFACE}:")),
+        ("build", format!("{CONSUL_VERSION}:")),
         ("dc", datacenter.to_owned()),
         ("id", node.map(|row| row.def.uuid.clone()).unwrap_or_default()),
         ("remora", member.version.clone()),

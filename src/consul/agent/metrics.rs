@@ -29,14 +29,14 @@ struct Metrics<'a> {
     timestamp: String,
     gauges: Vec<serde_json::Value>,
     points: [(); 0],
-    counters: Vec<Counted<'a>>,
-    samples: Vec<Counted<'a>>,
+    counters: Vec<SampleJson<'a>>,
+    samples: Vec<SampleJson<'a>>,
 }
 
 /// The values of a metric since the start of the agent. Consul's cover the last ten seconds.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Counted<'a> {
+struct SampleJson<'a> {
     name: &'a str,
     count: u64,
     rate: f64,
@@ -56,7 +56,7 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
         response.headers_mut().insert(CONTENT_TYPE, PROMETHEUS);
         return Ok(response);
     }
-    Ok(told(call.front, |metrics| response::json(metrics, call.pretty())))
+    Ok(with_metrics(call.front, |metrics| response::json(metrics, call.pretty())))
 }
 
 /// Handles `metrics/stream`: sends metrics until the client disconnects or the agent stops.
@@ -67,7 +67,8 @@ pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
     };
     let lines = stream::unfold((front, permit), |(front, permit)| async move {
         front.shutdown.or(sleep(INTERVAL)).await?;
-        let line = told(&front, |metrics| serde_json::to_string(metrics).map(|text| text + "\n"));
+        let line =
+            with_metrics(&front, |metrics| serde_json::to_string(metrics).map(|text| text + "\n"));
         Some((Ok::<_, Infallible>(Bytes::from(line.ok()?)), (front, permit)))
     });
     let mut response = Response::new(Body::from_stream(lines));
@@ -76,7 +77,7 @@ pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
 }
 
 /// Passes the current metrics to `write`.
-fn told<T>(front: &ConsulContext, write: impl FnOnce(&Metrics<'_>) -> T) -> T {
+fn with_metrics<T>(front: &ConsulContext, write: impl FnOnce(&Metrics<'_>) -> T) -> T {
     let now = SystemTime::now();
     let up = now.duration_since(front.started).unwrap_or_default();
     let found = samples(&front.metrics.encode());
@@ -106,10 +107,10 @@ fn per_second(sum: f64, up: Duration) -> f64 {
 }
 
 /// Converts a counter. Each increment is assumed to be 1.
-fn counter(sample: &Sample, up: Duration) -> Option<Counted<'_>> {
+fn counter(sample: &Sample, up: Duration) -> Option<SampleJson<'_>> {
     let Kind::Counter(sum) = sample.kind else { return None };
     let step = if sum > 0.0 { 1.0 } else { 0.0 };
-    Some(Counted {
+    Some(SampleJson {
         name: &sample.name,
         count: sum as u64,
         rate: per_second(sum, up),
@@ -124,7 +125,7 @@ fn counter(sample: &Sample, up: Duration) -> Option<Counted<'_>> {
 
 /// Converts a histogram. Minimum, maximum and deviation are estimated from the bounds of the
 /// buckets that have values.
-fn histogram(sample: &Sample, up: Duration) -> Option<Counted<'_>> {
+fn histogram(sample: &Sample, up: Duration) -> Option<SampleJson<'_>> {
     let Kind::Histogram { count, sum, buckets } = &sample.kind else { return None };
     let (mut lower, mut below) = (0.0, 0.0);
     let (mut min, mut max, mut squares) = (None, 0.0, 0.0);
@@ -142,7 +143,7 @@ fn histogram(sample: &Sample, up: Duration) -> Option<Counted<'_>> {
         (lower, below) = (upper, *up_to);
     }
     let variance = if *count > 0.0 { squares / count } else { 0.0 };
-    Some(Counted {
+    Some(SampleJson {
         name: &sample.name,
         count: *count as u64,
         rate: per_second(*sum, up),
@@ -162,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_histogram_tells_as_much_as_its_buckets_know() {
+    fn histogram_statistics_are_estimated_from_buckets() {
         let buckets = vec![(1.0, 0.0), (2.0, 3.0), (4.0, 4.0), (f64::INFINITY, 4.0)];
         let kind = Kind::Histogram { count: 4.0, sum: 8.0, buckets };
         let sample = Sample { name: "t".to_owned(), labels: BTreeMap::new(), kind };

@@ -226,24 +226,24 @@ pub async fn deregister_check(call: ConsulRequest<'_>) -> HttpResult {
 /// Handles `check/pass`, `warn` and `fail`. The note becomes the check's output.
 pub async fn report(call: ConsulRequest<'_>, status: Health) -> HttpResult {
     let note = call.params.get("note").unwrap_or_default().to_owned();
-    tell(&call, status, note).await
+    report_status(&call, status, note).await
 }
 
 pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
     let (status, output) = definition::update(&body)?;
-    tell(&call, status, output).await
+    report_status(&call, status, output).await
 }
 
-async fn tell(call: &ConsulRequest<'_>, status: Health, output: String) -> HttpResult {
+async fn report_status(call: &ConsulRequest<'_>, status: Health, output: String) -> HttpResult {
     params::no_namespace(&call.params)?;
     let id = call.name();
-    let told = async {
+    let reported = async {
         call.may_report(&id)?;
         done(call.front.registration.report(&id, status, output).await)
     };
     // Apps register again after status 500. Older clients (Spring's) do so after no other status.
-    told.await.map_err(|failure| match failure.status {
+    reported.await.map_err(|failure| match failure.status {
         StatusCode::NOT_FOUND => Failure::internal(failure.text),
         _ => failure,
     })

@@ -84,7 +84,7 @@ impl Serialize for Checks<'_> {
             let tags = instance.map(|instance| &*instance.def.tags);
             let tags = tags.filter(|tags| !tags.is_empty());
             let newest = self.registration.newest_output(&row.def.id);
-            seq.serialize_element(&CheckOf {
+            seq.serialize_element(&AgentCheckJson {
                 node,
                 check_id: &row.def.id,
                 name: &row.def.name,
@@ -95,7 +95,7 @@ impl Serialize for Checks<'_> {
                 service_name: instance.map_or("", |instance| &instance.def.name),
                 service_tags: tags.map(|tags| tags.iter().map(|tag| &**tag).collect()),
                 r#type: "",
-                definition: UnknownService::default(),
+                definition: EmptyDefinition::default(),
                 create_index: 0,
                 modify_index: 0,
             })?;
@@ -107,7 +107,7 @@ impl Serialize for Checks<'_> {
 /// A check as only this endpoint encodes it: its definition and its indexes are always empty.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct CheckOf<'a> {
+struct AgentCheckJson<'a> {
     node: &'a str,
     #[serde(rename = "CheckID")]
     check_id: &'a str,
@@ -120,7 +120,7 @@ struct CheckOf<'a> {
     service_name: &'a str,
     service_tags: Option<Vec<&'a str>>,
     r#type: &'static str,
-    definition: UnknownService,
+    definition: EmptyDefinition,
     create_index: u64,
     modify_index: u64,
 }
@@ -128,7 +128,7 @@ struct CheckOf<'a> {
 /// The empty definition of a check, as Go encodes it.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct UnknownService {
+struct EmptyDefinition {
     interval: &'static str,
     timeout: &'static str,
     deregister_critical_service_after: &'static str,
@@ -143,10 +143,10 @@ struct UnknownService {
     tcp: &'static str,
 }
 
-impl Default for UnknownService {
+impl Default for EmptyDefinition {
     fn default() -> Self {
         let never = "0s";
-        UnknownService {
+        EmptyDefinition {
             interval: never,
             timeout: never,
             deregister_critical_service_after: never,
@@ -200,11 +200,11 @@ pub async fn by_id(call: ConsulRequest<'_>) -> HttpResult {
     let Some(row) = own(&state, &call.node(), &id) else {
         let nothing = Report { aggregated_status: "critical", service: None, checks: None };
         let reason = format!("ServiceId {id} not found");
-        return Ok(told(&call, StatusCode::NOT_FOUND, &reason, &nothing));
+        return Ok(health_response(&call, StatusCode::NOT_FOUND, &reason, &nothing));
     };
     call.may(&state, RequiredPermission::Rule(Resource::Service, &row.def.name, Level::Read))?;
     let (condition, report) = report(&call, &state, row);
-    Ok(told(&call, condition.status(), condition.word(), &report))
+    Ok(health_response(&call, condition.status(), condition.word(), &report))
 }
 
 pub async fn by_name(call: ConsulRequest<'_>) -> HttpResult {
@@ -222,16 +222,16 @@ pub async fn by_name(call: ConsulRequest<'_>) -> HttpResult {
     let worst = reports.iter().map(|(condition, _)| *condition).max();
     let reports: Vec<Report<'_>> = reports.into_iter().map(|(_, report)| report).collect();
     Ok(match worst {
-        Some(worst) => told(&call, worst.status(), worst.word(), &reports),
+        Some(worst) => health_response(&call, worst.status(), worst.word(), &reports),
         None => {
             let reason = format!("ServiceName {name} Not Found");
-            told(&call, StatusCode::NOT_FOUND, &reason, &reports)
+            health_response(&call, StatusCode::NOT_FOUND, &reason, &reports)
         }
     })
 }
 
 /// Builds the response. Clients that want plain text get the reason alone.
-fn told<T: Serialize>(
+fn health_response<T: Serialize>(
     call: &ConsulRequest<'_>,
     status: StatusCode,
     reason: &str,

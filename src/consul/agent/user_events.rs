@@ -30,16 +30,16 @@ impl UserEvents {
     /// Adds the events that are new in a state and match this agent. Events in the first state are
     /// skipped, because they were fired before this agent started. So are those in the first state
     /// of another lineage, which numbers its events anew.
-    pub fn take_in(&self, state: &State, agent: &NodeName) {
+    pub fn collect_new(&self, state: &State, agent: &NodeName) {
         let mut ring = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (lineage, last) = (state.identity().lineage, state.fired().last());
+        let (lineage, last) = (state.identity().lineage, state.user_events().last());
         let newest = last.map_or(0, |(number, _)| number);
         let upto = match ring.upto {
             Some((of, upto)) if of == lineage => upto,
             _ => newest,
         };
         ring.upto = Some((lineage, upto.max(newest)));
-        let new = state.fired().filter(|(number, _)| *number > upto);
+        let new = state.user_events().filter(|(number, _)| *number > upto);
         ring.events.extend(
             new.filter(|(_, event)| is_for(state, agent, event))
                 .map(|(number, event)| (number, event.clone())),
@@ -60,7 +60,7 @@ impl UserEvents {
         readiness_gates.wait(Gate::Synced).await;
         let mut watch = cluster.watch([Topic::Events]);
         loop {
-            self.take_in(&cluster.snapshot(), cluster.name());
+            self.collect_new(&cluster.snapshot(), cluster.name());
             watch.changed().await;
         }
     }

@@ -11,8 +11,8 @@ use crate::replica::Watch;
 use crate::state::State;
 use crate::telemetry::{Counter, Gauge, Metrics};
 
-use super::cache_entry::Waiting;
-use super::cached_query::{CacheEntry, CacheKey, CacheableQuery, Evaluated};
+use super::cache_entry::WaiterGuard;
+use super::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
 
 /// The capacity of one shard in bytes.
 const SHARD_CAPACITY: usize = limits::RESPONSE_CACHE / limits::RESPONSE_CACHE_SHARDS;
@@ -53,11 +53,8 @@ impl ResponseCache {
             cluster,
             shards,
             hash_builder: RandomState::new(),
-            evaluated: count("consul_answers_made", "Answers of Consul's API made of the state"),
-            hits: count(
-                "consul_answers_shared",
-                "Answers of Consul's API that had been made already for an equal question",
-            ),
+            evaluated: count("consul_answers_made", "Consul API responses built from the state"),
+            hits: count("consul_answers_shared", "Consul API responses served from the cache"),
             bytes: metrics.register(
                 "consul_answers_bytes",
                 "Size of cached Consul API responses in bytes",
@@ -93,7 +90,7 @@ impl ResponseCache {
     }
 
     /// Returns the response to a query in this state or a newer one.
-    pub fn current(&self, entry: &CacheEntry, state: &State) -> Result<Arc<Evaluated>, Failure> {
+    pub fn current(&self, entry: &CacheEntry, state: &State) -> Result<Arc<QueryResult>, Failure> {
         if let Some(cached) = entry.valid_response(state)? {
             self.0.hits.inc();
             return Ok(cached);
@@ -111,13 +108,13 @@ impl ResponseCache {
         Ok(evaluated)
     }
 
-    pub fn newest(&self, entry: &CacheEntry) -> Result<Arc<Evaluated>, Failure> {
+    pub fn newest(&self, entry: &CacheEntry) -> Result<Arc<QueryResult>, Failure> {
         let state = self.0.cluster.snapshot();
         self.current(entry, &state)
     }
 
     /// Adds a waiter for another response.
-    pub fn join(&self, entry: &Arc<CacheEntry>) -> Waiting {
+    pub fn join(&self, entry: &Arc<CacheEntry>) -> WaiterGuard {
         entry.join(|| {
             let watch = self.0.cluster.watch(entry.topics());
             tokio::spawn(drive(self.clone(), entry.clone(), watch)).abort_handle()
@@ -125,11 +122,11 @@ impl ResponseCache {
     }
 
     /// Drops all responses whenever this agent's rights change. Never returns.
-    pub async fn follow_rights(self) {
-        let mut changed = self.0.cluster.rights_changed();
+    pub async fn clear_on_permission_change(self) {
+        let mut changed = self.0.cluster.permissions_changed();
         loop {
             changed.await;
-            changed = self.0.cluster.rights_changed();
+            changed = self.0.cluster.permissions_changed();
             for shard in &self.0.shards {
                 let freed = shard.lock().unwrap_or_else(PoisonError::into_inner).clear();
                 self.0.bytes.dec_by(signed(freed));
@@ -137,7 +134,7 @@ impl ResponseCache {
         }
     }
 
-    fn keep(&self, entry: &CacheEntry, evaluated: &Arc<Evaluated>) {
+    fn keep(&self, entry: &CacheEntry, evaluated: &Arc<QueryResult>) {
         let mut shard = self.shard(entry.key());
         let Some(stored) = shard.entries.get_mut(entry.key()) else { return };
         if !std::ptr::eq(&*stored.entry, entry) {
@@ -155,7 +152,7 @@ impl ResponseCache {
         let shards = &self.0.shards;
         let at =
             usize::try_from(self.0.hash_builder.hash_one(key)).unwrap_or_default() % shards.len();
-        let Some(shard) = shards.get(at) else { unreachable!("a remainder is smaller") };
+        let Some(shard) = shards.get(at) else { unreachable!("the shard index is in range") };
         shard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -17,7 +17,7 @@ use super::cached_query::{CacheKey, CacheableQuery, CachedBody, QueryIndex};
 
 /// The response to a query in one state.
 #[derive(Debug)]
-pub struct Evaluated {
+pub struct QueryResult {
     pub mark: QueryIndex,
     pub content: CachedBody,
     /// True if ACLs hid some rows from the caller.
@@ -79,8 +79,8 @@ pub struct CacheEntry {
 /// that was evicted, while it is being sent.
 #[derive(Debug, Default)]
 struct Latest {
-    kept: Option<Arc<Evaluated>>,
-    sent: Weak<Evaluated>,
+    kept: Option<Arc<QueryResult>>,
+    sent: Weak<QueryResult>,
 }
 
 #[derive(Debug, Default)]
@@ -91,12 +91,12 @@ struct Waiters {
 }
 
 /// A registered waiter.
-pub struct Waiting {
+pub struct WaiterGuard {
     pub versions: watch::Receiver<ResponseVersion>,
     entry: Arc<CacheEntry>,
 }
 
-impl Drop for Waiting {
+impl Drop for WaiterGuard {
     fn drop(&mut self) {
         let mut waiters = lock(&self.entry.waiters);
         waiters.count -= 1;
@@ -148,7 +148,7 @@ impl CacheEntry {
     }
 
     /// Returns the cached response if it is valid for this state.
-    pub fn valid_response(&self, state: &State) -> Result<Option<Arc<Evaluated>>, Failure> {
+    pub fn valid_response(&self, state: &State) -> Result<Option<Arc<QueryResult>>, Failure> {
         self.used.store(true, Ordering::Relaxed);
         if state.requires_authentication() {
             // A token expires without a change of the state.
@@ -178,7 +178,7 @@ impl CacheEntry {
         &self,
         state: &State,
         digest: impl Fn(&CachedBody) -> u64,
-    ) -> Result<Arc<Evaluated>, Failure> {
+    ) -> Result<Arc<QueryResult>, Failure> {
         let hidden = AtomicBool::new(false);
         let mark = self.query.mark(state);
         let content = AclFilter::new(state, self.caller(), &hidden)
@@ -189,7 +189,7 @@ impl CacheEntry {
             .inspect_err(|_| self.deny(state))?;
         let digest = digest(&content);
         let (stamp, hidden) = (self.stamp(state), hidden.into_inner());
-        let evaluated = Arc::new(Evaluated { mark, content, hidden, digest, stamp });
+        let evaluated = Arc::new(QueryResult { mark, content, hidden, digest, stamp });
         lock(&self.latest).sent = Arc::downgrade(&evaluated);
         self.publish(evaluated.version());
         Ok(evaluated)
@@ -202,14 +202,14 @@ impl CacheEntry {
 
     fn publish(&self, version: ResponseVersion) {
         self.versions.send_if_modified(|published| {
-            let news = version.is_new(published);
+            let changed = version.is_new(published);
             *published = version;
-            news
+            changed
         });
     }
 
     /// Keeps the response until [`Self::forget`].
-    pub fn keep(&self, evaluated: Arc<Evaluated>) {
+    pub fn keep(&self, evaluated: Arc<QueryResult>) {
         lock(&self.latest).kept = Some(evaluated);
     }
 
@@ -233,16 +233,16 @@ impl CacheEntry {
     }
 
     /// Adds a waiter. For the first one, `drive` starts the task that evaluates the query for all.
-    pub fn join(self: &Arc<Self>, drive: impl FnOnce() -> AbortHandle) -> Waiting {
+    pub fn join(self: &Arc<Self>, drive: impl FnOnce() -> AbortHandle) -> WaiterGuard {
         let mut waiters = lock(&self.waiters);
         waiters.count += 1;
         waiters.driver.get_or_insert_with(drive);
         drop(waiters);
-        Waiting { versions: self.versions.subscribe(), entry: self.clone() }
+        WaiterGuard { versions: self.versions.subscribe(), entry: self.clone() }
     }
 }
 
-impl Evaluated {
+impl QueryResult {
     pub fn version(&self) -> ResponseVersion {
         let (mark, digest, lineage) = (self.mark, self.digest, self.stamp.lineage);
         ResponseVersion { mark, digest, lineage, allowed: true }
@@ -254,7 +254,7 @@ impl Evaluated {
 }
 
 impl Latest {
-    fn found(&self) -> Option<Arc<Evaluated>> {
+    fn found(&self) -> Option<Arc<QueryResult>> {
         self.kept.clone().or_else(|| self.sent.upgrade())
     }
 }

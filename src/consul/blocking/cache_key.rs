@@ -6,7 +6,7 @@ use crate::access::Caller;
 use crate::consul::http::params::Params;
 
 /// Parameters that select freshness, wait time or caller, and do not change the result.
-const NOT_ASKED: [&str; 9] =
+const IGNORED_PARAMS: [&str; 9] =
     ["index", "wait", "stale", "consistent", "cached", "max_stale", "token", "dc", "datacenter"];
 
 /// The identity of a query. Requests with equal keys share one response.
@@ -31,7 +31,7 @@ impl CacheKey {
         part(&mut text, path.as_bytes());
         part(&mut text, rest);
         part(&mut text, about.as_bytes());
-        let asked = params.iter().filter(|(name, _)| !NOT_ASKED.contains(&name.as_ref()));
+        let asked = params.iter().filter(|(name, _)| !IGNORED_PARAMS.contains(&name.as_ref()));
         let mut asked: Vec<&(Cow<'_, str>, Cow<'_, str>)> = asked.collect();
         // Sorted by name alone: of equal names, the first may be the one that counts.
         asked.sort_by(|(left, _), (right, _)| left.cmp(right));
@@ -67,13 +67,13 @@ mod tests {
     }
 
     #[test]
-    fn how_fresh_and_since_when_make_no_other_question() {
+    fn consistency_and_wait_parameters_do_not_change_the_key() {
         let waits = "index=7&passing&wait=5s&stale&token=x&tag=a";
         assert_eq!(key("web", "tag=a&passing"), key("web", waits));
     }
 
     #[test]
-    fn what_is_asked_does() {
+    fn different_queries_have_different_keys() {
         let keys = [
             key("web", ""),
             key("we", "b"),

@@ -11,17 +11,17 @@ use crate::consul::http::request::{ConsulRequest, HttpResult};
 use crate::consul::http::response::{self, QueryMeta};
 use crate::model::Index;
 
-use super::{Class, End, happens};
+use super::{Class, End, wait_for_change};
 
 pub use super::cache::ResponseCache;
-pub use super::cache_entry::{CacheEntry, Evaluated, ResponseVersion};
+pub use super::cache_entry::{CacheEntry, QueryResult, ResponseVersion};
 pub use super::cache_key::CacheKey;
 pub use super::cached_body::CachedBody;
 pub use super::query::{CacheableQuery, QueryIndex};
 
 /// The response to a query, with its freshness.
 pub struct CachedResponse {
-    pub evaluated: Arc<Evaluated>,
+    pub evaluated: Arc<QueryResult>,
     pub freshness: QueryMeta,
     /// True if the query has `?cached` and Consul's agent would have the response in its cache.
     pub cache_hit: bool,
@@ -101,7 +101,7 @@ pub async fn wait(
     let mut condition = WaitCondition { asked, seen };
     let mut now = front.cache.newest(entry)?.version();
     while !condition.ends(now) {
-        if !matches!(happens(front, end, waiting.versions.changed()).await?, Some(Ok(()))) {
+        if !matches!(wait_for_change(front, end, waiting.versions.changed()).await?, Some(Ok(()))) {
             break;
         }
         now = *waiting.versions.borrow_and_update();
@@ -129,7 +129,7 @@ async fn catch_up(
         if now.mark.index >= asked || now.lineage != seen.lineage {
             return Ok((now.mark.index == asked).then_some(now));
         }
-        if happens(front, end, watch.changed()).await?.is_none() {
+        if wait_for_change(front, end, watch.changed()).await?.is_none() {
             return Ok(None);
         }
     }
@@ -155,9 +155,9 @@ impl WaitCondition {
         if now.lineage != self.seen.lineage || !now.allowed {
             return true;
         }
-        let nothing_still = !self.seen.mark.found && !now.mark.found;
+        let still_missing = !self.seen.mark.found && !now.mark.found;
         self.seen.mark.found = now.mark.found;
-        if nothing_still {
+        if still_missing {
             // A missing item has no index of its own: unrelated changes raise it.
             self.asked = self.asked.max(now.mark.index);
             return false;

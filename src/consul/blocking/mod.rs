@@ -33,7 +33,7 @@ use super::http::response::{self, QueryMeta};
 pub use cached_query::QueryIndex;
 
 /// How long catalog and health queries wait for a leader before they use the local state.
-const CATALOG_HOLD: Duration = Duration::from_secs(1);
+const CATALOG_LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// How a read behaves without a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,13 +103,13 @@ pub async fn read(
     let (mut asked, mut found) = (options.index, first.found);
     let done = |state: &State| {
         let now = mark(state);
-        let nothing_still = !found && !now.found;
+        let still_missing = !found && !now.found;
         found = now.found;
-        if nothing_still {
+        if still_missing {
             // A missing item has no index of its own: unrelated changes raise it.
             asked = asked.max(now.index);
         }
-        state.identity().lineage != lineage || (now.index > asked && !nothing_still)
+        state.identity().lineage != lineage || (now.index > asked && !still_missing)
     };
     let state = wait(front, &mut watch, End::new(class, options), done).await?;
     let mark = mark(&state);
@@ -148,7 +148,7 @@ async fn wait(
         return Err(cached_query::too_many());
     };
     loop {
-        let woken = happens(front, end, watch.changed()).await?.is_some();
+        let woken = wait_for_change(front, end, watch.changed()).await?.is_some();
         let state = front.cluster.snapshot();
         if !woken || done(&state) {
             return Ok(state);
@@ -159,7 +159,7 @@ async fn wait(
 /// Waits for a change. Returns `None` if the time runs out or the agent stops. Returns an error if
 /// the leader is lost: then the agent cannot tell whether the change has happened, and a client
 /// that holds a lock has to know that.
-pub async fn happens<T>(
+pub async fn wait_for_change<T>(
     front: &ConsulContext,
     end: End,
     change: impl Future<Output = T>,
@@ -242,7 +242,7 @@ pub async fn fresh(
     // used.
     let falls_back = class.falls_back(options);
     // The cluster's own wait for a leader is longer than a fallback should take.
-    let hold = if falls_back { CATALOG_HOLD } else { limits::LEADER_TIMEOUT };
+    let hold = if falls_back { CATALOG_LEADER_WAIT } else { limits::LEADER_TIMEOUT };
     let read = timeout(hold, cluster.read(Consistency::Linearizable)).await;
     match read.unwrap_or(Err(ReadError::NoLeader)) {
         Ok(state) => Ok((state, true)),

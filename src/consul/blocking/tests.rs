@@ -7,11 +7,11 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::access::Caller;
-use crate::consul::catalog::health::OfService;
-use crate::consul::catalog::service_query::Wanted;
+use crate::consul::catalog::health::ServiceHealthQuery;
+use crate::consul::catalog::service_query::ServiceSelector;
 use crate::consul::filter::Filter;
 use crate::consul::http::params::{Mode, Options, Params};
-use crate::consul::tests::{Answered, Api};
+use crate::consul::tests::{Api, TestResponse};
 use crate::model::{Folded, ServiceDef, Source, limits};
 use crate::state::{CatalogOp, Command};
 
@@ -25,7 +25,7 @@ fn metric(api: &Api, name: &str) -> u64 {
     line.expect(name).parse().expect("a number")
 }
 
-fn made(api: &Api) -> u64 {
+fn evaluations(api: &Api) -> u64 {
     metric(api, "remora_consul_answers_made_total")
 }
 
@@ -39,31 +39,31 @@ async fn put(api: &Api, node: &str, service: &str, port: u16, status: &str, outp
     assert_eq!(answered.status, 200, "{answered:?}");
 }
 
-fn ask(api: &Api, path: &str) -> JoinHandle<Answered> {
+fn ask(api: &Api, path: &str) -> JoinHandle<TestResponse> {
     let (api, path) = (api.clone(), path.to_owned());
     tokio::spawn(async move { api.get(&path).await })
 }
 
 /// Lets all tasks run until they are idle: only then does paused time advance.
-async fn rest() {
+async fn run_until_idle() {
     sleep(Duration::from_millis(5)).await;
 }
 
-async fn waiting(api: &Api, path: &str) -> JoinHandle<Answered> {
+async fn waiting(api: &Api, path: &str) -> JoinHandle<TestResponse> {
     let index = api.get(path).await.index();
     let sign = if path.contains('?') { '&' } else { '?' };
     let task = ask(api, &format!("{path}{sign}index={index}&wait=60s"));
-    rest().await;
+    run_until_idle().await;
     assert!(!task.is_finished(), "{path}");
     task
 }
 
 #[tokio::test(start_paused = true)]
-async fn equal_questions_are_answered_by_one_evaluation() {
+async fn equal_queries_share_one_evaluation() {
     let api = Api::new();
     put(&api, "a", "web", 80, "passing", "").await;
     let index = api.get("/v1/health/service/web").await.index();
-    let before = made(&api);
+    let before = evaluations(&api);
     let tasks: Vec<_> = (0..300)
         .map(|nth| {
             // Wait time, consistency and the order of parameters do not make another query.
@@ -73,23 +73,23 @@ async fn equal_questions_are_answered_by_one_evaluation() {
             ask(&api, &path)
         })
         .collect();
-    rest().await;
-    assert_eq!(made(&api), before, "what was told already is told again");
+    run_until_idle().await;
+    assert_eq!(evaluations(&api), before, "the cached response is reused");
     put(&api, "a", "web", 80, "critical", "").await;
-    rest().await;
+    run_until_idle().await;
     for task in tasks {
         assert!(task.is_finished());
         let answered = task.await.expect("no panic");
         assert!(answered.index() > index && answered.body.contains("critical"), "{answered:?}");
     }
     // One command registers the instance and its check.
-    assert_eq!(made(&api), before + 1);
+    assert_eq!(evaluations(&api), before + 1);
     assert!(api.get("/v1/health/service/web").await.index() > index);
-    assert_eq!(made(&api), before + 1);
+    assert_eq!(evaluations(&api), before + 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_of_another_evaluates_nothing() {
+async fn a_change_of_another_service_causes_no_evaluation() {
     let api = Api::new();
     put(&api, "a", "web", 80, "passing", "").await;
     put(&api, "b", "db", 80, "passing", "").await;
@@ -108,29 +108,29 @@ async fn a_change_of_another_evaluates_nothing() {
     ] {
         tasks.push(waiting(&api, path).await);
     }
-    let before = made(&api);
+    let before = evaluations(&api);
     put(&api, "b", "db", 81, "critical", "out").await;
     api.put("/v1/kv/b/1", "2").await;
     api.delete("/v1/kv/b/1").await;
-    rest().await;
-    assert_eq!(made(&api), before);
+    run_until_idle().await;
+    assert_eq!(evaluations(&api), before);
     assert!(tasks.iter().all(|task| !task.is_finished()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wake_that_leaves_the_rows_goes_on_waiting() {
+async fn a_change_that_leaves_the_rows_equal_does_not_end_the_wait() {
     let api = Api::new();
     put(&api, "a", "web", 80, "passing", "").await;
     put(&api, "b", "web", 80, "critical", "").await;
     let passing = waiting(&api, "/v1/health/service/web?passing").await;
     let all = waiting(&api, "/v1/health/service/web").await;
-    let before = made(&api);
+    let before = evaluations(&api);
     put(&api, "b", "web", 80, "critical", "still").await;
-    rest().await;
-    assert_eq!(made(&api), before + 2, "both were looked at");
+    run_until_idle().await;
+    assert_eq!(evaluations(&api), before + 2, "both queries were evaluated");
     assert!(all.is_finished() && !passing.is_finished());
     put(&api, "b", "web", 80, "passing", "well").await;
-    rest().await;
+    run_until_idle().await;
     assert!(passing.is_finished());
     let both = passing.await.expect("no panic").json();
     assert_eq!(both.as_array().map(Vec::len), Some(2));
@@ -163,16 +163,16 @@ async fn sessions_and_queries_are_waited_for_as_the_catalog_is() {
     }
     let elsewhere = waiting(&api, "/v1/session/node/other").await;
     let one = waiting(&api, &info).await;
-    let before = made(&api);
+    let before = evaluations(&api);
     create().await;
-    rest().await;
-    assert_eq!(made(&api), before + 4, "each is looked at once");
+    run_until_idle().await;
+    assert_eq!(evaluations(&api), before + 4, "each query is evaluated once");
     for list in lists {
         assert_eq!(list.await.expect("woken").json().as_array().map(Vec::len), Some(2));
     }
     assert!(!one.is_finished() && !elsewhere.is_finished(), "their rows are as they were");
     api.put(&format!("/v1/session/destroy/{kept}"), "").await;
-    rest().await;
+    run_until_idle().await;
     assert_eq!(one.await.expect("woken").body, "[]");
 
     let make = async |name: &str| {
@@ -185,11 +185,11 @@ async fn sessions_and_queries_are_waited_for_as_the_catalog_is() {
     let all = waiting(&api, "/v1/query").await;
     let one = waiting(&api, &query).await;
     make("second").await;
-    rest().await;
+    run_until_idle().await;
     assert_eq!(all.await.expect("woken").json().as_array().map(Vec::len), Some(2));
     assert!(!one.is_finished());
     api.delete(&query).await;
-    rest().await;
+    run_until_idle().await;
     let gone = one.await.expect("woken");
     assert_eq!((gone.status, &*gone.body), (404, "Query not found"));
 }
@@ -211,7 +211,7 @@ fn a_wait_ends_with_other_rows_of_a_higher_index() {
     let absent =
         |index| ResponseVersion { mark: QueryIndex { index, found: false }, ..version(index, 1) };
     let mut condition = WaitCondition { asked: 7, seen: absent(7) };
-    assert!(!condition.ends(absent(9)), "what is not there is moved by others");
+    assert!(!condition.ends(absent(9)), "unrelated changes raise a missing item's index");
     assert!(!condition.ends(version(9, 2)) && condition.ends(version(10, 2)));
     assert!(ends(ResponseVersion { digest: 2, ..absent(8) }), "it has gone");
 }
@@ -219,8 +219,8 @@ fn a_wait_ends_with_other_rows_of_a_higher_index() {
 /// Returns the cache entry of the query for the instances of web.
 fn of_web(api: &Api) -> Arc<CacheEntry> {
     let key = CacheKey::new("", b"web", "", &Params::default(), &Caller::Nobody);
-    let wanted = Wanted::all("web".to_owned(), "dc1".to_owned());
-    let query = OfService { wanted, passing: false, filter: Filter::default() };
+    let wanted = ServiceSelector::all("web".to_owned(), "dc1".to_owned());
+    let query = ServiceHealthQuery { wanted, passing: false, filter: Filter::default() };
     api.front.cache.entry(key, || Ok(Box::new(query))).expect("an entry")
 }
 
@@ -249,19 +249,19 @@ fn change(api: &Api, comes: bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_changes_between_an_answer_and_the_wait_for_the_next_is_told_at_once() {
+async fn a_change_between_the_response_and_the_wait_is_returned_at_once() {
     let api = Api::new();
     put(&api, "a", "web", 80, "passing", "").await;
     let entry = of_web(&api);
     let seen = api.front.cache.newest(&entry).expect("an answer").version();
     change(&api, true);
     let waiting = wait_above(&api, &entry, seen, seen.mark.index);
-    rest().await;
+    run_until_idle().await;
     assert!(waiting.is_finished());
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_told_more_by_another_agent_is_told_what_came_after() {
+async fn an_index_from_an_agent_that_is_ahead_waits_for_later_changes() {
     let api = Api::new();
     put(&api, "a", "web", 80, "passing", "").await;
     let entry = of_web(&api);
@@ -269,65 +269,65 @@ async fn who_was_told_more_by_another_agent_is_told_what_came_after() {
         let seen = api.front.cache.newest(&entry).expect("an answer").version();
         // The agent that the client has its index from knows the second instance already.
         let waiting = wait_above(&api, &entry, seen, seen.mark.index + 1);
-        rest().await;
+        run_until_idle().await;
         change(&api, true);
         if !at_once {
-            rest().await;
+            run_until_idle().await;
             assert!(!waiting.is_finished(), "the caller has that");
         }
         change(&api, false);
-        rest().await;
-        assert!(waiting.is_finished(), "the rows are those of the beginning, and news");
+        run_until_idle().await;
+        assert!(waiting.is_finished(), "the original rows count as a change");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_filter_over_all_services_wakes_for_what_it_looks_at() {
+async fn a_filter_over_all_services_wakes_for_the_fields_that_it_reads() {
     let api = Api::new();
     put(&api, "a", "web", 80, "passing", "").await;
     let names = waiting(&api, "/v1/catalog/services").await;
     let by_port = waiting(&api, "/v1/catalog/services?filter=ServicePort==81").await;
     put(&api, "b", "db", 90, "passing", "").await;
-    rest().await;
+    run_until_idle().await;
     assert!(names.is_finished() && !by_port.is_finished());
     put(&api, "a", "web", 81, "passing", "").await;
-    rest().await;
+    run_until_idle().await;
     assert!(by_port.is_finished());
     assert_eq!(by_port.await.expect("woken").body, r#"{"web":[]}"#);
     let by_meta = waiting(&api, "/v1/health/state/any?node-meta=rack:1").await;
     let node = r#"{"Node":"a","Address":"10.0.0.1","NodeMeta":{"rack":"1"}}"#;
     api.put("/v1/catalog/register", node).await;
-    rest().await;
+    run_until_idle().await;
     assert!(by_meta.is_finished());
     assert_eq!(by_meta.await.expect("woken").json().as_array().map(Vec::len), Some(1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_evaluated_for_who_has_gone() {
+async fn nothing_is_evaluated_for_disconnected_clients() {
     let api = Api::new();
     put(&api, "a", "web", 80, "passing", "").await;
     let one = waiting(&api, "/v1/health/service/web").await;
     let other = waiting(&api, "/v1/health/service/web").await;
     one.abort();
-    rest().await;
+    run_until_idle().await;
     put(&api, "a", "web", 81, "passing", "").await;
-    rest().await;
-    assert!(other.is_finished(), "who is left is told");
+    run_until_idle().await;
+    assert!(other.is_finished(), "the remaining waiter is answered");
     let gone = waiting(&api, "/v1/health/service/web").await;
     gone.abort();
-    rest().await;
-    let before = made(&api);
+    run_until_idle().await;
+    let before = evaluations(&api);
     put(&api, "a", "web", 82, "passing", "").await;
-    rest().await;
-    assert_eq!(made(&api), before);
+    run_until_idle().await;
+    assert_eq!(evaluations(&api), before);
     let again = waiting(&api, "/v1/health/service/web").await;
     put(&api, "a", "web", 83, "passing", "").await;
-    rest().await;
+    run_until_idle().await;
     assert!(again.is_finished());
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_are_kept_within_their_bound() {
+async fn the_cache_size_is_bounded() {
     let api = Api::new();
     for nth in 0..8 {
         api.put(&format!("/v1/kv/big/{nth}"), "x".repeat(100_000)).await;
@@ -346,9 +346,9 @@ async fn answers_are_kept_within_their_bound() {
     }
     assert!(bytes() <= limits::RESPONSE_CACHE as u64, "{}", bytes());
     // An evicted response is evaluated again.
-    let before = made(&api);
+    let before = evaluations(&api);
     api.get("/v1/health/service/none-19999").await;
-    assert_eq!(made(&api), before);
+    assert_eq!(evaluations(&api), before);
     api.get("/v1/kv/big/?recurse&nth=0").await;
-    assert_eq!(made(&api), before + 1);
+    assert_eq!(evaluations(&api), before + 1);
 }

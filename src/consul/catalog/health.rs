@@ -14,28 +14,28 @@ use crate::replica::Topic;
 use crate::state::{CheckRow, State};
 
 use super::json::{CheckJson, HealthJson, state_filter};
-use super::service_query::{Wanted, matches_meta};
+use super::service_query::{ServiceSelector, matches_meta};
 
 /// Handles `health/service/:name`. `tag`, `node-meta`, `passing`, `filter` and `near` select or
 /// order the rows, and do not change the index.
 pub async fn service(call: &ConsulRequest<'_>) -> HttpResult {
     cached_query::of_catalog(call, "", || {
-        let wanted = Wanted::of(call)?;
+        let wanted = ServiceSelector::of(call)?;
         let passing = passing(call)?;
         let filter = Filter::of(&call.params, schema::HEALTH)?;
-        Ok(Box::new(OfService { wanted, passing, filter }))
+        Ok(Box::new(ServiceHealthQuery { wanted, passing, filter }))
     })
     .await
 }
 
 /// The query of `health/service/:name`.
-pub struct OfService {
-    pub wanted: Wanted,
+pub struct ServiceHealthQuery {
+    pub wanted: ServiceSelector,
     pub passing: bool,
     pub filter: Filter,
 }
 
-impl CacheableQuery for OfService {
+impl CacheableQuery for ServiceHealthQuery {
     fn topics(&self) -> Vec<Topic> {
         vec![Topic::Service(self.wanted.folded.clone())]
     }
@@ -70,22 +70,22 @@ fn passing(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
 /// Handles `health/checks/:service`: returns the checks of the instances, not those of their nodes.
 pub async fn checks(call: &ConsulRequest<'_>) -> HttpResult {
     cached_query::of_catalog(call, "", || {
-        let wanted = Wanted::of(call)?;
-        Ok(Box::new(OfInstances { wanted, which: Which::of(call)? }))
+        let wanted = ServiceSelector::of(call)?;
+        Ok(Box::new(ServiceChecksQuery { wanted, which: CheckSelector::of(call)? }))
     })
     .await
 }
 
 /// The parameters that select checks.
-struct Which {
+struct CheckSelector {
     filter: Filter,
     meta: Vec<(String, String)>,
     pretty: bool,
 }
 
-impl Which {
-    fn of(call: &ConsulRequest<'_>) -> Result<Which, Failure> {
-        Ok(Which {
+impl CheckSelector {
+    fn of(call: &ConsulRequest<'_>) -> Result<CheckSelector, Failure> {
+        Ok(CheckSelector {
             filter: Filter::of(&call.params, schema::CHECK)?,
             meta: params::node_meta(&call.params),
             pretty: call.pretty(),
@@ -108,12 +108,12 @@ impl Which {
     }
 }
 
-struct OfInstances {
-    wanted: Wanted,
-    which: Which,
+struct ServiceChecksQuery {
+    wanted: ServiceSelector,
+    which: CheckSelector,
 }
 
-impl CacheableQuery for OfInstances {
+impl CacheableQuery for ServiceChecksQuery {
     fn topics(&self) -> Vec<Topic> {
         let service = self.wanted.folded.clone();
         match self.which.meta.is_empty() {
@@ -155,17 +155,17 @@ impl CacheableQuery for OfInstances {
 pub async fn node(call: &ConsulRequest<'_>) -> HttpResult {
     cached_query::of_catalog(call, "", || {
         let name = call.required("Missing node name")?;
-        Ok(Box::new(OfNode { node: Folded::new(&name), which: Which::of(call)? }))
+        Ok(Box::new(NodeChecksQuery { node: Folded::new(&name), which: CheckSelector::of(call)? }))
     })
     .await
 }
 
-struct OfNode {
+struct NodeChecksQuery {
     node: Folded,
-    which: Which,
+    which: CheckSelector,
 }
 
-impl CacheableQuery for OfNode {
+impl CacheableQuery for NodeChecksQuery {
     fn topics(&self) -> Vec<Topic> {
         vec![Topic::Node(self.node.clone())]
     }
@@ -190,18 +190,21 @@ impl CacheableQuery for OfNode {
 pub async fn state(call: &ConsulRequest<'_>) -> HttpResult {
     cached_query::of_catalog(call, "", || {
         call.required("Missing check state")?;
-        Ok(Box::new(InState { wanted: state_filter(&call.rest), which: Which::of(call)? }))
+        Ok(Box::new(StateChecksQuery {
+            wanted: state_filter(&call.rest),
+            which: CheckSelector::of(call)?,
+        }))
     })
     .await
 }
 
-struct InState {
+struct StateChecksQuery {
     /// `None` matches no check, and `Some(None)` matches any state.
     wanted: Option<Option<Health>>,
-    which: Which,
+    which: CheckSelector,
 }
 
-impl CacheableQuery for InState {
+impl CacheableQuery for StateChecksQuery {
     fn topics(&self) -> Vec<Topic> {
         match self.which.meta.is_empty() {
             true => vec![Topic::Checks],

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::ser::{SerializeMap as _, SerializeStruct};
 use serde::{Serialize, Serializer};
 
-use crate::consul::agent::check_target::Members;
+use crate::consul::agent::check_target::CheckFieldsWriter;
 use crate::consul::attributes::{self, LocalityJson, MetaJson, PortJson};
 use crate::consul::http::go_duration;
 use crate::model::{
@@ -341,7 +341,7 @@ impl Serialize for CheckJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let CheckRow { def, status, output, create, modified, .. } = self.row;
         let (create, modified) = if self.indexed { (*create, *modified) } else { (0, 0) };
-        let (interval, timeout) = shown_times(def);
+        let (interval, timeout) = interval_and_timeout(def);
         let mut fields = serializer.serialize_struct("HealthCheck", 16)?;
         fields.serialize_field("Node", self.node)?;
         fields.serialize_field("CheckID", &*def.id)?;
@@ -365,7 +365,7 @@ impl Serialize for CheckJson<'_> {
 }
 
 /// Returns the interval and the timeout of a check. Both are empty if no agent runs it.
-pub fn shown_times(def: &CheckDef) -> (String, String) {
+pub fn interval_and_timeout(def: &CheckDef) -> (String, String) {
     match &def.kind {
         CheckKind::Probe { interval, timeout, .. } => {
             (go_duration::format(*interval), go_duration::format(*timeout))
@@ -379,7 +379,7 @@ struct Definition<'a>(&'a CheckRow);
 
 impl Serialize for Definition<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut members = Members(serializer.serialize_map(None)?);
+        let mut members = CheckFieldsWriter(serializer.serialize_map(None)?);
         let CheckRow { def, source: Source::Catalog, .. } = self.0 else { return members.0.end() };
         if let CheckKind::Probe { interval, timeout, .. } = def.kind {
             members.span("Interval", interval)?;

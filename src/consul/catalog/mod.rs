@@ -23,7 +23,7 @@ use super::http::error::Failure;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::{params, response};
 use json::{NodeJson, ServiceJson, ServiceNodeJson};
-use service_query::{Wanted, matches_meta, near};
+use service_query::{ServiceSelector, matches_meta, near};
 
 /// Returns the only datacenter.
 pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
@@ -164,19 +164,19 @@ fn services_of(
 /// Returns all instances of a service, regardless of their health.
 pub async fn service(call: &ConsulRequest<'_>) -> HttpResult {
     cached_query::of_catalog(call, "", || {
-        let wanted = Wanted::of(call)?;
+        let wanted = ServiceSelector::of(call)?;
         let filter = Filter::of(&call.params, schema::SERVICE_NODE)?;
-        Ok(Box::new(OfService { wanted, filter }))
+        Ok(Box::new(ServiceInstancesQuery { wanted, filter }))
     })
     .await
 }
 
-struct OfService {
-    wanted: Wanted,
+struct ServiceInstancesQuery {
+    wanted: ServiceSelector,
     filter: Filter,
 }
 
-impl CacheableQuery for OfService {
+impl CacheableQuery for ServiceInstancesQuery {
     fn topics(&self) -> Vec<Topic> {
         vec![Topic::ServiceCatalog(self.wanted.folded.clone())]
     }
@@ -203,13 +203,13 @@ impl CacheableQuery for OfService {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct NodeWith<'a, S> {
+struct NodeServicesJson<'a, S> {
     node: Option<NodeJson<'a>>,
     services: S,
 }
 
 /// The minimum length of a prefix that identifies a node by its id, as in Consul.
-const ID_LEAST: usize = 2;
+const MIN_ID_PREFIX: usize = 2;
 
 /// Returns a node with its instances by id, or `null` if the node does not exist.
 pub async fn node(call: &ConsulRequest<'_>) -> HttpResult {
@@ -228,7 +228,7 @@ async fn of_node(call: &ConsulRequest<'_>, listed: bool) -> HttpResult {
     let folded = known.unwrap_or_else(|| Folded::new(&asked));
     cached_query::of_catalog(call, folded.clone().as_str(), || {
         call.required("Missing node name")?;
-        Ok(Box::new(OfNode {
+        Ok(Box::new(NodeServicesQuery {
             asked,
             folded,
             listed,
@@ -240,7 +240,7 @@ async fn of_node(call: &ConsulRequest<'_>, listed: bool) -> HttpResult {
     .await
 }
 
-struct OfNode {
+struct NodeServicesQuery {
     /// A name, an id, or the prefix of an id.
     asked: String,
     folded: Folded,
@@ -250,7 +250,7 @@ struct OfNode {
     pretty: bool,
 }
 
-impl CacheableQuery for OfNode {
+impl CacheableQuery for NodeServicesQuery {
     fn topics(&self) -> Vec<Topic> {
         vec![Topic::NodeCatalog(self.folded.clone())]
     }
@@ -276,7 +276,9 @@ impl CacheableQuery for OfNode {
             .filter(|(name, _)| acl_filter.node(name.as_str()));
         let Some((folded, row)) = seen else {
             return Ok(match self.listed {
-                true => CachedBody::json(&NodeWith { node: None, services: () }, self.pretty),
+                true => {
+                    CachedBody::json(&NodeServicesJson { node: None, services: () }, self.pretty)
+                }
                 false => CachedBody::json(&(), self.pretty),
             });
         };
@@ -286,11 +288,11 @@ impl CacheableQuery for OfNode {
         let node = Some(NodeJson::new(row, &self.datacenter));
         Ok(if self.listed {
             let services: Vec<ServiceJson<'_>> = instances.map(|row| ServiceJson(row)).collect();
-            CachedBody::json(&NodeWith { node, services }, self.pretty)
+            CachedBody::json(&NodeServicesJson { node, services }, self.pretty)
         } else {
             let services: BTreeMap<&str, ServiceJson<'_>> =
                 instances.map(|row| (&*row.def.id, ServiceJson(row))).collect();
-            CachedBody::json(&NodeWith { node, services }, self.pretty)
+            CachedBody::json(&NodeServicesJson { node, services }, self.pretty)
         })
     }
 }
@@ -300,7 +302,7 @@ fn look_up<'a>(state: &'a State, asked: &str) -> Option<(&'a Folded, &'a Arc<Nod
     if let Some(found) = state.node_named(&Folded::new(asked)) {
         return Some(found);
     }
-    if asked.len() < ID_LEAST {
+    if asked.len() < MIN_ID_PREFIX {
         return None;
     }
     let mut with_id = state.nodes().filter(|(_, row)| row.def.uuid.starts_with(asked));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::StatusCode;
 
 use crate::consul::agent::check_target::CheckRequest;
-use crate::consul::attributes::{Attributes, Place};
+use crate::consul::attributes::{Attributes, RawLocality};
 use crate::consul::http::decode::{self, DecodeError, Fields};
 use crate::consul::http::error::Failure;
 use crate::model::{
@@ -92,7 +92,7 @@ impl Entry {
             meta: fields.map(&["NodeMeta"])?,
             presence_ttl: Duration::ZERO,
         };
-        Place::read(&mut fields)?.put(&mut node.meta);
+        RawLocality::read(&mut fields)?.put(&mut node.meta);
         let service =
             fields.object(&["Service"], "structs.NodeService")?.map(service).transpose()?;
         let mut checks = fields.objects(&["Checks"], CHECK)?;
@@ -120,7 +120,7 @@ impl Entry {
         if self.node.address.is_empty() && !self.skip_node_update {
             return Err(Failure::internal("Must provide address if SkipNodeUpdate is not set"));
         }
-        if let Some(flaw) = node_id_flaw(&self.node.uuid) {
+        if let Some(flaw) = node_id_error(&self.node.uuid) {
             return Err(Failure::internal(flaw));
         }
         if let Some(service) = &self.service {
@@ -172,7 +172,7 @@ fn check_reserved(node: &NodeDef, state: &State) -> Result<(), Failure> {
 }
 
 /// Returns the error in a node's id, if there is one.
-pub fn node_id_flaw(id: &str) -> Option<&'static str> {
+pub fn node_id_error(id: &str) -> Option<&'static str> {
     match id.len() {
         0 => None,
         36 if uuid::Uuid::try_parse(id).is_ok() => None,
@@ -257,7 +257,7 @@ fn definition_of(def: &mut CheckDef, mut fields: Fields) -> Result<(), DecodeErr
     match CheckRequest::read(&mut fields)? {
         CheckRequest::Probe(target) => def.kind = CheckKind::probe(target, interval, timeout),
         CheckRequest::Alias { node, service } => def.kind = CheckKind::Alias { node, service },
-        CheckRequest::Nothing | CheckRequest::Unable(_) => {}
+        CheckRequest::Nothing | CheckRequest::Unsupported(_) => {}
     }
     fields.skip(&["SessionName", "TTL"]);
     fields.finish()

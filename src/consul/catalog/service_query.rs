@@ -9,7 +9,7 @@ use crate::model::Folded;
 use crate::state::{self, InstanceView, NodeRow};
 
 /// The parameters that the queries of health and catalog share.
-pub struct Wanted {
+pub struct ServiceSelector {
     pub name: String,
     pub folded: Folded,
     pub datacenter: String,
@@ -19,10 +19,10 @@ pub struct Wanted {
     pretty: bool,
 }
 
-impl Wanted {
-    pub fn of(call: &ConsulRequest<'_>) -> Result<Wanted, Failure> {
+impl ServiceSelector {
+    pub fn of(call: &ConsulRequest<'_>) -> Result<ServiceSelector, Failure> {
         let name = call.required("Missing service name")?.into_owned();
-        Ok(Wanted {
+        Ok(ServiceSelector {
             folded: Folded::new(&name),
             name,
             datacenter: call.front.config.datacenter.clone(),
@@ -34,10 +34,10 @@ impl Wanted {
     }
 
     /// Selects all instances of a service.
-    pub fn all(name: String, datacenter: String) -> Wanted {
+    pub fn all(name: String, datacenter: String) -> ServiceSelector {
         let folded = Folded::new(&name);
         let (tags, meta) = (Vec::new(), Vec::new());
-        Wanted { name, folded, datacenter, tags, meta, near: None, pretty: false }
+        ServiceSelector { name, folded, datacenter, tags, meta, near: None, pretty: false }
     }
 
     /// Returns the instances that match `tag` and `node-meta` and that the caller may see.

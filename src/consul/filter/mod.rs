@@ -7,7 +7,7 @@ mod tests;
 
 use http::StatusCode;
 
-use crate::filter::{Fields, Question, parse, select};
+use crate::filter::{CheckedFilter, Fields, parse, typecheck};
 use crate::model::limits;
 
 use super::http::error::Failure;
@@ -15,11 +15,11 @@ use super::http::params::Params;
 
 pub use crate::filter::{Datum, Row};
 
-const UNABLE: &str = "Failed to create boolean expression evaluator: ";
+const ERROR_PREFIX: &str = "Failed to create boolean expression evaluator: ";
 
 /// Selects rows. Without an expression, it keeps all of them.
 #[derive(Debug, Default)]
-pub struct Filter(Option<Question>);
+pub struct Filter(Option<CheckedFilter>);
 
 impl Filter {
     /// Parses the first `filter` of a request, for rows with these fields.
@@ -27,8 +27,8 @@ impl Filter {
         let text = params.get("filter").unwrap_or_default();
         Filter::new(text, fields).map_err(|flaw| match flaw {
             FilterError::TooLong(why) => Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why),
-            FilterError::Unread(why) | FilterError::Wrong(why) => {
-                Failure::internal(format!("{UNABLE}{why}"))
+            FilterError::Syntax(why) | FilterError::Mismatch(why) => {
+                Failure::internal(format!("{ERROR_PREFIX}{why}"))
             }
         })
     }
@@ -39,8 +39,8 @@ impl Filter {
         let text = params.get("filter").unwrap_or_default();
         Filter::new(text, fields).map_err(|flaw| match flaw {
             FilterError::TooLong(why) => Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why),
-            FilterError::Unread(why) => Failure::internal(format!("{UNABLE}{why}")),
-            FilterError::Wrong(why) => Failure::internal(why),
+            FilterError::Syntax(why) => Failure::internal(format!("{ERROR_PREFIX}{why}")),
+            FilterError::Mismatch(why) => Failure::internal(why),
         })
     }
 
@@ -54,8 +54,8 @@ impl Filter {
                 "filter has {len} bytes, at most {max} are allowed"
             )));
         }
-        let tree = parse(text).map_err(FilterError::Unread)?;
-        select(&tree, fields).map(Some).map(Filter).map_err(FilterError::Wrong)
+        let tree = parse(text).map_err(FilterError::Syntax)?;
+        typecheck(&tree, fields).map(Some).map(Filter).map_err(FilterError::Mismatch)
     }
 
     pub fn keeps(&self, row: &dyn Row) -> bool {
@@ -71,7 +71,7 @@ impl Filter {
 enum FilterError {
     TooLong(String),
     /// The text is not an expression.
-    Unread(String),
+    Syntax(String),
     /// The expression does not fit the fields of the rows.
-    Wrong(String),
+    Mismatch(String),
 }

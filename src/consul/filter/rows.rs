@@ -1,6 +1,6 @@
 //! The fields of each kind of row that filters can use.
 
-use crate::consul::catalog::json::shown_times;
+use crate::consul::catalog::json::interval_and_timeout;
 use crate::filter::{Datum, Row};
 use crate::model::{self, ServiceDef};
 use crate::state::{CheckRow, InstanceRow, InstanceView, NodeRow, State};
@@ -39,8 +39,8 @@ fn of_service<'a>(def: &'a ServiceDef, name: &str) -> Datum<'a> {
         "ID" => Datum::Text(&def.id),
         "Name" => Datum::Text(&def.name),
         "Address" => Datum::Text(&def.address),
-        "EnableTagOverride" => Datum::Truth(def.enable_tag_override),
-        "Meta" => Datum::Words(&def.meta),
+        "EnableTagOverride" => Datum::Bool(def.enable_tag_override),
+        "Meta" => Datum::TextMap(&def.meta),
         "Port" => Datum::Number(def.port.into()),
         "SocketPath" => Datum::Text(def.socket_path()),
         "TaggedAddresses" => Datum::Addresses(&def.tagged_addresses),
@@ -77,8 +77,8 @@ impl Row for Node<'_> {
             "Node" => Datum::Text(&def.name),
             "Address" => Datum::Text(&def.address),
             "Datacenter" => Datum::Text(self.datacenter),
-            "Meta" => Datum::Words(&def.meta),
-            "TaggedAddresses" => Datum::Words(&def.tagged_addresses),
+            "Meta" => Datum::TextMap(&def.meta),
+            "TaggedAddresses" => Datum::TextMap(&def.tagged_addresses),
             _ => Datum::Nothing,
         }
     }
@@ -95,7 +95,7 @@ pub struct Check<'a> {
 
 impl<'a> Check<'a> {
     pub fn new(row: &'a CheckRow, node: &'a str, instance: Option<&'a ServiceDef>) -> Check<'a> {
-        let (interval, timeout) = shown_times(&row.def);
+        let (interval, timeout) = interval_and_timeout(&row.def);
         Check { row, node, instance, interval, timeout }
     }
 
@@ -171,8 +171,8 @@ impl Row for ServiceNode<'_> {
             ("Node", _) => Datum::Text(&node.name),
             ("Address", _) => Datum::Text(&node.address),
             ("Datacenter", _) => Datum::Text(self.datacenter),
-            ("NodeMeta", _) => Datum::Words(&node.meta),
-            ("TaggedAddresses", _) => Datum::Words(&node.tagged_addresses),
+            ("NodeMeta", _) => Datum::TextMap(&node.meta),
+            ("TaggedAddresses", _) => Datum::TextMap(&node.tagged_addresses),
             (_, Some(of_service_name)) => of_service(&self.instance.def, of_service_name),
             _ => Datum::Nothing,
         }

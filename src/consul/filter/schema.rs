@@ -2,12 +2,12 @@
 
 use crate::filter::{Fields, Kind};
 
-use Kind::{Map, Number, Part, Parts, Text, Texts, Truth};
+use Kind::{Bool, Map, Number, Part, Parts, Text, Texts};
 
 const WORDS: Kind = Map(&Text);
 const ADDRESSES: Kind = Map(&Part(&[("Address", Text), ("Port", Number)]));
 const WEIGHTS: Kind = Part(&[("Passing", Number), ("Warning", Number)]);
-const CONNECT: Kind = Part(&[("Native", Truth)]);
+const CONNECT: Kind = Part(&[("Native", Bool)]);
 const MODE: Kind = Part(&[("Mode", Text)]);
 /// Fields of the service mesh. Filters may use them, but they are never set.
 const PROXY: Kind = Part(&[
@@ -34,7 +34,7 @@ const PROXY: Kind = Part(&[
 pub const SERVICE: Fields = &[
     ("Address", Text),
     ("Connect", CONNECT),
-    ("EnableTagOverride", Truth),
+    ("EnableTagOverride", Bool),
     ("ID", Text),
     ("Kind", Text),
     ("Meta", WORDS),
@@ -84,7 +84,7 @@ pub const SERVICE_NODE: Fields = &[
     ("NodeMeta", WORDS),
     ("ServiceAddress", Text),
     ("ServiceConnect", CONNECT),
-    ("ServiceEnableTagOverride", Truth),
+    ("ServiceEnableTagOverride", Bool),
     ("ServiceID", Text),
     ("ServiceKind", Text),
     ("ServiceMeta", WORDS),

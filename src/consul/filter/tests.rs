@@ -7,15 +7,15 @@ use crate::model::{CheckDef, CheckKind, Folded, Health, Source};
 use crate::state::{CheckRow, InstanceRow, InstanceView, NodeDef, NodeRow};
 
 use crate::filter::{
-    Datum, Expression, Fields, Kind, Match, Operator, Row, is_name, parse, select,
+    Datum, Expression, Fields, Kind, Match, Operator, Row, is_name, parse, typecheck,
 };
 
 use super::rows::{Instance, Service};
 use super::schema;
 
 fn wrong(filter: &str, fields: Fields) -> String {
-    match parse(filter).and_then(|tree| select(&tree, fields)) {
-        Ok(question) => panic!("{filter} is taken: {question:?}"),
+    match parse(filter).and_then(|tree| typecheck(&tree, fields)) {
+        Ok(checked) => panic!("{filter} is taken: {question:?}"),
         Err(why) => why,
     }
 }
@@ -89,7 +89,7 @@ const BAD: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn what_is_no_filter_is_refused_in_consuls_words() {
+fn invalid_filters_have_consuls_error_texts() {
     for (filter, text) in BAD {
         assert_eq!(wrong(filter, schema::SERVICE), *text, "{filter}");
     }
@@ -104,7 +104,7 @@ fn what_is_no_filter_is_refused_in_consuls_words() {
 }
 
 #[test]
-fn nothing_nests_so_deep_that_the_stack_is_at_stake() {
+fn nesting_depth_is_bounded() {
     for open in ["(", "not ", "not (", "( not "] {
         let deep = format!("{}ID == x", open.repeat(5000));
         assert!(wrong(&deep, schema::SERVICE).contains("Nested too deep"), "{open}");
@@ -139,7 +139,7 @@ fn service(id: &str) -> InstanceRow {
 }
 
 #[test]
-fn filters_keep_what_consuls_keep() {
+fn filters_match_like_consuls() {
     let cases = [
         ("Service == fa", "f1 f2"),
         ("Service==\"fa\"", "f1 f2"),
@@ -194,8 +194,8 @@ fn filters_keep_what_consuls_keep() {
     ];
     let rows = [service("f1"), service("f2"), service("f3")];
     for (filter, expected) in cases {
-        let question = select(&parse(filter).unwrap(), schema::SERVICE).unwrap();
-        let kept = rows.iter().filter(|row| question.holds(&Service(row)));
+        let checked = typecheck(&parse(filter).unwrap(), schema::SERVICE).unwrap();
+        let kept = rows.iter().filter(|row| checked.holds(&Service(row)));
         let kept: Vec<&str> = kept.map(|row| &*row.def.id).collect();
         assert_eq!(kept.join(" "), expected, "{filter}");
     }
@@ -214,7 +214,7 @@ fn check(id: &str, status: Health) -> std::sync::Arc<CheckRow> {
 }
 
 #[test]
-fn a_list_is_asked_of_any_and_of_none_nothing_is_true() {
+fn a_list_matches_if_any_item_does_and_an_empty_one_never() {
     let def = NodeDef {
         name: "fn".into(),
         agent: None,
@@ -242,8 +242,8 @@ fn a_list_is_asked_of_any_and_of_none_nothing_is_true() {
         ("Service.Port == 80", true, true),
     ];
     for (filter, of_some, of_none) in cases {
-        let question = select(&parse(filter).unwrap(), schema::HEALTH).unwrap();
-        let holds = |view| question.holds(&Instance { view, datacenter: "dc1" });
+        let checked = typecheck(&parse(filter).unwrap(), schema::HEALTH).unwrap();
+        let holds = |view| checked.holds(&Instance { view, datacenter: "dc1" });
         assert_eq!((holds(&with), holds(&without)), (of_some, of_none), "{filter}");
     }
 }
@@ -251,7 +251,7 @@ fn a_list_is_asked_of_any_and_of_none_nothing_is_true() {
 /// Rows have every field that a filter may select. A name that only one of the two has would
 /// silently match nothing.
 #[test]
-fn rows_know_what_may_be_selected() {
+fn rows_have_every_selectable_field() {
     let row = service("f1");
     for (name, kind) in schema::SERVICE {
         let shown = Service(&row);
@@ -259,10 +259,10 @@ fn rows_know_what_may_be_selected() {
         let fits = match kind {
             Kind::Text => matches!(datum, Datum::Text(_)),
             Kind::Number => matches!(datum, Datum::Number(_)),
-            Kind::Truth => matches!(datum, Datum::Truth(_)),
+            Kind::Bool => matches!(datum, Datum::Bool(_)),
             Kind::Texts => matches!(datum, Datum::Texts(_)),
             Kind::Map(_) => {
-                matches!(datum, Datum::Words(_) | Datum::Addresses(_))
+                matches!(datum, Datum::TextMap(_) | Datum::Addresses(_))
             }
             Kind::Part(_) | Kind::Parts(_) => {
                 matches!(datum, Datum::Part(_) | Datum::Nothing)
@@ -331,27 +331,27 @@ fn model(of: &Expression, port: i32) -> bool {
 proptest! {
     #[test]
     fn no_text_makes_the_parser_panic(text in ".{0,60}") {
-        _ = parse(&text).map(|tree| select(&tree, schema::HEALTH));
+        _ = parse(&text).map(|tree| typecheck(&tree, schema::HEALTH));
     }
 
     #[test]
-    fn no_near_miss_does_either(
+    fn almost_valid_texts_do_not_panic(
         text in r#"(ID|Meta\.x|Tags|not|and|or|in|is|empty|==|!=|\(|\)|"|`|\[|\]|80|-1\.5|contains|matches|é| |\n){0,16}"#
     ) {
-        _ = parse(&text).map(|tree| select(&tree, schema::SERVICE));
+        _ = parse(&text).map(|tree| typecheck(&tree, schema::SERVICE));
     }
 
     #[test]
-    fn what_is_printed_is_read_as_the_same(tree in expression()) {
+    fn printed_expressions_round_trip(tree in expression()) {
         prop_assert_eq!(parse(&tree.to_string()), Ok(tree));
     }
 
     #[test]
     fn answers_are_those_of_the_model(tree in simple(), port in 0..3i32) {
-        let question = select(&parse(&tree.to_string()).unwrap(), schema::SERVICE).unwrap();
+        let checked = typecheck(&parse(&tree.to_string()).unwrap(), schema::SERVICE).unwrap();
         let mut row = service("f2");
         row.def.port = port;
-        prop_assert_eq!(question.holds(&Service(&row)), model(&tree, port), "{}", tree);
+        prop_assert_eq!(checked.holds(&Service(&row)), model(&tree, port), "{}", tree);
     }
 
     #[test]

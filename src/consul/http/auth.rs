@@ -109,7 +109,8 @@ impl ConsulRequest<'_> {
         // A change that this agent has not received yet may forbid the request.
         let state = self.front.cluster.synced().await?;
         // Disabled ACLs are reported before the caller's token is checked.
-        if matches!(permission, RoutePermission::Takes(Resource::Acl, ..)) && !state.acl().enabled()
+        if matches!(permission, RoutePermission::Requires(Resource::Acl, ..))
+            && !state.acl().enabled()
         {
             return Err(acl::disabled());
         }
@@ -119,22 +120,22 @@ impl ConsulRequest<'_> {
         let authorizer = self.authorizer(&state)?;
         match permission {
             RoutePermission::Open
-            | RoutePermission::Known
-            | RoutePermission::Takes(_, _, NameSource::Message) => {}
+            | RoutePermission::ValidToken
+            | RoutePermission::Requires(_, _, NameSource::Message) => {}
             // With users, only a known user may read keys at all.
             RoutePermission::Rows(resource) => {
                 if Area::of(resource, Level::Read) == Area::Keys {
                     state.authorizer(&self.requester.caller)?;
                 }
             }
-            RoutePermission::Takes(resource, level, NameSource::Agent) => {
+            RoutePermission::Requires(resource, level, NameSource::Agent) => {
                 authorizer.may(RequiredPermission::Rule(
                     resource,
                     self.front.cluster.name().as_str(),
                     level,
                 ))?;
             }
-            RoutePermission::Takes(Resource::Keyring, level, NameSource::Path) => {
+            RoutePermission::Requires(Resource::Keyring, level, NameSource::Path) => {
                 let denied = |denied| match denied {
                     Denied::Token => Failure::from(denied),
                     _ => Failure::internal("Reading keyring denied by ACLs"),
@@ -143,7 +144,7 @@ impl ConsulRequest<'_> {
                     .may(RequiredPermission::Rule(Resource::Keyring, "", level))
                     .map_err(denied)?;
             }
-            RoutePermission::Takes(resource, level, NameSource::Path) => {
+            RoutePermission::Requires(resource, level, NameSource::Path) => {
                 let name = if resource.is_whole() { "".into() } else { self.name() };
                 authorizer.may(RequiredPermission::Rule(resource, &name, level))?;
             }
@@ -278,17 +279,17 @@ impl<'a> AclFilter<'a> {
     }
 
     pub fn instance(&self, row: &InstanceRow) -> bool {
-        self.note(self.state.shows_instance(&self.authorizer, row))
+        self.note(self.state.is_instance_visible(&self.authorizer, row))
     }
 
     pub fn check(&self, row: &CheckRow) -> bool {
-        self.note(self.state.shows_check(&self.authorizer, row))
+        self.note(self.state.is_check_visible(&self.authorizer, row))
     }
 
     /// Like [`Self::check`], on the agent that runs the check: permission for the service is
     /// sufficient to see its checks.
     pub fn own_check(&self, row: &CheckRow) -> bool {
-        self.note(self.state.shows_own_check(&self.authorizer, row))
+        self.note(self.state.is_own_check_visible(&self.authorizer, row))
     }
 
     pub fn session(&self, row: &SessionRow) -> bool {

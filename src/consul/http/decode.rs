@@ -293,8 +293,8 @@ impl Fields {
     }
 
     /// Returns whether a boolean is given and false.
-    pub fn opposite(&mut self, names: &[&str]) -> Result<bool> {
-        match self.take_as(names, Shape::Truth) {
+    pub fn is_false(&mut self, names: &[&str]) -> Result<bool> {
+        match self.take_as(names, Shape::Bool) {
             None => Ok(false),
             Some(Value::Bool(value)) => Ok(!value),
             Some(other) => Err(self.mismatch(&other, first(names), "bool")),
@@ -302,7 +302,7 @@ impl Fields {
     }
 
     pub fn boolean(&mut self, names: &[&str]) -> Result<bool> {
-        match self.take_as(names, Shape::Truth) {
+        match self.take_as(names, Shape::Bool) {
             None => Ok(false),
             Some(Value::Bool(value)) => Ok(value),
             Some(other) => Err(self.mismatch(&other, first(names), "bool")),
@@ -441,7 +441,7 @@ impl Fields {
                 let path = format!("{}{}", self.path, self.taken);
                 self.at(&path, &format!("{text:?} is no duration: write it like 10s or 1m30s"))
             }
-            _ => DecodeError::new(go_duration::complaint(&text)),
+            _ => DecodeError::new(go_duration::error_text(&text)),
         })
     }
 
@@ -493,7 +493,7 @@ impl Fields {
 enum Shape {
     Text,
     Number,
-    Truth,
+    Bool,
     List,
     Block,
 }
@@ -507,7 +507,7 @@ impl Shape {
                 Ok(number) => number.into(),
                 Err(_) => Value::String(text),
             },
-            (Shape::Truth, Value::String(text)) => match text.trim() {
+            (Shape::Bool, Value::String(text)) => match text.trim() {
                 "true" => true.into(),
                 "false" => false.into(),
                 _ => Value::String(text),
@@ -542,7 +542,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_is_named_with_all_that_leads_to_it() {
+    fn type_errors_name_the_full_path() {
         let body = br#"{"Service":{"Weights":{"Passing":"x"},"Tags":5}}"#;
         let mut root = object(body, "structs.RegisterRequest").unwrap();
         let mut service = root.object(&["Service"], "structs.NodeService").unwrap().unwrap();

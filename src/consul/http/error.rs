@@ -66,7 +66,7 @@ impl Failure {
     }
 
     pub fn into_response(self) -> Response<Body> {
-        let says = !self.text.is_empty();
+        let has_text = !self.text.is_empty();
         let mut response = Response::new(match self.text {
             Cow::Borrowed(text) => Body::from(text),
             Cow::Owned(text) => Body::from(text),
@@ -77,7 +77,7 @@ impl Failure {
         if self.with_index {
             response::add_failed_read(headers);
         }
-        if says {
+        if has_text {
             headers.insert(http::header::CONTENT_TYPE, response::TEXT);
         }
         response

@@ -59,7 +59,7 @@ fn nanoseconds(unit: &str) -> Option<f64> {
 }
 
 /// Returns Go's error text for an invalid duration.
-pub fn complaint(text: &str) -> String {
+pub fn error_text(text: &str) -> String {
     let lacks_unit = parse(&format!("{text}s")).is_some();
     let what = if lacks_unit { "missing unit in" } else { "invalid" };
     format!("time: {what} duration {text:?}")
@@ -130,9 +130,9 @@ mod tests {
         for text in ["", "5", "abc", "s", "1x", "1.2.3s", ".s", "-", "1 s", "99999999999h"] {
             assert_eq!(parse(text), None, "{text}");
         }
-        assert_eq!(complaint("10"), "time: missing unit in duration \"10\"");
-        assert_eq!(complaint("1m30"), "time: missing unit in duration \"1m30\"");
-        assert_eq!(complaint("x"), "time: invalid duration \"x\"");
+        assert_eq!(error_text("10"), "time: missing unit in duration \"10\"");
+        assert_eq!(error_text("1m30"), "time: missing unit in duration \"1m30\"");
+        assert_eq!(error_text("x"), "time: invalid duration \"x\"");
     }
 
     #[test]

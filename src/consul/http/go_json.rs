@@ -20,7 +20,7 @@ pub fn to_vec<T: Serialize>(value: &T, pretty: bool) -> Vec<u8> {
 
 fn write<T: Serialize, F: Formatter>(value: &T, into: &mut Serializer<&mut Vec<u8>, F>) {
     if let Err(error) = value.serialize(into) {
-        unreachable!("answers have string keys and a Vec takes all: {error}");
+        unreachable!("responses have string keys, and writing to a Vec cannot fail: {error}");
     }
 }
 

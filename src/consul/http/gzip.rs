@@ -30,7 +30,7 @@ pub fn is_accepted(headers: &HeaderMap) -> bool {
 /// Compresses the body of a response if it is complete and long enough.
 pub async fn compressed(response: Response<Body>) -> Response<Body> {
     let len = response.body().size_hint().exact().and_then(|len| usize::try_from(len).ok());
-    let is_long_enough = len.is_some_and(|len| len >= limits::GZIP_LEAST);
+    let is_long_enough = len.is_some_and(|len| len >= limits::GZIP_MIN);
     if !is_long_enough || response.headers().contains_key(CONTENT_ENCODING) {
         return response;
     }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn who_names_gzip_takes_it_unless_the_weight_says_no() {
+    fn gzip_is_accepted_unless_its_weight_is_zero() {
         for yes in ["gzip", "gzip, deflate, br", "br;q=1.0, GZIP;q=0.5", " gzip ; q=1"] {
             assert!(accepts(yes), "{yes}");
         }
@@ -90,12 +90,12 @@ mod tests {
 
     #[tokio::test]
     async fn long_bodies_are_compressed_and_short_ones_left() {
-        for len in [0, limits::GZIP_LEAST - 1, limits::GZIP_LEAST, 10 * limits::GZIP_BLOCKING] {
+        for len in [0, limits::GZIP_MIN - 1, limits::GZIP_MIN, 10 * limits::GZIP_BLOCKING] {
             let body: Vec<u8> = (0..len).map(|n| (n % 251) as u8).collect();
             let response = compressed(Response::new(Body::from(body.clone()))).await;
             let is_gzip = response.headers().get(CONTENT_ENCODING) == Some(&GZIP);
             let sent = response.into_body().collect().await.unwrap().to_bytes();
-            assert_eq!(is_gzip, len >= limits::GZIP_LEAST, "{len}");
+            assert_eq!(is_gzip, len >= limits::GZIP_MIN, "{len}");
             let mut plain = Vec::new();
             match is_gzip {
                 true => drop(GzDecoder::new(&sent[..]).read_to_end(&mut plain).unwrap()),
@@ -106,8 +106,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_compressed_already_or_has_no_end_is_left() {
-        let mut done = Response::new(Body::from(vec![b'x'; 2 * limits::GZIP_LEAST]));
+    async fn compressed_and_streamed_bodies_are_left_unchanged() {
+        let mut done = Response::new(Body::from(vec![b'x'; 2 * limits::GZIP_MIN]));
         done.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("br"));
         assert_eq!(compressed(done).await.headers()[CONTENT_ENCODING], "br");
         let endless = futures::stream::pending::<io::Result<Bytes>>();

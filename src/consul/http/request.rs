@@ -166,7 +166,7 @@ async fn enter(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.methods.allow()));
         return Ok(response);
     }
-    let methods = route.methods_behind(&rest);
+    let methods = route.methods_for(&rest);
     if !methods.allows(&parts.method) {
         let text = format!("method {} not allowed", parts.method);
         let mut response = Failure::new(StatusCode::METHOD_NOT_ALLOWED, text).into_response();
@@ -182,7 +182,7 @@ async fn enter(
     let params = Params::parse(query).map_err(|_| Failure::internal(""))?;
     let (method, permission) = (&parts.method, route.permission(&parts.method));
     let cached = params.has("cached") && route.is_cached(&rest);
-    let waits = *method == Method::GET && route.is_waited_for();
+    let waits = *method == Method::GET && route.supports_blocking();
     let failed = |failure: Failure| if waits { failure.of_denied_read() } else { failure };
     let request_auth =
         auth::authenticate(front, permission, &params, &parts.headers).await.map_err(failed)?;

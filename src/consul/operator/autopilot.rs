@@ -122,7 +122,7 @@ async fn all<'a>(
     cluster_status: &ClusterStatus,
 ) -> Vec<Server<'a>> {
     let silent = cluster.silent().await;
-    let patience = state.autopilot().settings.patience();
+    let contact_threshold = state.autopilot().settings.contact_threshold();
     let server = |member: &'a Member| {
         let alive = !silent.contains(&member.id);
         let own = member.id == cluster_status.id;
@@ -136,7 +136,7 @@ async fn all<'a>(
             voter: cluster_status.voters.contains(&member.id),
             last_contact,
             last_index: if own { state.applied().index } else { cluster_status.committed },
-            healthy: alive && (patience.is_zero() || last_contact <= patience),
+            healthy: alive && (contact_threshold.is_zero() || last_contact <= contact_threshold),
             stable_since: format_rfc3339_seconds(cluster.stable_since(member.id)).to_string(),
             member,
         }

@@ -126,7 +126,7 @@ async fn remove(call: &ConsulRequest<'_>) -> HttpResult {
     let server = found.map_err(|(what, asked)| {
         Failure::internal(format!("{what} {asked:?} was not found in the Raft configuration"))
     })?;
-    call.front.cluster.operate(AdminRequest::RemoveServer(server)).await.map_err(failed)?;
+    call.front.cluster.admin_request(AdminRequest::RemoveServer(server)).await.map_err(failed)?;
     Ok(response::empty(StatusCode::OK))
 }
 
@@ -137,7 +137,7 @@ async fn transfer(call: &ConsulRequest<'_>) -> HttpResult {
             Failure::internal(format!("id {asked:?} was not found in the Raft configuration"))
         })?),
     };
-    call.front.cluster.operate(AdminRequest::TransferLeader(to)).await.map_err(failed)?;
+    call.front.cluster.admin_request(AdminRequest::TransferLeader(to)).await.map_err(failed)?;
     Ok(response::json(&json!({ "Success": true }), call.pretty()))
 }
 

@@ -9,7 +9,7 @@ use crate::model::{QueryId, SessionId};
 use crate::state::{QueryDef, QueryTarget, QueryTemplate};
 
 /// A decoded query that has not been validated yet.
-pub struct Read {
+pub struct RawQuery {
     /// The id in the body. The definition has none yet.
     pub id: String,
     def: QueryDef,
@@ -17,16 +17,16 @@ pub struct Read {
     template: String,
 }
 
-pub fn read(body: &[u8]) -> Result<Read, Failure> {
+pub fn read(body: &[u8]) -> Result<RawQuery, Failure> {
     decode::object(body, "structs.PreparedQuery")
         .and_then(fields)
         .map_err(|error| Failure::bad(format!("Request decode failed: {error}")))
 }
 
-impl Read {
+impl RawQuery {
     /// Validates the query and returns its definition.
     pub fn check(self) -> Result<QueryDef, Failure> {
-        let Read { mut def, session, template, .. } = self;
+        let RawQuery { mut def, session, template, .. } = self;
         let invalid = |why: String| Failure::internal(format!("Invalid prepared query: {why}"));
         if session.is_empty() && def.name.is_empty() && def.token.is_empty() && template.is_empty()
         {
@@ -54,7 +54,7 @@ impl Read {
         if !def.ttl_text.is_empty() {
             let text = &def.ttl_text;
             let nanoseconds = go_duration::parse(text).ok_or_else(|| {
-                invalid(format!("Bad DNS TTL '{text}': {}", go_duration::complaint(text)))
+                invalid(format!("Bad DNS TTL '{text}': {}", go_duration::error_text(text)))
             })?;
             if nanoseconds < 0 {
                 return Err(invalid(format!("DNS TTL '{nanoseconds}', must be >=0")));
@@ -65,16 +65,16 @@ impl Read {
         def.template.is_set = match template.as_str() {
             "" => false,
             "name_prefix_match" => true,
-            other => return Err(uncompiled(&format!("Bad Template.Type '{other}'"))),
+            other => return Err(template_failure(&format!("Bad Template.Type '{other}'"))),
         };
-        match def.template_flaw() {
-            Some(flaw) => Err(uncompiled(&flaw)),
+        match def.template_error() {
+            Some(flaw) => Err(template_failure(&flaw)),
             None => Ok(def),
         }
     }
 }
 
-fn uncompiled(why: &str) -> Failure {
+fn template_failure(why: &str) -> Failure {
     Failure::internal(format!("failed compiling template: {why}"))
 }
 
@@ -86,7 +86,7 @@ fn session_of(text: &str) -> Result<Option<SessionId>, Failure> {
     }
 }
 
-fn fields(mut fields: Fields) -> Result<Read, DecodeError> {
+fn fields(mut fields: Fields) -> Result<RawQuery, DecodeError> {
     let (mut template, mut kind) = (QueryTemplate::default(), String::new());
     if let Some(mut given) = fields.object(&["Template"], "structs.QueryTemplateOptions")? {
         kind = given.string(&["Type"])?;
@@ -117,7 +117,7 @@ fn fields(mut fields: Fields) -> Result<Read, DecodeError> {
     // Clients send these back as they read them.
     fields.skip(&["CreateIndex", "ModifyIndex"]);
     fields.finish()?;
-    Ok(Read { id, def, session, template: kind })
+    Ok(RawQuery { id, def, session, template: kind })
 }
 
 fn target(mut fields: Fields) -> Result<QueryTarget, DecodeError> {

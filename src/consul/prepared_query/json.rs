@@ -55,12 +55,12 @@ struct Failover<'a> {
     nearest_n: i64,
     datacenters: Option<&'a [String]>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    targets: Option<Vec<Elsewhere<'a>>>,
+    targets: Option<Vec<FailoverTarget<'a>>>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Elsewhere<'a> {
+struct FailoverTarget<'a> {
     peer: &'static str,
     datacenter: &'a str,
 }
@@ -78,7 +78,7 @@ impl<'a> QueryJson<'a> {
     pub fn new(row: &'a QueryRow) -> QueryJson<'a> {
         let QueryRow { def, create, modified } = row;
         let target = &def.target;
-        let elsewhere = |place: &'a String| Elsewhere { peer: "", datacenter: place };
+        let elsewhere = |place: &'a String| FailoverTarget { peer: "", datacenter: place };
         QueryJson {
             id: def.id.to_string(),
             name: &def.name,
@@ -117,7 +117,7 @@ impl<'a> QueryJson<'a> {
 /// The freshness that the results of queries have in their body.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Inline {
+pub struct BodyMeta {
     pub index: u64,
     /// Nanoseconds.
     pub last_contact: u64,
@@ -129,7 +129,7 @@ pub struct Inline {
 /// The response of `query/:id/execute`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Executed<'a> {
+pub struct ExecuteResponse<'a> {
     pub service: &'a str,
     pub nodes: Vec<HealthJson<'a>>,
     #[serde(rename = "DNS")]
@@ -137,14 +137,14 @@ pub struct Executed<'a> {
     pub datacenter: &'a str,
     pub failovers: u32,
     #[serde(flatten)]
-    pub inline: Inline,
+    pub inline: BodyMeta,
 }
 
 /// The response of `query/:id/explain`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Explained<'a> {
+pub struct ExplainResponse<'a> {
     pub query: QueryJson<'a>,
     #[serde(flatten)]
-    pub inline: Inline,
+    pub inline: BodyMeta,
 }

@@ -13,7 +13,7 @@ use serde::Serialize;
 use uuid::Builder;
 
 use crate::access::{Level, RequiredPermission, Resource};
-use crate::filter::truth;
+use crate::filter::parse_bool;
 use crate::lifecycle::rng::Rng;
 use crate::model::{Folded, QueryId, limits};
 use crate::replica::Topic;
@@ -27,10 +27,10 @@ use super::http::error::Failure;
 use super::http::params;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, QueryMeta};
-use json::{Dns, Executed, Explained, Inline, QueryJson};
+use json::{BodyMeta, Dns, ExecuteResponse, ExplainResponse, QueryJson};
 
 /// The number of random ids that are tried, in case some are taken.
-const DRAWS: usize = 8;
+const ID_ATTEMPTS: usize = 8;
 
 /// The suffixes of a query's path that return its result or its definition. They are read-only.
 pub const EXECUTE: &str = "/execute";
@@ -61,7 +61,7 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         return Err(Failure::internal("ID must be empty when creating a new prepared query"));
     }
     let mut def = read.check()?;
-    for _ in 0..DRAWS {
+    for _ in 0..ID_ATTEMPTS {
         def.id = QueryId(Builder::from_random_bytes(Rng.random()).into_uuid().as_u128());
         let command = Command::QueryPut { def: def.clone(), new: true };
         match call.front.cluster.propose_for(&call.requester, command).await? {
@@ -185,7 +185,7 @@ fn check_write(call: &ConsulRequest<'_>) -> Result<(), Failure> {
 
 /// Reads the state without waiting for an index, because clients cannot wait for another result of
 /// a query.
-async fn look(call: &ConsulRequest<'_>) -> Result<View, Failure> {
+async fn read_state(call: &ConsulRequest<'_>) -> Result<View, Failure> {
     let mut options = call.options().map_err(Failure::with_index)?;
     options.index = 0;
     let mark = |_: &State| QueryIndex { index: 1, found: true };
@@ -194,8 +194,8 @@ async fn look(call: &ConsulRequest<'_>) -> Result<View, Failure> {
         .map_err(Failure::with_index)
 }
 
-fn inline(freshness: &QueryMeta) -> Inline {
-    Inline {
+fn inline(freshness: &QueryMeta) -> BodyMeta {
+    BodyMeta {
         index: 0,
         last_contact: u64::try_from(freshness.last_contact.as_nanos()).unwrap_or(u64::MAX),
         known_leader: freshness.known_leader,
@@ -212,18 +212,18 @@ fn found(state: &State, asked: &str) -> Result<Arc<QueryRow>, Failure> {
 }
 
 async fn explain(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
-    let view = look(call).await?;
+    let view = read_state(call).await?;
     let row = found(&view.state, asked)?;
     let acl_filter = call.acl_filter(&view.state)?;
     may_read(&acl_filter, &row)?;
     let query = QueryJson::new(&row);
-    let explained = Explained { query, inline: inline(&view.freshness) };
+    let explained = ExplainResponse { query, inline: inline(&view.freshness) };
     Ok(respond(call, &view, &explained))
 }
 
 async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
-    let (most, meshed) = (limit(call)?, is_meshed(call)?);
-    let view = look(call).await?;
+    let (most, meshed) = (limit(call)?, wants_mesh(call)?);
+    let view = read_state(call).await?;
     let row = found(&view.state, asked)?;
     // Executing a query requires no permission. The result has the rows that the query's own token
     // may see, or the caller if the query has no token.
@@ -243,7 +243,7 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
     }
     instances.truncate(most);
     let datacenter = &*call.front.config.datacenter;
-    let executed = Executed {
+    let executed = ExecuteResponse {
         service: &target.service,
         nodes: instances.into_iter().map(|view| HealthJson { view, datacenter }).collect(),
         dns: Dns { ttl: &row.def.ttl_text },
@@ -256,10 +256,10 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
 }
 
 /// Returns whether only instances in a service mesh are requested, of which there are none.
-fn is_meshed(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
+fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
     match call.params.get("connect").filter(|text| !text.is_empty()) {
         None => Ok(false),
-        Some(text) => truth(text)
+        Some(text) => parse_bool(text)
             .map_err(|why| Failure::internal(format!("Error parsing 'connect' value: {why}"))),
     }
 }

@@ -24,7 +24,7 @@ pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef, 
     let body = if body.is_empty() { b"{}" } else { body };
     let undecodable = |error: DecodeError| Failure::bad(format!("Request decode failed: {error}"));
     let mut fields = decode::object_of_type(body, "", TYPE).map_err(undecodable)?;
-    let Asked { mut def, behavior } = read(&mut fields, node).map_err(undecodable)?;
+    let RawSession { mut def, behavior } = read(&mut fields, node).map_err(undecodable)?;
     if def.node.is_empty() {
         return Err(Failure::internal("Must provide Node"));
     }
@@ -37,12 +37,12 @@ pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef, 
     Ok(def)
 }
 
-struct Asked {
+struct RawSession {
     def: SessionDef,
     behavior: String,
 }
 
-fn read(fields: &mut Fields, node: &str) -> Result<Asked, DecodeError> {
+fn read(fields: &mut Fields, node: &str) -> Result<RawSession, DecodeError> {
     let named = |names: Vec<String>| names.into_iter().map(Arc::from).collect::<Vec<Arc<str>>>();
     let older = fields.strings_if_named("Checks")?.map(named);
     let newer = fields.strings_if_named("NodeChecks")?.map(named);
@@ -66,7 +66,7 @@ fn read(fields: &mut Fields, node: &str) -> Result<Asked, DecodeError> {
             .transpose()?,
         checks,
     };
-    Ok(Asked { def, behavior: fields.text_of(&["Behavior"], "structs.SessionBehavior")? })
+    Ok(RawSession { def, behavior: fields.text_of(&["Behavior"], "structs.SessionBehavior")? })
 }
 
 /// Returns the checks for the older field `Checks` and the newer `NodeChecks`. If either list is
@@ -92,7 +92,7 @@ fn lock_delay(given: Option<Value>) -> Result<i64, DecodeError> {
     let nanoseconds = match given {
         None => return Ok(LOCK_DELAY),
         Some(Value::String(text)) => go_duration::parse(&text)
-            .ok_or_else(|| DecodeError::new(go_duration::complaint(&text)))?,
+            .ok_or_else(|| DecodeError::new(go_duration::error_text(&text)))?,
         Some(Value::Number(number)) => number.as_f64().unwrap_or_default() as i64,
         Some(_) => 0,
     };
@@ -108,7 +108,7 @@ fn ttl(text: &str, least: Duration) -> Result<Option<Duration>, Failure> {
         return Ok(None);
     }
     let nanoseconds = go_duration::parse(text).ok_or_else(|| {
-        let why = go_duration::complaint(text);
+        let why = go_duration::error_text(text);
         Failure::internal(format!("Session TTL '{text}' invalid: {why}"))
     })?;
     let most = limits::SESSION_TTL.1;

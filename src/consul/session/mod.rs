@@ -27,7 +27,7 @@ use super::http::response;
 use json::SessionJson;
 
 /// The number of random ids that are tried, in case some are taken.
-const DRAWS: usize = 8;
+const ID_ATTEMPTS: usize = 8;
 
 /// Parses a session id. The error has Consul's text.
 pub fn id(text: &str) -> Result<SessionId, &'static str> {
@@ -44,7 +44,7 @@ pub async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
     let name = call.front.cluster.name();
     let mut def = body::decode(&body, name.as_str(), call.front.config.session_ttl_min)?;
-    for _ in 0..DRAWS {
+    for _ in 0..ID_ATTEMPTS {
         def.id = SessionId(Builder::from_random_bytes(Rng.random()).into_uuid().as_u128());
         let command = Command::SessionCreate(def.clone());
         return match call.front.cluster.propose_for(&call.requester, command).await? {
@@ -96,18 +96,18 @@ pub async fn info(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options().map_err(Failure::with_index)?;
     call.required(MISSING)?;
     let id = id(&call.name()).map_err(|text| Failure::internal(text).with_index())?;
-    read(&call, &options, Which::One(id)).await
+    read(&call, &options, SessionSelector::One(id)).await
 }
 
 pub async fn node(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options().map_err(Failure::with_index)?;
     let node = Folded::new(&call.required("Missing node name")?);
-    read(&call, &options, Which::On(node)).await
+    read(&call, &options, SessionSelector::On(node)).await
 }
 
 pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options().map_err(Failure::with_index)?;
-    read(&call, &options, Which::All).await
+    read(&call, &options, SessionSelector::All).await
 }
 
 const MISSING: &str = "Missing session";
@@ -121,25 +121,25 @@ fn named(call: &ConsulRequest<'_>) -> Result<SessionId, Failure> {
     id(&call.required(MISSING)?).map_err(Failure::internal)
 }
 
-async fn read(call: &ConsulRequest<'_>, options: &Options, which: Which) -> HttpResult {
+async fn read(call: &ConsulRequest<'_>, options: &Options, which: SessionSelector) -> HttpResult {
     let query = Sessions { which, pretty: call.pretty() };
     let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(query)) };
-    let told = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
-    let Some(mut response) = response::content(&told.evaluated.content) else {
+    let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
+    let Some(mut response) = response::content(&cached.evaluated.content) else {
         return Err(Failure::internal("the session query returned no rows"));
     };
-    response::add_freshness(response.headers_mut(), &told.freshness);
+    response::add_freshness(response.headers_mut(), &cached.freshness);
     Ok(response)
 }
 
-enum Which {
+enum SessionSelector {
     All,
     On(Folded),
     One(SessionId),
 }
 
 struct Sessions {
-    which: Which,
+    which: SessionSelector,
     pretty: bool,
 }
 
@@ -168,9 +168,9 @@ impl CacheableQuery for Sessions {
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
         let state = acl_filter.state;
         Ok(match &self.which {
-            Which::All => self.shown(acl_filter, state.sessions()),
-            Which::On(node) => self.shown(acl_filter, state.sessions_on(node)),
-            Which::One(id) => self.shown(acl_filter, state.session(*id).into_iter()),
+            SessionSelector::All => self.shown(acl_filter, state.sessions()),
+            SessionSelector::On(node) => self.shown(acl_filter, state.sessions_on(node)),
+            SessionSelector::One(id) => self.shown(acl_filter, state.session(*id).into_iter()),
         })
     }
 }

@@ -47,7 +47,7 @@ async fn closed() -> (Api, String, String) {
 const DENIED: (u16, &str) = (403, "Permission denied");
 
 #[tokio::test]
-async fn nobody_is_let_in_before_it_is_known_who_may_come() {
+async fn requests_are_rejected_before_the_first_sync() {
     let api = Api::over(Cluster::outside(NodeName::new("n1").unwrap()), TaskContext::default());
     // With this, a permitted stream ends immediately.
     api.shutdown.begin();
@@ -69,7 +69,7 @@ async fn nobody_is_let_in_before_it_is_known_who_may_come() {
 }
 
 #[tokio::test]
-async fn keys_are_read_and_written_with_a_users_token_wherever_it_is_shown() {
+async fn a_login_token_is_accepted_in_every_location() {
     let (api, _, bob) = closed().await;
     let bearer = format!("Bearer {bob}");
     let ways: [(&str, Vec<(&str, &str)>); 3] = [
@@ -102,7 +102,7 @@ async fn keys_are_read_and_written_with_a_users_token_wherever_it_is_shown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_is_not_told_what_it_may_no_longer_see() {
+async fn a_blocking_query_returns_nothing_after_a_revocation() {
     let (api, _, bob) = closed().await;
     let index = api.send_with("GET", "/v1/kv/app/1", &[("x-consul-token", &bob)], "").await.index();
     let path = format!("/v1/kv/app/1?index={index}&wait=60s&token={bob}");

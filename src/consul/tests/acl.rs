@@ -21,7 +21,7 @@ pub(super) const SECRETS: Secrets = Secrets {
     weak: "00000002-2222-3333-4444-555555555555",
 };
 
-async fn tell(api: &Api, command: C) {
+async fn apply_acl(api: &Api, command: C) {
     let outcome = api.cluster.propose(Command::Acl(command)).await;
     assert!(matches!(outcome, Ok(Outcome::Done | Outcome::Acl(_))), "{outcome:?}");
 }
@@ -41,16 +41,16 @@ fn id(secret: &str) -> AclId {
 
 /// Enables ACLs, with `SECRETS.management` as the management token.
 pub(super) async fn enable(api: &Api) {
-    tell(api, C::Enable { default: DefaultPolicy::Deny, created: 0 }).await;
-    tell(api, C::Bootstrap(put(SECRETS.management, Vec::new()))).await;
+    apply_acl(api, C::Enable { default: DefaultPolicy::Deny, created: 0 }).await;
+    apply_acl(api, C::Bootstrap(put(SECRETS.management, Vec::new()))).await;
 }
 
 /// Adds a token that has only these rules.
 pub(super) async fn token(api: &Api, secret: &str, rules: &str) {
     let policy = id(secret);
     let rules = PolicyPut::made(policy, &format!("of-{policy}"), rules);
-    tell(api, C::PolicyPut(rules)).await;
-    tell(api, C::TokenPut(put(secret, vec![policy]))).await;
+    apply_acl(api, C::PolicyPut(rules)).await;
+    apply_acl(api, C::TokenPut(put(secret, vec![policy]))).await;
 }
 
 /// Starts an agent that runs web and db, with the node x and the keys a, ab and b.
@@ -143,7 +143,7 @@ async fn a_service_token_registers_its_service_and_no_other() {
 }
 
 #[tokio::test]
-async fn rows_that_may_not_be_seen_are_left_out_and_who_shows_a_token_is_told() {
+async fn hidden_rows_are_omitted_and_flagged_for_callers_with_a_token() {
     let api = harness().await;
     let rules = "service \"web\" { policy = \"read\" } node \"n1\" { policy = \"read\" } \
                  key_prefix \"a\" { policy = \"read\" }";
@@ -151,8 +151,8 @@ async fn rows_that_may_not_be_seen_are_left_out_and_who_shows_a_token_is_told() 
     let ask = async |path: &str, token: &str| {
         let headers = [("x-consul-token", token)];
         let answered = api.send_with("GET", path, &headers, "").await;
-        let told = answered.header("x-consul-results-filtered-by-acls") == "true";
-        (answered.status, answered.body, told)
+        let flagged = answered.header("x-consul-results-filtered-by-acls") == "true";
+        (answered.status, answered.body, flagged)
     };
     let count = |body: &str| match serde_json::from_str(body) {
         Ok(Value::Array(rows)) => rows.len(),
@@ -177,9 +177,9 @@ async fn rows_that_may_not_be_seen_are_left_out_and_who_shows_a_token_is_told() 
         ("/v1/kv/?keys", 2, true, 3),
         ("/v1/kv/a?recurse", 2, false, 2),
     ];
-    for (path, seen, told, all) in table {
+    for (path, seen, flagged, all) in table {
         let (status, body, hidden) = ask(path, SECRETS.weak).await;
-        assert_eq!((status, count(&body), hidden), (200, seen, told), "{path}: {body}");
+        assert_eq!((status, count(&body), hidden), (200, seen, flagged), "{path}: {body}");
         let (status, body, hidden) = ask(path, SECRETS.management).await;
         assert_eq!((status, count(&body), hidden), (200, all, false), "{path}: {body}");
         // A caller without a token does not learn that rows are hidden.
@@ -193,7 +193,7 @@ async fn rows_that_may_not_be_seen_are_left_out_and_who_shows_a_token_is_told() 
 }
 
 #[tokio::test]
-async fn who_may_write_tokens_manages_the_cluster_and_who_operates_it_does_not() {
+async fn acl_write_manages_the_cluster_and_operator_write_does_not() {
     let api = harness().await;
     let query = r#"{"Name":"q","Service":{"Service":"web"}}"#;
     assert_eq!(ask(&api, "POST", "/v1/query", SECRETS.management, query).await.0, 200);
@@ -232,7 +232,7 @@ async fn a_query_finds_what_its_token_may_see_and_keeps_no_secret() {
         let (status, body) = ask(&api, "GET", "/v1/query/q/execute", "", "").await;
         (status, body.contains(r#""Node":"x""#))
     };
-    assert_eq!(found().await, (200, true), "by who shows nothing");
+    assert_eq!(found().await, (200, true), "without a token");
     let shown = manager("GET", &path, "").await.1;
     assert!(shown.contains(r#""Token":"\u003chidden\u003e""#), "{shown}");
     let state = api.cluster.snapshot().encode(SnapshotScope::Server);
@@ -251,7 +251,7 @@ fn id_of(made: &str) -> String {
 }
 
 #[tokio::test]
-async fn who_had_a_session_hears_that_it_has_ended() {
+async fn a_former_session_owner_learns_that_it_has_ended() {
     let api = harness().await;
     token(&api, SECRETS.weak, "session \"n1\" { policy = \"write\" }").await;
     let by = async |method: &str, path: &str, body: &str| {
@@ -267,7 +267,7 @@ async fn who_had_a_session_hears_that_it_has_ended() {
 }
 
 #[tokio::test]
-async fn a_query_without_a_name_takes_no_right_to_queries() {
+async fn an_unnamed_query_needs_no_query_permission() {
     let api = harness().await;
     token(&api, SECRETS.weak, "session \"n1\" { policy = \"write\" }").await;
     let by = async |method: &str, path: &str, body: &str| {
@@ -287,7 +287,7 @@ async fn a_query_without_a_name_takes_no_right_to_queries() {
 }
 
 #[tokio::test]
-async fn a_token_is_found_wherever_it_is_shown_and_the_first_place_counts() {
+async fn a_token_is_accepted_in_every_location_and_the_first_counts() {
     let api = harness().await;
     token(&api, SECRETS.weak, "key_prefix \"a\" { policy = \"read\" }").await;
     let (good, bad) = (SECRETS.weak, "99999999-2222-3333-4444-555555555555");
@@ -319,7 +319,7 @@ async fn a_token_is_found_wherever_it_is_shown_and_the_first_place_counts() {
 }
 
 #[tokio::test]
-async fn a_transaction_says_what_it_lacks_and_shows_what_may_be_seen() {
+async fn a_transaction_reports_missing_permissions_and_filters_results() {
     let api = harness().await;
     token(&api, SECRETS.weak, "key_prefix \"a\" { policy = \"read\" }").await;
     let txn = async |body: &str| ask(&api, "PUT", "/v1/txn", SECRETS.weak, body).await;
@@ -349,7 +349,7 @@ async fn a_transaction_says_what_it_lacks_and_shows_what_may_be_seen() {
 }
 
 #[tokio::test]
-async fn who_may_list_may_read_and_who_may_read_lists_what_it_may_read() {
+async fn list_permission_implies_read_and_listings_are_filtered() {
     let api = harness().await;
     let lists = "00000003-2222-3333-4444-555555555555";
     token(&api, SECRETS.weak, "key_prefix \"a\" { policy = \"read\" }").await;
@@ -369,7 +369,7 @@ async fn who_may_list_may_read_and_who_may_read_lists_what_it_may_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_may_no_longer_see_what_it_waits_for_is_not_shown_it() {
+async fn a_blocking_query_hides_rows_after_a_revocation() {
     let api = harness().await;
     let rules = r#"acl = "read" session_prefix "" { policy = "read" }"#;
     token(&api, SECRETS.weak, rules).await;
@@ -382,7 +382,7 @@ async fn who_may_no_longer_see_what_it_waits_for_is_not_shown_it() {
     }
     tokio::time::sleep(Duration::from_millis(5)).await;
     assert!(waits.iter().all(|wait| !wait.is_finished()));
-    tell(&api, C::TokenDelete(id(SECRETS.weak))).await;
+    apply_acl(&api, C::TokenDelete(id(SECRETS.weak))).await;
     for wait in waits {
         let (status, body) = wait.await.expect("woken");
         assert_eq!((status, &*body), (403, "ACL not found"));
@@ -390,7 +390,7 @@ async fn who_may_no_longer_see_what_it_waits_for_is_not_shown_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_policies_or_roles_is_not_woken_by_a_token() {
+async fn a_token_change_does_not_wake_queries_for_policies_or_roles() {
     let api = harness().await;
     let headers = [("x-consul-token", SECRETS.management)];
     let index = api.send_with("GET", "/v1/acl/policies", &headers, "").await.index();
@@ -401,17 +401,17 @@ async fn who_waits_for_policies_or_roles_is_not_woken_by_a_token() {
         waits.push(tokio::spawn(wait));
     }
     tokio::time::sleep(Duration::from_millis(5)).await;
-    tell(&api, C::TokenPut(put(SECRETS.weak, Vec::new()))).await;
+    apply_acl(&api, C::TokenPut(put(SECRETS.weak, Vec::new()))).await;
     tokio::time::sleep(Duration::from_millis(5)).await;
     let woken: Vec<bool> = waits.iter().map(|wait| wait.is_finished()).collect();
     assert_eq!(woken, [false, true, false]);
-    tell(&api, C::PolicyPut(PolicyPut::made(id(SECRETS.weak), "new", ""))).await;
+    apply_acl(&api, C::PolicyPut(PolicyPut::made(id(SECRETS.weak), "new", ""))).await;
     let (status, body) = waits.remove(0).await.expect("woken");
     assert!(status == 200 && body.contains(r#""Name":"new""#), "{status} {body}");
 }
 
 #[tokio::test]
-async fn a_token_is_changed_by_sending_back_what_was_shown_and_keeps_what_is_fixed() {
+async fn a_token_update_accepts_its_own_json_and_keeps_immutable_fields() {
     let api = harness().await;
     let send = async |path: &str, body: String| {
         let (status, body) = ask(&api, "PUT", path, SECRETS.management, &body).await;
@@ -458,7 +458,7 @@ async fn a_policy_for_several_datacenters_counts_here_if_this_one_is_among_them(
 }
 
 #[tokio::test]
-async fn tokens_are_listed_with_their_secrets_for_who_may_write_them() {
+async fn token_secrets_are_listed_only_with_acl_write() {
     let api = harness().await;
     let policy = r#"{"Name":"reads","Rules":"acl = \"read\""}"#;
     let (_, policy) = ask(&api, "PUT", "/v1/acl/policy", SECRETS.management, policy).await;
@@ -491,9 +491,9 @@ async fn a_rule_about_a_misspelt_resource_is_refused() {
 }
 
 #[tokio::test]
-async fn a_token_before_the_first_one_was_made_is_told_from_a_wrong_one() {
+async fn an_unknown_token_has_another_error_before_the_acl_bootstrap() {
     let api = Api::new();
-    tell(&api, C::Enable { default: DefaultPolicy::Deny, created: 0 }).await;
+    apply_acl(&api, C::Enable { default: DefaultPolicy::Deny, created: 0 }).await;
     let (status, why) = ask(&api, "GET", "/v1/acl/tokens", SECRETS.weak, "").await;
     let expected = "ACL system must be bootstrapped before making any requests that require \
                     authorization: ACL not found";

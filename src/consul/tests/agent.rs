@@ -49,7 +49,7 @@ async fn a_service_is_registered_shown_replaced_and_deregistered() {
 }
 
 #[tokio::test]
-async fn a_ttl_check_says_what_its_app_says() {
+async fn a_ttl_check_has_the_reported_status() {
     let api = Api::with_presence().await;
     let body = r#"{"Name":"w","Check":{"TTL":"30s","Notes":"n"}}"#;
     api.put(REGISTER, body).await;
@@ -97,7 +97,7 @@ async fn an_instance_of_another_node_is_deregistered_from_here() {
 }
 
 #[tokio::test]
-async fn who_deregisters_twice_means_no_other_host() {
+async fn a_repeated_deregistration_does_not_affect_another_node() {
     let api = Api::with_presence().await;
     let other = r#"{"Node":"b","Address":"1.2.3.4","Service":{"Service":"web"}}"#;
     api.put("/v1/catalog/register", other).await;
@@ -226,7 +226,7 @@ async fn a_service_is_waited_for_by_its_hash() {
 }
 
 #[tokio::test]
-async fn an_agent_says_who_it_is() {
+async fn an_agent_reports_its_identity() {
     let api = Api::with_presence().await;
     let own = api.get("/v1/agent/self").await.json();
     assert_eq!(own["Config"]["Datacenter"], "dc1");

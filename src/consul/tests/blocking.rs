@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, advance, sleep};
 
-use super::{Answered, Api};
+use super::{Api, TestResponse};
 
 /// Starts a query and lets it begin to wait.
-async fn waiting(api: &Api, path: String) -> JoinHandle<(Answered, Duration)> {
+async fn waiting(api: &Api, path: String) -> JoinHandle<(TestResponse, Duration)> {
     let api = api.clone();
     let task = tokio::spawn(async move {
         let began = Instant::now();
@@ -20,12 +20,12 @@ async fn waiting(api: &Api, path: String) -> JoinHandle<(Answered, Duration)> {
 }
 
 /// Returns the response if the query has ended.
-async fn woken(task: JoinHandle<(Answered, Duration)>) -> Option<Answered> {
+async fn woken(task: JoinHandle<(TestResponse, Duration)>) -> Option<TestResponse> {
     sleep(Duration::from_millis(1)).await;
     if task.is_finished() { Some(task.await.expect("no panic").0) } else { None }
 }
 
-async fn kv_query(api: &Api, path: &str) -> (u64, JoinHandle<(Answered, Duration)>) {
+async fn kv_query(api: &Api, path: &str) -> (u64, JoinHandle<(TestResponse, Duration)>) {
     // Paused time advances once all tasks are idle. The agent's own node is registered by then.
     sleep(Duration::from_millis(5)).await;
     let index = api.get(path).await.index();
@@ -34,7 +34,7 @@ async fn kv_query(api: &Api, path: &str) -> (u64, JoinHandle<(Answered, Duration
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_wakes_only_who_asked_for_it() {
+async fn a_key_wakes_only_its_own_queries() {
     let api = Api::new();
     api.put("/v1/kv/a", "1").await;
     let (index, task) = kv_query(&api, "/v1/kv/a").await;
@@ -116,7 +116,7 @@ async fn a_service_that_is_not_there_wakes_when_it_comes_and_when_it_goes() {
     let (_, absent) = kv_query(&api, "/v1/health/service/web").await;
     api.put("/v1/catalog/deregister", r#"{"Node":"c"}"#).await;
     sleep(Duration::from_millis(5)).await;
-    assert!(!absent.is_finished(), "another service that goes is no news of this one");
+    assert!(!absent.is_finished(), "removing another service does not wake it");
     api.put("/v1/catalog/register", instance(80, "passing")).await;
     assert!(woken(absent).await.expect("woken").body.contains("web"));
     let (_, present) = kv_query(&api, "/v1/health/service/web").await;
@@ -125,7 +125,7 @@ async fn a_service_that_is_not_there_wakes_when_it_comes_and_when_it_goes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_is_renamed_wakes_who_knew_its_old_name() {
+async fn renaming_a_service_wakes_queries_for_its_old_name() {
     let api = Api::new();
     api.put("/v1/catalog/register", instance(80, "passing")).await;
     let (_, old) = kv_query(&api, "/v1/health/service/web").await;
@@ -135,7 +135,7 @@ async fn a_service_that_is_renamed_wakes_who_knew_its_old_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_what_a_leader_stands_behind_hears_that_there_is_none() {
+async fn leader_loss_ends_queries_that_need_a_leader() {
     let api = Api::new();
     api.put("/v1/kv/lock", "1").await;
     let (mut led, mut alone) = (Vec::new(), Vec::new());
@@ -171,7 +171,7 @@ async fn who_waits_for_what_a_leader_stands_behind_hears_that_there_is_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_stops_answers_who_waits() {
+async fn shutdown_answers_waiting_queries() {
     let api = Api::new();
     let (index, task) = kv_query(&api, "/v1/catalog/nodes").await;
     api.shutdown.begin();

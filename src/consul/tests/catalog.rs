@@ -70,7 +70,7 @@ async fn a_definition_is_shown_as_it_was_given() {
 }
 
 #[tokio::test]
-async fn what_was_not_set_is_null_and_lists_never_are() {
+async fn unset_fields_are_null_but_lists_never_are() {
     let api = Api::new();
     api.put("/v1/catalog/register", r#"{"Node":"a","Address":"10.0.0.1"}"#).await;
     let index = api.get("/v1/catalog/nodes").await.index();
@@ -205,7 +205,7 @@ async fn names_of_fields_have_any_case_and_nothing_is_forgotten() {
 
 /// Registers the nodes h0 to h5 with an instance each. The node's check and the instance's own have
 /// the given statuses.
-async fn six(api: &Api) {
+async fn register_six_nodes(api: &Api) {
     let checks = [
         r#"[{"CheckID":"nc","Status":"passing"},{"CheckID":"sc","ServiceID":"s0","Status":"passing"}]"#,
         r#"[{"CheckID":"nc","Status":"passing"},{"CheckID":"sc","ServiceID":"s1","Status":"warning"}]"#,
@@ -228,7 +228,7 @@ async fn six(api: &Api) {
 #[tokio::test]
 async fn instances_are_narrowed_by_health_tag_and_node() {
     let api = Api::new();
-    six(&api).await;
+    register_six_nodes(&api).await;
     let cases = [
         ("", "s0 s1 s2 s3 s4 s5"),
         ("passing", "s0 s5"),
@@ -264,8 +264,8 @@ async fn instances_are_narrowed_by_health_tag_and_node() {
 #[tokio::test]
 async fn checks_are_listed_by_service_and_by_state() {
     let api = Api::new();
-    six(&api).await;
-    let count = |answered: super::Answered| answered.json().as_array().map_or(0, Vec::len);
+    register_six_nodes(&api).await;
+    let count = |answered: super::TestResponse| answered.json().as_array().map_or(0, Vec::len);
     let cases = [
         ("/v1/health/checks/HS", 5),
         ("/v1/health/checks/hs?node-meta=rack:r1", 2),

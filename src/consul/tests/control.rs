@@ -9,7 +9,7 @@ use crate::state::{CatalogOp, Command};
 use super::{Api, check};
 
 #[tokio::test]
-async fn instances_are_judged_by_their_checks_and_those_of_the_node() {
+async fn instance_health_includes_the_checks_of_the_node() {
     let api = Api::with_presence().await;
     let web = r#"{"ID":"w1","Name":"web","Check":{"CheckID":"c","TTL":"60s","Status":"passing"}}"#;
     api.put("/v1/agent/service/register", web).await;
@@ -21,9 +21,9 @@ async fn instances_are_judged_by_their_checks_and_those_of_the_node() {
     };
     let (status, reason, body) = of("id/w1", &[]).await;
     assert_eq!((status, &*reason), (200, "passing"));
-    let told: serde_json::Value = serde_json::from_str(&body).unwrap();
-    assert_eq!(told["Checks"][0]["CheckID"], "c");
-    assert_eq!(told["Checks"][0]["Definition"]["Interval"], "0s");
+    let reported: serde_json::Value = serde_json::from_str(&body).unwrap();
+    assert_eq!(reported["Checks"][0]["CheckID"], "c");
+    assert_eq!(reported["Checks"][0]["Definition"]["Interval"], "0s");
     api.put("/v1/agent/check/warn/c?note=so+so", "").await;
     let plain = [("accept", "text/plain")];
     let warned = (429, "warning".to_owned(), "warning".to_owned());
@@ -49,29 +49,29 @@ async fn the_agents_own_list_has_the_newest_output() {
     let made = r#"{"ID":"c","Name":"c","TTL":"60s","Status":"passing"}"#;
     api.put("/v1/agent/check/register", made).await;
     let output = async || api.get("/v1/agent/checks").await.json()["c"]["Output"].clone();
-    for said in ["one", "two", "three"] {
-        api.put(&format!("/v1/agent/check/pass/c?note={said}"), "").await;
-        assert_eq!(output().await, said);
+    for reported_output in ["one", "two", "three"] {
+        api.put(&format!("/v1/agent/check/pass/c?note={reported_output}"), "").await;
+        assert_eq!(output().await, reported_output);
     }
     let shown = api.get("/v1/health/state/passing?filter=CheckID==c").await.json();
-    assert_eq!(shown[0]["Output"], "one", "the catalog is not told of every word");
+    assert_eq!(shown[0]["Output"], "one", "the catalog does not get every output");
     api.put("/v1/agent/check/fail/c?note=four", "").await;
     assert_eq!(output().await, "four");
 }
 
 #[tokio::test]
-async fn an_agent_tells_who_it_is() {
+async fn agent_self_reports_config_and_stats() {
     let api = Api::with_presence().await;
-    let told = api.get("/v1/agent/self").await.json();
+    let reported = api.get("/v1/agent/self").await.json();
     // A number for clients that compute with it, and text among the settings.
-    assert_eq!(told["Config"]["SessionTTLMin"], 10_000_000_000_u64);
-    assert_eq!(told["DebugConfig"]["SessionTTLMin"], "10s");
-    assert_eq!(told["DebugConfig"]["ConnectEnabled"], false);
-    assert_eq!(told["Coord"]["Vec"].as_array().map(Vec::len), Some(8));
-    assert_eq!(told["Stats"]["consul"]["leader"], "true");
-    assert_eq!(told["Stats"]["agent"]["services"], "0");
+    assert_eq!(reported["Config"]["SessionTTLMin"], 10_000_000_000_u64);
+    assert_eq!(reported["DebugConfig"]["SessionTTLMin"], "10s");
+    assert_eq!(reported["DebugConfig"]["ConnectEnabled"], false);
+    assert_eq!(reported["Coord"]["Vec"].as_array().map(Vec::len), Some(8));
+    assert_eq!(reported["Stats"]["consul"]["leader"], "true");
+    assert_eq!(reported["Stats"]["agent"]["services"], "0");
     let version = api.get("/v1/agent/version").await.json();
-    assert_eq!(version["HumanVersion"], told["Config"]["Version"]);
+    assert_eq!(version["HumanVersion"], reported["Config"]["Version"]);
     let members = api.get("/v1/agent/members?segment=x").await;
     assert_eq!(members.status, 500, "{members:?}");
     let host = api.get("/v1/agent/host").await.json();
@@ -79,11 +79,11 @@ async fn an_agent_tells_who_it_is() {
 }
 
 #[tokio::test]
-async fn what_is_counted_comes_in_two_shapes() {
+async fn metrics_come_as_json_and_in_prometheus_format() {
     let api = Api::new();
     api.get("/v1/status/leader").await;
-    let told = api.get("/v1/agent/metrics").await.json();
-    let counters = told["Counters"].as_array().unwrap();
+    let reported = api.get("/v1/agent/metrics").await.json();
+    let counters = reported["Counters"].as_array().unwrap();
     let labels = json!({ "route": "status", "status": "2xx" });
     let counted = counters.iter().find(|counter| counter["Labels"] == labels).unwrap();
     assert_eq!(
@@ -96,7 +96,7 @@ async fn what_is_counted_comes_in_two_shapes() {
 }
 
 #[tokio::test]
-async fn what_nobody_can_do_here_is_refused() {
+async fn impossible_control_requests_are_rejected() {
     let api = Api::with_presence().await;
     let stops = "this agent is stopping";
     check(
@@ -144,9 +144,9 @@ async fn a_member_that_is_gone_leaves_the_catalog_and_is_still_known() {
 }
 
 #[tokio::test]
-async fn long_answers_are_compressed_for_who_takes_it() {
+async fn long_responses_are_compressed_if_the_client_accepts_gzip() {
     let api = Api::new();
-    api.put("/v1/kv/long", "x".repeat(2 * limits::GZIP_LEAST)).await;
+    api.put("/v1/kv/long", "x".repeat(2 * limits::GZIP_MIN)).await;
     api.put("/v1/kv/short", "x").await;
     let sent = async |path: &str, coding: &str| {
         let answered = api.send_with("GET", path, &[("accept-encoding", coding)], "").await;
@@ -160,7 +160,7 @@ async fn long_answers_are_compressed_for_who_takes_it() {
 }
 
 #[tokio::test]
-async fn what_is_blocked_is_answered_nobody() {
+async fn blocked_endpoints_are_rejected() {
     let mut api = Api::new();
     api.block(&["/v1/event", "/v1/agent/host", "/v1/kv/b"]);
     let paths = [
@@ -180,7 +180,7 @@ async fn what_is_blocked_is_answered_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_counted_is_told_again_and_again_until_the_agent_stops() {
+async fn metrics_are_streamed_until_the_agent_stops() {
     let api = Api::new();
     let path = "/v1/agent/metrics/stream";
     let request = http::Request::get(path).body(axum::body::Body::empty()).unwrap();
@@ -189,8 +189,8 @@ async fn what_is_counted_is_told_again_and_again_until_the_agent_stops() {
     for _ in 0..2 {
         let line = body.frame().await.unwrap().unwrap().into_data().unwrap();
         assert!(line.ends_with(b"\n"));
-        let told: serde_json::Value = serde_json::from_slice(&line).unwrap();
-        assert!(!told["Gauges"].as_array().unwrap().is_empty(), "{told}");
+        let reported: serde_json::Value = serde_json::from_slice(&line).unwrap();
+        assert!(!reported["Gauges"].as_array().unwrap().is_empty(), "{reported}");
     }
     api.shutdown.begin();
     assert!(body.frame().await.is_none());

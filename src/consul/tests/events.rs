@@ -34,17 +34,17 @@ async fn an_event_is_fired_listed_and_waited_for() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!waiting.is_finished());
     api.put("/v1/event/fire/deploy", "").await;
-    let told = timeout(Duration::from_secs(1), waiting).await.expect("at once").expect("told");
-    assert_ne!(told.index(), listed.index());
+    let woken = timeout(Duration::from_secs(1), waiting).await.expect("at once").expect("told");
+    assert_ne!(woken.index(), listed.index());
     // The index combines both halves of the newest event's id.
-    let newest = told.json()[1]["ID"].as_str().expect("an id").replace('-', "");
+    let newest = woken.json()[1]["ID"].as_str().expect("an id").replace('-', "");
     let half = |hex: &str| u64::from_str_radix(hex, 16).expect("hex");
-    assert_eq!(told.index(), half(&newest[..16]) ^ half(&newest[16..]));
-    assert_eq!(told.json().as_array().map(Vec::len), Some(2));
+    assert_eq!(woken.index(), half(&newest[..16]) ^ half(&newest[16..]));
+    assert_eq!(woken.json().as_array().map(Vec::len), Some(2));
 }
 
 #[tokio::test]
-async fn an_event_is_for_those_whom_its_patterns_fit() {
+async fn an_event_reaches_the_agents_that_match_its_filters() {
     let api = Api::with_presence().await;
     let service = r#"{"ID":"w","Name":"web","Tags":["red"]}"#;
     assert_eq!(api.put("/v1/agent/service/register", service).await.status, 200);
@@ -75,7 +75,7 @@ async fn an_event_is_for_those_whom_its_patterns_fit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_event_is_judged_once_as_it_comes() {
+async fn an_event_is_matched_once_when_it_arrives() {
     let api = Api::with_presence().await;
     api.context.readiness_gates.open(Gate::Synced);
     let listed = async |api: &Api| {
@@ -114,7 +114,7 @@ async fn an_event_may_come_by_post() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_fired_is_refused() {
+async fn invalid_events_are_rejected() {
     let tag = "Cannot provide tag filter without service filter";
     check(
         &Api::new(),
@@ -128,7 +128,7 @@ async fn what_cannot_be_fired_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_is_held_against_a_pattern_as_it_is_written() {
+async fn the_node_filter_matches_the_name_as_written() {
     let cluster = Cluster::solo(NodeName::new("DB-01").expect("a name"));
     let api = Api::over(cluster, TaskContext::default());
     for (pattern, fits) in [("%5EDB-", 1), ("%5Edb-", 0)] {

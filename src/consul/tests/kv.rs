@@ -102,7 +102,7 @@ async fn prefixes_are_listed_whole_or_cut_at_a_separator() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said_in_consuls_words() {
+async fn errors_have_consuls_texts() {
     let api = Api::new();
     let range = r#"strconv.ParseUint: parsing "18446744073709551616": value out of range"#;
     let stale = "Cannot specify ?stale with ?consistent, conflicting semantics.";

@@ -12,11 +12,11 @@ mod operator;
 mod paths;
 mod queries;
 mod registrations;
+mod route_permissions;
 mod sessions;
 mod snapshots;
 mod streams;
 mod txn;
-mod walk;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,13 +53,13 @@ pub struct Api {
 }
 
 #[derive(Debug)]
-pub struct Answered {
+pub struct TestResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: String,
 }
 
-impl Answered {
+impl TestResponse {
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("(none)")
     }
@@ -139,7 +139,7 @@ impl Api {
         Api { router, front, cluster, context, shutdown, metrics }
     }
 
-    pub async fn send(&self, method: &str, path: &str, body: impl Into<Body>) -> Answered {
+    pub async fn send(&self, method: &str, path: &str, body: impl Into<Body>) -> TestResponse {
         self.send_with(method, path, &[], body).await
     }
 
@@ -149,7 +149,7 @@ impl Api {
         path: &str,
         headers: &[(&str, &str)],
         body: impl Into<Body>,
-    ) -> Answered {
+    ) -> TestResponse {
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -163,18 +163,18 @@ impl Api {
         let body =
             body.map_or_else(|_| Default::default(), |body| body.expect("a body").to_bytes());
         let body = String::from_utf8_lossy(&body).into_owned();
-        Answered { status: parts.status.as_u16(), headers: parts.headers, body }
+        TestResponse { status: parts.status.as_u16(), headers: parts.headers, body }
     }
 
-    pub async fn get(&self, path: &str) -> Answered {
+    pub async fn get(&self, path: &str) -> TestResponse {
         self.send("GET", path, "").await
     }
 
-    pub async fn put(&self, path: &str, body: impl Into<Body>) -> Answered {
+    pub async fn put(&self, path: &str, body: impl Into<Body>) -> TestResponse {
         self.send("PUT", path, body).await
     }
 
-    pub async fn delete(&self, path: &str) -> Answered {
+    pub async fn delete(&self, path: &str) -> TestResponse {
         self.send("DELETE", path, "").await
     }
 }

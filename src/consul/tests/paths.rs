@@ -22,7 +22,7 @@ async fn unclean_paths_are_redirected() {
 }
 
 #[tokio::test]
-async fn what_is_no_path_or_no_method_is_refused() {
+async fn unknown_paths_and_methods_are_rejected() {
     let api = Api::new();
     let unknown = "Invalid URL path: not a recognized HTTP API endpoint\n";
     let outside = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts \
@@ -48,7 +48,7 @@ async fn what_is_no_path_or_no_method_is_refused() {
 }
 
 #[tokio::test]
-async fn what_consuls_agents_keep_is_told_from_the_rest() {
+async fn only_endpoints_that_consul_caches_have_cache_headers() {
     let api = Api::new();
     for (path, kept) in [
         ("/v1/catalog/datacenters", true),
@@ -129,7 +129,7 @@ async fn reads_say_how_fresh_they_are() {
 }
 
 #[tokio::test]
-async fn pretty_is_a_matter_of_presence() {
+async fn pretty_ignores_its_value() {
     let api = Api::new();
     assert_eq!(api.get("/v1/catalog/datacenters").await.body, "[\"dc1\"]");
     assert_eq!(api.get("/v1/catalog/datacenters?pretty=false").await.body, "[\n    \"dc1\"\n]\n");

@@ -32,7 +32,7 @@ async fn a_query_is_made_shown_executed_and_deleted() {
 }
 
 #[tokio::test]
-async fn a_query_says_whose_instances_come_first_and_how_many() {
+async fn near_and_limit_order_and_cut_the_result() {
     let api = Api::new();
     for node in ["a", "b", "c", "d"] {
         let body =
@@ -68,8 +68,8 @@ async fn there_is_nowhere_to_fail_over_to() {
     let shown = api.get(&format!("/v1/query/{id}")).await.json();
     assert_eq!(shown[0]["Service"]["Failover"], json!({"NearestN": 2, "Datacenters": ["dc8"]}));
     let executed = api.get("/v1/query/q/execute").await.json();
-    let said = ["Nodes", "Datacenter", "Failovers"].map(|name| executed[name].clone());
-    assert_eq!(said, [json!([]), json!("dc1"), json!(0)]);
+    let fields = ["Nodes", "Datacenter", "Failovers"].map(|name| executed[name].clone());
+    assert_eq!(fields, [json!([]), json!("dc1"), json!(0)]);
 }
 
 #[tokio::test]
@@ -88,7 +88,7 @@ async fn a_template_answers_names_that_begin_as_its_own() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_a_body_comes_before_what_it_means() {
+async fn decoding_errors_come_before_validation_errors() {
     let api = Api::new();
     let uuid = "11111111-2222-3333-4444-555555555555";
     let lookup = "Prepared Query lookup failed: failed prepared query lookup: index error: UUID \
@@ -121,7 +121,7 @@ async fn what_is_wrong_with_a_body_comes_before_what_it_means() {
 }
 
 #[tokio::test]
-async fn a_query_goes_with_its_session() {
+async fn a_query_is_deleted_with_its_session() {
     let api = Api::with_presence().await;
     let session = api.put("/v1/session/create", "{}").await.json()["ID"].clone();
     let id = create(&api, json!({"Session": session, "Service": {"Service": "web"}})).await;

@@ -50,7 +50,7 @@ async fn a_node_has_a_locality_of_its_own() {
 }
 
 #[tokio::test]
-async fn ports_that_cannot_be_are_refused_in_consuls_words() {
+async fn invalid_ports_have_consuls_error_texts() {
     let api = Api::new();
     let with = |ports: &str| format!(r#"{{"Name":"x","Port":1,"Ports":[{ports}]}}"#);
     for (ports, why) in [
@@ -69,7 +69,7 @@ async fn ports_that_cannot_be_are_refused_in_consuls_words() {
 }
 
 #[tokio::test]
-async fn names_are_taken_in_either_spelling_and_numbers_of_seconds_for_what_they_are() {
+async fn snake_case_names_and_bare_seconds_are_accepted() {
     let api = Api::with_presence().await;
     let body = r#"{"id":"w","name":"web","tagged_addresses":{"wan":{"address":"198.51.100.1"}},
         "socket_path":"/s","check":{"check_id":"c","http":"http://127.0.0.1:1/","interval":10,
@@ -97,7 +97,7 @@ async fn bodies_are_read_as_windows_saves_them() {
 
 /// Go's client cannot omit the weights: it sends zeros.
 #[tokio::test]
-async fn an_instance_without_weights_weighs_one_however_it_comes() {
+async fn the_default_weight_is_one_in_every_api() {
     let api = Api::new();
     let service = r#"{"Service":"db","Weights":{"Passing":0,"Warning":0}}"#;
     let node = r#"{"Node":{"Verb":"set","Node":{"Node":"b","Address":"10.0.0.2"}}}"#;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{Answered, Api, check};
+use super::{Api, TestResponse, check};
 
 async fn create(api: &Api, body: &str) -> String {
     let answered = api.put("/v1/session/create", body.to_owned()).await;
@@ -26,12 +26,12 @@ async fn key(api: &Api, key: &str) -> Value {
     api.get(&format!("/v1/kv/{key}")).await.json()[0].take()
 }
 
-fn said(answered: &Answered) -> (u16, &str) {
+fn said(answered: &TestResponse) -> (u16, &str) {
     (answered.status, answered.body.as_str())
 }
 
 #[tokio::test]
-async fn what_is_asked_for_is_shown_and_the_rest_is_consuls() {
+async fn a_session_has_the_given_fields_and_consuls_defaults() {
     let api = Api::with_presence().await;
     let usual = json!({"Name": "", "Node": "n1", "LockDelay": 15_000_000_000_i64,
         "Behavior": "release", "TTL": "", "NodeChecks": ["serfHealth"], "ServiceChecks": null});
@@ -72,7 +72,7 @@ async fn what_is_asked_for_is_shown_and_the_rest_is_consuls() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said_in_consuls_words() {
+async fn errors_have_consuls_texts() {
     let api = Api::with_presence().await;
     let create = |body: &'static str, status: u16, text: &'static str| {
         ("PUT", "/v1/session/create", body, status, text)
@@ -150,7 +150,7 @@ async fn what_is_wrong_is_said_in_consuls_words() {
 }
 
 #[tokio::test]
-async fn a_key_is_taken_by_one_and_let_go_by_the_same() {
+async fn a_lock_has_one_holder_and_only_the_holder_releases_it() {
     let api = Api::with_presence().await;
     let one = create(&api, r#"{"LockDelay":0}"#).await;
     let two = create(&api, r#"{"LockDelay":0}"#).await;
@@ -204,7 +204,7 @@ async fn a_renewed_session_is_shown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_sessions_is_told_when_one_comes_and_when_one_ends() {
+async fn creating_or_ending_a_session_wakes_blocking_queries() {
     let api = Api::with_presence().await;
     let ask = |path: String| {
         let api = api.clone();
@@ -221,13 +221,13 @@ async fn who_waits_for_sessions_is_told_when_one_comes_and_when_one_ends() {
     a_while().await;
     assert!(!waiting.is_finished(), "a key is no session");
     create(&api, "{}").await;
-    let told = timeout(Duration::from_secs(1), waiting).await.expect("at once").unwrap();
-    assert_eq!(told.json().as_array().map(Vec::len), Some(2));
-    let index = told.index();
+    let woken = timeout(Duration::from_secs(1), waiting).await.expect("at once").unwrap();
+    assert_eq!(woken.json().as_array().map(Vec::len), Some(2));
+    let index = woken.index();
     let waiting = ask(format!("/v1/session/info/{first}?index={index}&wait=60s"));
     a_while().await;
     assert!(!waiting.is_finished());
     api.put(&format!("/v1/session/destroy/{first}"), "").await;
-    let told = timeout(Duration::from_secs(1), waiting).await.expect("at once").unwrap();
-    assert_eq!((told.body.as_str(), told.index() > index), ("[]", true));
+    let woken = timeout(Duration::from_secs(1), waiting).await.expect("at once").unwrap();
+    assert_eq!((woken.body.as_str(), woken.index() > index), ("[]", true));
 }

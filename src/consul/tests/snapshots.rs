@@ -24,7 +24,7 @@ pub(super) async fn save(api: &Api, path: &str) -> Bytes {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_put_in_the_place_of_everything_or_of_nothing() {
+async fn a_restore_replaces_everything_or_nothing() {
     let api = Api::new();
     api.put("/v1/kv/before", "x").await;
     let saved = save(&api, "/v1/snapshot").await;
@@ -36,8 +36,8 @@ async fn a_snapshot_is_put_in_the_place_of_everything_or_of_nothing() {
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
     let half = saved.slice(..middle);
-    let spoilt = [Bytes::new(), Bytes::from_static(b"nonsense"), half, damaged.into()];
-    for body in spoilt {
+    let invalid = [Bytes::new(), Bytes::from_static(b"nonsense"), half, damaged.into()];
+    for body in invalid {
         let answered = api.put("/v1/snapshot", body).await;
         assert_eq!(answered.status, 500, "{answered:?}");
         assert!(answered.body.contains("the backup"), "{answered:?}");
@@ -51,14 +51,14 @@ async fn a_snapshot_is_put_in_the_place_of_everything_or_of_nothing() {
     });
     let answered = api.put("/v1/snapshot", saved).await;
     assert_eq!((answered.status, answered.body.as_str()), (200, ""));
-    let told = timeout(Duration::from_secs(10), waiting).await.expect("at once").expect("told");
-    assert!(told.index() > index, "{told:?}");
+    let woken = timeout(Duration::from_secs(10), waiting).await.expect("at once").expect("told");
+    assert!(woken.index() > index, "{woken:?}");
     assert_eq!(api.get("/v1/kv/before").await.status, 200);
     assert_eq!(api.get("/v1/kv/after").await.status, 404);
 }
 
 #[tokio::test]
-async fn only_so_many_are_restored_at_a_time() {
+async fn concurrent_restores_are_limited() {
     let api = Api::new();
     let stalled = || Body::from_stream(futures::stream::pending::<Result<Bytes, String>>());
     let put = || {

@@ -100,7 +100,7 @@ fn status(event: &Event) -> &str {
 const ALL: &str = "service=web&key=a&prefix=conf/";
 
 #[tokio::test(start_paused = true)]
-async fn it_tells_what_there_is_then_each_change_of_what_was_asked() {
+async fn a_stream_sends_the_current_state_and_then_each_change() {
     let api = Api::new();
     put(&api, "web", "passing").await;
     api.put("/v1/kv/conf/1", "x").await;
@@ -122,7 +122,7 @@ async fn it_tells_what_there_is_then_each_change_of_what_was_asked() {
 
     put(&api, "db", "passing").await;
     api.put("/v1/kv/other", "x").await;
-    assert_eq!(stream.now().await, None, "nothing of what was asked has changed");
+    assert_eq!(stream.now().await, None, "no watched item has changed");
     put(&api, "web", "critical").await;
     assert_eq!(status(&stream.expect().await), "critical");
     api.put("/v1/kv/a", "1").await;
@@ -135,7 +135,7 @@ async fn it_tells_what_there_is_then_each_change_of_what_was_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_reads_slowly_is_told_of_the_newest_state() {
+async fn a_slow_client_gets_the_newest_state() {
     let api = Api::new();
     let mut stream = Stream::open(&api, ALL, &[]).await;
     for _ in 0..3 {
@@ -146,33 +146,33 @@ async fn who_reads_slowly_is_told_of_the_newest_state() {
         api.put("/v1/kv/a", nth.to_string()).await;
         put(&api, "web", if nth % 2 == 0 { "critical" } else { "passing" }).await;
     }
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     while let Some(event) = stream.now().await {
-        told.push(event);
+        received.push(event);
     }
     // One round may have begun before all changes were made.
-    assert!(told.len() <= 4, "{} events", told.len());
-    let last = |kind| told.iter().rfind(|event| event.kind == kind).unwrap();
+    assert!(received.len() <= 4, "{} events", received.len());
+    let last = |kind| received.iter().rfind(|event| event.kind == kind).unwrap();
     assert_eq!(last("key").data["Rows"][0]["Value"], "MTk5");
     assert_eq!(status(last("service")), "passing");
 }
 
 #[tokio::test(start_paused = true)]
-async fn from_any_id_it_goes_on_without_a_loss() {
+async fn a_stream_resumes_from_any_event_id_without_loss() {
     let api = Api::new();
     let mut known: BTreeMap<String, Value> = BTreeMap::new();
     let mut id = String::new();
     let read = async |known: &mut BTreeMap<String, Value>, id: &mut String, most: usize| {
         let mut stream = Stream::resume(&api, ALL, id).await;
-        let mut told = 0;
-        while told < most
+        let mut received = 0;
+        while received < most
             && let Some(event) = stream.now().await
         {
             known.insert(event.kind.clone(), event.data["Rows"].clone());
             *id = event.id;
-            told += 1;
+            received += 1;
         }
-        told
+        received
     };
     for nth in 0..60_usize {
         match nth % 5 {
@@ -220,7 +220,7 @@ async fn an_index_of_the_catalog_will_do_for_services() {
 }
 
 #[tokio::test]
-async fn a_restore_is_told_and_what_was_before_is_no_place_to_go_on_from() {
+async fn a_restore_is_sent_and_invalidates_earlier_event_ids() {
     let soon = Duration::from_secs(10);
     let api = Api::new();
     put(&api, "web", "passing").await;
@@ -237,19 +237,19 @@ async fn a_restore_is_told_and_what_was_before_is_no_place_to_go_on_from() {
     assert_eq!(api.put("/v1/snapshot", saved).await.status, 200);
     let mut resumed = Stream::resume(&api, ALL, &before[2].id).await;
     for (whose, stream) in [("open", &mut stream), ("resumed", &mut resumed)] {
-        let mut told = BTreeMap::new();
+        let mut received = BTreeMap::new();
         for _ in 0..3 {
             let event = timeout(soon, stream.next()).await.expect(whose).expect("an event");
-            told.insert(event.kind.clone(), event);
+            received.insert(event.kind.clone(), event);
         }
-        assert_eq!(status(&told["service"]), "passing", "{whose}");
-        assert_eq!(told["key"].data["Rows"], Value::Array(Vec::new()), "{whose}");
-        assert_eq!(told["prefix"].data["Rows"][0]["Key"], "conf/1", "{whose}");
+        assert_eq!(status(&received["service"]), "passing", "{whose}");
+        assert_eq!(received["key"].data["Rows"], Value::Array(Vec::new()), "{whose}");
+        assert_eq!(received["prefix"].data["Rows"][0]["Key"], "conf/1", "{whose}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_says_that_it_is_alive_and_ends_when_it_was_to() {
+async fn a_stream_sends_heartbeats_and_ends_after_its_wait() {
     let api = Api::new();
     let mut stream = Stream::open(&api, "service=web&wait=40s", &[]).await;
     stream.expect().await;
@@ -266,10 +266,10 @@ async fn it_says_that_it_is_alive_and_ends_when_it_was_to() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_told_is_refused() {
+async fn invalid_subscriptions_are_rejected() {
     let api = Api::new();
     let many: String = (0..=limits::STREAM_SUBJECTS).map(|nth| format!("key={nth}&")).collect();
-    for (query, says) in [
+    for (query, expected_text) in [
         ("", "Missing what to watch"),
         ("service=", "Missing service name"),
         ("key=", "Missing key name"),
@@ -279,7 +279,7 @@ async fn what_cannot_be_told_is_refused() {
     ] {
         let answered = api.get(&format!("/v1/watch?{query}")).await;
         assert_eq!(answered.status, 400, "{query}: {answered:?}");
-        assert!(answered.body.contains(says), "{query}: {answered:?}");
+        assert!(answered.body.contains(expected_text), "{query}: {answered:?}");
     }
     // A subject that is named twice counts once.
     let twice: String = (0..=limits::STREAM_SUBJECTS).map(|_| "key=a&").collect();
@@ -289,7 +289,7 @@ async fn what_cannot_be_told_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_may_not_read_it_is_not_told() {
+async fn events_are_filtered_by_acls() {
     let api = Api::with_presence().await;
     put(&api, "web", "passing").await;
     put(&api, "secret", "passing").await;
@@ -321,7 +321,7 @@ async fn who_may_not_read_it_is_not_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rights_that_are_withdrawn_end_it() {
+async fn revoked_permissions_end_the_stream() {
     let api = Api::new();
     api.put("/v1/kv/a", "1").await;
     let mut stream = Stream::open(&api, "key=a", &[]).await;
@@ -333,9 +333,9 @@ async fn rights_that_are_withdrawn_end_it() {
     let root = super::access::login(&api, "root").await;
     let root = [("x-consul-token", root.as_str())];
     assert_eq!(api.send_with("PUT", "/v1/kv/a", &root, "2").await.status, 200);
-    let told = stream.expect().await;
-    assert_eq!((told.kind.as_str(), &told.data["Status"]), ("refused", &403.into()));
-    assert_eq!((told.id.as_str(), stream.next().await), ("", None));
+    let received = stream.expect().await;
+    assert_eq!((received.kind.as_str(), &received.data["Status"]), ("refused", &403.into()));
+    assert_eq!((received.id.as_str(), stream.next().await), ("", None));
     sleep(limits::STREAM_HEARTBEAT).await;
     assert_eq!(quiet.expect().await.kind, "refused");
     assert_eq!(quiet.next().await, None);

@@ -13,14 +13,14 @@ fn of_key(key: &str, value: &str, create: u64, modify: u64) -> String {
     )
 }
 
-/// Sends operations and checks the status, the results and the errors. `looks`: the transaction
+/// Sends operations and checks the status, the results and the errors. `read_only`: the transaction
 /// only reads, so that the response has its freshness.
-async fn ask(api: &Api, ops: &str, status: u16, shown: &str, errors: &str, looks: bool) {
+async fn ask(api: &Api, ops: &str, status: u16, shown: &str, errors: &str, read_only: bool) {
     let answered = api.put("/v1/txn", ops.to_owned()).await;
-    let end = if looks { META } else { "}" };
+    let end = if read_only { META } else { "}" };
     let text = format!(r#"{{"Results":{shown},"Errors":{errors}{end}"#);
     assert_eq!((answered.status, answered.body.as_str()), (status, text.as_str()), "{ops}");
-    let contact = if looks { "0" } else { "(none)" };
+    let contact = if read_only { "0" } else { "(none)" };
     assert_eq!(answered.header("x-consul-lastcontact"), contact, "{ops}");
     assert_eq!(answered.header("x-consul-index"), "(none)", "{ops}");
 }
@@ -34,14 +34,15 @@ async fn seen(api: &Api, ops: &str, shown: &[String]) {
 }
 
 /// Checks that the operations fail with these errors, each with the position of its operation.
-async fn fails(api: &Api, ops: &str, looks: bool, errors: &[(usize, &str)]) {
-    let told = |(op, what): &(usize, &str)| format!(r#"{{"OpIndex":{op},"What":{}}}"#, json!(what));
-    let errors: Vec<String> = errors.iter().map(told).collect();
-    ask(api, ops, 409, "null", &format!("[{}]", errors.join(",")), looks).await;
+async fn fails(api: &Api, ops: &str, read_only: bool, errors: &[(usize, &str)]) {
+    let error_json =
+        |(op, what): &(usize, &str)| format!(r#"{{"OpIndex":{op},"What":{}}}"#, json!(what));
+    let errors: Vec<String> = errors.iter().map(error_json).collect();
+    ask(api, ops, 409, "null", &format!("[{}]", errors.join(",")), read_only).await;
 }
 
 #[tokio::test]
-async fn keys_are_written_and_looked_at_in_order() {
+async fn keys_are_written_and_read_in_order() {
     let api = Api::new();
     let set = r#"[{"KV":{"Verb":"set","Key":"a","Value":"MQ=="}}]"#;
     done(&api, set, &[of_key("a", "null", 2, 2)]).await;
@@ -75,7 +76,7 @@ async fn keys_are_written_and_looked_at_in_order() {
 }
 
 #[tokio::test]
-async fn everything_that_fails_is_said_and_nothing_is_done() {
+async fn all_failures_are_reported_and_nothing_is_applied() {
     let api = Api::new();
     api.put("/v1/kv/b", "x").await;
     let ops = r#"[{"KV":{"Verb":"set","Key":"roll"}},{"KV":{"Verb":"get","Key":"nope"}},
@@ -90,7 +91,7 @@ async fn everything_that_fails_is_said_and_nothing_is_done() {
     // Errors that are found before any operation is tried are reported alone.
     let ops = r#"[{"KV":{"Verb":"get","Key":"nope"}},{"KV":{"Verb":"set","Key":""}}]"#;
     fails(&api, ops, false, &[(1, "Must provide key")]).await;
-    for (ops, looks, what) in [
+    for (ops, read_only, what) in [
         (r#"[{"KV":{}}]"#, true, "Must provide key"),
         (r#"[{"KV":{"Verb":"SET","Key":"k"}}]"#, true, r#"unknown KV verb "SET""#),
         (r#"[{"KV":{"Verb":"check-not-exists","Key":"b"}}]"#, true, r#"key "b" exists"#),
@@ -132,7 +133,7 @@ async fn everything_that_fails_is_said_and_nothing_is_done() {
             "Must provide service name with ID",
         ),
     ] {
-        fails(&api, ops, looks, &[(0, what)]).await;
+        fails(&api, ops, read_only, &[(0, what)]).await;
     }
 }
 

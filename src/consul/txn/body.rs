@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::StatusCode;
 
-use crate::consul::attributes::Place;
+use crate::consul::attributes::RawLocality;
 use crate::consul::catalog::register;
 use crate::consul::http::decode::{self, DecodeError, Fields};
 use crate::consul::http::error::Failure;
@@ -12,8 +12,8 @@ use crate::model::{Folded, Revision, SessionId};
 use crate::state::{CheckKey, CheckPut, ConsulTxnOp, InstanceKey, KeyOp, KeyPut, NodeDef, RowOp};
 
 /// A decoded operation, or the reason why it is invalid.
-pub struct Wanted {
-    pub op: Result<ConsulTxnOp, Flaw>,
+pub struct DecodedOp {
+    pub op: Result<ConsulTxnOp, InvalidOp>,
     /// True if the verb is a read. An unknown verb counts as a read for keys, and as a write for
     /// other rows.
     reads: bool,
@@ -25,23 +25,23 @@ pub struct Wanted {
 
 /// The reason why an operation is invalid.
 #[derive(Debug, Clone)]
-pub struct Flaw {
+pub struct InvalidOp {
     pub what: String,
     /// True if the error is found before any operation is tried.
     pub early: bool,
 }
 
-impl Flaw {
-    fn early(what: impl Into<String>) -> Flaw {
-        Flaw { what: what.into(), early: true }
+impl InvalidOp {
+    fn early(what: impl Into<String>) -> InvalidOp {
+        InvalidOp { what: what.into(), early: true }
     }
 
-    fn late(what: impl Into<String>) -> Flaw {
-        Flaw { what: what.into(), early: false }
+    fn late(what: impl Into<String>) -> InvalidOp {
+        InvalidOp { what: what.into(), early: false }
     }
 }
 
-impl Wanted {
+impl DecodedOp {
     pub fn is_read(&self) -> bool {
         self.reads
     }
@@ -49,7 +49,7 @@ impl Wanted {
 
 /// Decodes at most `most` operations, with values of at most `value_limit` bytes. Objects without
 /// an operation are skipped. If an object has several, the first kind counts.
-pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<Wanted>, Failure> {
+pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<DecodedOp>, Failure> {
     let unread = |error: DecodeError| Failure::bad(format!("Failed to parse body: {error}"));
     let mut wanted = Vec::new();
     let objects = decode::objects(body, "api.TxnOp", "api.TxnOps").map_err(unread)?;
@@ -75,7 +75,7 @@ pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<Wanted
     }
 }
 
-fn put_of(wanted: &Wanted) -> Option<&KeyPut> {
+fn put_of(wanted: &DecodedOp) -> Option<&KeyPut> {
     match &wanted.op {
         Ok(ConsulTxnOp::Key(_, KeyOp::Set(put) | KeyOp::Cas(put, _))) => Some(put),
         Ok(ConsulTxnOp::Key(_, KeyOp::Lock(put, _) | KeyOp::Unlock(put, _))) => Some(put),
@@ -83,7 +83,7 @@ fn put_of(wanted: &Wanted) -> Option<&KeyPut> {
     }
 }
 
-fn operation(object: &mut Fields) -> Result<Option<Wanted>, DecodeError> {
+fn operation(object: &mut Fields) -> Result<Option<DecodedOp>, DecodeError> {
     let key = object.object(&["KV"], "api.KVTxnOp")?.map(key).transpose()?;
     let node = object.object(&["Node"], "api.NodeTxnOp")?.map(node).transpose()?;
     let service = object.object(&["Service"], "api.ServiceTxnOp")?;
@@ -92,7 +92,7 @@ fn operation(object: &mut Fields) -> Result<Option<Wanted>, DecodeError> {
     Ok(key.or(node).or(service).or(check))
 }
 
-fn key(mut fields: Fields) -> Result<Wanted, DecodeError> {
+fn key(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let verb = fields.text_of(&["Verb"], "api.KVOp")?;
     let name = fields.string(&["Key"])?;
     let put = KeyPut {
@@ -104,15 +104,15 @@ fn key(mut fields: Fields) -> Result<Wanted, DecodeError> {
     fields.skip(&["Namespace", "Partition"]);
     fields.finish()?;
     let op = match key_op(&verb, put, index, &session) {
-        _ if name.is_empty() && verb != "delete-tree" => Err(Flaw::early("Must provide key")),
+        _ if name.is_empty() && verb != "delete-tree" => Err(InvalidOp::early("Must provide key")),
         op => op.map(|op| ConsulTxnOp::Key(Bytes::from(name.clone().into_bytes()), op)),
     };
     const WRITES: [&str; 7] =
         ["set", "cas", "lock", "unlock", "delete", "delete-tree", "delete-cas"];
-    Ok(Wanted { op, reads: !WRITES.contains(&verb.as_str()), name, session })
+    Ok(DecodedOp { op, reads: !WRITES.contains(&verb.as_str()), name, session })
 }
 
-fn key_op(verb: &str, put: KeyPut, index: u64, session: &str) -> Result<KeyOp, Flaw> {
+fn key_op(verb: &str, put: KeyPut, index: u64, session: &str) -> Result<KeyOp, InvalidOp> {
     // No revision exceeds an `i64`. So a larger number becomes the maximum, which matches nothing
     // either.
     let at = Revision::try_from(index).unwrap_or(Revision::MAX);
@@ -125,8 +125,8 @@ fn key_op(verb: &str, put: KeyPut, index: u64, session: &str) -> Result<KeyOp, F
         "get-tree" => KeyOp::GetTree,
         "set" => KeyOp::Set(put),
         "cas" => KeyOp::Cas(put, at),
-        "lock" | "unlock" if session.is_empty() => return Err(Flaw::late("missing session")),
-        "lock" => KeyOp::Lock(put, named.map_err(Flaw::late)?),
+        "lock" | "unlock" if session.is_empty() => return Err(InvalidOp::late("missing session")),
+        "lock" => KeyOp::Lock(put, named.map_err(InvalidOp::late)?),
         "unlock" => KeyOp::Unlock(put, or_nobody),
         "delete" => KeyOp::Delete,
         "delete-tree" => KeyOp::DeleteTree,
@@ -134,23 +134,23 @@ fn key_op(verb: &str, put: KeyPut, index: u64, session: &str) -> Result<KeyOp, F
         "check-index" => KeyOp::CheckIndex(at),
         "check-session" => KeyOp::CheckSession((!session.is_empty()).then_some(or_nobody)),
         "check-not-exists" => KeyOp::CheckAbsent,
-        other => return Err(Flaw::late(format!("unknown KV verb {other:?}"))),
+        other => return Err(InvalidOp::late(format!("unknown KV verb {other:?}"))),
     })
 }
 
 /// Returns the operation of a verb on a row of the catalog.
-fn row_op<T>(kind: &str, verb: &str, def: T, index: u64) -> Result<RowOp<T>, Flaw> {
+fn row_op<T>(kind: &str, verb: &str, def: T, index: u64) -> Result<RowOp<T>, InvalidOp> {
     Ok(match verb {
         "get" => RowOp::Get,
         "set" => RowOp::Set(def),
         "cas" => RowOp::Cas(def, index),
         "delete" => RowOp::Delete,
         "delete-cas" => RowOp::DeleteCas(index),
-        other => return Err(Flaw::late(format!("unknown {kind} verb {other:?}"))),
+        other => return Err(InvalidOp::late(format!("unknown {kind} verb {other:?}"))),
     })
 }
 
-fn node(mut fields: Fields) -> Result<Wanted, DecodeError> {
+fn node(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let verb = fields.text_of(&["Verb"], "api.NodeOp")?;
     let mut of = fields.object(&["Node"], "api.Node")?.unwrap_or_default();
     fields.finish()?;
@@ -163,26 +163,26 @@ fn node(mut fields: Fields) -> Result<Wanted, DecodeError> {
         meta: of.map(&["Meta"])?,
         presence_ttl: Default::default(),
     };
-    Place::read(&mut of)?.put(&mut def.meta);
+    RawLocality::read(&mut of)?.put(&mut def.meta);
     let index = of.unsigned(&["ModifyIndex"])?;
     of.skip(&["Datacenter", "CreateIndex", "Partition", "PeerName"]);
     of.finish()?;
     let name = def.name.to_string();
-    let flaw = match register::node_id_flaw(&def.uuid) {
+    let flaw = match register::node_id_error(&def.uuid) {
         _ if verb == "get" => None,
         _ if name.is_empty() => Some("Must provide node"),
         flaw => flaw,
     };
     let op = match flaw {
-        Some(flaw) => Err(Flaw::early(flaw)),
+        Some(flaw) => Err(InvalidOp::early(flaw)),
         None => {
             row_op("Node", &verb, def, index).map(|op| ConsulTxnOp::Node(Folded::new(&name), op))
         }
     };
-    Ok(Wanted { op, reads: verb == "get", name, session: String::new() })
+    Ok(DecodedOp { op, reads: verb == "get", name, session: String::new() })
 }
 
-fn instance(mut fields: Fields) -> Result<Wanted, DecodeError> {
+fn instance(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let verb = fields.text_of(&["Verb"], "api.ServiceOp")?;
     let name = fields.string(&["Node"])?;
     let mut of = fields.object(&["Service"], "api.AgentService")?.unwrap_or_default();
@@ -199,13 +199,13 @@ fn instance(mut fields: Fields) -> Result<Wanted, DecodeError> {
     };
     let key = InstanceKey::new(&Folded::new(&name), &def.id);
     let op = match flaw {
-        Some(flaw) => Err(Flaw::early(flaw)),
+        Some(flaw) => Err(InvalidOp::early(flaw)),
         None => row_op("Service", &verb, def, index).map(|op| ConsulTxnOp::Instance(key, op)),
     };
-    Ok(Wanted { op, reads: verb == "get", name, session: String::new() })
+    Ok(DecodedOp { op, reads: verb == "get", name, session: String::new() })
 }
 
-fn check(mut fields: Fields) -> Result<Wanted, DecodeError> {
+fn check(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let verb = fields.text_of(&["Verb"], "api.CheckOp")?;
     let mut of = fields.object(&["Check"], "api.HealthCheck")?.unwrap_or_default();
     fields.finish()?;
@@ -215,5 +215,5 @@ fn check(mut fields: Fields) -> Result<Wanted, DecodeError> {
     let key = CheckKey::new(&Folded::new(&node), &def.id);
     let op = row_op("Check", &verb, CheckPut { def, status, output }, index);
     let op = op.map(|op| ConsulTxnOp::Check(key, op));
-    Ok(Wanted { op, reads: verb == "get", name: node, session: String::new() })
+    Ok(DecodedOp { op, reads: verb == "get", name: node, session: String::new() })
 }

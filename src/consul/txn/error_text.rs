@@ -3,9 +3,9 @@
 use crate::access::Denied;
 use crate::state::{CommandRejected, ConsulTxnOp, KeyOp, OpError, RowOp};
 
-use super::body::Wanted;
+use super::body::DecodedOp;
 
-pub fn of(wanted: &Wanted, why: &OpError) -> String {
+pub fn of(wanted: &DecodedOp, why: &OpError) -> String {
     match why {
         OpError::Denied(Denied::MissingPermission(lack)) => format!("Permission denied: {lack}"),
         OpError::Denied(_) => "Permission denied".to_owned(),
@@ -19,7 +19,7 @@ pub fn of(wanted: &Wanted, why: &OpError) -> String {
     }
 }
 
-fn of_subject(wanted: &Wanted, why: &OpError) -> String {
+fn of_subject(wanted: &DecodedOp, why: &OpError) -> String {
     let name = &wanted.name;
     match &wanted.op {
         Ok(ConsulTxnOp::Key(_, op)) => of_key(name, &wanted.session, op, why),

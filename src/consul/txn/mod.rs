@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::access::Denied;
 use crate::cluster::Consistency;
-use crate::state::{Command, ConsulTxnOp, OpFailure, Outcome, Shown, State};
+use crate::state::{Command, ConsulTxnOp, ConsulTxnRow, OpFailure, Outcome, State};
 
 use super::blocking::{self, Class, QueryIndex};
 use super::catalog::json::{CheckJson, KeyJson, NodeJson, ServiceJson};
@@ -17,7 +17,7 @@ use super::http::error::Failure;
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, QueryMeta};
-use body::Wanted;
+use body::DecodedOp;
 
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let options = call.options()?;
@@ -26,7 +26,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body =
         whole(body, limit).await.map_err(|error| Failure::of_body(error, "txn_max_req_len"))?;
     let wanted = body::decode(&body, config.txn_ops, config.kv_value_limit)?;
-    if wanted.iter().all(Wanted::is_read) {
+    if wanted.iter().all(DecodedOp::is_read) {
         return read(&call, options, &wanted).await;
     }
     let ops: Option<Vec<ConsulTxnOp>> =
@@ -46,7 +46,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 /// Evaluates a transaction that only reads, without the log. It never waits for an index.
-async fn read(call: &ConsulRequest<'_>, options: Options, wanted: &[Wanted]) -> HttpResult {
+async fn read(call: &ConsulRequest<'_>, options: Options, wanted: &[DecodedOp]) -> HttpResult {
     let options = Options { index: 0, ..options };
     let mark = |_: &State| QueryIndex { index: 0, found: true };
     let view = blocking::read(call.front, Class::Keys, &options, Vec::new, mark).await?;
@@ -56,7 +56,7 @@ async fn read(call: &ConsulRequest<'_>, options: Options, wanted: &[Wanted]) -> 
     Ok(response)
 }
 
-type TxnResult = Result<Vec<Shown>, Vec<TxnError>>;
+type TxnResult = Result<Vec<ConsulTxnRow>, Vec<TxnError>>;
 
 /// The error of an operation.
 #[derive(Serialize)]
@@ -68,7 +68,7 @@ struct TxnError {
     early: bool,
 }
 
-fn op_errors(wanted: &[Wanted], failures: Vec<OpFailure>) -> Vec<TxnError> {
+fn op_errors(wanted: &[DecodedOp], failures: Vec<OpFailure>) -> Vec<TxnError> {
     let error = |OpFailure { op, early, why }| {
         let what = wanted.get(op).map(|wanted| error_text::of(wanted, &why)).unwrap_or_default();
         TxnError { op_index: op, what, early }
@@ -81,7 +81,7 @@ fn op_errors(wanted: &[Wanted], failures: Vec<OpFailure>) -> Vec<TxnError> {
 fn dry_run(
     call: &ConsulRequest<'_>,
     state: &State,
-    wanted: &[Wanted],
+    wanted: &[DecodedOp],
 ) -> Result<TxnResult, Failure> {
     // An anonymous caller may use what is open to all. An invalid token is rejected.
     if let Err(Denied::Token) = state.authorizer(&call.requester.caller) {
@@ -172,11 +172,17 @@ fn respond(
 }
 
 /// Converts a result to a row. Returns `None` for a key that JSON cannot represent.
-fn row_of<'a>(call: &'a ConsulRequest<'_>, state: &'a State, shown: &'a Shown) -> Option<Row<'a>> {
+fn row_of<'a>(
+    call: &'a ConsulRequest<'_>,
+    state: &'a State,
+    shown: &'a ConsulTxnRow,
+) -> Option<Row<'a>> {
     Some(match shown {
-        Shown::Key(key, row) => Row::Key(KeyJson { key: std::str::from_utf8(key).ok()?, row }),
-        Shown::Node(row) => Row::Node(NodeJson::new(row, &call.front.config.datacenter)),
-        Shown::Instance(row) => Row::Service(ServiceJson(row)),
-        Shown::Check(row) => Row::Check(CheckJson::of(state, row)),
+        ConsulTxnRow::Key(key, row) => {
+            Row::Key(KeyJson { key: std::str::from_utf8(key).ok()?, row })
+        }
+        ConsulTxnRow::Node(row) => Row::Node(NodeJson::new(row, &call.front.config.datacenter)),
+        ConsulTxnRow::Instance(row) => Row::Service(ServiceJson(row)),
+        ConsulTxnRow::Check(row) => Row::Check(CheckJson::of(state, row)),
     })
 }

@@ -42,7 +42,7 @@ impl Cursor {
     }
 
     /// Returns whether the position is valid in this state. A restore invalidates it.
-    pub fn counts_in(self, state: &State) -> bool {
+    pub fn is_valid_in(self, state: &State) -> bool {
         self.lineage.is_none_or(|lineage| lineage == state.identity().lineage)
     }
 }
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn a_cursor_round_trips() {
         let place = Cursor { index: 12, revision: 7, lineage: Some(0xabc) };
         assert_eq!(place.to_string(), "12-7-abc");
         assert_eq!(Cursor::parse("12-7-abc"), Some(place));

@@ -13,7 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::consul::ConsulContext;
-use crate::consul::blocking::cached_query::{CachedBody, Evaluated};
+use crate::consul::blocking::cached_query::{CachedBody, QueryResult};
 use crate::consul::http::error::Failure;
 use crate::consul::http::go_json;
 use crate::model::limits;
@@ -39,7 +39,7 @@ pub struct EventStream {
     until: Option<Instant>,
     ended: bool,
     _permit: OwnedSemaphorePermit,
-    _counted: Counted,
+    _counted: OpenStreamGuard,
 }
 
 /// One pass over all subscriptions, which began at this position of the state.
@@ -50,13 +50,13 @@ struct Round {
     next: usize,
     /// The event that is held back until it is known whether another one follows. Only the last
     /// event of a round has the new position as its id, which confirms that all of them were sent.
-    held: Option<(usize, Arc<Evaluated>)>,
+    held: Option<(usize, Arc<QueryResult>)>,
 }
 
 /// Counts a stream as open until it is dropped.
-struct Counted(Gauge);
+struct OpenStreamGuard(Gauge);
 
-impl Drop for Counted {
+impl Drop for OpenStreamGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -72,7 +72,7 @@ impl EventStream {
         permit: OwnedSemaphorePermit,
     ) -> EventStream {
         front.limits.streams.inc();
-        let counted = Counted(front.limits.streams.clone());
+        let counted = OpenStreamGuard(front.limits.streams.clone());
         let round = Round {
             position: Cursor::of(&front.cluster.snapshot()),
             keys: true,
@@ -150,7 +150,7 @@ impl EventStream {
         Ok(())
     }
 
-    fn send(&mut self, at: usize, evaluated: &Evaluated) {
+    fn send(&mut self, at: usize, evaluated: &QueryResult) {
         let Some(subscription) = self.subscriptions.get(at) else { return };
         let name =
             String::from_utf8_lossy(&go_json::to_vec(&subscription.name, false)).into_owned();
@@ -192,7 +192,7 @@ impl EventStream {
 
     fn begin_round(&mut self) {
         let state = self.front.cluster.snapshot();
-        if !self.sent.counts_in(&state) {
+        if !self.sent.is_valid_in(&state) {
             self.subscriptions.iter_mut().for_each(Subscription::reset);
         }
         let position = Cursor::of(&state);

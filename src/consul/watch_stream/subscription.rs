@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::access::Caller;
-use crate::consul::blocking::cached_query::{CacheEntry, CacheKey, CacheableQuery, Evaluated};
+use crate::consul::blocking::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
 use crate::consul::catalog::health;
-use crate::consul::catalog::service_query::Wanted;
+use crate::consul::catalog::service_query::ServiceSelector;
 use crate::consul::filter::Filter;
 use crate::consul::http::error::Failure;
 use crate::consul::http::params::Params;
@@ -114,8 +114,12 @@ fn query(
     let bytes = Bytes::from(name.clone());
     match kind {
         SubscriptionKind::Service => {
-            let wanted = Wanted::all(name, call.front.config.datacenter.clone());
-            Box::new(health::OfService { wanted, passing: false, filter: Filter::default() })
+            let wanted = ServiceSelector::all(name, call.front.config.datacenter.clone());
+            Box::new(health::ServiceHealthQuery {
+                wanted,
+                passing: false,
+                filter: Filter::default(),
+            })
         }
         SubscriptionKind::Key => {
             let range = KeyRange::one(bytes.clone());
@@ -131,7 +135,7 @@ fn query(
 impl Subscription {
     /// Sets the position to resume from, so that the client does not receive events again.
     pub fn resume(&mut self, resume_from: Option<Cursor>, state: &State) {
-        let resume_from = resume_from.filter(|resume_from| resume_from.counts_in(state));
+        let resume_from = resume_from.filter(|resume_from| resume_from.is_valid_in(state));
         self.seen = resume_from.map(|resume_from| match self.kind {
             SubscriptionKind::Service => resume_from.index,
             // A plain index says nothing about keys.
@@ -167,7 +171,7 @@ impl Subscription {
 
     /// Records a response that is about to be sent, of a state no older than this one. Returns
     /// false if the client has it already.
-    pub fn is_new(&mut self, evaluated: &Evaluated, state: &State) -> bool {
+    pub fn is_new(&mut self, evaluated: &QueryResult, state: &State) -> bool {
         let seen = self.seen.unwrap_or_default();
         self.seen = Some(self.changed(state).max(seen));
         self.sent_digest.replace(evaluated.digest()) != Some(evaluated.digest())

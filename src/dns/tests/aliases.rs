@@ -8,20 +8,20 @@ use super::*;
 use crate::model::limits;
 
 /// Adds a service whose only instance has that address.
-async fn at(bed: &Bed, name: &str, address: &str) {
+async fn at(fixture: &Fixture, name: &str, address: &str) {
     let def = ServiceDef { address: address.into(), ..service(name, name, 80) };
-    bed.instance("foo", def).await;
+    fixture.instance("foo", def).await;
 }
 
 #[tokio::test]
 async fn names_of_ours_are_followed_three_times() {
-    let mut bed = Bed::new(&Config::default()).await;
-    at(&bed, "s0", "10.5.5.5").await;
+    let mut fixture = Fixture::new(&Config::default()).await;
+    at(&fixture, "s0", "10.5.5.5").await;
     for nth in 1..=4 {
-        at(&bed, &format!("s{nth}"), &format!("s{}.service.consul", nth - 1)).await;
+        at(&fixture, &format!("s{nth}"), &format!("s{}.service.consul", nth - 1)).await;
     }
     for (nth, leads) in [(1, true), (2, true), (3, true), (4, false)] {
-        let answers = bed.ask(&format!("s{nth}.service.consul."), A).answers();
+        let answers = fixture.ask(&format!("s{nth}.service.consul."), A).answers();
         let owner = format!("s{}.service.consul. 0 IN A 10.5.5.5", nth - 1);
         assert_eq!(answers.contains(&owner), leads, "{answers:?}");
         assert_eq!(answers.len(), 1 + usize::from(leads), "{answers:?}");
@@ -30,10 +30,10 @@ async fn names_of_ours_are_followed_three_times() {
 
 #[tokio::test]
 async fn a_name_of_ours_may_lead_elsewhere() {
-    let mut bed = Bed::new(&Config::default()).await;
-    at(&bed, "s0", "www.example.com").await;
-    at(&bed, "s1", "s0.service.consul").await;
-    at(&bed, "s2", "s1.service.consul").await;
+    let mut fixture = Fixture::new(&Config::default()).await;
+    at(&fixture, "s0", "www.example.com").await;
+    at(&fixture, "s1", "s0.service.consul").await;
+    at(&fixture, "s2", "s1.service.consul").await;
     for nth in [1, 2] {
         let (name, next) = (format!("s{nth}.service.consul."), format!("s{}", nth - 1));
         let alias = format!("{name} 0 IN CNAME {next}.service.consul.");
@@ -41,30 +41,30 @@ async fn a_name_of_ours_may_lead_elsewhere() {
         for kind in [A, AAAA] {
             let mut answers = [alias.clone(), outside.clone()];
             answers.sort();
-            assert_eq!(bed.ask(&name, kind).answers(), answers);
+            assert_eq!(fixture.ask(&name, kind).answers(), answers);
         }
-        assert_eq!(bed.ask(&name, CNAME).answers(), [alias]);
-        assert_eq!(bed.ask(&name, SRV).additionals(), [outside]);
+        assert_eq!(fixture.ask(&name, CNAME).answers(), [alias]);
+        assert_eq!(fixture.ask(&name, SRV).additionals(), [outside]);
     }
     // An address takes precedence over a name.
-    bed.instance("bar", service("s0", "s0", 80)).await;
+    fixture.instance("bar", service("s0", "s0", 80)).await;
     let address = "s0.service.consul. 0 IN A 10.0.0.2".to_owned();
-    assert!(bed.ask("s1.service.consul.", A).answers().contains(&address));
-    assert_eq!(bed.ask("s1.service.consul.", AAAA).answers().len(), 1);
+    assert!(fixture.ask("s1.service.consul.", A).answers().contains(&address));
+    assert_eq!(fixture.ask("s1.service.consul.", AAAA).answers().len(), 1);
 }
 
 #[tokio::test]
 async fn one_of_many_aliases_is_given_and_a_bounded_number_followed() {
-    let mut bed = Bed::new(&Config::default()).await;
+    let mut fixture = Fixture::new(&Config::default()).await;
     for nth in 0..40 {
-        at(&bed, &format!("t{nth}"), &format!("10.6.0.{nth}")).await;
+        at(&fixture, &format!("t{nth}"), &format!("10.6.0.{nth}")).await;
         let address = format!("t{nth}.service.consul").into();
         let def = ServiceDef { address, ..service(&format!("wide-{nth}"), "wide", 80) };
-        bed.instance("foo", def).await;
+        fixture.instance("foo", def).await;
     }
     let (mut aliases, mut followed) = (BTreeSet::new(), BTreeSet::new());
     for _ in 0..1000 {
-        let reply = bed.ask("wide.service.consul.", A);
+        let reply = fixture.ask("wide.service.consul.", A);
         let of = |kind| reply.message.answers.iter().filter(move |r| r.record_type() == kind);
         assert_eq!(of(CNAME).count(), 1);
         aliases.extend(of(CNAME).map(Record::to_string));

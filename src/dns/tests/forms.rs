@@ -25,7 +25,7 @@ fn tagged(mut def: ServiceDef, tags: &[&str]) -> ServiceDef {
     def
 }
 
-async fn bed() -> Bed {
+async fn fixture() -> Fixture {
     let config = Config {
         node_ttl: Duration::from_secs(30),
         service_ttl: vec![("web".to_owned(), Duration::from_secs(10))],
@@ -35,7 +35,7 @@ async fn bed() -> Bed {
         domains: vec!["consul".to_owned(), "corp.test".to_owned()],
         ..Config::default()
     };
-    let bed = Bed::empty(&config);
+    let fixture = Fixture::empty(&config);
     for (name, address) in [
         ("n1", "10.0.0.100"),
         ("foo", "10.0.0.1"),
@@ -52,7 +52,7 @@ async fn bed() -> Bed {
             def.meta.insert("rfc1035-raw".to_owned(), "v=spf1 x".to_owned());
             def.meta.insert("a=b".to_owned(), "c".to_owned());
         }
-        bed.ops(vec![CatalogOp::PutNode(def)]).await;
+        fixture.ops(vec![CatalogOp::PutNode(def)]).await;
     }
     for (node, def) in [
         ("foo", tagged(service("web", "web", 8080), &["v1", "Primary", "a.b"])),
@@ -74,7 +74,7 @@ async fn bed() -> Bed {
         ("bar", service("dup-1", "dup", 4)),
         ("bar", service("dup-2", "dup", 4)),
     ] {
-        bed.instance(node, def).await;
+        fixture.instance(node, def).await;
     }
     for (id, name, prefix, only_passing, ttl) in [
         (1, "Plain", false, false, None),
@@ -101,18 +101,18 @@ async fn bed() -> Bed {
             ttl,
             ttl_text: String::new(),
         };
-        bed.query(def).await;
+        fixture.query(def).await;
     }
-    bed.health("bar", "web", Health::Warning).await;
-    bed.health("baz", "web", Health::Critical).await;
-    bed.health("foo", "ip", Health::Warning).await;
-    bed.health("foo", "sick", Health::Critical).await;
-    bed
+    fixture.health("bar", "web", Health::Warning).await;
+    fixture.health("baz", "web", Health::Critical).await;
+    fixture.health("foo", "ip", Health::Warning).await;
+    fixture.health("foo", "sick", Health::Critical).await;
+    fixture
 }
 
 /// Parses `NAME TYPE [+tcp] [+noedns] [+remote] [+norecurse] [+class=N]` into a packet and its
 /// transport.
-fn asked(line: &str) -> (Vec<u8>, Channel) {
+fn parse_query(line: &str) -> (Vec<u8>, Channel) {
     let mut words = line.split(' ');
     let (name, kind) = (words.next().unwrap(), words.next().unwrap());
     let (mut edns, mut channel, mut recurse, mut class) = (Some(4096), UDP, true, 1);
@@ -137,7 +137,7 @@ fn asked(line: &str) -> (Vec<u8>, Channel) {
 }
 
 /// Returns the flags, then each section's records, sorted. The serial is masked.
-fn told(kind: ResponseKind, out: &[u8], serial: u64) -> String {
+fn format_response(kind: ResponseKind, out: &[u8], serial: u64) -> String {
     let message = Message::from_vec(out).unwrap();
     let head = &message.metadata;
     let flags = [
@@ -174,17 +174,17 @@ fn told(kind: ResponseKind, out: &[u8], serial: u64) -> String {
 
 #[tokio::test]
 async fn each_is_answered_as_written_down() {
-    let mut bed = bed().await;
-    let serial = bed.cluster.snapshot().index();
+    let mut fixture = fixture().await;
+    let serial = fixture.cluster.snapshot().index();
     let mut wrong = String::new();
     let mut count = 0;
     for block in FORMS.split("? ").skip(1) {
         let (question, want) = block.split_once('\n').unwrap();
-        let (packet, channel) = asked(question);
+        let (packet, channel) = parse_query(question);
         // The second response may come from the cache.
         for _ in 0..2 {
-            let (kind, out) = bed.raw(&packet, channel);
-            let got = told(kind, &out, serial);
+            let (kind, out) = fixture.raw(&packet, channel);
+            let got = format_response(kind, &out, serial);
             if got.trim() != want.trim() {
                 wrong.push_str(&format!("? {question}\n{got}\n"));
                 break;
@@ -193,5 +193,5 @@ async fn each_is_answered_as_written_down() {
         count += 1;
     }
     assert!(count > 150, "{count} questions");
-    assert!(wrong.is_empty(), "these are answered otherwise:\n{wrong}");
+    assert!(wrong.is_empty(), "unexpected answers:\n{wrong}");
 }

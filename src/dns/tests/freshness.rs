@@ -50,7 +50,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-impl Bed {
+impl Fixture {
     /// Applies a step. It may be rejected, for example for a node that doesn't exist.
     async fn change(&self, step: Step) {
         let at = |node: usize| Folded::new(NODES[node]);
@@ -99,25 +99,25 @@ impl Bed {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
-    fn it_answers_as_one_that_keeps_nothing(steps in proptest::collection::vec(step(), 1..80)) {
+    fn cached_answers_equal_uncached_ones(steps in proptest::collection::vec(step(), 1..80)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let config = Config::default();
-            let mut bed = Bed::new(&config).await;
+            let mut fixture = Fixture::new(&config).await;
             let mut kept = Responder::new(Arc::new(config.zone(agent()).unwrap()));
             for step in steps {
                 if let Step::Ask { name, rtype } = step {
                     let fresh = Responder::new(Arc::new(config.zone(agent()).unwrap()));
-                    bed.responder = fresh;
-                    let want = bed.ask(NAMES[name], rtype);
-                    std::mem::swap(&mut bed.responder, &mut kept);
-                    let got = bed.ask(NAMES[name], rtype);
-                    std::mem::swap(&mut bed.responder, &mut kept);
+                    fixture.responder = fresh;
+                    let want = fixture.ask(NAMES[name], rtype);
+                    std::mem::swap(&mut fixture.responder, &mut kept);
+                    let got = fixture.ask(NAMES[name], rtype);
+                    std::mem::swap(&mut fixture.responder, &mut kept);
                     prop_assert_eq!(got.rcode(), want.rcode());
                     prop_assert_eq!(got.answers(), want.answers());
                     prop_assert_eq!(got.additionals(), want.additionals());
                 } else {
-                    bed.change(step).await;
+                    fixture.change(step).await;
                 }
             }
             Ok(())

@@ -5,13 +5,17 @@ use hickory_proto::rr::RecordType::{A, SRV, TXT};
 use super::*;
 
 /// Returns one service with many instances, each on a node of its own.
-async fn crowd(config: &Config, size: usize) -> Bed {
-    uneven_crowd(config, size, |_| weighing(1, 1)).await
+async fn large_service(config: &Config, size: usize) -> Fixture {
+    large_weighted_service(config, size, |_| weighing(1, 1)).await
 }
 
-/// Returns a service like [`crowd`], with a weight for each instance.
-async fn uneven_crowd(config: &Config, size: usize, weights: fn(usize) -> Weights) -> Bed {
-    let bed = Bed::empty(config);
+/// Returns a service like [`large_service`], with a weight for each instance.
+async fn large_weighted_service(
+    config: &Config,
+    size: usize,
+    weights: fn(usize) -> Weights,
+) -> Fixture {
+    let fixture = Fixture::empty(config);
     let mut ops = Vec::new();
     for nth in 0..size {
         let name = format!("node-{nth}");
@@ -19,13 +23,13 @@ async fn uneven_crowd(config: &Config, size: usize, weights: fn(usize) -> Weight
         let def = ServiceDef { weights: weights(nth), ..service("web", "web", 80) };
         ops.push(CatalogOp::PutInstance { node: Folded::new(&name), def, source: Source::Catalog });
     }
-    bed.ops(ops).await;
-    bed
+    fixture.ops(ops).await;
+    fixture
 }
 
 #[tokio::test]
 async fn an_answer_fits_what_the_client_takes() {
-    let mut bed = crowd(&Config::default(), 100).await;
+    let mut fixture = large_service(&Config::default(), 100).await;
     for (edns, most, answers) in [
         (None, 512, 29),
         (Some(0), 512, 29),
@@ -33,55 +37,55 @@ async fn an_answer_fits_what_the_client_takes() {
         (Some(1232), 1232, 74),
         (Some(4096), 4096, 100),
     ] {
-        let reply = bed.ask_by(&query("web.service.consul.", A, edns), UDP);
+        let reply = fixture.ask_by(&query("web.service.consul.", A, edns), UDP);
         assert!(reply.size <= most, "{} bytes for {edns:?}", reply.size);
         assert_eq!(reply.message.answers.len(), answers, "{edns:?}");
         assert_eq!(reply.message.metadata.truncation, answers < 100, "{edns:?}");
         assert_eq!(reply.message.edns.is_some(), edns.is_some());
     }
     let remote = Channel::Udp { most: 1232 };
-    let reply = bed.ask_by(&query("web.service.consul.", A, Some(4096)), remote);
+    let reply = fixture.ask_by(&query("web.service.consul.", A, Some(4096)), remote);
     assert!(reply.size <= 1232 && reply.message.metadata.truncation);
-    let reply = bed.ask_by(&query("web.service.consul.", A, None), Channel::Tcp);
+    let reply = fixture.ask_by(&query("web.service.consul.", A, None), Channel::Tcp);
     assert_eq!(reply.message.answers.len(), 100);
     assert!(!reply.message.metadata.truncation);
 }
 
 #[tokio::test]
-async fn every_size_is_kept_to_and_made_use_of() {
-    let mut bed = crowd(&Config::default(), 100).await;
+async fn every_edns_size_is_respected_and_filled() {
+    let mut fixture = large_service(&Config::default(), 100).await;
     let mut packet = query("web.service.consul.", A, Some(512));
     let size_at = packet.len() - 8;
-    for said in [0, 1, 100, 511].into_iter().chain(512..600) {
-        let room = usize::from(said).max(512);
-        packet[size_at..size_at + 2].copy_from_slice(&u16::to_be_bytes(said));
-        let reply = bed.ask_by(&packet, UDP);
-        assert!(reply.size <= room, "{} bytes for {said}", reply.size);
-        assert!(reply.size + 16 > room, "{} bytes for {said}", reply.size);
+    for advertised in [0, 1, 100, 511].into_iter().chain(512..600) {
+        let room = usize::from(advertised).max(512);
+        packet[size_at..size_at + 2].copy_from_slice(&u16::to_be_bytes(advertised));
+        let reply = fixture.ask_by(&packet, UDP);
+        assert!(reply.size <= room, "{} bytes for {advertised}", reply.size);
+        assert!(reply.size + 16 > room, "{} bytes for {advertised}", reply.size);
     }
 }
 
 #[tokio::test]
 async fn additional_records_go_first_and_without_truncation() {
-    let mut bed = crowd(&Config::default(), 9).await;
-    let reply = bed.ask_by(&query("web.service.consul.", SRV, None), UDP);
+    let mut fixture = large_service(&Config::default(), 9).await;
+    let reply = fixture.ask_by(&query("web.service.consul.", SRV, None), UDP);
     assert_eq!(reply.message.answers.len(), 9);
     assert!(reply.message.additionals.len() < 9);
     assert!(!reply.message.metadata.truncation);
-    let whole = bed.ask("web.service.consul.", SRV);
+    let whole = fixture.ask("web.service.consul.", SRV);
     assert_eq!(whole.message.additionals.len(), 9);
 }
 
 #[tokio::test]
 async fn a_huge_service_is_cut_fairly() {
-    let mut bed = crowd(&Config::default(), 3000).await;
-    let reply = bed.ask_by(&query("web.service.consul.", SRV, None), Channel::Tcp);
+    let mut fixture = large_service(&Config::default(), 3000).await;
+    let reply = fixture.ask_by(&query("web.service.consul.", SRV, None), Channel::Tcp);
     // Over TCP a client can't retry for more records, so TC isn't set.
     assert!(reply.size <= 65_535 && !reply.message.metadata.truncation);
     assert!(reply.message.answers.len() < 3000);
     let mut seen = std::collections::BTreeSet::new();
     for _ in 0..400 {
-        let reply = bed.ask_by(&query("web.service.consul.", A, None), UDP);
+        let reply = fixture.ask_by(&query("web.service.consul.", A, None), UDP);
         seen.extend(reply.answers());
     }
     // Each response has 29 of 3000 records: in 11,600 draws with replacement, 2 % never occur.
@@ -89,10 +93,10 @@ async fn a_huge_service_is_cut_fairly() {
 }
 
 /// Returns how often each instance comes first, and occurs at all, in responses with room for 29.
-fn shown(bed: &mut Bed, times: usize) -> (Vec<usize>, Vec<usize>) {
+fn shown(fixture: &mut Fixture, times: usize) -> (Vec<usize>, Vec<usize>) {
     let (mut first, mut at_all) = (vec![0; 100], vec![0; 100]);
     for _ in 0..times {
-        let reply = bed.ask_by(&query("web.service.consul.", A, None), UDP);
+        let reply = fixture.ask_by(&query("web.service.consul.", A, None), UDP);
         let numbers = reply.message.answers.iter().map(|record| {
             let shown = record.data.to_string();
             shown.rsplit('.').next().unwrap().parse::<usize>().unwrap()
@@ -106,19 +110,19 @@ fn shown(bed: &mut Bed, times: usize) -> (Vec<usize>, Vec<usize>) {
 }
 
 #[tokio::test]
-async fn nobody_is_shown_oftener_than_others() {
-    let mut bed = crowd(&Config::default(), 100).await;
-    let (first, at_all) = shown(&mut bed, 5000);
+async fn equal_weights_are_answered_equally_often() {
+    let mut fixture = large_service(&Config::default(), 100).await;
+    let (first, at_all) = shown(&mut fixture, 5000);
     // 50 and 1,450 are expected; the deviations are 7 and 32.
     assert!(first.iter().all(|times| (15..100).contains(times)), "{first:?}");
     assert!(at_all.iter().all(|times| (1290..1610).contains(times)), "{at_all:?}");
 }
 
 #[tokio::test]
-async fn who_weighs_more_is_cut_less_often() {
+async fn heavier_instances_are_cut_less_often() {
     let weights = |nth| if nth < 10 { weighing(10, 1) } else { weighing(1, 1) };
-    let mut bed = uneven_crowd(&Config::default(), 100, weights).await;
-    let (first, at_all) = shown(&mut bed, 2000);
+    let mut fixture = large_weighted_service(&Config::default(), 100, weights).await;
+    let (first, at_all) = shown(&mut fixture, 2000);
     // Ten instances of weight 10 and ninety of weight 1: 100 of 190.
     let heavy: usize = first[..10].iter().sum();
     assert!((950..1155).contains(&heavy), "{heavy} of 2000, 1053 expected");
@@ -127,21 +131,21 @@ async fn who_weighs_more_is_cut_less_often() {
 }
 
 #[tokio::test]
-async fn an_alias_says_when_what_it_leads_to_is_cut() {
-    let mut bed = crowd(&Config::default(), 100).await;
+async fn a_cname_answer_sets_tc_when_its_addresses_are_cut() {
+    let mut fixture = large_service(&Config::default(), 100).await;
     let def = ServiceDef { address: "web.service.consul".into(), ..service("far", "far", 80) };
-    bed.instance("node-1", def).await;
+    fixture.instance("node-1", def).await;
     let asked = query("far.service.consul.", A, None);
-    let reply = bed.ask_by(&asked, UDP);
+    let reply = fixture.ask_by(&asked, UDP);
     assert!(reply.size <= 512 && reply.message.metadata.truncation);
     assert!((20..30).contains(&reply.message.answers.len()));
-    let reply = bed.ask_by(&asked, Channel::Tcp);
+    let reply = fixture.ask_by(&asked, Channel::Tcp);
     assert_eq!(reply.message.answers.len(), 101);
     assert!(!reply.message.metadata.truncation);
 }
 
 #[test]
-fn who_is_put_off_gets_no_more_than_he_sent() {
+fn a_rate_limited_answer_is_no_larger_than_the_query() {
     let mut with_cookie = query("web.service.consul.", A, Some(4096));
     let last = with_cookie.len() - 1;
     with_cookie[last] = 12;
@@ -171,7 +175,7 @@ fn who_is_put_off_gets_no_more_than_he_sent() {
 #[tokio::test]
 async fn configured_limits_give_a_subset_without_truncation() {
     let config = Config { a_record_limit: Some(5), udp_answer_limit: Some(3), ..Config::default() };
-    let mut bed = crowd(&config, 100).await;
+    let mut fixture = large_service(&config, 100).await;
     let name = "web.service.consul.";
     let [a, srv] = [A, SRV].map(|kind| query(name, kind, Some(65_000)));
     let [plain_a, plain_srv] = [A, SRV].map(|kind| query(name, kind, None));
@@ -184,24 +188,24 @@ async fn configured_limits_give_a_subset_without_truncation() {
         (&srv, UDP, 100),
         (&srv, Channel::Tcp, 100),
     ] {
-        let reply = bed.ask_by(packet, channel);
+        let reply = fixture.ask_by(packet, channel);
         assert_eq!(reply.message.answers.len(), want);
         assert!(!reply.message.metadata.truncation);
     }
-    assert_eq!(bed.ask_by(&plain_srv, UDP).message.additionals.len(), 3);
+    assert_eq!(fixture.ask_by(&plain_srv, UDP).message.additionals.len(), 3);
     // The limit is for services only: a node's metadata is returned in full.
     let mut def = node("talker", "10.0.0.1");
     def.meta = (0..5).map(|nth| (format!("k{nth}"), "v".to_owned())).collect();
-    bed.ops(vec![CatalogOp::PutNode(def)]).await;
+    fixture.ops(vec![CatalogOp::PutNode(def)]).await;
     let texts = query("talker.node.consul.", TXT, None);
-    assert_eq!(bed.ask_by(&texts, UDP).message.answers.len(), 5);
+    assert_eq!(fixture.ask_by(&texts, UDP).message.answers.len(), 5);
 }
 
 #[tokio::test]
-async fn a_far_target_is_named_in_full() {
+async fn a_target_beyond_pointer_range_is_not_compressed() {
     // Beyond 16 KiB there are no compression pointers.
-    let mut bed = crowd(&Config::default(), 600).await;
-    let reply = bed.ask("web.service.consul.", SRV);
+    let mut fixture = large_service(&Config::default(), 600).await;
+    let reply = fixture.ask("web.service.consul.", SRV);
     assert_eq!(reply.message.answers.len(), 600);
     assert_eq!(reply.message.additionals.len(), 600);
     assert!(reply.size > 0x4000);

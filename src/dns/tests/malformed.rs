@@ -31,8 +31,8 @@ fn rcode(kind: ResponseKind) -> Option<Rcode> {
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_answered_as_it_deserves() {
-    let mut bed = Bed::new(&Config::default()).await;
+async fn malformed_queries_get_the_right_rcode() {
+    let mut fixture = Fixture::new(&Config::default()).await;
     let long_label = format!("40{}0000010001", "61".repeat(64));
     let long_name = format!("{}0000010001", format!("3f{}", "61".repeat(63)).repeat(4));
     for (title, packet, want) in [
@@ -88,7 +88,7 @@ async fn what_cannot_be_read_is_answered_as_it_deserves() {
             Some(Rcode::BadVers),
         ),
     ] {
-        let (kind, out) = bed.raw(&packet, UDP);
+        let (kind, out) = fixture.raw(&packet, UDP);
         assert_eq!(rcode(kind), want, "{title}");
         let Some(want) = want else { continue };
         assert_eq!(out[..2], [0x12, 0x34], "{title}");
@@ -102,16 +102,16 @@ async fn what_cannot_be_read_is_answered_as_it_deserves() {
 
 #[tokio::test]
 async fn every_answer_to_an_opt_has_one() {
-    let mut bed = Bed::new(&Config::default()).await;
+    let mut fixture = Fixture::new(&Config::default()).await;
     for name in ["web.service.consul.", "nope.consul.", "example.com."] {
-        let reply = bed.ask_by(&query(name, A, Some(900)), UDP);
+        let reply = fixture.ask_by(&query(name, A, Some(900)), UDP);
         assert_eq!(reply.message.edns.map(|edns| edns.max_payload()), Some(900));
-        assert!(bed.ask_by(&query(name, A, None), UDP).message.edns.is_none());
+        assert!(fixture.ask_by(&query(name, A, None), UDP).message.edns.is_none());
     }
     // The subnet is returned with scope 0.
     let subnet = "000029040000000000000b0008000700011800c00002";
     let asked = packet("0100", "0001000000000001", &format!("{FOO}00010001{subnet}"));
-    let (_, out) = bed.raw(&asked, UDP);
+    let (_, out) = fixture.raw(&asked, UDP);
     assert!(out.ends_with(&hex(subnet)), "{out:02x?}");
     // The answer to a prepared query is for that subnet only, whether the query exists or not.
     for name in [
@@ -121,7 +121,7 @@ async fn every_answer_to_an_opt_has_one() {
     ] {
         let name: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
         let rest = format!("{name}0000010001{subnet}");
-        let (_, out) = bed.raw(&packet("0100", "0001000000000001", &rest), UDP);
+        let (_, out) = fixture.raw(&packet("0100", "0001000000000001", &rest), UDP);
         let narrow = subnet.replace("00011800", "00011818");
         assert!(out.ends_with(&hex(&narrow)), "{out:02x?}");
     }
@@ -129,27 +129,27 @@ async fn every_answer_to_an_opt_has_one() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_survived(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-        let mut bed = Bed::empty(&Config::default());
-        let (kind, out) = bed.raw(&bytes, UDP);
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        let mut fixture = Fixture::empty(&Config::default());
+        let (kind, out) = fixture.raw(&bytes, UDP);
         if kind != ResponseKind::Silent {
             prop_assert!(Message::from_vec(&out).is_ok());
         }
     }
 
     #[test]
-    fn any_flaw_in_a_query_is_survived(
+    fn damaged_queries_do_not_panic(
         at in 0_usize..60,
         byte: u8,
         cut in 12_usize..60,
         name in "[a-z0-9_]{1,6}(\\.[a-z0-9_]{1,6}){0,4}",
     ) {
-        let mut bed = Bed::empty(&Config::default());
+        let mut fixture = Fixture::empty(&Config::default());
         let mut packet = query(&format!("{name}.service.consul."), A, Some(1232));
         let (at, cut) = (at % packet.len(), cut.min(packet.len()));
         packet[at] = byte;
         for packet in [packet.as_slice(), &packet[..cut]] {
-            let (kind, out) = bed.raw(packet, UDP);
+            let (kind, out) = fixture.raw(packet, UDP);
             if kind != ResponseKind::Silent {
                 prop_assert!(Message::from_vec(&out).is_ok());
                 prop_assert!(out.len() <= 65_467);

@@ -1,13 +1,13 @@
 //! Tests of DNS answers: a small catalog, and hickory to parse the answers.
 
+mod acl;
 mod aliases;
 mod forms;
+mod forwarding;
 mod freshness;
-mod guarded;
 mod limits;
 mod malformed;
 mod names;
-mod others;
 mod parsing;
 mod serving;
 
@@ -28,7 +28,7 @@ use super::{Channel, Config, Responder, ResponseKind, StateAge};
 
 const UDP: Channel = Channel::Udp { most: 65_467 };
 
-struct Bed {
+struct Fixture {
     cluster: Cluster,
     responder: Responder,
     rng: SmallRng,
@@ -55,24 +55,24 @@ fn agent() -> NodeName {
     NodeName::new("n1").unwrap()
 }
 
-impl Bed {
-    fn empty(config: &Config) -> Bed {
+impl Fixture {
+    fn empty(config: &Config) -> Fixture {
         let zone = Arc::new(config.zone(agent()).unwrap());
         let cluster = Cluster::solo(agent());
-        Bed { cluster, responder: Responder::new(zone), rng: SmallRng::seed_from_u64(7) }
+        Fixture { cluster, responder: Responder::new(zone), rng: SmallRng::seed_from_u64(7) }
     }
 
     /// Creates the nodes `foo` and `bar` with one instance of `web` each, tagged `v1` and `v1.2`.
-    async fn new(config: &Config) -> Bed {
-        let bed = Bed::empty(config);
-        bed.node("foo", "10.0.0.1").await;
-        bed.node("bar", "10.0.0.2").await;
+    async fn new(config: &Config) -> Fixture {
+        let fixture = Fixture::empty(config);
+        fixture.node("foo", "10.0.0.1").await;
+        fixture.node("bar", "10.0.0.2").await;
         for (at, tag, port) in [("foo", "v1", 8080), ("bar", "v1.2", 8081)] {
             let mut def = service("web", "web", port);
             def.tags = vec![tag.into()];
-            bed.instance(at, def).await;
+            fixture.instance(at, def).await;
         }
-        bed
+        fixture
     }
 
     async fn ops(&self, ops: Vec<CatalogOp>) {

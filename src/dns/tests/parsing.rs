@@ -97,8 +97,11 @@ fn compare(packet: &[u8]) -> Result<(), TestCaseError> {
         (Err(Malformed::FormErr(_)), Ok(theirs)) => {
             let class = theirs.queries.first().map(|asked| u16::from(asked.query_class()));
             let strange = theirs.queries.len() != 1 || class == Some(0);
-            let torn = torn(packet).unwrap_or(false);
-            prop_assert!(strange || points(packet) || torn, "{packet:02x?}");
+            let has_truncated_option = has_truncated_option(packet).unwrap_or(false);
+            prop_assert!(
+                strange || has_compressed_name(packet) || has_truncated_option,
+                "{packet:02x?}"
+            );
         }
         (_, Err(_)) => {}
     }
@@ -106,7 +109,7 @@ fn compare(packet: &[u8]) -> Result<(), TestCaseError> {
 }
 
 /// Returns whether the question's name is compressed. That is invalid: no name comes before it.
-fn points(packet: &[u8]) -> bool {
+fn has_compressed_name(packet: &[u8]) -> bool {
     let mut at = 12;
     while let Some(len) = packet.get(at).filter(|len| **len != 0) {
         if *len >= 0xc0 {
@@ -119,7 +122,7 @@ fn points(packet: &[u8]) -> bool {
 
 /// Returns whether an OPT record ends in the middle of an option, which hickory leaves out. None if
 /// there are no valid records.
-fn torn(packet: &[u8]) -> Option<bool> {
+fn has_truncated_option(packet: &[u8]) -> Option<bool> {
     let mut decoder = BinDecoder::new(packet);
     let counts: Vec<u16> =
         (0..6).filter_map(|_| Some(decoder.read_u16().ok()?.unverified())).collect();
@@ -170,13 +173,13 @@ proptest! {
         packet.push(options.len() as u8);
         packet.extend(options);
         compare(&packet)?;
-        prop_assert_eq!(torn(&packet).unwrap(), parse::parse(&packet).is_err());
+        prop_assert_eq!(has_truncated_option(&packet).unwrap(), parse::parse(&packet).is_err());
     }
 
     #[test]
-    fn whatever_arrives_is_answered_in_a_way_that_can_be_read(packet in damaged()) {
-        let mut bed = Bed::empty(&Config::default());
-        let (kind, out) = bed.raw(&packet, UDP);
+    fn every_response_can_be_parsed(packet in damaged()) {
+        let mut fixture = Fixture::empty(&Config::default());
+        let (kind, out) = fixture.raw(&packet, UDP);
         if kind != ResponseKind::Silent {
             let answer = Message::from_vec(&out).unwrap();
             prop_assert_eq!(answer.metadata.id.to_be_bytes(), [packet[0], packet[1]]);

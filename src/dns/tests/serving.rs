@@ -13,12 +13,13 @@ use crate::lifecycle::TaskContext;
 use crate::model::limits;
 use crate::telemetry::Metrics;
 
-const SOON: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn started(bed: &Bed, config: Config) -> (Handle, TaskContext, Metrics) {
+pub(super) async fn started(fixture: &Fixture, config: Config) -> (Handle, TaskContext, Metrics) {
     let (context, metrics) = (TaskContext::default(), Metrics::default());
     let config = Config { listen: vec![([127, 0, 0, 1], 0).into()], ..config };
-    let handle = dns::start(config, bed.cluster.clone(), context.clone(), &metrics).await.unwrap();
+    let handle =
+        dns::start(config, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap();
     (handle, context, metrics)
 }
 
@@ -26,7 +27,7 @@ pub(super) async fn over_udp(to: SocketAddr, packet: &[u8]) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.send_to(packet, to).await.unwrap();
     let mut buffer = [0; 4096];
-    let len = timeout(SOON, socket.recv(&mut buffer)).await.unwrap().unwrap();
+    let len = timeout(TIMEOUT, socket.recv(&mut buffer)).await.unwrap().unwrap();
     Message::from_vec(&buffer[..len]).unwrap()
 }
 
@@ -40,14 +41,14 @@ pub(super) async fn read(stream: &mut TcpStream) -> Message {
         stream.read_exact(&mut packet).await.unwrap();
         packet
     };
-    Message::from_vec(&timeout(SOON, read).await.unwrap()).unwrap()
+    Message::from_vec(&timeout(TIMEOUT, read).await.unwrap()).unwrap()
 }
 
 #[tokio::test]
 async fn datagrams_are_answered_whatever_else_arrives() {
-    let bed = Bed::new(&Config::default()).await;
+    let fixture = Fixture::new(&Config::default()).await;
     let (handle, context, metrics) =
-        started(&bed, Config { workers: 2, ..Config::default() }).await;
+        started(&fixture, Config { workers: 2, ..Config::default() }).await;
     let to = handle.addrs[0];
     let noise = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for len in [0_usize, 1, 11, 12, 13, 100, 1400] {
@@ -60,13 +61,13 @@ async fn datagrams_are_answered_whatever_else_arrives() {
     let text = metrics.encode();
     assert!(text.contains("remora_dns_queries_total{qtype=\"A\",rcode=\"NOERROR\"} 20"), "{text}");
     context.shutdown.begin();
-    assert!(context.tasks.join(SOON).await);
+    assert!(context.tasks.join(TIMEOUT).await);
 }
 
 #[tokio::test]
 async fn pipelined_queries_are_answered_in_order() {
-    let bed = Bed::new(&Config::default()).await;
-    let (handle, context, _) = started(&bed, Config::default()).await;
+    let fixture = Fixture::new(&Config::default()).await;
+    let (handle, context, _) = started(&fixture, Config::default()).await;
     let mut stream = TcpStream::connect(handle.addrs[0]).await.unwrap();
     let mut burst = Vec::new();
     for id in 0..50_u8 {
@@ -80,25 +81,25 @@ async fn pipelined_queries_are_answered_in_order() {
         assert_eq!((message.metadata.id & 0xff, message.answers.len()), (id, 2));
     }
     // Garbage closes its own connection, but no other.
-    let mut rude = TcpStream::connect(handle.addrs[0]).await.unwrap();
-    rude.write_all(&framed(b"GET / HTTP/1.1\r\n\r\n")).await.unwrap();
-    let message = read(&mut rude).await;
+    let mut garbage_client = TcpStream::connect(handle.addrs[0]).await.unwrap();
+    garbage_client.write_all(&framed(b"GET / HTTP/1.1\r\n\r\n")).await.unwrap();
+    let message = read(&mut garbage_client).await;
     assert_eq!(format!("{:?}", message.metadata.response_code), "NotImp");
-    rude.write_all(&framed(b"GET /")).await.unwrap();
+    garbage_client.write_all(&framed(b"GET /")).await.unwrap();
     let mut rest = Vec::new();
-    assert_eq!(timeout(SOON, rude.read_to_end(&mut rest)).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(TIMEOUT, garbage_client.read_to_end(&mut rest)).await.unwrap().unwrap(), 0);
     stream.write_all(&framed(&query("web.service.consul.", A, None))).await.unwrap();
     assert_eq!(read(&mut stream).await.answers.len(), 2);
     context.shutdown.begin();
-    assert!(context.tasks.join(SOON).await);
+    assert!(context.tasks.join(TIMEOUT).await);
 }
 
 #[tokio::test]
 async fn this_host_may_open_more_connections_than_another() {
-    let bed = Bed::new(&Config::default()).await;
-    let (handle, context, _) = started(&bed, Config::default()).await;
+    let fixture = Fixture::new(&Config::default()).await;
+    let (handle, context, _) = started(&fixture, Config::default()).await;
     let mut open = Vec::new();
-    for _ in 0..=limits::DNS_CONNECTIONS_OF_ONE {
+    for _ in 0..=limits::DNS_CONNECTIONS_PER_SOURCE {
         let mut stream = TcpStream::connect(handle.addrs[0]).await.unwrap();
         stream.write_all(&framed(&query("web.service.consul.", A, None))).await.unwrap();
         assert_eq!(read(&mut stream).await.answers.len(), 2);
@@ -109,8 +110,8 @@ async fn this_host_may_open_more_connections_than_another() {
 
 #[tokio::test]
 async fn a_silent_connection_is_ended() {
-    let bed = Bed::new(&Config::default()).await;
-    let (handle, context, _) = started(&bed, Config::default()).await;
+    let fixture = Fixture::new(&Config::default()).await;
+    let (handle, context, _) = started(&fixture, Config::default()).await;
     let mut stream = TcpStream::connect(handle.addrs[0]).await.unwrap();
     stream.write_all(&framed(&query("web.service.consul.", A, None))).await.unwrap();
     assert_eq!(read(&mut stream).await.answers.len(), 2);
@@ -125,8 +126,8 @@ async fn a_silent_connection_is_ended() {
 
 #[tokio::test]
 async fn a_query_that_is_too_long_ends_its_connection() {
-    let bed = Bed::new(&Config::default()).await;
-    let (handle, context, _) = started(&bed, Config::default()).await;
+    let fixture = Fixture::new(&Config::default()).await;
+    let (handle, context, _) = started(&fixture, Config::default()).await;
     let packet = query("web.service.consul.", A, None);
     for (len, answers) in [(4096, 1), (4097, 0)] {
         let mut stream = TcpStream::connect(handle.addrs[0]).await.unwrap();
@@ -135,7 +136,7 @@ async fn a_query_that_is_too_long_ends_its_connection() {
         stream.shutdown().await.unwrap();
         let mut rest = Vec::new();
         // Unread data ends a connection with an error.
-        let _ = timeout(SOON, stream.read_to_end(&mut rest)).await.unwrap();
+        let _ = timeout(TIMEOUT, stream.read_to_end(&mut rest)).await.unwrap();
         assert_eq!(rest.len().min(1), answers, "{len} bytes");
     }
     context.shutdown.begin();
@@ -143,28 +144,30 @@ async fn a_query_that_is_too_long_ends_its_connection() {
 
 #[tokio::test]
 async fn a_taken_port_and_an_open_address_are_errors_that_name_the_setting() {
-    let bed = Bed::new(&Config::default()).await;
-    let (handle, context, _) = started(&bed, Config::default()).await;
+    let fixture = Fixture::new(&Config::default()).await;
+    let (handle, context, _) = started(&fixture, Config::default()).await;
     let again = Config { listen: handle.addrs.clone(), workers: 2, ..Config::default() };
     let metrics = Metrics::default();
     let error =
-        dns::start(again, bed.cluster.clone(), context.clone(), &metrics).await.unwrap_err();
+        dns::start(again, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap_err();
     assert!(matches!(error, Error::Bind(_)));
     assert!(error.to_string().starts_with("dns.listen: cannot listen on"), "{error}");
     let open = Config { listen: vec![([0, 0, 0, 0], 0).into()], ..Config::default() };
-    let error =
-        dns::start(open.clone(), bed.cluster.clone(), context.clone(), &metrics).await.unwrap_err();
+    let error = dns::start(open.clone(), fixture.cluster.clone(), context.clone(), &metrics)
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("dns.insecure"), "{error}");
     context.shutdown.begin();
 }
 
 #[tokio::test]
 async fn an_answer_comes_from_the_address_that_was_asked() {
-    let bed = Bed::new(&Config::default()).await;
+    let fixture = Fixture::new(&Config::default()).await;
     let (context, metrics) = (TaskContext::default(), Metrics::default());
     let listen = vec![([0, 0, 0, 0], 0).into(), ([0_u16; 8], 0).into()];
     let config = Config { listen, insecure: true, ..Config::default() };
-    let handle = dns::start(config, bed.cluster.clone(), context.clone(), &metrics).await.unwrap();
+    let handle =
+        dns::start(config, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap();
     let [v4, v6] = [handle.addrs[0].port(), handle.addrs[1].port()];
     // A connected socket accepts responses only from that address.
     for (from, to) in [
@@ -176,7 +179,7 @@ async fn an_answer_comes_from_the_address_that_was_asked() {
         socket.connect(to).await.unwrap();
         socket.send(&query("web.service.consul.", A, None)).await.unwrap();
         let mut buffer = [0; 512];
-        let len = timeout(SOON, socket.recv(&mut buffer)).await.unwrap().unwrap();
+        let len = timeout(TIMEOUT, socket.recv(&mut buffer)).await.unwrap().unwrap();
         assert_eq!(Message::from_vec(&buffer[..len]).unwrap().answers.len(), 2);
     }
     context.shutdown.begin();
@@ -184,8 +187,8 @@ async fn an_answer_comes_from_the_address_that_was_asked() {
 
 #[tokio::test]
 async fn a_burst_is_answered_whole() {
-    let bed = Bed::new(&Config::default()).await;
-    let (handle, context, _) = started(&bed, Config::default()).await;
+    let fixture = Fixture::new(&Config::default()).await;
+    let (handle, context, _) = started(&fixture, Config::default()).await;
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.connect(handle.addrs[0]).await.unwrap();
     let mut ids = std::collections::BTreeSet::new();
@@ -196,7 +199,7 @@ async fn a_burst_is_answered_whole() {
     }
     let mut buffer = [0; 512];
     for _ in 0..200 {
-        let len = timeout(SOON, socket.recv(&mut buffer)).await.unwrap().unwrap();
+        let len = timeout(TIMEOUT, socket.recv(&mut buffer)).await.unwrap().unwrap();
         let message = Message::from_vec(&buffer[..len]).unwrap();
         assert_eq!(message.answers.len(), 2);
         ids.insert(message.metadata.id);
@@ -207,8 +210,8 @@ async fn a_burst_is_answered_whole() {
 
 #[tokio::test]
 async fn operators_see_what_is_answered() {
-    let bed = Bed::new(&Config::default()).await;
-    let (handle, context, _) = started(&bed, Config::default()).await;
+    let fixture = Fixture::new(&Config::default()).await;
+    let (handle, context, _) = started(&fixture, Config::default()).await;
     let records = handle.answers.records("web");
     let message = over_udp(handle.addrs[0], &query("web.service.remora.", SRV, None)).await;
     let mut sent: Vec<String> =

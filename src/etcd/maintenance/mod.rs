@@ -178,7 +178,7 @@ pub(super) async fn move_leader(
     if !cluster_status.voters.contains(&to) {
         return Err(failed_precondition("etcdserver: bad leader transferee"));
     }
-    match cluster.operate(AdminRequest::TransferLeader(Some(to))).await {
+    match cluster.admin_request(AdminRequest::TransferLeader(Some(to))).await {
         Ok(()) => Ok(MoveLeaderResponse { header: None }),
         Err(AdminError::Refused(_)) => {
             Err(failed_precondition("etcdserver: bad leader transferee"))

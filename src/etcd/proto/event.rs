@@ -141,13 +141,13 @@ impl Serialize for Event {
 impl<'de> Deserialize<'de> for Event {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Event, D::Error> {
         #[derive(Deserialize)]
-        struct Written {
+        struct EventJson {
             #[serde(default, rename = "type")]
             kind: Option<String>,
             kv: Option<KeyValue>,
             prev_kv: Option<KeyValue>,
         }
-        let Written { kind, kv, prev_kv } = Written::deserialize(deserializer)?;
+        let EventJson { kind, kv, prev_kv } = EventJson::deserialize(deserializer)?;
         let kind = match kind.as_deref() {
             None | Some("PUT") => PUT,
             Some("DELETE") => DELETE,

@@ -18,7 +18,7 @@ use crate::etcd::proto::healthpb::{HealthCheckRequest, HealthCheckResponse};
 use super::{Answers, Reply, Services, answers};
 
 /// How often the status is checked for a watch.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the status: an agent that has a state is serving. Only the status of the whole server is
 /// known, as in etcd.
@@ -95,7 +95,7 @@ async fn changed(
             return Some(status);
         }
         tokio::select! {
-            () = sleep(LOOK) => {}
+            () = sleep(CHECK_INTERVAL) => {}
             () = front.context.shutdown.begun() => return None,
         }
     }

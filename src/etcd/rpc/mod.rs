@@ -27,12 +27,12 @@ type Answers<A> = BoxStream<'static, Result<A, Status>>;
 type Reply<A> = BoxFuture<'static, Result<Response<A>, Status>>;
 
 /// The responses of a handler.
-type Told<A> = BoxStream<'static, Result<A, Failure>>;
+type HandlerStream<A> = BoxStream<'static, Result<A, Failure>>;
 
 /// The requests of a client's stream.
-type Asked<Q> = BoxStream<'static, Result<Q, Failure>>;
+type RequestStream<Q> = BoxStream<'static, Result<Q, Failure>>;
 
-fn answers<A: Send + 'static>(answers: Told<A>) -> Answers<A> {
+fn answers<A: Send + 'static>(answers: HandlerStream<A>) -> Answers<A> {
     answers.map(|answer| answer.map_err(Status::from)).boxed()
 }
 
@@ -76,9 +76,9 @@ impl Services {
         &self,
         call: Call,
         request: Request<Streaming<Q>>,
-        handler: impl FnOnce(CallContext, Asked<Q>) -> Told<A> + Send + 'static,
+        handler: impl FnOnce(CallContext, RequestStream<Q>) -> HandlerStream<A> + Send + 'static,
     ) -> Reply<Answers<A>> {
-        let asked = request.map(|asked| -> Asked<Q> {
+        let asked = request.map(|asked| -> RequestStream<Q> {
             asked.map(|asked| asked.map_err(|status| Failure::cut(status.message()))).boxed()
         });
         self.server_stream(call, asked, handler)
@@ -89,7 +89,7 @@ impl Services {
         &self,
         call: Call,
         request: Request<Q>,
-        handler: impl FnOnce(CallContext, Q) -> Told<A> + Send + 'static,
+        handler: impl FnOnce(CallContext, Q) -> HandlerStream<A> + Send + 'static,
     ) -> Reply<Answers<A>> {
         let services = self.clone();
         async move {
@@ -107,14 +107,15 @@ impl Services {
         &self,
         call: Call,
         needs_leader: bool,
-        begun: Result<Told<A>, Failure>,
+        begun: Result<HandlerStream<A>, Failure>,
     ) -> Result<Response<Answers<A>>, Status> {
         let handled = &self.front.counts.handled;
         if let Err(failure) = &begun {
             handled.ended(call, Some(failure.code));
         }
-        self.answered(begun.map(|told| {
-            let kept = require_leader::until_leader_lost(self.front.clone(), needs_leader, told);
+        self.answered(begun.map(|responses| {
+            let kept =
+                require_leader::until_leader_lost(self.front.clone(), needs_leader, responses);
             answers(handled.count_stream(call, kept))
         }))
     }

@@ -11,9 +11,9 @@ use crate::etcd::EtcdContext;
 use crate::etcd::error::Failure;
 
 /// How often the leader is checked: an election in etcd may take as long.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive checks without a leader after which a stream ends.
-const LOOKS: u32 = 3;
+const MAX_MISSED_CHECKS: u32 = 3;
 
 pub(super) fn is_requested<Q>(request: &Request<Q>) -> bool {
     let value = request.metadata().get("hasleader");
@@ -40,8 +40,8 @@ pub(super) fn until_leader_lost<A: Send + 'static>(
 
 async fn lost(is_there: impl Fn() -> bool) {
     let mut without = 0;
-    while without < LOOKS {
-        sleep(LOOK).await;
+    while without < MAX_MISSED_CHECKS {
+        sleep(CHECK_INTERVAL).await;
         without = if is_there() { 0 } else { without + 1 };
     }
 }
@@ -68,29 +68,29 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_ends_once_there_was_no_leader_for_three_looks() {
+    async fn a_stream_ends_after_three_checks_without_a_leader() {
         let there = Arc::new(AtomicBool::new(true));
         let (looked, begun) = (there.clone(), Instant::now());
         let answers = stream::iter([Ok(1), Ok(2)]).chain(stream::pending()).boxed();
         let lost = lost(move || looked.load(Ordering::Relaxed));
-        let mut told = std::pin::pin!(until(answers, lost));
-        assert_eq!(told.next().await, Some(Ok(1)));
-        assert_eq!(told.next().await, Some(Ok(2)));
+        let mut responses = std::pin::pin!(until(answers, lost));
+        assert_eq!(responses.next().await, Some(Ok(1)));
+        assert_eq!(responses.next().await, Some(Ok(2)));
         // The leader is back before the third check.
         for (after, is_there) in [(10_500, false), (2_000, true), (5_000, false)] {
             let after = Duration::from_millis(after);
-            assert!(tokio::time::timeout(after, told.next()).await.is_err());
+            assert!(tokio::time::timeout(after, responses.next()).await.is_err());
             there.store(is_there, Ordering::Relaxed);
         }
-        assert_eq!(told.next().await, Some(Err(Failure::no_leader())));
-        assert_eq!(told.next().await, None);
+        assert_eq!(responses.next().await, Some(Err(Failure::no_leader())));
+        assert_eq!(responses.next().await, None);
         assert_eq!(begun.elapsed().as_secs(), 20);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_that_ends_by_itself_is_no_failure() {
         let answers = stream::iter([Ok(1)]).boxed();
-        let told: Vec<_> = until(answers, std::future::pending()).collect().await;
-        assert_eq!(told, [Ok(1)]);
+        let responses: Vec<_> = until(answers, std::future::pending()).collect().await;
+        assert_eq!(responses, [Ok(1)]);
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tower::{BoxError, Service};
 
-use crate::etcd::auth_interceptor::CallTransport;
+use crate::etcd::auth_interceptor::LoopbackUrl;
 use crate::etcd::proto::auth_server::AuthServer;
 use crate::etcd::proto::cluster_server::ClusterServer;
 use crate::etcd::proto::election_server::ElectionServer;
@@ -109,11 +109,11 @@ impl Rpc {
             return status_response(Status::unimplemented(format!("unknown service {service}")));
         };
         let Some(answer) = in_time(deadline, call).await else {
-            let overdue = grpc_timeout::overdue();
+            let deadline_exceeded = grpc_timeout::deadline_exceeded();
             if let Some(call) = grpc_metrics::call_of(service, method) {
-                self.services.front.counts.handled.ended(call, Some(overdue.code));
+                self.services.front.counts.handled.ended(call, Some(deadline_exceeded.code));
             }
-            return status_response(overdue.into());
+            return status_response(deadline_exceeded.into());
         };
         let answer = answer.unwrap_or_else(|never| match never {});
         let headers = answer.headers();
@@ -155,13 +155,13 @@ fn is_rpc(version: Version, headers: &HeaderMap) -> bool {
 pub struct GrpcRouter {
     rpc: Rpc,
     rest: Router,
-    via: Option<CallTransport>,
+    via: Option<LoopbackUrl>,
 }
 
 impl GrpcRouter {
     /// Returns the same router for the loopback listener with that URL.
     pub fn on_loopback(self, url: &str) -> GrpcRouter {
-        GrpcRouter { via: Some(CallTransport(url.into())), ..self }
+        GrpcRouter { via: Some(LoopbackUrl(url.into())), ..self }
     }
 }
 
@@ -239,20 +239,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_nobody_serves_is_named_and_deadlines_are_kept() {
-        let said = |code: &str, text: &str| (code.to_owned(), text.to_owned());
+    async fn unknown_methods_are_named_and_deadlines_are_enforced() {
+        let status_of = |code: &str, text: &str| (code.to_owned(), text.to_owned());
         // The status of a successful call comes after the message.
         let empty = || Body::from("\0\0\0\0\0");
-        assert_eq!(call("/etcdserverpb.Maintenance/Status", None, empty()).await, said("", ""));
-        let unknown = said("12", "unknown method Nope for service etcdserverpb.KV");
+        assert_eq!(
+            call("/etcdserverpb.Maintenance/Status", None, empty()).await,
+            status_of("", "")
+        );
+        let unknown = status_of("12", "unknown method Nope for service etcdserverpb.KV");
         assert_eq!(call("/etcdserverpb.KV/Nope", None, empty()).await, unknown);
-        let service = said("12", "unknown service b.Service");
+        let service = status_of("12", "unknown service b.Service");
         assert_eq!(call("/b.Service/Nope", None, empty()).await, service);
-        let malformed = said("12", "malformed method name: \"/nope\"");
+        let malformed = status_of("12", "malformed method name: \"/nope\"");
         assert_eq!(call("/nope", None, empty()).await, malformed);
-        let odd = said("13", "invalid grpc-timeout: soon");
-        assert_eq!(call("/etcdserverpb.KV/Range", Some("soon"), empty()).await, odd);
-        let late = said("4", "context deadline exceeded");
+        let bad_timeout = status_of("13", "invalid grpc-timeout: soon");
+        assert_eq!(call("/etcdserverpb.KV/Range", Some("soon"), empty()).await, bad_timeout);
+        let late = status_of("4", "context deadline exceeded");
         let never = Body::from_stream(pending::<Result<Bytes, Infallible>>());
         assert_eq!(call("/etcdserverpb.KV/Range", Some("3S"), never).await, late);
     }

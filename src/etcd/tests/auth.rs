@@ -19,7 +19,7 @@ use crate::net::http::ClientName;
 use super::api;
 
 /// Longer than any call in these tests takes.
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn b64(text: &str) -> String {
     STANDARD.encode(text)
@@ -34,7 +34,7 @@ struct Answer {
 
 impl Answer {
     async fn line(&mut self) -> Value {
-        let frame = timeout(SOON, self.body.frame()).await.expect("a line in time");
+        let frame = timeout(TIMEOUT, self.body.frame()).await.expect("a line in time");
         let frame = frame.expect("a line").unwrap().into_data().unwrap();
         serde_json::from_slice(&frame).unwrap()
     }
@@ -46,7 +46,7 @@ async fn ask(api: &GrpcRouter, token: &str, path: &str, body: &Value) -> Answer 
         request = request.header("authorization", token);
     }
     let request = request.body(Body::from(body.to_string())).unwrap();
-    let answer = timeout(SOON, api.clone().oneshot(request)).await.expect("an answer").unwrap();
+    let answer = timeout(TIMEOUT, api.clone().oneshot(request)).await.expect("an answer").unwrap();
     let asked_for = answer.headers().get("www-authenticate");
     let asked_for = asked_for.map(|value| value.to_str().unwrap().to_owned());
     let status = answer.status().as_u16();
@@ -72,21 +72,21 @@ pub(super) async fn login(api: &GrpcRouter, name: &str, password: &str) -> Strin
 }
 
 pub(super) const NOBODY: &str = "user name is empty";
-pub(super) const WORTHLESS: &str = "invalid auth token";
+pub(super) const INVALID_TOKEN: &str = "invalid auth token";
 pub(super) const DENIED: &str = "permission denied";
 
 /// Creates root, and bob, who may do everything below `app/`. Leases 1 to 3 are bob's. Leases 9 and
 /// 10 have keys that he may not read.
 async fn harness() -> (GrpcRouter, String, String) {
     let api = api();
-    furnish(&api).await;
+    create_fixtures(&api).await;
     done(&api, "", "auth/enable", json!({})).await;
     let (root, bob) = (login(&api, "root", "rpw").await, login(&api, "bob", "bpw").await);
     (api, root, bob)
 }
 
 /// Creates the users, leases and keys of [`harness`], without enabling authentication.
-pub(super) async fn furnish(api: &GrpcRouter) {
+pub(super) async fn create_fixtures(api: &GrpcRouter) {
     let app = json!({"permType": "READWRITE", "key": b64("app/"), "range_end": b64("app0")});
     let steps = [
         ("auth/user/add", json!({"name": "root", "password": "rpw"})),
@@ -192,11 +192,11 @@ pub(super) fn row(call: Call) -> Row {
 /// Returns the error text of a denied call; none if it was allowed.
 pub(super) fn refusal(answer: &Value) -> Option<&'static str> {
     let text = answer.to_string();
-    [NOBODY, WORTHLESS, DENIED].into_iter().find(|words| text.contains(words))
+    [NOBODY, INVALID_TOKEN, DENIED].into_iter().find(|words| text.contains(words))
 }
 
 #[tokio::test]
-async fn every_call_takes_its_right_of_nobody_of_strangers_of_users_and_of_root() {
+async fn every_call_is_authorized_for_every_kind_of_caller() {
     let (api, root, bob) = harness().await;
     // The call that disables authentication comes last.
     let (last, calls): (Vec<Call>, Vec<Call>) =
@@ -204,30 +204,34 @@ async fn every_call_takes_its_right_of_nobody_of_strangers_of_users_and_of_root(
     for call in calls.into_iter().chain(last) {
         let Some((path, _)) = ROUTES.iter().find(|(_, other)| *other == call) else {
             let elsewhere = call == Call::RangeStream || service(call) == "Maintenance";
-            assert!(elsewhere, "{call:?} has no place");
+            assert!(elsewhere, "{call:?} has no route");
             continue;
         };
         let row = row(call);
         assert!(row.may.is_some() || row.may_not.is_some() || call == Call::Authenticate);
-        let says = async |token: &str, body: &Value| {
+        let denial_of = async |token: &str, body: &Value| {
             let (status, answer) = first(&api, token, path, body).await;
             let refused = refusal(&answer);
             assert!(refused.is_none() || status >= 400 || call == Call::Watch, "{call:?}");
             refused
         };
         for body in row.may_not.iter().chain(&row.may) {
-            assert_eq!(says("", body).await, Some(NOBODY), "{call:?} {body} by nobody");
-            assert_eq!(says("x.y", body).await, Some(WORTHLESS), "{call:?} {body} by a stranger");
+            assert_eq!(denial_of("", body).await, Some(NOBODY), "{call:?} {body} by nobody");
+            assert_eq!(
+                denial_of("x.y", body).await,
+                Some(INVALID_TOKEN),
+                "{call:?} {body} by a stranger"
+            );
         }
         if let Some(body) = &row.may_not {
-            assert_eq!(says(&bob, body).await, Some(DENIED), "{call:?} {body} by bob");
+            assert_eq!(denial_of(&bob, body).await, Some(DENIED), "{call:?} {body} by bob");
         }
         if let Some(body) = &row.may {
-            assert_eq!(says(&bob, body).await, None, "{call:?} {body} by bob");
+            assert_eq!(denial_of(&bob, body).await, None, "{call:?} {body} by bob");
         }
         // Only what bob may not do: the other requests have been made.
         if let Some(body) = row.may_not.as_ref().filter(|_| call != Call::Observe) {
-            assert_eq!(says(&root, body).await, None, "{call:?} {body} by root");
+            assert_eq!(denial_of(&root, body).await, None, "{call:?} {body} by root");
         }
     }
     let wrong = json!({"name": "bob", "password": "bpw"});
@@ -236,7 +240,7 @@ async fn every_call_takes_its_right_of_nobody_of_strangers_of_users_and_of_root(
 }
 
 #[tokio::test]
-async fn while_accounts_do_not_count_nobody_is_asked_who_it_is() {
+async fn credentials_are_ignored_while_auth_is_disabled() {
     let (api, root, _) = harness().await;
     done(&api, &root, "auth/disable", json!({})).await;
     for call in Call::ALL.iter().filter(|call| **call != Call::AuthEnable) {
@@ -248,8 +252,8 @@ async fn while_accounts_do_not_count_nobody_is_asked_who_it_is() {
                 continue;
             }
             for token in ["", "x.y"] {
-                let said = first(&api, token, path, body).await;
-                assert_eq!(refusal(&said.1), None, "{call:?} {body}: {said:?}");
+                let response_line = first(&api, token, path, body).await;
+                assert_eq!(refusal(&response_line.1), None, "{call:?} {body}: {response_line:?}");
             }
         }
     }
@@ -324,19 +328,19 @@ async fn refusals_have_etcds_words_and_codes() {
     ];
     for (token, path, body, status, code, text) in table {
         let mut answer = ask(&api, token, path, &body).await;
-        let said = answer.line().await;
-        let found = (answer.status, &said["code"], &said["message"]);
+        let response_line = answer.line().await;
+        let found = (answer.status, &response_line["code"], &response_line["message"]);
         assert_eq!(found, (status, &json!(code), &json!(text)), "{path} {body}");
         let asked_for = (status == 401).then(|| text.to_owned());
         assert_eq!(answer.asked_for, asked_for, "{path} {body}");
     }
     // A stream that fails at its start has the same status, but another body.
-    let (status, said) = first(&api, "", "lease/keepalive", &json!({"ID": 1})).await;
+    let (status, response_line) = first(&api, "", "lease/keepalive", &json!({"ID": 1})).await;
     let error = json!({
         "code": 3, "message": "etcdserver: user name is empty",
         "grpc_code": 3, "http_code": 400, "http_status": "Bad Request",
     });
-    assert_eq!((status, said), (400, json!({"error": error})));
+    assert_eq!((status, response_line), (400, json!({"error": error})));
 }
 
 #[tokio::test]
@@ -366,7 +370,7 @@ async fn a_password_change_ends_tokens_and_a_role_change_does_not() {
 }
 
 #[tokio::test]
-async fn streams_tell_nothing_more_once_rights_are_withdrawn() {
+async fn streams_send_nothing_after_a_revocation() {
     let (api, root, bob) = harness().await;
     let create = json!({"create_request": key("app/1")});
     let mut watch = ask(&api, &bob, "watch", &create).await;
@@ -435,7 +439,7 @@ pub(super) async fn code(api: &GrpcRouter, call: Call, token: &str, name: Option
         request = request.extension(ClientName(name.into()));
     }
     let request = request.body(Body::from(vec![0; 5])).unwrap();
-    let answer = timeout(SOON, api.clone().oneshot(request)).await.expect("an answer").unwrap();
+    let answer = timeout(TIMEOUT, api.clone().oneshot(request)).await.expect("an answer").unwrap();
     if answer.status() == 404 {
         return "12".to_owned();
     }
@@ -444,7 +448,7 @@ pub(super) async fn code(api: &GrpcRouter, call: Call, token: &str, name: Option
 }
 
 #[tokio::test]
-async fn over_grpc_the_same_calls_take_the_same_rights() {
+async fn grpc_calls_require_the_same_permissions() {
     let (api, root, bob) = harness().await;
     done(&api, &root, "auth/user/add", json!({"name": "ann", "options": {"no_password": true}}))
         .await;

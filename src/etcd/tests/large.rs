@@ -24,7 +24,7 @@ fn put(key: String, value: Bytes) -> Put {
 }
 
 /// Returns a cluster with more below `app/` than fits into a frame.
-async fn laden() -> Cluster {
+async fn large_cluster() -> Cluster {
     let (cluster, value) = (solo(), Bytes::from(vec![b'x'; MIB]));
     for n in 0..=limits::PEER_FRAME / MIB {
         let put = put(format!("app/{n}"), value.clone());
@@ -35,8 +35,8 @@ async fn laden() -> Cluster {
 
 /// Otherwise the keys would be deleted, and the client would get an unknown outcome.
 #[tokio::test]
-async fn a_deletion_that_would_show_too_much_deletes_nothing() {
-    let cluster = laden().await;
+async fn a_deletion_with_an_oversized_response_deletes_nothing() {
+    let cluster = large_cluster().await;
     let (api, before) = (api_of(cluster.clone()), cluster.snapshot().revision());
     let (key, end) = ("YXBwLw==", "YXBwMA==");
     let all = json!({"key": key, "range_end": end, "prev_kv": true}).to_string();
@@ -54,8 +54,8 @@ async fn a_deletion_that_would_show_too_much_deletes_nothing() {
 }
 
 #[tokio::test]
-async fn a_revision_that_did_too_much_for_one_answer_is_put_together() {
-    let cluster = laden().await;
+async fn a_revision_larger_than_a_frame_is_reassembled() {
+    let cluster = large_cluster().await;
     let range = KeyRange::prefix(&"app/".into());
     let delete = DeleteRange { range: range.clone(), prev_kv: false };
     cluster.propose(Command::DeleteRange(delete)).await.unwrap();
@@ -63,7 +63,7 @@ async fn a_revision_that_did_too_much_for_one_answer_is_put_together() {
     let (from, lineage) = (state.revision(), state.identity().lineage);
     let query = EventsQuery { range, from, past: from, prev: true, lineage };
     let first = cluster.read_history(&HistoryQuery::Events(query.clone())).await.unwrap();
-    assert!(matches!(first, HistoryPage::Part(_)), "there is nothing to put together");
+    assert!(matches!(first, HistoryPage::Part(_)), "the revision is not split");
     let whole = history::events(&cluster, &query).await.unwrap();
     assert_eq!(whole, HistoryPage::Events(state.events(&query).unwrap()));
 }

@@ -85,7 +85,7 @@ async fn an_alarm_is_raised_listed_obeyed_and_ended() {
 }
 
 #[tokio::test]
-async fn a_corrupt_cluster_answers_reads_alone() {
+async fn the_corrupt_alarm_allows_only_reads() {
     let api = api();
     let on = r#"{"action":"ACTIVATE","alarm":"CORRUPT","memberID":"1"}"#;
     assert_eq!(ask(&api, "maintenance/alarm", on).await.0, 200);
@@ -106,7 +106,7 @@ async fn a_corrupt_cluster_answers_reads_alone() {
 }
 
 #[tokio::test]
-async fn health_tells_of_alarms_that_are_not_left_out() {
+async fn health_reports_alarms_unless_they_are_excluded() {
     let api = api();
     let good = (200, r#"{"health":"true","reason":""}"#.to_owned());
     let bad = |kind| (503, format!("{{\"health\":\"false\",\"reason\":\"ALARM {kind}\"}}\n"));
@@ -124,7 +124,7 @@ async fn health_tells_of_alarms_that_are_not_left_out() {
 }
 
 #[tokio::test]
-async fn the_status_is_true() {
+async fn status_reports_the_actual_values() {
     let api = api();
     let (_, before) = ask(&api, "maintenance/status", "{}").await;
     for n in 0..10 {
@@ -175,7 +175,7 @@ async fn hashes_follow_what_is_written() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_done_is_answered_as_etcd_does() {
+async fn impossible_requests_have_etcds_errors() {
     let api = api();
     let format = "etcdserver: wrong downgrade target version format";
     let target = "etcdserver: invalid downgrade target version";
@@ -254,7 +254,7 @@ async fn a_snapshot_is_a_backup_in_chunks_with_its_sum() {
         .iter()
         .map(|line| STANDARD.decode(line["result"]["blob"].as_str().expect("a blob")).expect("it"))
         .collect();
-    let told = blobs.pop().expect("the sum comes last");
+    let sent_sum = blobs.pop().expect("the sum comes last");
     let all = blobs.concat();
     assert!(all.len().is_multiple_of(512) && blobs.len() > 5);
     let mut rest = all.len();
@@ -264,10 +264,10 @@ async fn a_snapshot_is_a_backup_in_chunks_with_its_sum() {
     }
     let mut sum = Sha256::default();
     sum.update(&all);
-    assert_eq!(told, sum.finish());
+    assert_eq!(sent_sum, sum.finish());
     let (mut unwrapping, mut reader) =
         (crate::cluster::TrailerStripper::default(), BackupReader::default());
-    for piece in [all, told] {
+    for piece in [all, sent_sum] {
         reader.push(&unwrapping.push(&piece)).expect("a backup");
     }
     reader.push(&unwrapping.finish().expect("whole")).expect("a backup");

@@ -3,9 +3,9 @@
 mod auth;
 mod headers;
 mod large;
+mod locks;
 mod maintenance;
 mod tokens;
-mod turns;
 
 use axum::body::Body;
 use http::Request;
@@ -25,10 +25,10 @@ fn api() -> GrpcRouter {
 }
 
 fn api_of(cluster: Cluster) -> GrpcRouter {
-    api_living(cluster, TaskContext::default())
+    api_with_context(cluster, TaskContext::default())
 }
 
-fn api_living(cluster: Cluster, context: TaskContext) -> GrpcRouter {
+fn api_with_context(cluster: Cluster, context: TaskContext) -> GrpcRouter {
     let metrics = Metrics::default();
     let requests = HttpMetrics::new(&metrics);
     let (router, rpc) =
@@ -137,7 +137,7 @@ async fn a_transaction_takes_one_branch_and_answers_for_each_of_its_operations()
 }
 
 #[tokio::test]
-async fn a_transaction_that_may_not_be_changes_nothing() {
+async fn an_invalid_transaction_changes_nothing() {
     let api = api();
     let put = |key: &str| format!(r#"{{"request_put":{{"key":"{key}"}}}}"#);
     let many = vec![r#"{"request_range":{"key":"YQ=="}}"#; 129].join(",");
@@ -193,7 +193,7 @@ async fn a_transaction_that_may_not_be_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_lease_is_granted_asked_about_and_takes_its_keys_along() {
+async fn a_lease_is_granted_queried_and_revoked_with_its_keys() {
     let api = api();
     let lease = async |name: &str, body: &str| {
         let (status, answer) = send(&api, "POST", &format!("/v3/{name}"), body.to_owned()).await;

@@ -13,14 +13,16 @@ use crate::model::{AclId, NodeName};
 use crate::state::{Command, Outcome};
 
 use super::api_of;
-use super::auth::{DENIED, NOBODY, WORTHLESS, code, done, first, furnish, login, refusal, row};
+use super::auth::{
+    DENIED, INVALID_TOKEN, NOBODY, code, create_fixtures, done, first, login, refusal, row,
+};
 
 const MANAGER: &str = "00000001-2222-3333-4444-555555555555";
 /// May do everything below `app/`, like bob.
 const APP: &str = "00000002-2222-3333-4444-555555555555";
-const NEVER_GIVEN_OUT: [&str; 2] = ["x.y", "99999999-2222-3333-4444-555555555555"];
+const UNKNOWN_TOKENS: [&str; 2] = ["x.y", "99999999-2222-3333-4444-555555555555"];
 
-async fn tell(cluster: &Cluster, command: C) {
+async fn apply_acl(cluster: &Cluster, command: C) {
     let outcome = cluster.propose(Command::Acl(command)).await;
     assert!(matches!(outcome, Ok(Outcome::Done | Outcome::Acl(_))), "{outcome:?}");
 }
@@ -36,12 +38,12 @@ fn put(accessor: u128, secret: &str, policy: AclId) -> C {
 async fn harness() -> GrpcRouter {
     let cluster = Cluster::solo(NodeName::new("n1").unwrap());
     let api = api_of(cluster.clone());
-    furnish(&api).await;
-    tell(&cluster, C::Enable { default: DefaultPolicy::Deny, created: 0 }).await;
+    create_fixtures(&api).await;
+    apply_acl(&cluster, C::Enable { default: DefaultPolicy::Deny, created: 0 }).await;
     let policy = PolicyPut::made(AclId(70), "app", "key_prefix \"app/\" { policy = \"write\" }");
-    tell(&cluster, C::PolicyPut(policy)).await;
-    tell(&cluster, put(71, MANAGER, MANAGEMENT)).await;
-    tell(&cluster, put(72, APP, AclId(70))).await;
+    apply_acl(&cluster, C::PolicyPut(policy)).await;
+    apply_acl(&cluster, put(71, MANAGER, MANAGEMENT)).await;
+    apply_acl(&cluster, put(72, APP, AclId(70))).await;
     api
 }
 
@@ -61,28 +63,32 @@ async fn walk(api: &GrpcRouter, call: Call, callers: &Callers<'_>) {
         return walk_rpc(api, call, callers).await;
     };
     let row = row(call);
-    let says = async |token: &str, body| refusal(&first(api, token, path, body).await.1);
+    let denial_of = async |token: &str, body| refusal(&first(api, token, path, body).await.1);
     for body in row.may_not.iter().chain(&row.may) {
-        assert_eq!(says("", body).await, Some(callers.nobody), "{call:?} {body} by nobody");
-        for token in NEVER_GIVEN_OUT {
-            assert_eq!(says(token, body).await, Some(WORTHLESS), "{call:?} {body} by {token}");
+        assert_eq!(denial_of("", body).await, Some(callers.nobody), "{call:?} {body} by nobody");
+        for token in UNKNOWN_TOKENS {
+            assert_eq!(
+                denial_of(token, body).await,
+                Some(INVALID_TOKEN),
+                "{call:?} {body} by {token}"
+            );
         }
         if is_of_users(call) {
-            assert_eq!(says(APP, body).await, Some(DENIED), "{call:?} {body} by a token");
+            assert_eq!(denial_of(APP, body).await, Some(DENIED), "{call:?} {body} by a token");
         }
     }
     for token in [APP].iter().chain(&callers.users) {
         if let Some(body) = &row.may_not {
-            assert_eq!(says(token, body).await, Some(DENIED), "{call:?} {body} by {token}");
+            assert_eq!(denial_of(token, body).await, Some(DENIED), "{call:?} {body} by {token}");
         }
         if let Some(body) = row.may.as_ref().filter(|_| !is_of_users(call)) {
-            assert_eq!(says(token, body).await, None, "{call:?} {body} by {token}");
+            assert_eq!(denial_of(token, body).await, None, "{call:?} {body} by {token}");
         }
     }
     for master in &callers.masters {
         // An election without a leader has no response.
         if let Some(body) = row.may_not.as_ref().filter(|_| call != Call::Observe) {
-            assert_eq!(says(master, body).await, None, "{call:?} {body} by {master}");
+            assert_eq!(denial_of(master, body).await, None, "{call:?} {body} by {master}");
         }
     }
 }
@@ -111,7 +117,7 @@ fn calls() -> impl Iterator<Item = Call> {
 }
 
 #[tokio::test]
-async fn with_tokens_every_call_takes_its_right() {
+async fn with_tokens_every_call_requires_its_permission() {
     let api = harness().await;
     let callers = Callers { nobody: DENIED, users: Vec::new(), masters: vec![MANAGER] };
     for call in calls() {
@@ -123,7 +129,7 @@ async fn with_tokens_every_call_takes_its_right() {
 }
 
 #[tokio::test]
-async fn with_tokens_and_users_every_call_takes_its_right_on_either_side() {
+async fn with_tokens_and_users_every_call_requires_its_permission() {
     let api = harness().await;
     done(&api, MANAGER, "auth/enable", json!({})).await;
     let (root, bob) = (login(&api, "root", "rpw").await, login(&api, "bob", "bpw").await);

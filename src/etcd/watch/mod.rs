@@ -32,20 +32,20 @@ use super::auth_interceptor::CallContext;
 use super::error::{Code, Failure};
 use super::history;
 use super::kv::{header, header_at};
-use super::metrics::HeldCount;
+use super::metrics::GaugeGuard;
 use super::proto::event::Event;
 use super::proto::watch_request::RequestUnion;
 use super::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use watcher::{Next, WatchRejected, Watcher};
 
 /// Responses that are buffered between the watch and the connection.
-const AHEAD: usize = 4;
+const RESPONSE_BUFFER: usize = 4;
 /// How often an idle watch with `progress_notify` is sent the store's revision, plus up to a tenth.
 /// If its server fails, the revision that a client knows must be younger than the last compaction,
 /// or the client has to start again. Kubernetes sets the same interval for etcd.
 const PROGRESS: Duration = Duration::from_secs(5);
 /// Shortest and longest backoff before a server is asked again for past events.
-const RECALL_AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const HISTORY_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// The watch id of a response that belongs to no watch.
 const NO_WATCH: i64 = -1;
 
@@ -56,11 +56,11 @@ pub(super) type Answers = BoxStream<'static, Result<WatchResponse, Failure>>;
 
 /// Responds until the client is gone, even if it has closed its side of the stream.
 pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
-    let (out, answers) = mpsc::channel(AHEAD);
+    let (out, answers) = mpsc::channel(RESPONSE_BUFFER);
     let work = async move {
         let ending = ctx.front.context.shutdown.clone();
         let counts = ctx.front.counts.clone();
-        let _stream = HeldCount::new(&counts.streams, 1);
+        let _stream = GaugeGuard::new(&counts.streams, 1);
         let mut watch_stream = WatchStream::new(ctx, out.clone());
         tokio::select! {
             ended = watch_stream.run(requests) => if let Err(End::Failed(failure)) = ended {
@@ -90,7 +90,7 @@ enum End {
 struct WatchStream {
     ctx: CallContext,
     out: mpsc::Sender<Result<WatchResponse, Failure>>,
-    watchers: BTreeMap<i64, Open>,
+    watchers: BTreeMap<i64, OpenWatch>,
     /// Where the search for an unused id begins.
     free: i64,
     /// Number of watches created so far. Ids are reused, these numbers aren't.
@@ -102,11 +102,11 @@ struct WatchStream {
     awaited_revision: Option<Revision>,
     wakes: FuturesUnordered<BoxFuture<'static, (i64, Wake)>>,
     /// The number of watches in the metrics.
-    counted: HeldCount,
+    counted: GaugeGuard,
 }
 
 /// A watch, and the subscription that wakes it.
-struct Open {
+struct OpenWatch {
     watcher: Watcher,
     watch: Watch,
 }
@@ -116,7 +116,7 @@ enum Wake {
     /// Its range has changed, or the watch is gone.
     Touched { serial: u64 },
     /// A server has responded to a request for past events.
-    Recalled { serial: u64, answer: HistoryPage },
+    HistoryFetched { serial: u64, answer: HistoryPage },
 }
 
 /// Returns once this agent has reached that revision; never if there is none.
@@ -129,11 +129,11 @@ async fn reached(cluster: &Cluster, revision: Option<Revision>) {
 }
 
 /// Requests past events until a server responds: a watch survives a time without servers.
-async fn recalled(cluster: Cluster, id: i64, serial: u64, query: EventsQuery) -> (i64, Wake) {
-    let mut backoff = Backoff::new(RECALL_AGAIN.0, RECALL_AGAIN.1);
+async fn fetch_history(cluster: Cluster, id: i64, serial: u64, query: EventsQuery) -> (i64, Wake) {
+    let mut backoff = Backoff::new(HISTORY_BACKOFF.0, HISTORY_BACKOFF.1);
     loop {
         match history::events(&cluster, &query).await {
-            Ok(answer) => return (id, Wake::Recalled { serial, answer }),
+            Ok(answer) => return (id, Wake::HistoryFetched { serial, answer }),
             Err(error) => tracing::debug!(%error, "cannot read past events for a watch"),
         }
         sleep(backoff.next_delay()).await;
@@ -142,7 +142,7 @@ async fn recalled(cluster: Cluster, id: i64, serial: u64, query: EventsQuery) ->
 
 impl WatchStream {
     fn new(ctx: CallContext, out: mpsc::Sender<Result<WatchResponse, Failure>>) -> WatchStream {
-        let counted = HeldCount::new(&ctx.front.counts.watchers, 0);
+        let counted = GaugeGuard::new(&ctx.front.counts.watchers, 0);
         WatchStream {
             ctx,
             out,
@@ -182,9 +182,10 @@ impl WatchStream {
 
     /// Checks a watch again. A wake-up of a cancelled watch is ignored.
     async fn wake(&mut self, id: i64, wake: Wake) -> Result<(), End> {
-        let (Wake::Touched { serial } | Wake::Recalled { serial, .. }) = &wake;
+        let (Wake::Touched { serial } | Wake::HistoryFetched { serial, .. }) = &wake;
         let open = self.watchers.get_mut(&id);
-        let Some(Open { watcher, .. }) = open.filter(|now| now.watcher.serial == *serial) else {
+        let Some(OpenWatch { watcher, .. }) = open.filter(|now| now.watcher.serial == *serial)
+        else {
             return Ok(());
         };
         match wake {
@@ -193,8 +194,8 @@ impl WatchStream {
                 self.wait(id);
                 Ok(())
             }
-            Wake::Recalled { answer, .. } => {
-                watcher.recalling = false;
+            Wake::HistoryFetched { answer, .. } => {
+                watcher.fetching_history = false;
                 let next = match answer {
                     HistoryPage::Events(page) => watcher.take(page),
                     HistoryPage::Refused(CommandRejected::Compacted { compacted, .. }) => {
@@ -265,7 +266,7 @@ impl WatchStream {
         let header = Some(header(&self.ctx.front, &state));
         let created = WatchResponse { header, created: true, ..self.now(id) };
         let watch = self.ctx.front.cluster.watch([watcher.topic()]);
-        self.watchers.insert(id, Open { watcher, watch });
+        self.watchers.insert(id, OpenWatch { watcher, watch });
         self.send(created).await?;
         self.send_pending(id).await?;
         self.wait(id);
@@ -274,7 +275,7 @@ impl WatchStream {
 
     /// Wakes the watch when its range has changed, or when it is gone.
     fn wait(&mut self, id: i64) {
-        let Some(Open { watcher, watch }) = self.watchers.get(&id) else { return };
+        let Some(OpenWatch { watcher, watch }) = self.watchers.get(&id) else { return };
         let (serial, touched) = (watcher.serial, watch.touched());
         self.wakes.push(Box::pin(async move {
             touched.await;
@@ -293,19 +294,21 @@ impl WatchStream {
     /// Sends a watch all events that it hasn't received yet, or has a server asked for them.
     async fn send_pending(&mut self, id: i64) -> Result<(), End> {
         loop {
-            let Some(Open { watcher, watch }) = self.watchers.get_mut(&id) else { return Ok(()) };
-            if watcher.recalling {
+            let Some(OpenWatch { watcher, watch }) = self.watchers.get_mut(&id) else {
+                return Ok(());
+            };
+            if watcher.fetching_history {
                 return Ok(());
             }
             watcher.skip(watch.untouched());
             let state = self.ctx.front.cluster.snapshot();
             match watcher.next(&state) {
                 Next::Nothing => return Ok(()),
-                Next::Elsewhere => {
-                    watcher.recalling = true;
+                Next::NeedsServer => {
+                    watcher.fetching_history = true;
                     let query = watcher.query();
                     let cluster = self.ctx.front.cluster.clone();
-                    self.wakes.push(Box::pin(recalled(cluster, id, watcher.serial, query)));
+                    self.wakes.push(Box::pin(fetch_history(cluster, id, watcher.serial, query)));
                     return Ok(());
                 }
                 next => self.handle_next(id, next).await?,
@@ -315,17 +318,17 @@ impl WatchStream {
 
     async fn handle_next(&mut self, id: i64, next: Next) -> Result<(), End> {
         match next {
-            Next::Nothing | Next::Elsewhere => Ok(()),
+            Next::Nothing | Next::NeedsServer => Ok(()),
             Next::More => {
                 tokio::task::yield_now().await;
                 Ok(())
             }
             Next::Events(events, revision) => {
                 let state = self.ctx.front.cluster.snapshot();
-                let Some(Open { watcher, .. }) = self.watchers.get(&id) else { return Ok(()) };
+                let Some(OpenWatch { watcher, .. }) = self.watchers.get(&id) else { return Ok(()) };
                 let fragment = watcher.fragment;
                 // Permissions may be revoked while the watch is open.
-                if let Err(refused) = watcher.is_open_to(&self.ctx.requester.caller, &state) {
+                if let Err(refused) = watcher.check_permission(&self.ctx.requester.caller, &state) {
                     self.watchers.remove(&id);
                     let cancel_reason = refused.reason().to_owned();
                     let now = self.now(id);
@@ -365,7 +368,7 @@ impl WatchStream {
         let most = self.ctx.front.config.message_limit();
         let mut pieces = vec![events];
         if fragment {
-            pieces = cut(pieces.pop().unwrap_or_default(), most);
+            pieces = fragments(pieces.pop().unwrap_or_default(), most);
         }
         let last = pieces.len() - 1;
         for (nth, events) in pieces.into_iter().enumerate() {
@@ -387,7 +390,7 @@ impl WatchStream {
             for id in behind {
                 self.send_pending(id).await?;
             }
-            if self.watchers.values().any(|open| open.watcher.recalling) {
+            if self.watchers.values().any(|open| open.watcher.fetching_history) {
                 return Ok(());
             }
         };
@@ -406,23 +409,24 @@ impl WatchStream {
     fn behind(&mut self) -> (Arc<State>, Vec<i64>) {
         // Done for all watches before the state is read. Otherwise a change in between would be
         // skipped.
-        for Open { watcher, watch } in self.watchers.values_mut() {
+        for OpenWatch { watcher, watch } in self.watchers.values_mut() {
             watcher.skip(watch.untouched());
         }
         let state = self.ctx.front.cluster.snapshot();
-        let behind = |(id, open): (&i64, &mut Open)| open.watcher.is_behind(&state).then_some(*id);
+        let behind =
+            |(id, open): (&i64, &mut OpenWatch)| open.watcher.is_behind(&state).then_some(*id);
         let behind = self.watchers.iter_mut().filter_map(behind).collect();
         (state, behind)
     }
 
     async fn notify(&mut self) -> Result<(), End> {
         let watchers = self.watchers.values().map(|open| &open.watcher);
-        let wanting = watchers.filter(|watcher| watcher.progress_notify);
-        let ids: Vec<i64> = wanting.map(|watcher| watcher.id).collect();
+        let notified = watchers.filter(|watcher| watcher.progress_notify);
+        let ids: Vec<i64> = notified.map(|watcher| watcher.id).collect();
         for id in ids {
             let state = self.ctx.front.cluster.snapshot();
             self.send_pending(id).await?;
-            let Some(Open { watcher, .. }) = self.watchers.get_mut(&id) else { continue };
+            let Some(OpenWatch { watcher, .. }) = self.watchers.get_mut(&id) else { continue };
             if !std::mem::take(&mut watcher.has_sent_events) && watcher.may_send_progress(&state) {
                 let header = Some(header(&self.ctx.front, &state));
                 self.send(WatchResponse { header, ..self.now(id) }).await?;
@@ -445,7 +449,7 @@ impl WatchStream {
             Err(TrySendError::Full(())) => {
                 // None of the watches gets events until the client reads the responses before.
                 self.counted.set(self.watchers.len());
-                let _slow = HeldCount::new(&self.ctx.front.counts.slow, self.watchers.len());
+                let _slow = GaugeGuard::new(&self.ctx.front.counts.slow, self.watchers.len());
                 self.out.reserve().await.map_err(|_| End::Gone)?
             }
         };
@@ -455,7 +459,7 @@ impl WatchStream {
 }
 
 /// Splits events into pieces of at most `most` bytes, but of one event at least.
-fn cut(events: Vec<Event>, most: usize) -> Vec<Vec<Event>> {
+fn fragments(events: Vec<Event>, most: usize) -> Vec<Vec<Event>> {
     let mut pieces = vec![Vec::new()];
     let mut size = 0;
     for event in events {

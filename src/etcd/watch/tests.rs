@@ -28,7 +28,7 @@ use crate::state::{
 use crate::telemetry::Metrics;
 
 use super::watcher::{Next, Watcher};
-use super::{Answers, PROGRESS, WatchStream, answers, cut};
+use super::{Answers, PROGRESS, WatchStream, answers, fragments};
 
 struct Client {
     cluster: Cluster,
@@ -110,7 +110,7 @@ fn from(start_revision: i64) -> WatchCreateRequest {
 }
 
 /// Returns key, revision and value of each event; a deletion has no value.
-fn told(answer: &WatchResponse) -> Vec<(String, i64, Option<String>)> {
+fn delivered(answer: &WatchResponse) -> Vec<(String, i64, Option<String>)> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let event = |event: &Event| {
         let kv = event.kv().expect("an event of a key");
@@ -124,7 +124,7 @@ fn of(key: &str, revision: i64, value: &str) -> (String, i64, Option<String>) {
 }
 
 #[tokio::test]
-async fn what_happens_is_told_once_in_order_and_whole() {
+async fn events_are_sent_once_in_order_and_complete() {
     let mut client = Client::connect();
     client.create("a", WatchCreateRequest { range_end: "b".into(), ..from(0) });
     client.created(0).await;
@@ -138,17 +138,17 @@ async fn what_happens_is_told_once_in_order_and_whole() {
         .unwrap();
     client.delete("a1").await;
     let first = client.next().await;
-    assert_eq!((told(&first), first.header.unwrap().revision), (vec![of("a1", 2, "x")], 2));
+    assert_eq!((delivered(&first), first.header.unwrap().revision), (vec![of("a1", 2, "x")], 2));
     let txn = client.next().await;
-    assert_eq!(told(&txn), [of("a2", 4, "y"), of("a1", 4, "z")]);
-    assert_eq!(told(&client.next().await), [("a1".to_owned(), 5, None)]);
+    assert_eq!(delivered(&txn), [of("a2", 4, "y"), of("a1", 4, "z")]);
+    assert_eq!(delivered(&client.next().await), [("a1".to_owned(), 5, None)]);
     client.quiet();
 }
 
 /// Otherwise the watch would begin before the cluster's state arrives. That state has another
 /// lineage, so the watch would be cancelled as compacted.
 #[tokio::test]
-async fn no_watch_begins_with_an_agent_that_has_yet_to_be_let_in() {
+async fn no_watch_begins_before_the_agent_has_joined() {
     let mut client = Client::of(Cluster::outside(NodeName::new("n1").unwrap()));
     client.create("a", from(7));
     let refused = client.answers.next().await.unwrap().unwrap_err();
@@ -159,7 +159,7 @@ async fn no_watch_begins_with_an_agent_that_has_yet_to_be_let_in() {
 }
 
 #[tokio::test]
-async fn the_past_is_told_in_one_answer_and_what_comes_after_it() {
+async fn past_events_come_in_one_response_before_new_ones() {
     let mut client = Client::connect();
     client.put("a", "1").await;
     client.put("b", "2").await;
@@ -168,7 +168,7 @@ async fn the_past_is_told_in_one_answer_and_what_comes_after_it() {
     client.create("", all);
     client.created(0).await;
     let past = client.next().await;
-    assert_eq!(told(&past), [of("a", 2, "1"), of("b", 3, "2"), ("a".to_owned(), 4, None)]);
+    assert_eq!(delivered(&past), [of("a", 2, "1"), of("b", 3, "2"), ("a".to_owned(), 4, None)]);
     assert_eq!(past.header.unwrap().revision, 4);
     let before = |answer: &WatchResponse, nth: usize| {
         answer.events[nth].prev_kv().map(|row| (row.value.clone(), row.mod_revision))
@@ -176,7 +176,7 @@ async fn the_past_is_told_in_one_answer_and_what_comes_after_it() {
     assert_eq!((before(&past, 0), before(&past, 2)), (None, Some(("1".into(), 2))));
     client.put("b", "3").await;
     let now = client.next().await;
-    assert_eq!((told(&now), before(&now, 0)), (vec![of("b", 5, "3")], Some(("2".into(), 3))));
+    assert_eq!((delivered(&now), before(&now, 0)), (vec![of("b", 5, "3")], Some(("2".into(), 3))));
 }
 
 /// The store may advance between the creation of a watch and its first read of the history.
@@ -207,11 +207,11 @@ async fn a_future_revision_is_waited_for() {
     for value in ["1", "2", "3"] {
         client.put("a", value).await;
     }
-    assert_eq!(told(&client.next().await), [of("a", 4, "3")]);
+    assert_eq!(delivered(&client.next().await), [of("a", 4, "3")]);
 }
 
 #[tokio::test]
-async fn filtered_events_are_not_told_and_neither_is_an_empty_answer() {
+async fn filtered_events_and_empty_responses_are_not_sent() {
     let mut client = Client::connect();
     client.create("a", WatchCreateRequest { filters: vec![0], ..from(0) });
     client.create("a", WatchCreateRequest { filters: vec![1], ..from(0) });
@@ -219,24 +219,24 @@ async fn filtered_events_are_not_told_and_neither_is_an_empty_answer() {
     client.created(1).await;
     client.put("a", "1").await;
     let put = client.next().await;
-    assert_eq!((put.watch_id, told(&put)), (1, vec![of("a", 2, "1")]));
+    assert_eq!((put.watch_id, delivered(&put)), (1, vec![of("a", 2, "1")]));
     client.delete("a").await;
     let deleted = client.next().await;
-    assert_eq!((deleted.watch_id, told(&deleted)), (0, vec![("a".to_owned(), 3, None)]));
+    assert_eq!((deleted.watch_id, delivered(&deleted)), (0, vec![("a".to_owned(), 3, None)]));
     client.quiet();
 }
 
 #[tokio::test]
-async fn ids_are_given_kept_apart_and_free_again() {
+async fn watch_ids_are_assigned_unique_and_reusable() {
     let mut client = Client::connect();
-    let wanting = |watch_id| WatchCreateRequest { watch_id, ..from(0) };
-    client.create("a", wanting(1));
+    let with_id = |watch_id| WatchCreateRequest { watch_id, ..from(0) };
+    client.create("a", with_id(1));
     client.created(1).await;
-    client.create("a", wanting(0));
+    client.create("a", with_id(0));
     client.created(0).await;
-    client.create("a", wanting(0));
+    client.create("a", with_id(0));
     client.created(2).await;
-    client.create("a", wanting(1));
+    client.create("a", with_id(1));
     let twice = client.next().await;
     assert_eq!((twice.created, twice.canceled, twice.watch_id), (true, true, -1));
     assert_eq!(twice.cancel_reason, "mvcc: duplicate watch ID provided on the WatchStream");
@@ -244,7 +244,7 @@ async fn ids_are_given_kept_apart_and_free_again() {
     let canceled = client.next().await;
     assert_eq!((canceled.canceled, canceled.watch_id, canceled.created), (true, 1, false));
     client.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 9 }));
-    client.create("b", wanting(1));
+    client.create("b", with_id(1));
     client.created(1).await;
     client.put("a", "1").await;
     let ids = [client.next().await.watch_id, client.next().await.watch_id];
@@ -253,7 +253,7 @@ async fn ids_are_given_kept_apart_and_free_again() {
 }
 
 #[tokio::test]
-async fn a_watch_that_cannot_be_is_canceled_as_it_is_created() {
+async fn an_invalid_watch_is_canceled_at_creation() {
     let mut client = Client::connect();
     client.create("b", WatchCreateRequest { range_end: "a".into(), ..from(0) });
     let empty = client.next().await;
@@ -266,7 +266,7 @@ async fn a_watch_that_cannot_be_is_canceled_as_it_is_created() {
 }
 
 #[tokio::test]
-async fn only_a_compaction_past_its_place_ends_a_watch() {
+async fn only_a_compaction_past_its_revision_ends_a_watch() {
     let mut client = Client::connect();
     for value in ["1", "2", "3"] {
         client.put("a", value).await;
@@ -275,7 +275,7 @@ async fn only_a_compaction_past_its_place_ends_a_watch() {
     client.cluster.propose(Command::Compact(5)).await.unwrap();
     client.create("a", from(5));
     client.created(0).await;
-    assert_eq!(told(&client.next().await), [("a".to_owned(), 5, None)], "a deletion, too");
+    assert_eq!(delivered(&client.next().await), [("a".to_owned(), 5, None)], "a deletion, too");
     client.create("a", from(4));
     client.created(1).await;
     let ended = client.next().await;
@@ -292,7 +292,7 @@ async fn a_quiet_watch_loses_nothing_to_a_compaction() {
     client.create("a", from(0));
     client.created(0).await;
     client.put("a", "1").await;
-    assert_eq!(told(&client.next().await), [of("a", 2, "1")]);
+    assert_eq!(delivered(&client.next().await), [of("a", 2, "1")]);
     for _ in 0..10 {
         client.put("b", "elsewhere").await;
     }
@@ -300,7 +300,7 @@ async fn a_quiet_watch_loses_nothing_to_a_compaction() {
     client.put("b", "elsewhere").await;
     client.cluster.propose(Command::Compact(13)).await.unwrap();
     client.put("a", "2").await;
-    assert_eq!(told(&client.next().await), [of("a", 14, "2")]);
+    assert_eq!(delivered(&client.next().await), [of("a", 14, "2")]);
     client.cluster.propose(Command::Compact(14)).await.unwrap();
     client.put("b", "elsewhere").await;
     client.cluster.propose(Command::Compact(15)).await.unwrap();
@@ -311,7 +311,7 @@ async fn a_quiet_watch_loses_nothing_to_a_compaction() {
 
 /// The watch is still before a change that was compacted before the client read the responses.
 #[tokio::test]
-async fn who_has_yet_to_be_told_of_what_is_compacted_is_told_that() {
+async fn a_watch_behind_a_compaction_is_canceled_as_compacted() {
     let mut client = Client::connect();
     client.create("a", from(0));
     client.created(0).await;
@@ -324,7 +324,7 @@ async fn who_has_yet_to_be_told_of_what_is_compacted_is_told_that() {
 }
 
 #[tokio::test]
-async fn progress_is_told_behind_everything_before_it() {
+async fn progress_is_sent_after_all_earlier_events() {
     let mut client = Client::connect();
     client.ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     client.create("a", from(0));
@@ -338,7 +338,7 @@ async fn progress_is_told_behind_everything_before_it() {
         if answer.watch_id == -1 {
             break answer;
         }
-        seen.extend(told(&answer));
+        seen.extend(delivered(&answer));
     };
     assert_eq!((seen, progress.header.unwrap().revision), (vec![of("a", 2, "1")], 3));
 }
@@ -346,7 +346,7 @@ async fn progress_is_told_behind_everything_before_it() {
 /// A client that comes from another agent may know more than this one, which lags or was
 /// partitioned.
 #[tokio::test]
-async fn no_progress_is_told_from_before_a_watch_begins() {
+async fn no_progress_is_sent_below_the_start_revision() {
     let mut client = Client::connect();
     client.create("a", from(0));
     client.created(0).await;
@@ -366,7 +366,7 @@ async fn no_progress_is_told_from_before_a_watch_begins() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quiet_watch_is_told_of_no_progress_from_before_it_begins_either() {
+async fn no_periodic_progress_is_sent_below_the_start_revision() {
     let mut client = Client::connect();
     client.create("a", WatchCreateRequest { progress_notify: true, ..from(3) });
     client.created(0).await;
@@ -378,7 +378,7 @@ async fn a_quiet_watch_is_told_of_no_progress_from_before_it_begins_either() {
 
 /// The client doesn't read its responses for a while, so that there are more events by then.
 #[tokio::test]
-async fn progress_is_never_behind_what_was_told() {
+async fn progress_is_never_behind_the_sent_events() {
     let mut client = Client::connect();
     for id in 0..10 {
         client.create("a", from(0));
@@ -386,7 +386,7 @@ async fn progress_is_never_behind_what_was_told() {
     }
     client.put("a", "2").await;
     client.ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-    let mut told = client.next().await.header.unwrap().revision;
+    let mut delivered = client.next().await.header.unwrap().revision;
     client.put("a", "3").await;
     let progress = loop {
         let answer = client.next().await;
@@ -394,9 +394,9 @@ async fn progress_is_never_behind_what_was_told() {
         if answer.watch_id == -1 {
             break revision;
         }
-        told = told.max(revision);
+        delivered = delivered.max(revision);
     };
-    assert_eq!((told, progress), (3, 3));
+    assert_eq!((delivered, progress), (3, 3));
 }
 
 /// The progress response waits for a watch with a pending request to a server, but not for a
@@ -419,20 +419,20 @@ async fn a_watch_that_is_cancelled_holds_no_progress_up() {
         watch_stream.handle_request(request(RequestUnion::CreateRequest(create))).await.is_ok()
     );
     assert!(answers.try_recv().unwrap().unwrap().created);
-    watch_stream.watchers.get_mut(&0).unwrap().watcher.recalling = true;
+    watch_stream.watchers.get_mut(&0).unwrap().watcher.fetching_history = true;
     cluster.propose(Command::Put(put("a", "1"))).await.unwrap();
     let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
     assert!(watch_stream.handle_request(request(progress)).await.is_ok());
-    assert!(answers.try_recv().is_err(), "the watch has yet to hear of it");
+    assert!(answers.try_recv().is_err(), "the watch has not received it yet");
     let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 });
     assert!(watch_stream.handle_request(request(cancel)).await.is_ok());
     assert!(answers.try_recv().unwrap().unwrap().canceled);
-    let told = answers.try_recv().unwrap().unwrap();
-    assert_eq!((told.watch_id, told.header.unwrap().revision), (-1, 2));
+    let delivered = answers.try_recv().unwrap().unwrap();
+    assert_eq!((delivered.watch_id, delivered.header.unwrap().revision), (-1, 2));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quiet_watch_that_asked_for_it_is_told_how_far_the_store_is() {
+async fn an_idle_watch_with_progress_notify_gets_the_revision() {
     let mut client = Client::connect();
     client.create("a", WatchCreateRequest { progress_notify: true, ..from(0) });
     client.created(0).await;
@@ -443,13 +443,13 @@ async fn a_quiet_watch_that_asked_for_it_is_told_how_far_the_store_is() {
 }
 
 #[tokio::test]
-async fn a_client_that_asks_for_no_more_is_told_until_the_agent_stops() {
+async fn a_half_closed_stream_gets_events_until_the_agent_stops() {
     let mut client = Client::connect();
     client.create("a", from(0));
     client.created(0).await;
     client.requests = None;
     client.put("a", "1").await;
-    assert_eq!(told(&client.next().await), [of("a", 2, "1")]);
+    assert_eq!(delivered(&client.next().await), [of("a", 2, "1")]);
     client.shutdown.begin();
     let stopped = client.answers.next().await.unwrap().unwrap_err();
     assert_eq!(stopped.message, "etcdserver: server stopped");
@@ -457,7 +457,7 @@ async fn a_client_that_asks_for_no_more_is_told_until_the_agent_stops() {
 }
 
 #[tokio::test]
-async fn who_does_not_listen_holds_nothing_up_and_misses_nothing() {
+async fn a_slow_client_blocks_nothing_and_misses_nothing() {
     let mut client = Client::connect();
     client.create("a", from(0));
     client.created(0).await;
@@ -466,7 +466,7 @@ async fn who_does_not_listen_holds_nothing_up_and_misses_nothing() {
     }
     let mut next = 2;
     while next < 3002 {
-        for (_, revision, _) in told(&client.next().await) {
+        for (_, revision, _) in delivered(&client.next().await) {
             assert_eq!(revision, next);
             next += 1;
         }
@@ -484,9 +484,9 @@ fn a_long_answer_is_cut_between_events() {
         Events::default().of(&HistoryEvent { revision: 2, event, prev: None })
     };
     let lens = |pieces: Vec<Vec<Event>>| pieces.iter().map(Vec::len).collect::<Vec<_>>();
-    assert_eq!(lens(cut(vec![event(10), event(10), event(10)], 1000)), [3]);
-    assert_eq!(lens(cut(vec![event(600), event(600), event(5)], 1000)), [1, 2]);
-    assert_eq!(lens(cut(vec![event(2000), event(2000)], 1000)), [1, 1]);
+    assert_eq!(lens(fragments(vec![event(10), event(10), event(10)], 1000)), [3]);
+    assert_eq!(lens(fragments(vec![event(600), event(600), event(5)], 1000)), [1, 2]);
+    assert_eq!(lens(fragments(vec![event(2000), event(2000)], 1000)), [1, 1]);
 }
 
 /// For a client that doesn't read, only each watch's revision in the history is kept. What was

@@ -13,7 +13,7 @@ use crate::state::{EventsPage, EventsQuery, HistoryEvent, KeyRange, RangeError, 
 
 /// A watch that is this many revisions behind counts as slow. It catches up in responses of many
 /// revisions, while other watches get a response for each.
-const BEHIND: Revision = 64;
+const SLOW_LAG: Revision = 64;
 
 /// One watch: its range, its options, and its position in the history.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(super) struct Watcher {
     /// True if the watch was up to date when it was last checked.
     synced: bool,
     /// A server is being asked for the next events.
-    pub recalling: bool,
+    pub fetching_history: bool,
     /// Events have been sent since the last progress notification.
     pub has_sent_events: bool,
     /// The start revision of the watch, or the newest revision that its client has seen. This agent
@@ -44,7 +44,7 @@ pub(super) enum WatchRejected {
     EmptyRange,
     DuplicateId,
     /// A negative revision.
-    BeforeEverything,
+    NegativeRevision,
     Denied(Denied),
 }
 
@@ -63,7 +63,7 @@ impl WatchRejected {
             WatchRejected::Denied(Denied::Permission | Denied::MissingPermission(_)) => {
                 "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
             }
-            WatchRejected::BeforeEverything => {
+            WatchRejected::NegativeRevision => {
                 "etcdserver: mvcc: required revision has been compacted"
             }
         }
@@ -82,7 +82,7 @@ pub(super) enum Next {
     /// The next events have been compacted: the history begins at this revision.
     Compacted(Revision),
     /// Only servers have the next events.
-    Elsewhere,
+    NeedsServer,
 }
 
 impl Watcher {
@@ -105,7 +105,7 @@ impl Watcher {
         }
         let current = state.revision();
         let from = match request.start_revision {
-            start if start < 0 => return Err(WatchRejected::BeforeEverything),
+            start if start < 0 => return Err(WatchRejected::NegativeRevision),
             0 => current + 1,
             start => start,
         };
@@ -127,14 +127,14 @@ impl Watcher {
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             synced: false,
-            recalling: false,
+            fetching_history: false,
             has_sent_events: false,
             client_revision: request.start_revision,
         })
     }
 
     /// Returns an error if the caller may not read its keys.
-    pub fn is_open_to(&self, caller: &Caller, state: &State) -> Result<(), WatchRejected> {
+    pub fn check_permission(&self, caller: &Caller, state: &State) -> Result<(), WatchRejected> {
         state
             .authorize(caller, RequiredPermission::Read(&self.query.range))
             .map_err(WatchRejected::Denied)
@@ -186,13 +186,13 @@ impl Watcher {
         if self.is_synced(state) && self.query.lineage == state.identity().lineage {
             return Next::Nothing;
         }
-        if state.revision() - self.query.from >= BEHIND {
+        if state.revision() - self.query.from >= SLOW_LAG {
             self.query.past = state.revision();
         }
         match state.events(&self.query) {
             Ok(page) => self.take(page),
             Err(RangeError::Compacted { compacted, .. }) => Next::Compacted(compacted),
-            Err(RangeError::NoHistory) => Next::Elsewhere,
+            Err(RangeError::NoHistory) => Next::NeedsServer,
             // Only reads at a single revision can be in the future.
             Err(RangeError::Future { .. }) => Next::Nothing,
         }

@@ -56,7 +56,7 @@ async fn a_command_and_its_children_die_at_the_limit() {
 }
 
 #[tokio::test]
-async fn a_child_that_is_left_running_may_go_on_talking() {
+async fn a_background_child_may_keep_writing_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let (go, alive) = (dir.path().join("go"), dir.path().join("alive"));
     let script = format!(
@@ -70,7 +70,7 @@ async fn a_child_that_is_left_running_may_go_on_talking() {
 }
 
 #[tokio::test]
-async fn a_child_that_holds_the_output_open_does_not_hold_us() {
+async fn a_child_that_holds_the_output_open_does_not_block_the_command() {
     let started = Instant::now();
     let said = run(&shell("sleep 5 & echo done"), None, LONG).await.expect("it runs");
     assert_eq!(said, "done");

@@ -28,7 +28,7 @@ fn the_part_after_the_prefix_is_the_path() {
 }
 
 #[test]
-fn folders_are_passed_over() {
+fn folders_are_skipped() {
     assert_eq!(laid("p/", &["p/", "p/dir/", "p/dir//"]), Layout::default());
 }
 
@@ -44,7 +44,7 @@ fn a_key_that_leaves_the_directory_is_refused() {
 }
 
 #[test]
-fn names_of_our_own_and_names_too_long_are_refused() {
+fn reserved_and_overlong_names_are_rejected() {
     for key in ["p/.remora-files", "p/dir/.x.remora-stage-1", "p/.remora-reload"] {
         assert_eq!(refused(key), Some(LayoutError::Reserved), "{key}");
     }
@@ -70,7 +70,7 @@ fn a_file_is_not_a_directory_too() {
 }
 
 #[test]
-fn a_prefix_has_a_largest_number_of_files() {
+fn the_number_of_files_of_a_prefix_is_limited() {
     let keys: Vec<String> = (0..limits::PREFIX_FILES + 2).map(|n| format!("p/{n:06}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
     let layout = laid("p/", &keys);

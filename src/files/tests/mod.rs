@@ -6,10 +6,10 @@ mod go_template;
 mod guard;
 mod kill;
 mod layout;
-mod place;
 mod prefix;
 mod reload;
 mod reload_turn;
+mod replacement;
 mod rollback;
 mod start;
 mod template;
@@ -185,7 +185,7 @@ fn names_in(directory: &Path) -> Vec<String> {
 const SHARED: u32 = 5002;
 
 /// Runs `work` as a user without root's rights, so that file permissions apply.
-fn as_a_guest(work: impl FnOnce() + Send) {
+fn as_unprivileged_user(work: impl FnOnce() + Send) {
     let guest = || {
         if geteuid().is_root() {
             let (user, group) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));

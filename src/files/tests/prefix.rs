@@ -31,7 +31,7 @@ async fn files_come_change_and_go_with_their_keys() {
 }
 
 #[tokio::test]
-async fn keys_that_went_during_a_stop_take_their_files_along() {
+async fn files_of_keys_deleted_during_a_stop_are_removed() {
     let mut world = World::new();
     world.put("conf/a", "1").await;
     world.put("conf/b", "2").await;

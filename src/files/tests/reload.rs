@@ -68,7 +68,7 @@ async fn a_reload_that_failed_runs_again_until_it_succeeds() {
 }
 
 #[tokio::test]
-async fn a_reload_that_is_owed_survives_a_restart() {
+async fn a_pending_reload_survives_a_restart() {
     let mut world = World::new();
     let mut template = world.template("text", "out");
     let reload = reload_if(&world, "flag");

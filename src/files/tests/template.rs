@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-use super::{World, as_a_guest, shell, until};
+use super::{World, as_unprivileged_user, shell, until};
 use crate::files::{Config, start};
 use crate::lifecycle::{Gate, Level};
 use crate::model::{Folded, ServiceDef, Source};
@@ -124,7 +124,7 @@ async fn a_check_that_fails_keeps_the_old_file() {
 }
 
 #[tokio::test]
-async fn a_check_that_failed_is_asked_again_without_a_change() {
+async fn a_failed_check_is_retried_without_a_change() {
     let world = World::new();
     let mut template = world.template("text", "out");
     let flag = world.path("flag");
@@ -153,7 +153,7 @@ async fn the_mode_is_kept_or_set() {
 }
 
 #[tokio::test]
-async fn what_is_true_already_is_not_written_again() {
+async fn an_unchanged_file_is_not_written_again() {
     let mut world = World::new();
     world.put("k", "1").await;
     world.start(vec![world.template("{{ key(\"k\") }}", "out")], vec![]);
@@ -185,7 +185,7 @@ async fn a_link_stays_and_its_file_is_written() {
 
 #[test]
 fn in_a_directory_of_others_a_text_is_checked_in_the_data_directory() {
-    as_a_guest(|| {
+    as_unprivileged_user(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(check_elsewhere());
     });
@@ -218,7 +218,7 @@ async fn check_elsewhere() {
 }
 
 #[tokio::test]
-async fn what_a_crash_left_is_swept_and_nothing_else() {
+async fn only_temporary_files_of_a_crash_are_removed() {
     let world = World::new();
     for name in [".out.remora-stage-00aa", ".other.remora-stage-1", ".out.swp", "out"] {
         world.write(name, "left");
@@ -229,12 +229,12 @@ async fn what_a_crash_left_is_swept_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_destination_that_cannot_be_written_is_said_and_tried_again() {
+async fn an_unwritable_destination_is_reported_and_retried() {
     let world = World::new();
     fs::create_dir(world.path("out")).expect("a directory");
     world.start(vec![world.template("text", "out")], vec![]);
     until("it fails", || world.status("out").0 == Level::Failed).await;
-    assert!(world.status("out").1.ends_with("out is no regular file"));
+    assert!(world.status("out").1.ends_with("out is not a regular file"));
     fs::remove_dir(world.path("out")).expect("removed");
     until("it is written", || world.read("out") == "text").await;
     world.rendered().await;

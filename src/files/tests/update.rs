@@ -36,7 +36,7 @@ async fn templates_and_prefixes_come_change_and_go() {
 }
 
 #[tokio::test]
-async fn a_source_that_was_edited_is_taken_in() {
+async fn an_edited_source_is_reloaded() {
     let world = World::new();
     world.write("t.j2", "one");
     let mut template = world.template("", "out");
@@ -63,7 +63,7 @@ async fn a_configuration_that_is_wrong_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_waited_for_can_be_given_up() {
+async fn a_waiting_template_can_be_removed() {
     let world = World::new();
     let waits = world.template("{{ key(\"none\") }}", "out");
     let mut files = world.start(vec![waits, world.template("text", "other")], vec![]);
@@ -74,7 +74,7 @@ async fn a_file_that_is_waited_for_can_be_given_up() {
 }
 
 #[tokio::test]
-async fn a_reload_belongs_to_whoever_has_it() {
+async fn a_changed_reload_command_replaces_the_old_one() {
     let world = World::new();
     world.put("k", "1").await;
     let mut template = world.template("{{ key(\"k\") }}", "out");
@@ -89,7 +89,7 @@ async fn a_reload_belongs_to_whoever_has_it() {
 }
 
 #[tokio::test]
-async fn while_the_agent_withdraws_files_stay() {
+async fn files_stay_unchanged_while_the_agent_deregisters() {
     let world = World::new();
     world.put("k", "1").await;
     world.put("conf/a", "1").await;

@@ -10,13 +10,13 @@ use tokio::net::{TcpListener, TcpStream};
 /// response is never sent.
 pub(super) struct App {
     pub(super) addr: SocketAddr,
-    inside: Arc<Inside>,
+    state: Arc<AppState>,
     serving: tokio::task::JoinHandle<()>,
 }
 
-struct Inside {
+struct AppState {
     answers: Vec<String>,
-    asked: Mutex<Vec<String>>,
+    requests: Mutex<Vec<String>>,
 }
 
 pub(super) fn answer(status: &str, body: &str) -> String {
@@ -28,17 +28,17 @@ impl App {
     pub(super) async fn start(answers: Vec<String>) -> App {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let inside = Arc::new(Inside { answers, asked: Mutex::default() });
-        let serving = tokio::spawn(serve(listener, inside.clone()));
-        App { addr, inside, serving }
+        let state = Arc::new(AppState { answers, requests: Mutex::default() });
+        let serving = tokio::spawn(serve(listener, state.clone()));
+        App { addr, state, serving }
     }
 
     pub(super) fn url(&self) -> String {
         format!("http://{}/healthz", self.addr)
     }
 
-    pub(super) fn asked(&self) -> Vec<String> {
-        self.inside.asked.lock().unwrap().clone()
+    pub(super) fn requests(&self) -> Vec<String> {
+        self.state.requests.lock().unwrap().clone()
     }
 
     /// Stops the app. Its port is closed when this returns.
@@ -48,22 +48,22 @@ impl App {
     }
 }
 
-async fn serve(listener: TcpListener, inside: Arc<Inside>) {
+async fn serve(listener: TcpListener, state: Arc<AppState>) {
     let mut connections = tokio::task::JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        connections.spawn(talk(stream, inside.clone()));
+        connections.spawn(talk(stream, state.clone()));
     }
 }
 
-async fn talk(mut stream: TcpStream, inside: Arc<Inside>) {
+async fn talk(mut stream: TcpStream, state: Arc<AppState>) {
     let mut request = vec![0; 64 * 1024];
     let read = stream.read(&mut request).await.unwrap_or(0);
     let turn = {
-        let mut asked = inside.asked.lock().unwrap();
-        asked.push(String::from_utf8_lossy(&request[..read]).into_owned());
-        asked.len() - 1
+        let mut requests = state.requests.lock().unwrap();
+        requests.push(String::from_utf8_lossy(&request[..read]).into_owned());
+        requests.len() - 1
     };
-    let answer = &inside.answers[turn.min(inside.answers.len() - 1)];
+    let answer = &state.answers[turn.min(state.answers.len() - 1)];
     let _ = stream.write_all(answer.as_bytes()).await;
     // Sends nothing more until the client closes the connection.
     let _ = stream.read(&mut request).await;

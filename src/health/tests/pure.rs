@@ -6,7 +6,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use tokio::time::Instant;
 
-use crate::health::{Deadlines, FlapFilter, Ruling, cut_note, expired};
+use crate::health::{Deadlines, FlapFilter, FlapOutcome, expired, truncate_note};
 use crate::lifecycle::process::Tail;
 use crate::model::Health::{self, Critical, Passing, Warning};
 use crate::model::{Flaps, limits};
@@ -15,38 +15,45 @@ fn flaps(rise: u32, fall: u32) -> Flaps {
     Flaps { rise, warn: None, fall }
 }
 
-fn rulings(filter: &mut FlapFilter, results: &[Health]) -> Vec<Ruling> {
+fn outcomes(filter: &mut FlapFilter, results: &[Health]) -> Vec<FlapOutcome> {
     results.iter().map(|result| filter.observe(*result)).collect()
 }
 
 #[test]
-fn the_first_result_is_the_verdict_and_then_the_counts_decide() {
-    use Ruling::{Confirmed, Doubted, Turned};
+fn the_first_result_sets_the_status_and_then_thresholds_apply() {
+    use FlapOutcome::{BelowThreshold, Changed, Confirmed};
     let mut filter = FlapFilter::new(flaps(2, 3));
     let results = [Passing, Critical, Critical, Passing, Critical, Critical, Critical];
-    let ruled = rulings(&mut filter, &results);
-    let doubted_then_turned =
-        [Turned(Passing), Doubted, Doubted, Confirmed, Doubted, Doubted, Turned(Critical)];
-    assert_eq!(ruled, doubted_then_turned);
-    let ruled = rulings(&mut filter, &[Passing, Critical, Warning, Passing]);
-    assert_eq!(ruled, [Doubted, Confirmed, Doubted, Turned(Passing)]);
+    let observed = outcomes(&mut filter, &results);
+    let doubted_then_turned = [
+        Changed(Passing),
+        BelowThreshold,
+        BelowThreshold,
+        Confirmed,
+        BelowThreshold,
+        BelowThreshold,
+        Changed(Critical),
+    ];
+    assert_eq!(observed, doubted_then_turned);
+    let observed = outcomes(&mut filter, &[Passing, Critical, Warning, Passing]);
+    assert_eq!(observed, [BelowThreshold, Confirmed, BelowThreshold, Changed(Passing)]);
 }
 
 #[test]
 fn between_passing_and_warning_nothing_is_counted() {
     let mut filter = FlapFilter::new(flaps(3, 3));
     filter.observe(Passing);
-    assert_eq!(filter.observe(Warning), Ruling::Turned(Warning));
-    assert_eq!(filter.observe(Critical), Ruling::Doubted);
-    assert_eq!(filter.observe(Passing), Ruling::Turned(Passing));
+    assert_eq!(filter.observe(Warning), FlapOutcome::Changed(Warning));
+    assert_eq!(filter.observe(Critical), FlapOutcome::BelowThreshold);
+    assert_eq!(filter.observe(Passing), FlapOutcome::Changed(Passing));
 }
 
 #[test]
-fn a_count_of_none_is_a_count_of_one() {
+fn a_threshold_of_zero_acts_as_one() {
     let mut filter = FlapFilter::new(flaps(0, 0));
     filter.observe(Passing);
-    assert_eq!(filter.observe(Critical), Ruling::Turned(Critical));
-    assert_eq!(filter.observe(Passing), Ruling::Turned(Passing));
+    assert_eq!(filter.observe(Critical), FlapOutcome::Changed(Critical));
+    assert_eq!(filter.observe(Passing), FlapOutcome::Changed(Passing));
 }
 
 fn health() -> impl Strategy<Value = Health> {
@@ -55,26 +62,32 @@ fn health() -> impl Strategy<Value = Health> {
 
 #[test]
 fn a_check_may_warn_before_it_turns_critical() {
-    use Ruling::{Confirmed, Doubted, Turned};
+    use FlapOutcome::{BelowThreshold, Changed, Confirmed};
     let mut filter = FlapFilter::new(Flaps { rise: 2, warn: Some(2), fall: 4 });
     let results = [Passing, Critical, Critical, Critical, Critical, Critical];
-    let ruled = rulings(&mut filter, &results);
-    let in_steps =
-        [Turned(Passing), Doubted, Turned(Warning), Confirmed, Turned(Critical), Confirmed];
-    assert_eq!(ruled, in_steps);
+    let observed = outcomes(&mut filter, &results);
+    let in_steps = [
+        Changed(Passing),
+        BelowThreshold,
+        Changed(Warning),
+        Confirmed,
+        Changed(Critical),
+        Confirmed,
+    ];
+    assert_eq!(observed, in_steps);
     // A critical check doesn't improve to a warning by failing less often.
-    let ruled = rulings(&mut filter, &[Passing, Critical, Critical, Passing, Passing]);
-    assert_eq!(ruled, [Doubted, Confirmed, Confirmed, Doubted, Turned(Passing)]);
+    let observed = outcomes(&mut filter, &[Passing, Critical, Critical, Passing, Passing]);
+    assert_eq!(observed, [BelowThreshold, Confirmed, Confirmed, BelowThreshold, Changed(Passing)]);
     // A warning that was caused by failures takes as many good results to end as a critical status.
-    let ruled = rulings(&mut filter, &[Critical, Critical, Passing, Passing]);
-    assert_eq!(ruled, [Doubted, Turned(Warning), Doubted, Turned(Passing)]);
+    let observed = outcomes(&mut filter, &[Critical, Critical, Passing, Passing]);
+    assert_eq!(observed, [BelowThreshold, Changed(Warning), BelowThreshold, Changed(Passing)]);
 }
 
 proptest! {
     /// The simple model looks back over all results. The status is critical when the last `fall`
     /// were bad, a warning when the last `warn` were bad, and good when the last `rise` were good.
     #[test]
-    fn verdicts_are_those_of_looking_back(
+    fn the_filter_agrees_with_a_simple_model(
         rise in 1..4_usize,
         warn in prop::option::of(1..4_usize),
         fall in 1..5_usize,
@@ -109,9 +122,9 @@ proptest! {
                 }
                 _ => is_failing && !last(rise, false) && status.is_some(),
             };
-            let turned = (status != Some(wanted)).then_some(Ruling::Turned(wanted));
+            let turned = (status != Some(wanted)).then_some(FlapOutcome::Changed(wanted));
             let ruling = filter.observe(result);
-            prop_assert_eq!(turned, Some(ruling).filter(|r| matches!(r, Ruling::Turned(_))));
+            prop_assert_eq!(turned, Some(ruling).filter(|r| matches!(r, FlapOutcome::Changed(_))));
             status = Some(wanted);
         }
     }
@@ -139,11 +152,11 @@ fn deadlines_move_and_come_in_order() {
 #[test]
 fn a_long_note_keeps_its_beginning_and_says_how_long_it_was() {
     let short = "x".repeat(limits::CHECK_OUTPUT);
-    assert_eq!(cut_note(short.clone()), short);
-    let cut = cut_note("x".repeat(5000));
+    assert_eq!(truncate_note(short.clone()), short);
+    let cut = truncate_note("x".repeat(5000));
     assert_eq!(cut, format!("{short} ... (captured 4096 of 5000 bytes)"));
     // A character that the limit would split is removed as a whole.
-    let cut = cut_note(format!("{}é", "x".repeat(limits::CHECK_OUTPUT - 1)));
+    let cut = truncate_note(format!("{}é", "x".repeat(limits::CHECK_OUTPUT - 1)));
     assert!(cut.starts_with(&"x".repeat(limits::CHECK_OUTPUT - 1)));
     assert!(cut.contains(" ... (captured"));
 }
@@ -159,7 +172,7 @@ fn a_long_body_keeps_its_end() {
 }
 
 #[test]
-fn silence_is_told_in_the_words_of_consul() {
+fn an_expired_ttl_has_consuls_output() {
     assert_eq!(expired(""), "TTL expired");
     assert_eq!(expired("up"), "TTL expired (last output before timeout follows): up");
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use crate::health::{Finding, Runner};
+use crate::health::{CheckUpdate, Runner};
 use crate::lifecycle::TaskContext;
 use crate::model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target, TlsTarget};
 use crate::telemetry::Metrics;
@@ -16,17 +16,17 @@ use super::app::{App, answer};
 const INTERVAL: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_millis(400);
 
-struct Watched {
+struct Harness {
     context: TaskContext,
     runner: Runner,
-    findings: mpsc::Receiver<Finding>,
+    findings: mpsc::Receiver<CheckUpdate>,
 }
 
-impl Watched {
-    fn new() -> Watched {
+impl Harness {
+    fn new() -> Harness {
         let context = TaskContext::default();
         let (runner, findings) = Runner::new(&context, &Metrics::default()).unwrap();
-        Watched { context, runner, findings }
+        Harness { context, runner, findings }
     }
 
     async fn next(&mut self) -> (Health, String) {
@@ -37,7 +37,7 @@ impl Watched {
     }
 }
 
-impl Drop for Watched {
+impl Drop for Harness {
     fn drop(&mut self) {
         self.context.shutdown.begin();
     }
@@ -63,7 +63,7 @@ fn request(check: &mut CheckDef) -> &mut HttpTarget {
 }
 
 #[tokio::test]
-async fn an_answers_status_is_the_apps_health() {
+async fn the_http_status_decides_the_health() {
     for (status, health) in [
         ("200 OK", Health::Passing),
         ("204 No Content", Health::Passing),
@@ -73,7 +73,7 @@ async fn an_answers_status_is_the_apps_health() {
         ("503 Service Unavailable", Health::Critical),
     ] {
         let app = App::start(vec![answer(status, "so")]).await;
-        let mut watched = Watched::new();
+        let mut watched = Harness::new();
         watched.runner.put(&http(app.url()));
         let body = if status.starts_with("204") || status.starts_with("304") { "" } else { "so" };
         let output = format!("HTTP GET {}: {status} Output: {body}", app.url());
@@ -82,7 +82,7 @@ async fn an_answers_status_is_the_apps_health() {
 }
 
 #[tokio::test]
-async fn the_app_is_asked_as_the_check_says() {
+async fn the_request_follows_the_check_definition() {
     let app = App::start(vec![answer("200 OK", "")]).await;
     let mut check = http(app.url());
     let HttpTarget { method, headers, body, .. } = request(&mut check);
@@ -90,15 +90,15 @@ async fn the_app_is_asked_as_the_check_says() {
     *body = "ping".to_owned();
     headers.insert("X-A".to_owned(), vec!["1".to_owned(), "2".to_owned()]);
     headers.insert("Host".to_owned(), vec!["some.host".to_owned()]);
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&check);
     assert_eq!(watched.next().await.0, Health::Passing);
-    let asked = app.asked().remove(0).to_lowercase();
-    assert!(asked.starts_with("post /healthz http/1.1\r\n"), "{asked}");
+    let requests = app.requests().remove(0).to_lowercase();
+    assert!(requests.starts_with("post /healthz http/1.1\r\n"), "{requests}");
     for line in ["user-agent: consul health check", "x-a: 1", "x-a: 2", "host: some.host"] {
-        assert!(asked.contains(&format!("{line}\r\n")), "{line} is missing in {asked}");
+        assert!(requests.contains(&format!("{line}\r\n")), "{line} is missing in {requests}");
     }
-    assert!(asked.ends_with("\r\n\r\nping"), "{asked}");
+    assert!(requests.ends_with("\r\n\r\nping"), "{requests}");
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn a_name_is_resolved() {
     let app = App::start(vec![answer("200 OK", "")]).await;
     let named = format!("localhost:{}", app.addr.port());
     for check in [http(format!("http://{named}/")), tcp(named)] {
-        let mut watched = Watched::new();
+        let mut watched = Harness::new();
         watched.runner.put(&check);
         let (health, output) = watched.next().await;
         assert_eq!(health, Health::Passing, "{output}");
@@ -123,14 +123,14 @@ async fn an_app_of_localhost_may_listen_at_either_address() {
             Target::Tcp { address: named(listening.local_addr().unwrap()), tls: None },
             Target::Udp { address: named(taking.local_addr().unwrap()) },
         ] {
-            let mut watched = Watched::new();
+            let mut watched = Harness::new();
             watched.runner.put(&probe(target));
             let (health, output) = watched.next().await;
             assert_eq!(health, Health::Passing, "{ip}: {output}");
         }
     }
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&tcp(named(closed)));
     let said = format!("dial tcp {closed}: connect: connection refused");
     assert_eq!(watched.next().await, (Health::Critical, said));
@@ -144,7 +144,7 @@ async fn a_redirect_is_followed() {
         "HTTP/1.1 302 Found\r\nlocation: {to}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
     );
     let app = App::start(vec![moved]).await;
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&http(app.url()));
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Passing);
@@ -152,7 +152,7 @@ async fn a_redirect_is_followed() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_asked_is_critical_and_says_why() {
+async fn an_unreachable_target_is_critical_with_the_reason() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let plain = App::start(vec![answer("200 OK", "")]).await;
     let refused = format!("dial tcp {closed}: connect: connection refused");
@@ -198,13 +198,13 @@ async fn what_cannot_be_asked_is_critical_and_says_why() {
             "exec: \"does-not-exist\": executable file not found in $PATH".to_owned(),
         ),
     ] {
-        let mut watched = Watched::new();
+        let mut watched = Harness::new();
         watched.runner.put(&probe(target));
         let (health, output) = watched.next().await;
         assert_eq!(health, Health::Critical);
         assert!(output.starts_with(&said), "{output} is not {said}");
     }
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&http(format!("https://{}/", plain.addr)));
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Critical);
@@ -221,7 +221,7 @@ async fn rise_and_fall_are_counted_in_answers() {
     let app = App::start(script).await;
     let mut check = http(app.url());
     check.flaps = Flaps { rise: 2, warn: None, fall: 2 };
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&check);
     // A result that contradicts the status isn't reported. One that confirms it is, if its output
     // is new.
@@ -244,7 +244,7 @@ async fn a_check_that_fails_warns_before_it_is_critical() {
     let app = App::start(script).await;
     let mut check = http(app.url());
     check.flaps = Flaps { rise: 1, warn: Some(2), fall: 4 };
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&check);
     for (health, body) in [
         (Health::Passing, "1"),
@@ -258,10 +258,10 @@ async fn a_check_that_fails_warns_before_it_is_critical() {
 }
 
 #[tokio::test]
-async fn only_turns_and_new_outputs_are_told() {
+async fn only_status_changes_and_new_outputs_are_reported() {
     let same = || answer("200 OK", "same");
     let app = App::start(vec![same(), same(), same(), answer("200 OK", "new")]).await;
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&http(app.url()));
     assert!(watched.next().await.1.ends_with("same"));
     let (health, output) = watched.next().await;
@@ -270,11 +270,11 @@ async fn only_turns_and_new_outputs_are_told() {
 }
 
 #[tokio::test]
-async fn an_app_that_dies_is_found_out_in_time() {
+async fn a_dead_app_is_detected_in_time() {
     let app = App::start(vec![answer("200 OK", "")]).await;
     let mut check = tcp(app.addr.to_string());
     check.flaps.fall = 3;
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&check);
     let output = format!("TCP connect {}: Success", app.addr);
     assert_eq!(watched.next().await, (Health::Passing, output));
@@ -293,7 +293,7 @@ async fn an_app_that_starts_after_its_agent_is_found_before_the_interval_is_over
         *interval = Duration::from_secs(3600);
     }
     check.flaps.rise = 2;
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&check);
     assert_eq!(watched.next().await.0, Health::Critical);
     let _app = TcpListener::bind(closed).await.unwrap();
@@ -301,7 +301,7 @@ async fn an_app_that_starts_after_its_agent_is_found_before_the_interval_is_over
 }
 
 #[tokio::test]
-async fn a_probe_that_hangs_is_cut_off_and_never_met_by_another() {
+async fn a_hanging_probe_times_out_and_probes_never_overlap() {
     let app = App::start(vec![String::new()]).await;
     let mut check = http(app.url());
     check.flaps.fall = 3;
@@ -310,13 +310,13 @@ async fn a_probe_that_hangs_is_cut_off_and_never_met_by_another() {
         *timeout = cut;
     }
     let began = Instant::now();
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&check);
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Critical);
     assert!(output.ends_with("no response within the timeout"), "{output}");
     let limit = Instant::now() + Duration::from_secs(10);
-    while app.asked().len() < 4 {
+    while app.requests().len() < 4 {
         assert!(Instant::now() < limit, "it goes on probing");
         tokio::time::sleep(INTERVAL).await;
     }
@@ -325,19 +325,19 @@ async fn a_probe_that_hangs_is_cut_off_and_never_met_by_another() {
 }
 
 #[tokio::test]
-async fn an_answer_that_never_ends_is_judged_by_its_status() {
+async fn the_status_counts_for_an_endless_body() {
     let begun = "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nwell, so far";
     let app = App::start(vec![begun.to_owned()]).await;
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&http(app.url()));
     let output = format!("HTTP GET {}: 200 OK Output: well, so far", app.url());
     assert_eq!(watched.next().await, (Health::Passing, output));
 }
 
 #[tokio::test]
-async fn what_a_redefined_check_said_before_no_longer_counts() {
+async fn old_results_of_a_redefined_check_are_stale() {
     let old = App::start(vec![answer("200 OK", "old")]).await;
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&http(old.url()));
     let said = watched.findings.recv().await.unwrap();
     watched.runner.put(&http(old.url()));
@@ -351,13 +351,13 @@ async fn what_a_redefined_check_said_before_no_longer_counts() {
 }
 
 #[tokio::test]
-async fn a_redirect_is_an_answer_where_none_is_followed() {
+async fn a_redirect_is_the_result_if_redirects_are_disabled() {
     let moved = "HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:1/\r\ncontent-length: 0\r\n\
                  connection: close\r\n\r\n";
     let app = App::start(vec![moved.to_owned()]).await;
     let mut check = http(app.url());
     request(&mut check).redirects = false;
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&check);
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Critical);
@@ -377,7 +377,7 @@ async fn a_programs_exit_code_is_the_apps_health() {
         ("exit 2", Health::Critical, ""),
         ("kill -9 $$", Health::Critical, ""),
     ] {
-        let mut watched = Watched::new();
+        let mut watched = Harness::new();
         watched.runner.put(&shell(script));
         assert_eq!(watched.next().await, (health, said.to_owned()), "{script}");
     }
@@ -388,7 +388,7 @@ async fn a_program_that_does_not_end_is_stopped_with_its_children() {
     let dir = tempfile::tempdir().unwrap();
     let pid = dir.path().join("pid");
     let script = format!("sleep 600 & echo $! > {}; wait", pid.display());
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&shell(&script));
     let said = "Timed out (400ms) running check".to_owned();
     assert_eq!(watched.next().await, (Health::Critical, said));
@@ -402,10 +402,10 @@ async fn a_program_that_does_not_end_is_stopped_with_its_children() {
 }
 
 #[tokio::test]
-async fn of_a_long_output_the_end_is_kept_and_its_length_told() {
+async fn a_long_output_keeps_its_tail_and_reports_its_length() {
     let mut check = shell("yes 0123456789 | head -1000; echo END");
     check.output_max = 15;
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&check);
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Passing);
@@ -418,10 +418,10 @@ async fn of_a_long_output_the_end_is_kept_and_its_length_told() {
 }
 
 #[tokio::test]
-async fn who_takes_a_datagram_is_alive_whether_or_not_it_answers() {
+async fn a_udp_check_passes_with_or_without_a_reply() {
     let quiet = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = quiet.local_addr().unwrap().to_string();
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&probe(Target::Udp { address: address.clone() }));
     let said = format!("UDP connect {address}: Success");
     assert_eq!(watched.next().await, (Health::Passing, said.clone()));
@@ -439,8 +439,8 @@ async fn grpc_app(status: &'static str, framed: &'static [u8]) -> SocketAddr {
         while let Ok((stream, _)) = listener.accept().await {
             let Ok(mut connection) = h2::server::handshake(stream).await else { continue };
             tokio::spawn(async move {
-                while let Some(Ok((asked, mut respond))) = connection.accept().await {
-                    assert_eq!(asked.uri().path(), "/grpc.health.v1.Health/Check");
+                while let Some(Ok((requests, mut respond))) = connection.accept().await {
+                    assert_eq!(requests.uri().path(), "/grpc.health.v1.Health/Check");
                     let head = http::Response::builder().header("content-type", "application/grpc");
                     let mut body = respond.send_response(head.body(()).unwrap(), false).unwrap();
                     body.send_data(bytes::Bytes::from_static(framed), false).unwrap();
@@ -456,7 +456,7 @@ async fn grpc_app(status: &'static str, framed: &'static [u8]) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn grpc_says_by_its_health_service_how_it_is() {
+async fn a_grpc_check_uses_the_health_service() {
     let unwell = "gRPC application didn't report service healthy".to_owned();
     let missing = "rpc error: code = NotFound desc = why".to_owned();
     for (status, framed, health, said) in [
@@ -467,16 +467,16 @@ async fn grpc_says_by_its_health_service_how_it_is() {
     ] {
         let address = grpc_app(status, framed).await.to_string();
         let said = said.unwrap_or_else(|| format!("gRPC check {address}: success"));
-        let mut watched = Watched::new();
+        let mut watched = Harness::new();
         watched.runner.put(&probe(Target::Grpc { address, service: "a.B".into(), tls: None }));
         assert_eq!(watched.next().await, (health, said));
     }
 }
 
 #[tokio::test]
-async fn a_ping_of_http2_is_acknowledged_by_who_lives() {
+async fn an_http2_ping_passes_when_acknowledged() {
     let address = grpc_app("0", &[]).await.to_string();
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     watched.runner.put(&probe(Target::H2Ping { address, tls: None }));
     let said = "HTTP2 ping was successful".to_owned();
     assert_eq!(watched.next().await, (Health::Passing, said));
@@ -485,7 +485,7 @@ async fn a_ping_of_http2_is_acknowledged_by_who_lives() {
 #[tokio::test]
 async fn the_times_of_a_check_are_known_while_it_runs() {
     let app = App::start(vec![answer("200 OK", "")]).await;
-    let mut watched = Watched::new();
+    let mut watched = Harness::new();
     let times = watched.runner.times();
     watched.runner.put(&http(app.url()));
     watched.next().await;

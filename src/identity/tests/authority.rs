@@ -9,16 +9,16 @@ use crate::identity::{
 };
 use crate::model::{NodeId, Role};
 
-fn founded() -> CertificateAuthority {
+fn new_authority() -> CertificateAuthority {
     let tokens = OfflineTokens::generate().unwrap();
-    let founding = BootstrapAuthority::of(&tokens.server).unwrap().unwrap();
-    CertificateAuthority::found(u128::MAX - 3, Some(&founding)).unwrap()
+    let bootstrap = BootstrapAuthority::of(&tokens.server).unwrap().unwrap();
+    CertificateAuthority::generate(u128::MAX - 3, Some(&bootstrap)).unwrap()
 }
 
 #[test]
-fn a_bundle_comes_back_whole() {
+fn a_bundle_round_trips() {
     for shows in [true, false] {
-        let mut authority = founded();
+        let mut authority = new_authority();
         if !shows {
             authority.retire_bootstrap_key();
         }
@@ -38,7 +38,7 @@ fn a_bundle_comes_back_whole() {
 
 #[test]
 fn a_bundle_that_was_tampered_with_is_refused() {
-    let authority = founded();
+    let authority = new_authority();
     let bundle = authority.to_bundle().unwrap();
     for at in (0..bundle.len()).step_by(7) {
         let mut bent = bundle.to_vec();
@@ -56,8 +56,8 @@ fn a_bundle_that_was_tampered_with_is_refused() {
 #[test]
 fn a_bundle_of_two_authorities_is_refused() {
     let (one, other) = (
-        CertificateAuthority::found(1, None).unwrap(),
-        CertificateAuthority::found(1, None).unwrap(),
+        CertificateAuthority::generate(1, None).unwrap(),
+        CertificateAuthority::generate(1, None).unwrap(),
     );
     let (one, other) = (one.to_bundle().unwrap(), other.to_bundle().unwrap());
     // The root's private key follows the version, the cluster and its own length.
@@ -71,12 +71,12 @@ fn a_bundle_of_two_authorities_is_refused() {
 }
 
 #[test]
-fn a_request_gets_a_certificate_for_its_key_and_nothing_else_it_wishes() {
-    let authority = founded();
+fn a_request_gets_a_certificate_for_its_key_and_its_attributes_are_ignored() {
+    let authority = new_authority();
     let greedy = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec!["evil.example".to_owned()]).unwrap();
-    let wish = "spiffe://00000000000000000000000000000001/server/1";
-    params.subject_alt_names.push(SanType::URI(wish.try_into().unwrap()));
+    let requested = "spiffe://00000000000000000000000000000001/server/1";
+    params.subject_alt_names.push(SanType::URI(requested.try_into().unwrap()));
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let request = params.serialize_request(&greedy).unwrap();
     let chain = authority.issue(request.der(), Role::Edge, NodeId(5), &short(), day()).unwrap();
@@ -84,13 +84,13 @@ fn a_request_gets_a_certificate_for_its_key_and_nothing_else_it_wishes() {
     let holder = verify_chain(&slices(&chain), &trust, day(), short().grace).unwrap().holder;
     assert_eq!((holder.role, holder.node), (Role::Edge, NodeId(5)));
     let text = String::from_utf8_lossy(&chain[0]).into_owned();
-    assert!(!text.contains("evil.example") && !text.contains(wish), "{text}");
+    assert!(!text.contains("evil.example") && !text.contains(requested), "{text}");
     AgentCertificate::new(Key::from_pkcs8(&greedy.serialize_der()).unwrap(), chain).unwrap();
 }
 
 #[test]
 fn a_request_that_its_key_did_not_sign_is_refused() {
-    let authority = founded();
+    let authority = new_authority();
     let key = Key::generate().unwrap();
     let request = key.request().unwrap();
     assert_eq!(requested_spki(&request).unwrap(), key.spki());
@@ -114,7 +114,7 @@ fn a_request_that_its_key_did_not_sign_is_refused() {
 
 #[test]
 fn a_chain_belongs_to_its_key() {
-    let leaf = member(&founded(), Role::Edge, 5);
+    let leaf = member(&new_authority(), Role::Edge, 5);
     let other = Key::generate().unwrap();
     AgentCertificate::new(other, leaf.chain().to_vec()).unwrap_err();
     AgentCertificate::new(Key::generate().unwrap(), Vec::new()).unwrap_err();

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::member;
 use crate::identity::{
-    Admitted, BootstrapPledge, BootstrapPromise, CertificateAuthority, DataDir, Identity,
-    IdentityError, Key, Lost,
+    BootstrapPledge, BootstrapPromise, CertificateAuthority, DataDir, Identity, IdentityError, Key,
+    LocalMember, LostMembership,
 };
 use crate::model::{Digest, NodeId, NodeName, Role};
 use crate::raft::{LogMark, RealDisk};
@@ -29,7 +29,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn an_identity_comes_back_and_no_other_is_taken() {
+fn an_identity_round_trips_and_that_of_another_name_is_rejected() {
     let dir = tempfile::TempDir::new().unwrap();
     let data = data(&dir.path().join("deep/below"));
     let s1 = name("s1");
@@ -37,12 +37,12 @@ fn an_identity_comes_back_and_no_other_is_taken() {
     let mut identity = Identity::new(s1.clone(), u128::MAX - 5);
     data.store_identity(&identity).unwrap();
     assert_eq!(data.load_identity(&s1).unwrap().as_ref(), Some(&identity));
-    identity.admitted = Some(Admitted { cluster: 3, node: NodeId(4), founder: false });
+    identity.admitted = Some(LocalMember { cluster: 3, node: NodeId(4), founder: false });
     identity.root = Some(Digest([0xd1; 32]));
     identity.log = Some(LogMark { incarnation: u64::MAX, floor: u64::MAX });
     let pledge = Some(BootstrapPledge { name: name("s0"), nonce: u128::MAX, round: 7 });
     identity.promise = BootstrapPromise { round: 8, pledge };
-    identity.lost = Some(Lost { cluster: u128::MAX, node: NodeId(2) });
+    identity.lost = Some(LostMembership { cluster: u128::MAX, node: NodeId(2) });
     identity.peers = vec![([127, 0, 0, 1], 8300).into()];
     data.store_identity(&identity).unwrap();
     assert_eq!(data.load_identity(&s1).unwrap().as_ref(), Some(&identity));
@@ -67,13 +67,13 @@ fn an_identity_comes_back_and_no_other_is_taken() {
 }
 
 #[test]
-fn keys_chains_and_the_authority_come_back() {
+fn keys_chains_and_the_authority_round_trip() {
     let dir = tempfile::TempDir::new().unwrap();
     let data = data(dir.path());
     assert!(data.load_key().unwrap().is_none());
     assert!(data.load_leaf().unwrap().is_none());
     assert!(data.load_authority().unwrap().is_none());
-    let authority = CertificateAuthority::found(7, None).unwrap();
+    let authority = CertificateAuthority::generate(7, None).unwrap();
     let leaf = member(&authority, Role::Server, 4);
     data.store_key(leaf.key()).unwrap();
     assert!(data.load_leaf().unwrap().is_none(), "a key alone says nothing");
@@ -100,11 +100,11 @@ fn keys_chains_and_the_authority_come_back() {
 }
 
 #[test]
-fn a_file_that_was_opened_to_others_is_closed_again() {
+fn wide_file_permissions_are_restricted_again() {
     let dir = tempfile::TempDir::new().unwrap();
     let data = data(dir.path());
     let s1 = name("s1");
-    let authority = CertificateAuthority::found(7, None).unwrap();
+    let authority = CertificateAuthority::generate(7, None).unwrap();
     let leaf = member(&authority, Role::Server, 4);
     data.store_identity(&Identity::new(s1.clone(), 1)).unwrap();
     data.store_key(leaf.key()).unwrap();

@@ -1,11 +1,11 @@
 //! Tests of the identity module: time is an argument, files are in temporary directories.
 
-mod access;
 mod authority;
 mod files;
-mod judging;
+mod join_tokens;
+mod login_tokens;
 mod passwords;
-mod tokens;
+mod verification;
 
 use std::time::{Duration, SystemTime};
 

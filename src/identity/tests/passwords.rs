@@ -3,7 +3,7 @@
 use crate::identity::{dummy_hash, hash_password, is_password};
 
 #[test]
-fn a_password_is_known_by_its_hash_and_no_other_is() {
+fn a_hash_matches_only_its_own_password() {
     let hash = hash_password("secret", &[7; 16]).unwrap();
     assert!(hash.starts_with("$argon2id$v=19$m=7168,t=5,p=1$"), "{hash}");
     assert!(!hash.contains("secret"));
@@ -19,7 +19,7 @@ fn a_password_is_known_by_its_hash_and_no_other_is() {
 }
 
 #[test]
-fn what_is_no_hash_is_nobodys() {
+fn an_invalid_hash_matches_no_password() {
     let hash = hash_password("secret", &[7; 16]).unwrap();
     let cut = &hash[..hash.len() - 1];
     let weaker = hash.replace("t=5", "t=4");

@@ -17,7 +17,7 @@ use crate::telemetry::{Counter, Metrics};
 /// The name that stands for standard output.
 const STDOUT: &str = "-";
 /// Interval at which the log checks whether its file was moved away, as `logrotate` does.
-const LOOK: Duration = Duration::from_secs(1);
+const REOPEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Most keys of one request that are listed.
 const KEYS: usize = 32;
 /// gRPC's `PERMISSION_DENIED` and `UNAUTHENTICATED`.
@@ -117,7 +117,7 @@ impl Output {
 
     fn write(&mut self, text: &[u8]) -> io::Result<()> {
         if let Output::File { path, file, looked } = self
-            && looked.elapsed() >= LOOK
+            && looked.elapsed() >= REOPEN_CHECK_INTERVAL
         {
             *looked = Instant::now();
             let there = fs::metadata(&*path).map(|there| (there.dev(), there.ino())).ok();

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn pieces_are_of_one_size_whatever_was_written_at_once() {
+    async fn chunks_have_a_fixed_size_whatever_the_size_of_writes() {
         let all: Vec<u8> = (0..=255).collect();
         let expected = all.clone();
         let pieces = written(10, move |out| {
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_writes_is_told_that_the_client_has_gone() {
+    async fn the_writer_fails_once_the_client_disconnects() {
         let (told, hears) = tokio::sync::oneshot::channel();
         let pieces = written(10, move |out| {
             let failed = loop {

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bodies_come_whole_up_to_their_limit() {
+    async fn bodies_are_collected_up_to_their_limit() {
         let whole = collect(chunks(&["ab", "", "c", "de"]), 5, LONG).await;
         assert_eq!(whole.ok(), Some(Bytes::from_static(b"abcde")));
         let over = collect(chunks(&["ab", "c", "de"]), 4, LONG).await;

@@ -39,7 +39,7 @@ impl HostRules {
     pub fn new(listener: SocketAddr, names: &[String]) -> HostRules {
         HostRules {
             loopback: is_loopback(listener),
-            names: names.iter().map(|name| rootless(name).to_owned()).collect(),
+            names: names.iter().map(|name| without_trailing_dot(name).to_owned()).collect(),
         }
     }
 
@@ -60,7 +60,7 @@ impl HostRules {
     }
 
     fn is_ours(&self, host: &str) -> bool {
-        let name = rootless(without_port(host));
+        let name = without_trailing_dot(without_port(host));
         let bare = name.trim_start_matches('[').trim_end_matches(']');
         name.eq_ignore_ascii_case("localhost")
             || bare.parse::<IpAddr>().is_ok()
@@ -75,7 +75,7 @@ fn may_write(origin: &str, host: Option<&str>) -> bool {
 }
 
 /// Removes the trailing dot of a DNS name, which some clients send.
-fn rootless(name: &str) -> &str {
+fn without_trailing_dot(name: &str) -> &str {
     name.strip_suffix('.').unwrap_or(name)
 }
 

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_typed_is_escaped_in_the_first_line_of_each_request_alone() {
+    fn only_the_request_line_is_escaped() {
         let sent = b"GET /\xe9`?filter=a==\"b\" HTTP/1.1\r\nA: \"<\"\r\n\r\n";
         let expected = "GET /%E9%60?filter=a==%22b%22 HTTP/1.1\r\nA: \"<\"\r\n\r\n";
         for room in [1, 7, 200] {

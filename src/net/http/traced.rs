@@ -53,7 +53,7 @@ impl<S> Traced<S> {
         };
         span.set("http.request.method", method.unwrap_or("_OTHER"));
         span.set("url.scheme", self.scheme);
-        span.set("url.path", shown(path));
+        span.set("url.path", redacted(path));
         Some(span)
     }
 }
@@ -122,7 +122,7 @@ pub fn known_method(method: &str) -> Option<&'static str> {
 }
 
 /// Returns a path as it is routed, without what may be a secret. The query is never shown.
-fn shown(path: &str) -> String {
+fn redacted(path: &str) -> String {
     let Ok(decoded) = url::decode(path, false) else { return String::new() };
     let clean = url::clean(&decoded).unwrap_or_else(|| decoded.into_owned());
     let path = String::from_utf8_lossy(&clean);
@@ -143,7 +143,7 @@ mod tests {
             ("/v1/acl/%zz", ""),
             ("/admin/join-tokens/secret", "/admin/join-tokens/"),
         ] {
-            assert_eq!(shown(path), expected, "{path}");
+            assert_eq!(redacted(path), expected, "{path}");
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::net::http::AuditLog;
 const PING: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(3);
 
-type Fault = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Sends requests through a tunnel. Clones share the connection.
 pub struct TunnelSender<B>(client::conn::http2::SendRequest<B>);
@@ -37,7 +37,7 @@ impl<B> Clone for TunnelSender<B> {
 
 impl<B> TunnelSender<B>
 where
-    B: Body<Data = Bytes, Error: Into<Fault>> + Send + Unpin + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
 {
     /// Returns the sending side of a tunnel, and the future that drives it until it ends.
     pub async fn open(
@@ -77,7 +77,7 @@ pub async fn serve_tunnel<S, B>(
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
     S: Clone + Send + 'static,
     S::Future: Send,
-    B: Body<Data = Bytes, Error: Into<Fault>> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let mut http2 = server::conn::http2::Builder::new(TokioExecutor::new());
     http2
@@ -103,6 +103,6 @@ pub async fn serve_tunnel<S, B>(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "the connection for requests of an edge's clients broke");
+        tracing::debug!(%error, "tunnel for an edge's client requests broke");
     }
 }

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_encoded_decodes_to_itself() {
+    fn encoding_round_trips() {
         let all: Vec<u8> = (0..=255).collect();
         assert_eq!(decode(&encode_path(&all), false).as_deref(), Ok(&all[..]));
         assert_eq!(decode(&encode_query(&all), true).as_deref(), Ok(&all[..]));

@@ -15,7 +15,7 @@ use crate::lifecycle::{Backoff, Shutdown};
 use crate::net::{PeerNetwork, reason};
 
 use super::auth::tls::PeerTls;
-use super::frame::{self, Frame, Kind, Open, Reader, Writer};
+use super::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use super::{CallError, RpcChannel};
 
 /// A connection without calls for this long is closed.
@@ -27,13 +27,13 @@ const BATCH: usize = 256;
 /// The state of a call: queued, written or abandoned. The first transition out of `QUEUED` decides
 /// whether the call may have reached the peer.
 #[derive(Debug, Default)]
-pub(super) struct Stage(AtomicU8);
+pub(super) struct CallState(AtomicU8);
 
 const QUEUED: u8 = 0;
 const WRITTEN: u8 = 1;
 const ABANDONED: u8 = 2;
 
-impl Stage {
+impl CallState {
     fn leave(&self, to: u8) -> bool {
         self.0.compare_exchange(QUEUED, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
@@ -47,7 +47,7 @@ impl Stage {
 /// A request in a connection's queue, with the channel for its response.
 pub(super) struct Call {
     pub body: Bytes,
-    pub stage: Arc<Stage>,
+    pub stage: Arc<CallState>,
     pub reply: oneshot::Sender<Result<Bytes, CallError>>,
     /// Held until the answer arrives, which limits the calls in flight.
     pub permit: OwnedSemaphorePermit,
@@ -70,7 +70,7 @@ pub(super) async fn run(
     network: Arc<dyn PeerNetwork>,
     peer_tls: PeerTls,
     addr: SocketAddr,
-    purpose: RpcChannel,
+    channel: RpcChannel,
     mut queue: mpsc::Receiver<Call>,
 ) {
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
@@ -82,7 +82,7 @@ pub(super) async fn run(
             call.fail(why);
             continue;
         }
-        match frame::connect(&*network, &peer_tls, addr, purpose).await {
+        match frame::connect(&*network, &peer_tls, addr, channel).await {
             Ok(open) => {
                 backoff.reset();
                 down = None;
@@ -116,8 +116,8 @@ impl PendingCalls {
 
 /// Writes calls and reads answers until either fails, the peer sends a `Leave`, or the queue is
 /// closed or unused.
-async fn exchange_calls(open: Open, first: Call, queue: &mut mpsc::Receiver<Call>) {
-    let Open { caller, guard, mut reader, mut writer, .. } = open;
+async fn exchange_calls(open: OpenConnection, first: Call, queue: &mut mpsc::Receiver<Call>) {
+    let OpenConnection { caller, guard, mut reader, mut writer, .. } = open;
     let addr = caller.addr;
     let pending = PendingCalls::default();
     let leave = Shutdown::default();

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::net::Connection;
 
 use super::auth::connections::ConnectionGuard;
-use super::frame::{self, Frame, Kind, Open, Reader, Writer};
+use super::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use super::{CallError, PeerCaller};
 
 /// A connection without frames, for a protocol of its own.
@@ -19,8 +19,8 @@ pub struct BareConnection {
 }
 
 impl BareConnection {
-    pub(super) fn new(open: Open) -> BareConnection {
-        let Open { guard, reader, writer, .. } = open;
+    pub(super) fn new(open: OpenConnection) -> BareConnection {
+        let OpenConnection { guard, reader, writer, .. } = open;
         BareConnection { stream: frame::bare(reader, writer), guard }
     }
 
@@ -43,8 +43,8 @@ pub struct DedicatedConnection {
 }
 
 impl DedicatedConnection {
-    pub(super) fn new(open: Open) -> DedicatedConnection {
-        let Open { caller, guard, reader, writer, .. } = open;
+    pub(super) fn new(open: OpenConnection) -> DedicatedConnection {
+        let OpenConnection { caller, guard, reader, writer, .. } = open;
         DedicatedConnection { caller, guard, reader, writer, next: 1 }
     }
 

@@ -16,7 +16,7 @@ use crate::net::http::Rewind;
 use crate::net::{Connection, PeerNetwork};
 
 use super::auth::connections::ConnectionGuard;
-use super::auth::tls::{PeerTls, in_words};
+use super::auth::tls::{PeerTls, describe_tls_error};
 use super::{PeerCaller, RpcChannel};
 
 const MAGIC: &[u8; 8] = b"rmrpeer\0";
@@ -27,7 +27,7 @@ const HEAD: usize = 9;
 /// Length of a hello, including its body. A longer first frame is invalid.
 const HELLO: usize = HEAD + MAGIC.len() + 3;
 /// Frames up to this length are combined into one write.
-const GATHER: usize = 64 * 1024;
+const MAX_COALESCED: usize = 64 * 1024;
 /// Each side sends a ping once it has sent nothing for this long. That is longer than the default
 /// interval of an edge's heartbeats, so that an idle edge needs no pings besides.
 pub(super) const PING: Duration = Duration::from_secs(2);
@@ -103,7 +103,7 @@ impl Reader {
                 // The end may lack TLS' close_notify. Every frame has its length, so a truncated
                 // one is detected.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,
-                read => read.map_err(in_words)?,
+                read => read.map_err(describe_tls_error)?,
             };
             match read {
                 0 if self.buffer.is_empty() => return Ok(None),
@@ -115,7 +115,7 @@ impl Reader {
 
     fn parse(&mut self) -> io::Result<Option<Frame>> {
         let Some((length, rest)) = self.buffer.split_first_chunk::<LENGTH>() else {
-            self.buffer.reserve(GATHER);
+            self.buffer.reserve(MAX_COALESCED);
             return Ok(None);
         };
         let length = u32::from_le_bytes(*length) as usize;
@@ -175,13 +175,13 @@ impl Writer {
         self.buffer.put_u8(frame.kind as u8);
         self.buffer.put_u64_le(frame.id);
         self.buffer.put_slice(head);
-        if length > GATHER {
+        if length > MAX_COALESCED {
             write_all(&mut self.half, &self.buffer, self.stalled).await?;
             self.buffer.clear();
             return write_all(&mut self.half, &frame.body, self.stalled).await;
         }
         self.buffer.put_slice(&frame.body);
-        if self.buffer.len() > GATHER { self.flush().await } else { Ok(()) }
+        if self.buffer.len() > MAX_COALESCED { self.flush().await } else { Ok(()) }
     }
 
     pub async fn flush(&mut self) -> io::Result<()> {
@@ -215,10 +215,10 @@ pub(super) fn bare(reader: Reader, writer: Writer) -> Connection {
 }
 
 /// A connection after the hello and the welcome.
-pub(super) struct Open {
+pub(super) struct OpenConnection {
     /// The agent at the other end.
     pub caller: PeerCaller,
-    pub purpose: RpcChannel,
+    pub channel: RpcChannel,
     pub guard: ConnectionGuard,
     pub reader: Reader,
     pub writer: Writer,
@@ -230,21 +230,21 @@ pub(super) async fn connect(
     network: &dyn PeerNetwork,
     peer_tls: &PeerTls,
     addr: SocketAddr,
-    purpose: RpcChannel,
-) -> io::Result<Open> {
+    channel: RpcChannel,
+) -> io::Result<OpenConnection> {
     let open = async {
-        let secured = peer_tls.call(network.connect(addr).await?, addr, purpose).await?;
+        let secured = peer_tls.call(network.connect(addr).await?, addr, channel).await?;
         let caller = PeerCaller { peer: secured.peer, addr, binding: secured.binding };
         let (mut reader, mut writer) = halves(secured.stream, limits::PEER_FRAME);
         let mut hello = BytesMut::with_capacity(HELLO);
         hello.put_slice(MAGIC);
         hello.put_u16_le(VERSION);
-        hello.put_u8(purpose.code());
+        hello.put_u8(channel.code());
         writer.send(&Frame::new(Kind::Hello, 0, hello.freeze())).await?;
         match reader.next().await? {
             Some(frame) if frame.kind == Kind::Welcome => {
-                peer_tls.succeeded(purpose);
-                Ok(Open { caller, purpose, guard: secured.guard, reader, writer })
+                peer_tls.succeeded(channel);
+                Ok(OpenConnection { caller, channel, guard: secured.guard, reader, writer })
             }
             Some(frame) if frame.kind == Kind::Refused => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
@@ -267,7 +267,7 @@ pub(super) async fn accept(
     peer_tls: &PeerTls,
     from: SocketAddr,
     offers: impl Fn(RpcChannel) -> bool,
-) -> io::Result<Open> {
+) -> io::Result<OpenConnection> {
     let open = async {
         let secured = peer_tls.take(stream).await?;
         let caller = PeerCaller { peer: secured.peer, addr: from, binding: secured.binding };
@@ -275,9 +275,9 @@ pub(super) async fn accept(
         let Some(hello) = reader.next().await? else {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };
-        let purpose = read_hello(hello)?;
-        let admitted = match peer_tls.admits(secured.peer, secured.late, purpose) {
-            Ok(()) if !offers(purpose) => Err(format!("{purpose:?} is not served here")),
+        let channel = read_hello(hello)?;
+        let admitted = match peer_tls.admits(secured.peer, secured.late, channel) {
+            Ok(()) if !offers(channel) => Err(format!("{channel:?} is not served here")),
             admitted => admitted,
         };
         if let Err(why) = admitted {
@@ -289,7 +289,7 @@ pub(super) async fn accept(
             Some(_) => limits::PEER_FRAME,
             None => limits::PEER_UNAUTHENTICATED_FRAME,
         };
-        Ok(Open { caller, purpose, guard: secured.guard, reader, writer })
+        Ok(OpenConnection { caller, channel, guard: secured.guard, reader, writer })
     };
     timeout(limits::PEER_HELLO, open).await.unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::TimedOut, "the peer sent no hello in time"))
@@ -309,5 +309,5 @@ fn read_hello(frame: Frame) -> io::Result<RpcChannel> {
         )));
     }
     let code = body.get_u8();
-    RpcChannel::of(code).ok_or_else(|| invalid_data(format!("unknown purpose {code}")))
+    RpcChannel::of(code).ok_or_else(|| invalid_data(format!("unknown channel {code}")))
 }

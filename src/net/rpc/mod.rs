@@ -79,7 +79,7 @@ impl RpcChannel {
     }
 
     fn of(code: u8) -> Option<RpcChannel> {
-        RpcChannel::ALL.into_iter().find(|purpose| purpose.code() == code)
+        RpcChannel::ALL.into_iter().find(|channel| channel.code() == code)
     }
 }
 

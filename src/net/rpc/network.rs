@@ -48,7 +48,7 @@ pub struct Tcp;
 
 impl PeerNetwork for Tcp {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Connection>> {
-        async move { tuned(TcpStream::connect(to).await?) }.boxed()
+        async move { with_options(TcpStream::connect(to).await?) }.boxed()
     }
 
     fn listen(&self, setting: &str, at: SocketAddr) -> Result<Box<dyn PeerListener>, BindError> {
@@ -86,13 +86,13 @@ impl PeerListener for TcpListener {
             let (stream, from) = TcpListener::accept(self).await?;
             // An IPv4 peer has the same address on an IPv4 and on an IPv6 listener.
             let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-            Ok((tuned(stream)?, from))
+            Ok((with_options(stream)?, from))
         }
         .boxed()
     }
 }
 
-fn tuned(stream: TcpStream) -> io::Result<Connection> {
+fn with_options(stream: TcpStream) -> io::Result<Connection> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;

@@ -16,8 +16,8 @@ use crate::model::limits;
 use crate::net::{PeerNetwork, ResolveError};
 
 use super::auth::tls::PeerTls;
-use super::connection::{self, Call, Stage};
-use super::frame::{self, Open};
+use super::connection::{self, Call, CallState};
+use super::frame::{self, OpenConnection};
 use super::{BareConnection, CallError, DedicatedConnection, RpcChannel, StreamReceiver};
 
 /// The pool of connections to peers. Clones share the connections.
@@ -41,8 +41,8 @@ struct PooledConnection {
 }
 
 /// A queued call, with the channel for its answer.
-struct Queued {
-    stage: Arc<Stage>,
+struct QueuedCall {
+    stage: Arc<CallState>,
     answer: oneshot::Receiver<Result<Bytes, CallError>>,
 }
 
@@ -81,10 +81,10 @@ impl ConnectionPool {
     pub async fn open_stream(
         &self,
         to: SocketAddr,
-        purpose: RpcChannel,
+        channel: RpcChannel,
         request: Bytes,
     ) -> io::Result<StreamReceiver> {
-        let open = self.open(to, purpose).await?;
+        let open = self.open(to, channel).await?;
         StreamReceiver::request(open, request).await
     }
 
@@ -92,22 +92,22 @@ impl ConnectionPool {
     pub async fn exchange(
         &self,
         to: SocketAddr,
-        purpose: RpcChannel,
+        channel: RpcChannel,
     ) -> io::Result<DedicatedConnection> {
-        Ok(DedicatedConnection::new(self.open(to, purpose).await?))
+        Ok(DedicatedConnection::new(self.open(to, channel).await?))
     }
 
     /// Opens a connection without frames.
     pub async fn open_bare(
         &self,
         to: SocketAddr,
-        purpose: RpcChannel,
+        channel: RpcChannel,
     ) -> io::Result<BareConnection> {
-        Ok(BareConnection::new(self.open(to, purpose).await?))
+        Ok(BareConnection::new(self.open(to, channel).await?))
     }
 
-    async fn open(&self, to: SocketAddr, purpose: RpcChannel) -> io::Result<Open> {
-        frame::connect(&*self.shared.network, &self.shared.peer_tls, to, purpose).await
+    async fn open(&self, to: SocketAddr, channel: RpcChannel) -> io::Result<OpenConnection> {
+        frame::connect(&*self.shared.network, &self.shared.peer_tls, to, channel).await
     }
 
     /// Calls the agent at `to`. The call is queued before this returns: calls to one peer on one
@@ -116,13 +116,13 @@ impl ConnectionPool {
     pub fn call(
         &self,
         to: SocketAddr,
-        purpose: RpcChannel,
+        channel: RpcChannel,
         body: Bytes,
         within: Duration,
     ) -> impl Future<Output = Result<Bytes, CallError>> + Send + use<> {
-        let queued = self.queue(to, purpose, body);
+        let queued = self.queue(to, channel, body);
         async move {
-            let Queued { stage, answer } = queued?;
+            let QueuedCall { stage, answer } = queued?;
             match timeout(within, answer).await {
                 Ok(Ok(answer)) => answer,
                 // The connection's task ended with the call still queued, or the timeout passed.
@@ -140,7 +140,12 @@ impl ConnectionPool {
         }
     }
 
-    fn queue(&self, to: SocketAddr, purpose: RpcChannel, body: Bytes) -> Result<Queued, CallError> {
+    fn queue(
+        &self,
+        to: SocketAddr,
+        channel: RpcChannel,
+        body: Bytes,
+    ) -> Result<QueuedCall, CallError> {
         if !frame::fits(&body) {
             let (len, max) = (body.len(), limits::PEER_FRAME);
             return Err(CallError::NotSent(format!("a call of {len} bytes, {max} are allowed")));
@@ -148,23 +153,23 @@ impl ConnectionPool {
         if self.shared.shutdown.has_begun() {
             return Err(CallError::NotSent("this agent is stopping".to_owned()));
         }
-        let connection = self.connection(to, purpose);
+        let connection = self.connection(to, channel);
         let busy = |_| CallError::NotSent(format!("too many calls to {to} are under way"));
         let permit = connection.permits.clone().try_acquire_owned().map_err(busy)?;
         let (reply, answer) = oneshot::channel();
-        let stage = Arc::new(Stage::default());
+        let stage = Arc::new(CallState::default());
         let call = Call { body, stage: stage.clone(), reply, permit };
         match connection.queue.try_send(call) {
-            Ok(()) => Ok(Queued { stage, answer }),
+            Ok(()) => Ok(QueuedCall { stage, answer }),
             Err(_) => Err(CallError::NotSent(format!("the connection to {to} was just closed"))),
         }
     }
 
-    fn connection(&self, to: SocketAddr, purpose: RpcChannel) -> PooledConnection {
+    fn connection(&self, to: SocketAddr, channel: RpcChannel) -> PooledConnection {
         let mut connections =
             self.shared.connections.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(connection) =
-            connections.get(&(to, purpose)).filter(|connection| !connection.queue.is_closed())
+            connections.get(&(to, channel)).filter(|connection| !connection.queue.is_closed())
         {
             return connection.clone();
         }
@@ -173,11 +178,11 @@ impl ConnectionPool {
         let Shared { shutdown, network, peer_tls, .. } = &*self.shared;
         let (shutdown, network, peer_tls) = (shutdown.clone(), network.clone(), peer_tls.clone());
         self.shared.tasks.spawn("peer link", async move {
-            shutdown.or(connection::run(network, peer_tls, to, purpose, calls)).await;
+            shutdown.or(connection::run(network, peer_tls, to, channel, calls)).await;
         });
         let connection =
             PooledConnection { queue, permits: Arc::new(Semaphore::new(limits::PEER_IN_FLIGHT)) };
-        connections.insert((to, purpose), connection.clone());
+        connections.insert((to, channel), connection.clone());
         connection
     }
 }

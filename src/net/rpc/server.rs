@@ -18,8 +18,8 @@ use crate::lifecycle::{Shutdown, Tasks};
 use crate::model::limits;
 use crate::net::{Connection, PeerListener, SourcePermit};
 
-use super::auth::tls::{PeerTls, is_early};
-use super::frame::{self, Frame, Kind, Open, Reader, Writer};
+use super::auth::tls::{PeerTls, is_not_known_yet};
+use super::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use super::stream::StreamSender;
 use super::{BareService, Handler, NotHandled, PeerCaller, RpcChannel, Streamer};
 
@@ -80,16 +80,16 @@ async fn connection(
     (handshake, services): (SourcePermit, &BTreeMap<RpcChannel, Service>),
     stop: &Shutdown,
 ) {
-    let offers = |purpose| services.contains_key(&purpose);
+    let offers = |channel| services.contains_key(&channel);
     let Some(accepted) = stop.or(frame::accept(stream, peer_tls, from, offers)).await else {
         return;
     };
     drop(handshake);
-    let Open { caller, purpose, guard, reader, writer } = match accepted {
+    let OpenConnection { caller, channel, guard, reader, writer } = match accepted {
         Ok(accepted) => accepted,
         // A client that only checks whether the port is open sends nothing.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return,
-        Err(error) if is_early(&error) => {
+        Err(error) if is_not_known_yet(&error) => {
             tracing::debug!(%from, %error, "peer does not accept this agent's certificate yet; it will reconnect");
             return;
         }
@@ -108,7 +108,7 @@ async fn connection(
         return;
     }
     let served = async {
-        match services.get(&purpose) {
+        match services.get(&channel) {
             Some(Service::Calls(handler)) => {
                 answer_calls(caller, reader, writer, handler, stop).await
             }
@@ -136,10 +136,10 @@ async fn connection(
     match ended {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             if peer_tls.is_new(from.ip(), &error) {
-                tracing::warn!(%from, ?purpose, %error, "malformed message from a peer: connection closed");
+                tracing::warn!(%from, purpose = ?channel, %error, "malformed message from a peer: connection closed");
             }
         }
-        Err(error) => tracing::debug!(%from, ?purpose, %error, "connection to a peer broke"),
+        Err(error) => tracing::debug!(%from, purpose = ?channel, %error, "peer connection broke"),
         Ok(()) => {}
     }
 }
@@ -297,14 +297,14 @@ mod tests {
     use crate::model::{NodeId, Role};
 
     #[tokio::test(start_paused = true)]
-    async fn strangers_may_wait_to_be_let_in_and_no_longer() {
+    async fn unauthenticated_connections_time_out() {
         let stays = async |peer, time| {
             let caller = PeerCaller { peer, addr: ([127, 0, 0, 1], 1).into(), binding: [0; 32] };
             tokio::time::timeout(time, admission_timeout(&caller)).await.is_err()
         };
-        assert!(stays(None, limits::ADMISSION).await);
-        assert!(!stays(None, limits::ADMISSION * 2).await);
+        assert!(stays(None, limits::JOIN_TIMEOUT).await);
+        assert!(!stays(None, limits::JOIN_TIMEOUT * 2).await);
         let member = Some(Peer { id: NodeId(1), role: Role::Edge });
-        assert!(stays(member, limits::ADMISSION * 100).await);
+        assert!(stays(member, limits::JOIN_TIMEOUT * 100).await);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::auth::connections::ConnectionGuard;
-use super::frame::{Frame, Kind, Open, Reader, SILENCE, Writer};
+use super::frame::{Frame, Kind, OpenConnection, Reader, SILENCE, Writer};
 
 /// A receiver that accepts nothing for this long is disconnected.
 const STALLED: Duration = Duration::from_secs(10);
@@ -59,8 +59,11 @@ pub struct StreamReceiver {
 
 impl StreamReceiver {
     /// Requests a stream on a connection that was opened for one.
-    pub(super) async fn request(open: Open, request: Bytes) -> io::Result<StreamReceiver> {
-        let Open { guard, reader, mut writer, .. } = open;
+    pub(super) async fn request(
+        open: OpenConnection,
+        request: Bytes,
+    ) -> io::Result<StreamReceiver> {
+        let OpenConnection { guard, reader, mut writer, .. } = open;
         writer.send(&Frame::new(Kind::Request, 0, request)).await?;
         Ok(StreamReceiver { reader, guard, _writer: writer })
     }

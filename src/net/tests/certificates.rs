@@ -108,18 +108,18 @@ impl Files {
         let connected = TlsConnector::from(Arc::new(client)).connect(name, near);
         let accepted = TlsAcceptor::from(Arc::new(server)).accept(far);
         // A side that received no alert has no TLS error.
-        let said = |error: std::io::Error| tls_error_text(&error).unwrap_or_default();
+        let error_text = |error: std::io::Error| tls_error_text(&error).unwrap_or_default();
         // Neither stream is dropped before both are done: a server writes session tickets at the
         // end.
         let (connected, accepted) = tokio::join!(connected, accepted);
-        [connected.map(drop).map_err(said), accepted.map(drop).map_err(said)]
+        [connected.map(drop).map_err(error_text), accepted.map(drop).map_err(error_text)]
     }
 }
 
 const VERSIONS: [&SupportedProtocolVersion; 2] = [&rustls::version::TLS12, &rustls::version::TLS13];
 
 #[tokio::test]
-async fn one_certificate_serves_as_servers_clients_and_authoritys() {
+async fn one_self_signed_certificate_serves_server_client_and_authority() {
     let files = Files::new();
     files.own("all", tutorial());
     files.own("policies", with_policies(tutorial()));
@@ -149,7 +149,7 @@ async fn one_certificate_serves_as_servers_clients_and_authoritys() {
 }
 
 #[tokio::test]
-async fn an_authoritys_certificate_has_dates_and_purposes_as_any() {
+async fn dates_and_purposes_of_an_authoritys_certificate_are_checked() {
     let files = Files::new();
     let mut old = tutorial();
     (old.not_before, old.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
@@ -160,13 +160,13 @@ async fn an_authoritys_certificate_has_dates_and_purposes_as_any() {
     let mut serving = tutorial();
     serving.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     files.own("serving", serving);
-    let said = |agreed: &Result<(), String>| agreed.clone().unwrap_err();
+    let error_text = |agreed: &Result<(), String>| agreed.clone().unwrap_err();
     let agreed = files.agree("old", "old", "localhost", VERSIONS[1]).await;
-    assert_eq!(said(&agreed[0]), "the certificate has expired at 2021-01-01T00:00:00Z");
+    assert_eq!(error_text(&agreed[0]), "the certificate has expired at 2021-01-01T00:00:00Z");
     let agreed = files.agree("early", "early", "localhost", VERSIONS[1]).await;
-    assert!(said(&agreed[0]).starts_with("the certificate begins at"), "{agreed:?}");
+    assert!(error_text(&agreed[0]).starts_with("the certificate begins at"), "{agreed:?}");
     let agreed = files.agree("serving", "serving", "localhost", VERSIONS[1]).await;
-    assert!(said(&agreed[1]).contains("extendedKeyUsage"), "{agreed:?}");
+    assert!(error_text(&agreed[1]).contains("extendedKeyUsage"), "{agreed:?}");
 }
 
 #[tokio::test]
@@ -221,9 +221,9 @@ async fn a_revoked_certificate_is_refused() {
         fs::write(files.path("crl"), list.der()).unwrap();
     }
     files.write("crl", "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n");
-    let said = files.pem("crl").revocations().unwrap_err().to_string();
-    assert!(said.ends_with("crl:1: is no revocation list"), "{said}");
+    let error_text = files.pem("crl").revocations().unwrap_err().to_string();
+    assert!(error_text.ends_with("crl:1: is no revocation list"), "{error_text}");
     files.write("crl", "");
-    let said = files.pem("crl").revocations().unwrap_err().to_string();
-    assert!(said.contains("crl:1: holds no revocation list"), "{said}");
+    let error_text = files.pem("crl").revocations().unwrap_err().to_string();
+    assert!(error_text.contains("crl:1: holds no revocation list"), "{error_text}");
 }

@@ -2,4 +2,4 @@
 
 mod certificates;
 mod name_server;
-mod resolving;
+mod resolver;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UdpSocket};
 
 /// The answer to one query.
-pub enum Says {
+pub enum MockResponse {
     Addresses(Vec<IpAddr>),
     Code(ResponseCode),
     /// A referral to other servers.
@@ -19,7 +19,7 @@ pub enum Says {
     Nothing,
 }
 
-type Answers = dyn Fn(&Message, &Query) -> Says + Send + Sync;
+type Answers = dyn Fn(&Message, &Query) -> MockResponse + Send + Sync;
 
 pub struct NameServer {
     pub addr: SocketAddr,
@@ -31,7 +31,7 @@ impl NameServer {
     pub async fn start(
         ip: &str,
         port: u16,
-        answers: impl Fn(&Message, &Query) -> Says + Send + Sync + 'static,
+        answers: impl Fn(&Message, &Query) -> MockResponse + Send + Sync + 'static,
     ) -> NameServer {
         let ip: IpAddr = ip.parse().unwrap();
         let (udp, tcp) = loop {
@@ -84,17 +84,17 @@ fn answer(
     answer.add_query(query.clone());
     answer.metadata.recursion_available = true;
     let ips = match answers(&asked, &query) {
-        Says::Nothing => return None,
-        Says::Addresses(ips) => ips,
-        Says::Referral => {
+        MockResponse::Nothing => return None,
+        MockResponse::Addresses(ips) => ips,
+        MockResponse::Referral => {
             answer.metadata.recursion_available = false;
             Vec::new()
         }
-        Says::Code(code) => {
+        MockResponse::Code(code) => {
             answer.metadata.response_code = code;
             Vec::new()
         }
-        Says::Cut(ips) => {
+        MockResponse::Cut(ips) => {
             answer.metadata.truncation = !tcp;
             ips.into_iter().take(if tcp { usize::MAX } else { 1 }).collect()
         }

@@ -37,13 +37,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_is_told_from_two_weeks_before() {
+    fn expiry_is_reported_from_two_weeks_before() {
         let day = Duration::from_secs(24 * 3600);
         let ends = UNIX_EPOCH + day * 20_000;
         assert_eq!(expiry_warning(ends, ends - day * 15), None);
-        let told = |now| expiry_warning(ends, now).unwrap();
-        assert!(told(ends - day * 14).ends_with("in 14 days"), "{}", told(ends - day * 14));
-        assert!(told(ends - day / 2).contains("2024-10-04T00:00:00Z, in 0 days"));
-        assert!(told(ends + day).contains("has expired at 2024-10-04T00:00:00Z"));
+        let warning = |now| expiry_warning(ends, now).unwrap();
+        assert!(warning(ends - day * 14).ends_with("in 14 days"), "{}", warning(ends - day * 14));
+        assert!(warning(ends - day / 2).contains("2024-10-04T00:00:00Z, in 0 days"));
+        assert!(warning(ends + day).contains("has expired at 2024-10-04T00:00:00Z"));
     }
 }

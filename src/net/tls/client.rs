@@ -37,7 +37,9 @@ pub fn client_tls(trust: Trust<'_>) -> Result<ClientConfig, rustls::Error> {
             Authorities::of_text(pem)?,
             Revocations::default(),
         )),
-        Trust::Anything => builder.with_custom_certificate_verifier(Arc::new(TakeAny { provider })),
+        Trust::Anything => {
+            builder.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate { provider }))
+        }
     };
     Ok(config.with_no_client_auth())
 }
@@ -46,11 +48,11 @@ pub fn client_tls(trust: Trust<'_>) -> Result<ClientConfig, rustls::Error> {
 /// can present a certificate for their own key. This also accepts what no library parses any more,
 /// such as X.509 version 1 or a short key.
 #[derive(Debug)]
-pub(super) struct TakeAny {
+pub(super) struct AcceptAnyCertificate {
     pub provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for TakeAny {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

@@ -11,7 +11,7 @@ use rustls::sign::SingleCertAndKey;
 use crate::net::revocation::Revocations;
 use crate::net::verify::{Authorities, Verifier};
 
-use super::client::TakeAny;
+use super::client::AcceptAnyCertificate;
 use super::pem::{Pem, PemError};
 
 /// PEM files, each with the name that errors use for it.
@@ -31,7 +31,7 @@ impl ClientFiles {
     pub fn config(&self) -> Result<ClientConfig, PemError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let verifier: Arc<dyn ServerCertVerifier> = match &self.ca {
-            _ if self.skip_verify => Arc::new(TakeAny { provider: provider.clone() }),
+            _ if self.skip_verify => Arc::new(AcceptAnyCertificate { provider: provider.clone() }),
             Some((name, file)) => {
                 Verifier::new(Pem::read(name, file)?.authorities()?, Revocations::default())
             }
@@ -46,7 +46,7 @@ impl ClientFiles {
             return Ok(builder.with_no_client_auth());
         };
         let (cert, key) = (Pem::read(cert_name, cert)?, Pem::read(key_name, key)?);
-        let shown = SingleCertAndKey::from(cert.certified(&key, &provider)?);
-        Ok(builder.with_client_cert_resolver(Arc::new(shown)))
+        let presented = SingleCertAndKey::from(cert.certified(&key, &provider)?);
+        Ok(builder.with_client_cert_resolver(Arc::new(presented)))
     }
 }

@@ -16,7 +16,7 @@ use super::client_files::ClientFiles;
 use super::pem::PemError;
 
 /// How old the certificates may be for a new connection.
-const FRESH: Duration = Duration::from_secs(60);
+const RELOAD_AFTER: Duration = Duration::from_secs(60);
 
 /// Opens TLS connections as a client, and reloads its certificate files periodically.
 pub struct TlsConnector {
@@ -40,7 +40,7 @@ impl TlsConnector {
         stream: TcpStream,
     ) -> Result<TlsStream<TcpStream>, String> {
         let server = ServerName::try_from(name.to_owned())
-            .map_err(|_| format!("{name:?} is no name that a certificate can have"))?;
+            .map_err(|_| format!("{name:?} is not a valid TLS server name"))?;
         let mut config = ClientConfig::clone(&*self.current().await);
         config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         let connected =
@@ -54,7 +54,7 @@ impl TlsConnector {
     /// now, the last good ones stay in use.
     async fn current(&self) -> Arc<ClientConfig> {
         let (read_at, current) = self.loaded().clone();
-        if read_at.elapsed() < FRESH {
+        if read_at.elapsed() < RELOAD_AFTER {
             return current;
         }
         self.loaded().0 = Instant::now();

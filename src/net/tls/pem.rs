@@ -113,7 +113,7 @@ impl Pem {
             }
             let der = CertificateDer::from(section.der);
             if public_key(&der).is_err() {
-                return Err(self.at(section.line, "is no certificate"));
+                return Err(self.at(section.line, "is not a certificate"));
             }
             found.push((section.line, der));
         }
@@ -128,7 +128,9 @@ impl Pem {
         let mut authorities = Authorities::none();
         for (line, der) in self.certificates()? {
             let added = authorities.add(der);
-            added.map_err(|error| self.at(line, format!("is no authority: {error}")))?;
+            added.map_err(|error| {
+                self.at(line, format!("is not a valid certificate authority: {error}"))
+            })?;
         }
         Ok(authorities)
     }
@@ -220,9 +222,9 @@ impl Pem {
             Ok((kind, der)) => Ok(Some(Section { line, kind, der })),
             Err(NoItemsFound) => Ok(None),
             Err(MissingSectionEnd { .. }) => Err(self.at(line, "has an END of another BEGIN")),
-            Err(Base64Decode(_)) => Err(self.at(line, "what follows BEGIN is no base64")),
+            Err(Base64Decode(_)) => Err(self.at(line, "what follows BEGIN is not base64")),
             // The error does not include the text, which may be a key.
-            Err(_) => Err(self.at(line, "is no PEM section")),
+            Err(_) => Err(self.at(line, "is not a valid PEM section")),
         }
     }
 }
@@ -244,7 +246,7 @@ mod tests {
         (dir, pem)
     }
 
-    fn complaint(text: &str) -> String {
+    fn error_of(text: &str) -> String {
         let (_dir, pem) = pem(text);
         pem.certificates().unwrap_err().to_string()
     }
@@ -254,21 +256,21 @@ mod tests {
         let cases = [
             ("", "x.pem:1: holds no certificate"),
             ("garbage\n", "x.pem:1: holds no certificate"),
-            (&format!("# a\n{HEAD}AAAA\n{TAIL}"), "x.pem:2: is no certificate"),
-            (&format!("\n\n{HEAD}!!!!\n{TAIL}"), "x.pem:3: what follows BEGIN is no base64"),
+            (&format!("# a\n{HEAD}AAAA\n{TAIL}"), "x.pem:2: is not a certificate"),
+            (&format!("\n\n{HEAD}!!!!\n{TAIL}"), "x.pem:3: what follows BEGIN is not base64"),
             (&format!("{HEAD}AAAA\n"), "x.pem:1: has a BEGIN without its END"),
             (&format!("{HEAD}AAAA\n{HEAD}"), "x.pem:1: has a BEGIN without its END"),
             (&format!("{HEAD}AAAA\n-----END X-----\n"), "x.pem:1: has an END of another BEGIN"),
         ];
         for (text, expected) in cases {
-            let said = complaint(text);
-            assert!(said.starts_with("http.tls.cert: "), "{said}");
-            assert!(said.contains(expected), "{text:?}: {said}");
+            let message = error_of(text);
+            assert!(message.starts_with("http.tls.cert: "), "{message}");
+            assert!(message.contains(expected), "{text:?}: {message}");
         }
-        let said = Pem::read("k", Path::new("/nonexistent")).err().unwrap().to_string();
-        assert!(said.starts_with("k: /nonexistent: cannot be read: "), "{said}");
-        let said = pem(&"x".repeat(limits::PEM_FILE)).1.certificates().unwrap_err();
-        assert!(said.to_string().contains("holds no"), "{said}");
+        let message = Pem::read("k", Path::new("/nonexistent")).err().unwrap().to_string();
+        assert!(message.starts_with("k: /nonexistent: cannot be read: "), "{message}");
+        let message = pem(&"x".repeat(limits::PEM_FILE)).1.certificates().unwrap_err();
+        assert!(message.to_string().contains("holds no"), "{message}");
     }
 
     #[test]
@@ -281,11 +283,11 @@ mod tests {
         let lines = key.serialize_pem().lines().count();
         assert_eq!(both.certificates().unwrap()[0].0, lines + 1);
         let (_dir, none) = pem(&certificate);
-        let said = none.private_key().unwrap_err().to_string();
-        assert!(said.contains(":1: holds no private key"), "{said}");
+        let message = none.private_key().unwrap_err().to_string();
+        assert!(message.contains(":1: holds no private key"), "{message}");
         let (_dir, two) = pem(&format!("{0}{0}", key.serialize_pem()));
-        let said = two.private_key().unwrap_err().to_string();
-        assert!(said.contains(&format!(":{}: a second private key", lines + 1)), "{said}");
+        let message = two.private_key().unwrap_err().to_string();
+        assert!(message.contains(&format!(":{}: a second private key", lines + 1)), "{message}");
     }
 
     #[test]
@@ -307,8 +309,8 @@ mod tests {
                 key = key.check_mode(owner + 1).unwrap();
             }
         }
-        let said = key.check_mode(user).err().unwrap().to_string();
+        let message = key.check_mode(user).err().unwrap().to_string();
         let parts = ["mode 0644", "chmod 600", "http.tls.cert", "x.pem"];
-        assert!(parts.iter().all(|part| said.contains(*part)), "{said}");
+        assert!(parts.iter().all(|part| message.contains(*part)), "{message}");
     }
 }

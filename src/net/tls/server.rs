@@ -42,7 +42,7 @@ pub struct TlsFiles {
 type Fingerprint = [u8; 32];
 
 /// The result of reloading the files. None: they have not changed.
-type Made = Result<Option<Loaded>, PemError>;
+type ReloadResult = Result<Option<LoadedConfig>, PemError>;
 
 /// The subject on the status board for the certificate's expiry.
 const END: &str = "http/tls/end";
@@ -53,14 +53,14 @@ pub struct ServerTls {
     files: Arc<TlsFiles>,
     /// The fingerprint of the files that were loaded first.
     opened: Fingerprint,
-    current: Arc<Mutex<Loaded>>,
+    current: Arc<Mutex<LoadedConfig>>,
     handshakes: Arc<Semaphore>,
-    meters: TlsMetrics,
+    tls_metrics: TlsMetrics,
 }
 
 /// The TLS configuration that was loaded from the files.
 #[derive(Clone)]
-struct Loaded {
+struct LoadedConfig {
     config: Arc<ServerConfig>,
     /// When the certificate expires.
     ends: Option<SystemTime>,
@@ -68,7 +68,7 @@ struct Loaded {
     exposed: bool,
 }
 
-impl Loaded {
+impl LoadedConfig {
     fn warn_if_exposed(&self, files: &TlsFiles) {
         if self.exposed {
             tracing::warn!(key = %files.key.display(), "http.tls.key: others can read it");
@@ -98,9 +98,9 @@ struct TlsMetrics {
 /// Why a TLS handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    #[error("no agreement on TLS within {:?}", limits::TLS_HANDSHAKE)]
-    Late,
-    #[error("no agreement on TLS: {0}")]
+    #[error("TLS handshake not completed within {:?}", limits::TLS_HANDSHAKE)]
+    Timeout,
+    #[error("TLS handshake failed: {0}")]
     Failed(#[from] std::io::Error),
 }
 
@@ -110,7 +110,7 @@ impl ServerTls {
         let contents = Contents::read(&files)?;
         let (opened, loaded) = (contents.fingerprint(), contents.load()?);
         loaded.warn_if_exposed(&files);
-        let meters = TlsMetrics {
+        let tls_metrics = TlsMetrics {
             handshakes: metrics.register(
                 "http_tls_handshakes",
                 "TLS handshakes by outcome",
@@ -137,11 +137,11 @@ impl ServerTls {
             opened,
             current: Arc::new(Mutex::new(loaded)),
             handshakes: Arc::new(Semaphore::new(limits::TLS_HANDSHAKES)),
-            meters,
+            tls_metrics,
         })
     }
 
-    fn current(&self) -> Loaded {
+    fn current(&self) -> LoadedConfig {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -162,12 +162,12 @@ impl ServerTls {
                 close_after_failure(stream).await;
                 ("failed", Err(error.into()))
             }
-            Err(_) => ("late", Err(HandshakeError::Late)),
+            Err(_) => ("late", Err(HandshakeError::Timeout)),
         };
-        self.meters.handshakes.get_or_create(&[("outcome", outcome)]).inc();
+        self.tls_metrics.handshakes.get_or_create(&[("outcome", outcome)]).inc();
         let stream = result?;
-        let shown = stream.get_ref().1.peer_certificates();
-        let leaf = shown.and_then(|chain| chain.first());
+        let presented = stream.get_ref().1.peer_certificates();
+        let leaf = presented.and_then(|chain| chain.first());
         let name = leaf.and_then(|leaf| common_name(leaf));
         Ok((stream, name))
     }
@@ -188,13 +188,13 @@ impl ServerTls {
                         loaded.warn_if_exposed(&self.files);
                         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = loaded;
                         tracing::info!(cert = %self.files.cert.display(), "http.tls: changed");
-                        self.meters.reloads.get_or_create(&[("outcome", "taken")]).inc();
+                        self.tls_metrics.reloads.get_or_create(&[("outcome", "taken")]).inc();
                         self.report(&context, None);
                     }
                 }
                 FileChange::Invalid => {
                     if let Err(error) = made {
-                        self.meters.reloads.get_or_create(&[("outcome", "refused")]).inc();
+                        self.tls_metrics.reloads.get_or_create(&[("outcome", "refused")]).inc();
                         self.report(&context, Some(&error));
                     }
                 }
@@ -211,7 +211,7 @@ impl ServerTls {
             Ok(left) => i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
             Err(over) => -i64::try_from(over.duration().as_secs()).unwrap_or(i64::MAX),
         };
-        self.meters.seconds.set(seconds);
+        self.tls_metrics.seconds.set(seconds);
         let text = expiry_warning(ends, now);
         match &text {
             Some(text) => {
@@ -228,7 +228,7 @@ impl ServerTls {
     }
 
     fn report(&self, context: &TaskContext, trouble: Option<&PemError>) {
-        self.meters.stale.set(i64::from(trouble.is_some()));
+        self.tls_metrics.stale.set(i64::from(trouble.is_some()));
         match trouble {
             Some(error) => {
                 tracing::warn!(%error, "http.tls: the last good files stay in use");
@@ -241,7 +241,7 @@ impl ServerTls {
 
     /// Reads the files, and loads them if they are not those in use. Returns none if the agent is
     /// about to stop.
-    async fn check_files(&self, used: Fingerprint) -> Option<(Fingerprint, Made)> {
+    async fn check_files(&self, used: Fingerprint) -> Option<(Fingerprint, ReloadResult)> {
         let files = self.files.clone();
         let read = move || match Contents::read(&files) {
             Ok(contents) => match contents.fingerprint() {
@@ -352,10 +352,10 @@ impl Contents {
         fingerprint(files.map(|pem| pem.text.as_slice()))
     }
 
-    fn load(&self) -> Result<Loaded, PemError> {
+    fn load(&self) -> Result<LoadedConfig, PemError> {
         let provider = Arc::new(provider::default_provider());
-        let shown = self.cert.certified(&self.key, &provider)?;
-        let dates = shown.cert.first().and_then(|leaf| validity(leaf));
+        let presented = self.cert.certified(&self.key, &provider)?;
+        let dates = presented.cert.first().and_then(|leaf| validity(leaf));
         let builder = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| PemError::Provider(error.to_string()))?;
@@ -367,7 +367,7 @@ impl Contents {
                 builder.with_client_cert_verifier(Verifier::new(pem.authorities()?, revocations))
             }
         };
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(presented)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         if self.client_ca.is_some() {
             // The client's certificate is not verified again when a session is resumed.
@@ -375,7 +375,7 @@ impl Contents {
             config.send_tls13_tickets = 0;
         }
         let (ends, exposed) = (dates.map(|(_, ends)| ends), self.key.is_exposed());
-        Ok(Loaded { config: Arc::new(config), ends, exposed })
+        Ok(LoadedConfig { config: Arc::new(config), ends, exposed })
     }
 }
 
@@ -384,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_change_is_told_once_and_half_a_change_not_at_all() {
+    fn each_change_is_reported_once_and_a_partial_one_not_at_all() {
         let [a, b, bad, worse] = [[1; 32], [2; 32], [3; 32], [4; 32]];
         let mut watch = FileWatch::new(a);
         assert_eq!(watch.check(a, true), FileChange::Unchanged);
@@ -392,7 +392,7 @@ mod tests {
         assert_eq!(watch.check(b, true), FileChange::Changed);
         assert_eq!(watch.check(bad, false), FileChange::Unchanged);
         assert_eq!(watch.check(bad, false), FileChange::Invalid);
-        assert_eq!(watch.check(bad, false), FileChange::Unchanged, "told already");
+        assert_eq!(watch.check(bad, false), FileChange::Unchanged, "already reported");
         assert_eq!(watch.check(worse, false), FileChange::Unchanged);
         assert_eq!(watch.check(worse, false), FileChange::Invalid);
         assert_eq!(watch.check(b, true), FileChange::Restored);

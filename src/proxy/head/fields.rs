@@ -3,7 +3,7 @@
 use httparse::{EMPTY_HEADER, Error, Header, Status};
 
 /// Most heads have fewer fields than this. Others need an allocation.
-const FEW: usize = 48;
+const INLINE_FIELDS: usize = 48;
 
 /// The role of a header field for a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub(super) enum Field {
     Connection,
     Upgrade,
     /// Always hop-by-hop.
-    OneHop,
+    HopByHop,
     Expect,
     MaxForwards,
     Via,
@@ -26,21 +26,21 @@ pub(super) enum Field {
 /// Identifies a field by its name. The length rules out nearly all names, so few are compared.
 pub(super) fn field(name: &str) -> Field {
     match name.len() {
-        2 if is(name, b"te") => Field::OneHop,
+        2 if is(name, b"te") => Field::HopByHop,
         3 if is(name, b"via") => Field::Via,
         4 if is(name, b"host") => Field::Host,
         6 if is(name, b"expect") => Field::Expect,
         7 if is(name, b"upgrade") => Field::Upgrade,
         10 if is(name, b"connection") => Field::Connection,
-        10 if is(name, b"keep-alive") => Field::OneHop,
+        10 if is(name, b"keep-alive") => Field::HopByHop,
         12 if is(name, b"max-forwards") => Field::MaxForwards,
         14 if is(name, b"content-length") => Field::Length,
         15 if is(name, b"x-forwarded-for") => Field::ForwardedFor,
-        16 if is(name, b"proxy-connection") => Field::OneHop,
+        16 if is(name, b"proxy-connection") => Field::HopByHop,
         17 if is(name, b"transfer-encoding") => Field::Codings,
         17 if is(name, b"x-forwarded-proto") => Field::ForwardedProto,
-        18 if is(name, b"proxy-authenticate") => Field::OneHop,
-        19 if is(name, b"proxy-authorization") => Field::OneHop,
+        18 if is(name, b"proxy-authenticate") => Field::HopByHop,
+        19 if is(name, b"proxy-authorization") => Field::HopByHop,
         _ => Field::Any,
     }
 }
@@ -84,7 +84,7 @@ impl<'h> Summary<'h> {
             match field(one.name) {
                 Field::Host => summary.hosts += 1,
                 Field::Length => {
-                    let length = length(one.value).ok_or("its Content-Length is no number")?;
+                    let length = length(one.value).ok_or("its Content-Length is not a number")?;
                     if summary.length.replace(length).is_some_and(|other| other != length) {
                         return Err("it has two Content-Lengths");
                     }
@@ -163,7 +163,7 @@ pub(super) fn fields<T>(
     block: &[u8],
     read: impl FnOnce(usize, &[Header<'_>]) -> T,
 ) -> Result<Option<T>, &'static str> {
-    let (mut few, mut many) = ([EMPTY_HEADER; FEW], Vec::new());
+    let (mut few, mut many) = ([EMPTY_HEADER; INLINE_FIELDS], Vec::new());
     let mut parsed = httparse::parse_headers(block, &mut few);
     if parsed == Err(Error::TooManyHeaders) {
         many.resize(block.iter().filter(|byte| **byte == b'\n').count(), EMPTY_HEADER);
@@ -172,8 +172,8 @@ pub(super) fn fields<T>(
     match parsed {
         Ok(Status::Complete((len, fields))) => Ok(Some(read(len, fields))),
         Ok(Status::Partial) => Ok(None),
-        Err(Error::HeaderName) => Err("the name of a header has a character that none may have"),
-        Err(Error::HeaderValue) => Err("the value of a header has a character that none may have"),
+        Err(Error::HeaderName) => Err("the name of a header has an invalid character"),
+        Err(Error::HeaderValue) => Err("the value of a header has an invalid character"),
         Err(_) => Err("a line of its head is malformed"),
     }
 }

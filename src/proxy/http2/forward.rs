@@ -16,11 +16,11 @@ use crate::proxy::failure::Failure;
 use crate::proxy::hash_key::HashKey;
 use crate::proxy::head::lists;
 use crate::proxy::idle_timeout::{IdleTimeout, Timer};
-use crate::proxy::observation::{Observation, Verdict};
+use crate::proxy::observation::{Observation, RequestOutcome};
 use crate::proxy::response_timeout::ResponseTimeout;
-use crate::proxy::retry::{Broken, Repeatable, Retries, Stage};
+use crate::proxy::retry::{AttemptError, Repeatable, Retries, Stage};
 use crate::proxy::traced;
-use crate::proxy::upstream::{Picked, Preference, Upstream};
+use crate::proxy::upstream::{PickedInstance, Preference, Upstream};
 
 use super::instance_connection::Sender;
 use super::request_body::{RequestBody, Upload};
@@ -125,7 +125,7 @@ impl Session {
                 has_other: attempts.has_other(),
                 is_grpc,
             };
-            let broken = match attempt.run(&mut sender, request, &mut retries).await {
+            let attempt_error = match attempt.run(&mut sender, request, &mut retries).await {
                 Ok(response) => {
                     let address = target.address();
                     upload.iter().for_each(Upload::release);
@@ -134,19 +134,19 @@ impl Session {
                         address,
                     ));
                 }
-                Err(broken) => broken,
+                Err(attempt_error) => attempt_error,
             };
-            let was_stale = broken.stage == Stage::Unsent;
+            let was_stale = attempt_error.stage == Stage::Unsent;
             if !upload.as_ref().is_none_or(Upload::can_restart)
-                || !attempts.may_retry(broken.stage, was_stale, false, &mut retries)
+                || !attempts.may_retry(attempt_error.stage, was_stale, false, &mut retries)
             {
-                return Err(attempts.failure(&target, broken));
+                return Err(attempts.failure(&target, attempt_error));
             }
             if was_stale {
                 // The instance may get the request over another connection.
                 target.http2.drop_connection(&sender);
             } else {
-                attempts.give_up(&target, broken.reason);
+                attempts.give_up(&target, attempt_error.reason);
             }
         }
     }
@@ -181,7 +181,7 @@ impl Session {
 /// One attempt to forward a request to an instance.
 struct Call<'c> {
     upstream: &'c Upstream,
-    picked: &'c Picked,
+    picked: &'c PickedInstance,
     activity: &'c Arc<IdleTimeout>,
     responder: &'c Responder,
     has_other: bool,
@@ -194,7 +194,7 @@ impl Call<'_> {
         sender: &mut Sender,
         request: Request<RequestBody>,
         retries: &mut Retries<'_>,
-    ) -> Result<Response<InstanceBody>, Broken> {
+    ) -> Result<Response<InstanceBody>, AttemptError> {
         let Call { upstream, picked, activity, responder, has_other, is_grpc } = self;
         let observation = Observation::new(upstream, &picked.target);
         let timeout = ResponseTimeout {
@@ -215,34 +215,34 @@ impl Call<'_> {
         let sent = tokio::select! {
             biased;
             sent = sender.send(request, interim) => sent,
-            broken = async { timeout.expired(&mut Timer::new(), retries).await } => {
-                if broken.stage != Stage::Ended {
+            attempt_error = async { timeout.expired(&mut Timer::new(), retries).await } => {
+                if attempt_error.stage != Stage::Ended {
                     picked.target.http2.forget();
                     observation.failed();
                 }
-                return Err(broken);
+                return Err(attempt_error);
             }
         };
         let response = match sent {
             Ok(response) => response,
-            Err(broken) => {
-                if matches!(broken.stage, Stage::Sent { .. }) {
+            Err(attempt_error) => {
+                if matches!(attempt_error.stage, Stage::Sent { .. }) {
                     picked.target.http2.forget();
                     observation.failed();
                 }
-                return Err(broken);
+                return Err(attempt_error);
             }
         };
         let status = response.status().as_u16();
-        let verdict = match grpc_status(response.headers()).filter(|_| is_grpc) {
+        let outcome = match grpc_status(response.headers()).filter(|_| is_grpc) {
             Some(status) => {
                 upstream.meter.grpc_call(status);
-                grpc::verdict(status)
+                grpc::outcome(status)
             }
-            None if is_grpc && status == 200 => Verdict::Open,
-            None => Verdict::of_status(status),
+            None if is_grpc && status == 200 => RequestOutcome::Open,
+            None => RequestOutcome::of_status(status),
         };
-        observation.responded(verdict);
+        observation.responded(outcome);
         match retries.replace_response(status, has_other, false, upstream.now()) {
             Some(given_up) => Err(given_up),
             None => Ok(response),
@@ -253,7 +253,7 @@ impl Call<'_> {
 fn respond(
     response: Response<InstanceBody>,
     upstream: &Arc<Upstream>,
-    picked: Picked,
+    picked: PickedInstance,
     sender: Sender,
     key: &HashKey,
     is_grpc: bool,

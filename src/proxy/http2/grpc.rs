@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
 use crate::net::http::{GRPC_CODES, GRPC_STATUS};
 use crate::proxy::failure::Failure;
-use crate::proxy::observation::Verdict;
+use crate::proxy::observation::RequestOutcome;
 
 use super::response_body::ResponseBody;
 
@@ -15,10 +15,10 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// Classifies a gRPC status for the passive health check.
-pub(super) fn verdict(status: &str) -> Verdict {
+pub(super) fn outcome(status: &str) -> RequestOutcome {
     match status {
-        "UNAVAILABLE" | "RESOURCE_EXHAUSTED" => Verdict::Bad,
-        _ => Verdict::Good,
+        "UNAVAILABLE" | "RESOURCE_EXHAUSTED" => RequestOutcome::Bad,
+        _ => RequestOutcome::Good,
     }
 }
 
@@ -58,7 +58,7 @@ mod tests {
     use crate::net::http::grpc_status;
 
     #[test]
-    fn a_failure_is_told_as_a_status_with_a_message() {
+    fn a_failure_becomes_a_status_with_a_message() {
         let (response, status) = failure(&Failure::NoInstance, "no instance: 100 %\n");
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(response.headers()["grpc-status"], "14");

@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use crate::model::limits;
-use crate::proxy::retry::{Broken, Stage};
+use crate::proxy::retry::{AttemptError, Stage};
 use crate::proxy::stream::Stream;
 
 use super::request_body::RequestBody;
@@ -31,11 +31,11 @@ pub(super) type Http1Sender = http1::SendRequest<RequestBody>;
 pub(super) type Http2Sender = client::SendRequest<Bytes>;
 
 /// The client's preface and an empty SETTINGS frame (RFC 9113, sections 3.4 and 6.5).
-const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The type of a SETTINGS frame, with which every server begins.
 const SETTINGS: u8 = 4;
 /// Time for an instance to respond to the preface. Every server does so at once.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The HTTP version of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,13 +63,13 @@ impl Stream {
 /// Detects the HTTP version of an instance. The connection cannot be used afterwards.
 pub(super) async fn detect_version(mut stream: Stream) -> io::Result<Version> {
     let asking = async {
-        stream.write_all(HELLO).await?;
+        stream.write_all(PREFACE).await?;
         let mut frame = [0; 9];
         // A silent instance may still be starting behind its port.
         stream.read_exact(&mut frame).await?;
         Ok(if frame[3] == SETTINGS { Version::Http2 } else { Version::Http1 })
     };
-    timeout(HELLO_TIMEOUT, asking).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+    timeout(PREFACE_TIMEOUT, asking).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Performs the HTTP handshake. The connection's task ends when the last sender is dropped.
@@ -110,7 +110,7 @@ impl Sender {
         &mut self,
         request: Request<RequestBody>,
         interim: impl Fn(StatusCode, &HeaderMap) + Send + Sync + 'static,
-    ) -> Result<Response<InstanceBody>, Broken> {
+    ) -> Result<Response<InstanceBody>, AttemptError> {
         match self {
             Sender::Http1(sender) => send_http1(sender, request, interim).await,
             Sender::Http2(sender, _) => send_http2(sender.clone(), request, interim).await,
@@ -122,7 +122,7 @@ async fn send_http1(
     sender: &mut Http1Sender,
     request: Request<RequestBody>,
     interim: impl Fn(StatusCode, &HeaderMap) + Send + Sync + 'static,
-) -> Result<Response<InstanceBody>, Broken> {
+) -> Result<Response<InstanceBody>, AttemptError> {
     let mut request = into_http1(request);
     hyper::ext::on_informational(&mut request, move |response| {
         interim(response.status(), response.headers());
@@ -130,12 +130,12 @@ async fn send_http1(
     let sent = sender.try_send_request(request).await;
     let response = sent.map_err(|mut error: TrySendError<_>| {
         let is_unsent = error.take_message().is_some();
-        let stage = if is_unsent { Stage::Unsent } else { Stage::Sent { heard: false } };
-        Broken { stage, reason: describe(error.error()) }
+        let stage = if is_unsent { Stage::Unsent } else { Stage::Sent { got_bytes: false } };
+        AttemptError { stage, reason: describe(error.error()) }
     })?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let reason = "it switched protocols without an Upgrade request".to_owned();
-        return Err(Broken { stage: Stage::Sent { heard: true }, reason });
+        return Err(AttemptError { stage: Stage::Sent { got_bytes: true }, reason });
     }
     Ok(response.map(InstanceBody::Http1))
 }
@@ -144,8 +144,9 @@ async fn send_http2(
     sender: Http2Sender,
     request: Request<RequestBody>,
     interim: impl Fn(StatusCode, &HeaderMap),
-) -> Result<Response<InstanceBody>, Broken> {
-    let unsent = |error: h2::Error| Broken { stage: Stage::Unsent, reason: error.to_string() };
+) -> Result<Response<InstanceBody>, AttemptError> {
+    let unsent =
+        |error: h2::Error| AttemptError { stage: Stage::Unsent, reason: error.to_string() };
     let mut sender = sender.ready().await.map_err(unsent)?;
     let (head, body) = request.into_parts();
     let is_end = body.is_end_stream();
@@ -165,8 +166,8 @@ async fn send_http2(
         Pin::new(&mut response).poll(cx)
     });
     let response = response.await;
-    let response =
-        response.map_err(|error| Broken { stage: stage(&error), reason: error.to_string() })?;
+    let response = response
+        .map_err(|error| AttemptError { stage: stage(&error), reason: error.to_string() })?;
     let (head, body) = response.into_parts();
     let body = InstanceBody::Http2(ReceivedBody::new(body, &head.headers));
     Ok(Response::from_parts(head, body))
@@ -178,7 +179,7 @@ fn stage(error: &h2::Error) -> Stage {
         // Streams that the server has processed outlive its GOAWAY (RFC 9113, section 6.8).
         _ if error.is_remote() && error.is_go_away() => Stage::Unsent,
         Some(h2::Reason::REFUSED_STREAM) if error.is_remote() => Stage::Refused,
-        _ => Stage::Sent { heard: false },
+        _ => Stage::Sent { got_bytes: false },
     }
 }
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 use crate::model::limits;
 use crate::proxy::attempts::Attempts;
 use crate::proxy::connect::Alpn;
-use crate::proxy::upstream::Picked;
+use crate::proxy::upstream::PickedInstance;
 
 use super::instance_connection::{
     Http1Sender, Http2Sender, Sender, Version, detect_version, is_open, open,
 };
 
 /// Most requests at a time on one connection. An instance may allow fewer.
-const STREAMS: usize = 100;
+const MAX_STREAMS: usize = 100;
 
 /// Connection pool of one instance, for the requests of HTTP/2 clients.
 #[derive(Default)]
@@ -51,7 +51,7 @@ impl Http2Pool {
     pub(super) async fn sender(
         &self,
         attempts: &mut Attempts<'_>,
-        picked: &Picked,
+        picked: &PickedInstance,
         now: Duration,
     ) -> Option<Sender> {
         if let Some(sender) = self.take(now) {
@@ -107,7 +107,7 @@ impl Http2Pool {
         }
         state.connections.retain(|connection| is_open(&connection.sender));
         let has_room = |connection: &&mut Connection| {
-            let most = connection.sender.current_max_send_streams().clamp(1, STREAMS);
+            let most = connection.sender.current_max_send_streams().clamp(1, MAX_STREAMS);
             Arc::strong_count(&connection.streams) <= most
         };
         let connection = state.connections.iter_mut().find(has_room)?;

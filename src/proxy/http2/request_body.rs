@@ -18,9 +18,9 @@ use crate::proxy::idle_timeout::IdleTimeout;
 use super::stream_body::{BoxError, ReceivedBody};
 
 /// Size limit of the buffer for retries, in bytes. Few gRPC messages are larger.
-const KEPT: usize = 64 * 1024;
+const MAX_REPLAY_BYTES: usize = 64 * 1024;
 /// Time limit for draining the rest of a body that no instance reads.
-const REST: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client's request body. The part that was read is buffered until the response begins.
 #[derive(Clone)]
@@ -89,7 +89,7 @@ impl State {
             (None, None) => return,
         };
         self.kept_bytes += part.len();
-        if self.kept_bytes > KEPT {
+        if self.kept_bytes > MAX_REPLAY_BYTES {
             self.kept = None;
         } else {
             kept.push(part);
@@ -104,10 +104,9 @@ impl Drop for State {
         if let Some(mut client) = self.client.take().filter(|client| !client.is_end_stream())
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(timeout(
-                REST,
-                async move { while let Some(Ok(_)) = client.frame().await {} },
-            ));
+            runtime.spawn(timeout(DRAIN_TIMEOUT, async move {
+                while let Some(Ok(_)) = client.frame().await {}
+            }));
         }
     }
 }

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 
 use crate::net::http::grpc_status;
 use crate::proxy::traced;
-use crate::proxy::upstream::{Picked, Upstream};
+use crate::proxy::upstream::{PickedInstance, Upstream};
 use crate::telemetry::Span;
 
 use super::grpc;
@@ -31,7 +31,7 @@ pub(super) enum ResponseBody {
 pub(super) struct Forwarded {
     pub body: InstanceBody,
     /// The instance counts as busy until the end.
-    pub picked: Picked,
+    pub picked: PickedInstance,
     pub upstream: Arc<Upstream>,
     pub is_grpc: bool,
     /// Ends the response early: the instance has left, or the upstream has ended.
@@ -125,7 +125,7 @@ impl Forwarded {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
             ready!(self.end.as_mut().poll(cx));
-            return Poll::Ready(Some(Err("the instance has left, or the upstream ends".into())));
+            return Poll::Ready(Some(Err("the instance or the upstream was removed".into())));
         };
         if let Some(Ok(frame)) = &frame
             && let Some(trailers) = frame.trailers_ref()
@@ -136,7 +136,7 @@ impl Forwarded {
             if let Some(span) = &self.span {
                 traced::record_grpc(span, status);
             }
-            self.upstream.judge(&self.picked.target, grpc::verdict(status));
+            self.upstream.record_outcome(&self.picked.target, grpc::outcome(status));
         }
         self.is_complete |= frame.is_none();
         Poll::Ready(frame)

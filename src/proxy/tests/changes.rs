@@ -27,7 +27,7 @@ impl Harness {
 }
 
 /// Returns an HTTP upstream for the service at that address.
-fn placed(addr: SocketAddr, service: &str) -> UpstreamConfig {
+fn upstream_at(addr: SocketAddr, service: &str) -> UpstreamConfig {
     UpstreamConfig::new(service, Listen::Tcp(addr), Protocol::Http)
 }
 
@@ -40,10 +40,10 @@ async fn free() -> SocketAddr {
 async fn a_changed_upstream_serves_the_connections_that_are_open() {
     let (_old, _new, harness) = apps().await;
     let addr = free().await;
-    harness.reload(vec![placed(addr, "api")]).unwrap();
+    harness.reload(vec![upstream_at(addr, "api")]).unwrap();
     let mut client = TcpStream::connect(addr).await.unwrap();
     assert_eq!(ask(&mut client).await, "old");
-    harness.reload(vec![placed(addr, "other")]).unwrap();
+    harness.reload(vec![upstream_at(addr, "other")]).unwrap();
     assert_eq!(ask(&mut client).await, "new");
     assert_eq!(harness.metric("remora_proxy_endpoints", "api"), 0.0, "it has no upstream any more");
     let entries = harness.context.status_board.entries();
@@ -52,17 +52,17 @@ async fn a_changed_upstream_serves_the_connections_that_are_open() {
 }
 
 #[tokio::test]
-async fn an_upstream_comes_and_goes_and_the_others_notice_nothing() {
+async fn adding_and_removing_an_upstream_leaves_others_running() {
     let (_old, _new, harness) = apps().await;
     let (one, two) = (free().await, free().await);
-    harness.reload(vec![placed(one, "api")]).unwrap();
+    harness.reload(vec![upstream_at(one, "api")]).unwrap();
     let mut client = TcpStream::connect(one).await.unwrap();
     assert_eq!(ask(&mut client).await, "old");
-    harness.reload(vec![placed(two, "other"), placed(one, "api")]).unwrap();
+    harness.reload(vec![upstream_at(two, "other"), upstream_at(one, "api")]).unwrap();
     assert_eq!(harness.proxy.listeners(), [Listen::Tcp(two), Listen::Tcp(one)]);
     let mut second = TcpStream::connect(two).await.unwrap();
     assert_eq!(ask(&mut second).await, "new");
-    harness.reload(vec![placed(one, "api")]).unwrap();
+    harness.reload(vec![upstream_at(one, "api")]).unwrap();
     eventually("it is closed", async || TcpStream::connect(two).await.is_err()).await;
     // Its connections are closed once no request is in flight.
     assert_eq!(soon(second.read(&mut [0])).await.unwrap(), 0);
@@ -73,11 +73,12 @@ async fn an_upstream_comes_and_goes_and_the_others_notice_nothing() {
 async fn a_config_that_cannot_be_served_changes_nothing() {
     let (_old, _new, harness) = apps().await;
     let (addr, other) = (free().await, free().await);
-    harness.reload(vec![placed(addr, "api")]).unwrap();
+    harness.reload(vec![upstream_at(addr, "api")]).unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let wrong = placed(taken.local_addr().unwrap(), "api");
-    let error =
-        harness.reload(vec![placed(addr, "other"), placed(other, "api"), wrong]).unwrap_err();
+    let wrong = upstream_at(taken.local_addr().unwrap(), "api");
+    let error = harness
+        .reload(vec![upstream_at(addr, "other"), upstream_at(other, "api"), wrong])
+        .unwrap_err();
     assert!(error.to_string().starts_with("upstreams[2].listen: cannot listen on"), "{error}");
     assert!(TcpStream::connect(other).await.is_err(), "it is not served");
     let mut client = TcpStream::connect(addr).await.unwrap();
@@ -85,7 +86,7 @@ async fn a_config_that_cannot_be_served_changes_nothing() {
 }
 
 #[tokio::test]
-async fn what_is_open_has_its_time_when_the_upstream_leads_elsewhere() {
+async fn open_connections_drain_when_the_service_changes() {
     let app = App::tcp("one", |mut stream| async move {
         let (mut read, mut write) = stream.split();
         let _ = tokio::io::copy(&mut read, &mut write).await;
@@ -110,7 +111,7 @@ async fn what_is_open_has_its_time_when_the_upstream_leads_elsewhere() {
 }
 
 #[tokio::test]
-async fn who_stops_serves_on_while_somebody_calls() {
+async fn a_stopping_proxy_serves_while_clients_are_active() {
     let (release, held) = watch::channel(false);
     let app = App::tcp("one", move |mut stream| {
         let mut held = held.clone();
@@ -150,7 +151,7 @@ async fn who_stops_serves_on_while_somebody_calls() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_holds_nobody_up_for_longer_than_it_may() {
+async fn an_idle_connection_delays_shutdown_only_for_the_drain_time() {
     let app = App::tcp("one", |stream| async move {
         let _held = stream;
         std::future::pending().await

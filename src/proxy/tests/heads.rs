@@ -29,7 +29,7 @@ fn target(head: &str) -> (String, String) {
 }
 
 #[test]
-fn a_url_becomes_a_path_and_a_host_without_who_asks() {
+fn a_url_becomes_a_path_and_a_host_without_userinfo() {
     for (line, first, host) in [
         ("GET http://u:p@h:8/a?b HTTP/1.1", "GET /a?b HTTP/1.1", "h:8"),
         ("GET http://h?b HTTP/1.1", "GET /?b HTTP/1.1", "h"),
@@ -46,7 +46,7 @@ fn a_url_becomes_a_path_and_a_host_without_who_asks() {
 }
 
 #[test]
-fn a_request_whose_end_is_a_matter_of_opinion_is_refused() {
+fn a_request_with_ambiguous_framing_is_rejected() {
     for wrong in [
         "GET  / HTTP/1.1\r\nHost: a",
         "GET /a b HTTP/1.1\r\nHost: a",
@@ -72,7 +72,7 @@ fn a_request_whose_end_is_a_matter_of_opinion_is_refused() {
 }
 
 #[test]
-fn of_two_lengths_the_instance_hears_one() {
+fn only_one_length_header_is_forwarded() {
     let request = read(
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\ntransfer-encoding: Chunked\r\n\r\n",
     );
@@ -94,7 +94,7 @@ fn of_two_lengths_the_instance_hears_one() {
 }
 
 #[test]
-fn what_has_gone_far_enough_ends_here() {
+fn max_forwards_and_loops_stop_a_request() {
     let head = |method: &str, left| {
         format!("{method} / HTTP/1.1\r\nHost: a\r\nCookie: secret\r\nMax-Forwards: {left}\r\n\r\n")
     };
@@ -124,23 +124,23 @@ fn a_response_ends_where_its_request_and_its_fields_say() {
     const OLD: &str = "HTTP/1.0";
     const LONG: &str = "200 OK\r\nContent-Length: 9";
     const CHUNKED: &str = "200 OK\r\nTransfer-Encoding: chunked";
-    use Framing::{AsItIs, IntoChunks, OutOfChunks};
+    use Framing::{IntoChunks, OutOfChunks, Unchanged};
     for (method, version, said, body, framing, reusable, keep_alive) in [
-        ("GET", NEW, LONG, Body::Length(9), AsItIs, true, true),
-        ("HEAD", NEW, LONG, Body::EMPTY, AsItIs, true, true),
-        ("GET", NEW, "304 Not Modified\r\nContent-Length: 9", Body::EMPTY, AsItIs, true, true),
-        ("GET", NEW, "204 No Content", Body::EMPTY, AsItIs, true, true),
-        ("GET", NEW, CHUNKED, Body::CHUNKED, AsItIs, true, true),
+        ("GET", NEW, LONG, Body::Length(9), Unchanged, true, true),
+        ("HEAD", NEW, LONG, Body::EMPTY, Unchanged, true, true),
+        ("GET", NEW, "304 Not Modified\r\nContent-Length: 9", Body::EMPTY, Unchanged, true, true),
+        ("GET", NEW, "204 No Content", Body::EMPTY, Unchanged, true, true),
+        ("GET", NEW, CHUNKED, Body::CHUNKED, Unchanged, true, true),
         ("GET", OLD, CHUNKED, Body::CHUNKED, OutOfChunks, true, false),
         ("GET", NEW, "200 OK", Body::UntilClose, IntoChunks, false, true),
-        ("GET", OLD, "200 OK", Body::UntilClose, AsItIs, false, false),
-        ("GET", OLD, LONG, Body::Length(9), AsItIs, true, false),
+        ("GET", OLD, "200 OK", Body::UntilClose, Unchanged, false, false),
+        ("GET", OLD, LONG, Body::Length(9), Unchanged, true, false),
         (
             "GET",
             NEW,
             "200\r\nContent-Length: 0\r\nConnection: close",
             Body::EMPTY,
-            AsItIs,
+            Unchanged,
             false,
             true,
         ),

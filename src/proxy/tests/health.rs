@@ -31,7 +31,7 @@ async fn hanging(name: &'static str, works: &watch::Receiver<bool>) -> App {
 }
 
 #[tokio::test]
-async fn an_instance_that_hangs_costs_no_get() {
+async fn no_get_fails_when_an_instance_hangs() {
     let (works, state) = watch::channel(true);
     let apps = [hanging("one", &state).await, App::http("two").await, App::http("six").await];
     let harness = two_instances(&[&apps[0], &apps[1], &apps[2]]).await;
@@ -46,7 +46,7 @@ async fn an_instance_that_hangs_costs_no_get() {
     let ejected = status.iter().filter(|row| row.state == "ejected");
     let ejected: Vec<_> = ejected.filter_map(|row| row.instance.as_ref()).collect();
     assert!(
-        matches!(&ejected[..], [one] if one.reason == "it responds to no request"),
+        matches!(&ejected[..], [one] if one.reason == "its requests get no response"),
         "{status:?}"
     );
     works.send_replace(true);
@@ -58,7 +58,7 @@ async fn an_instance_that_hangs_costs_no_get() {
 }
 
 #[tokio::test]
-async fn errors_in_a_row_take_an_instance_out_and_others_answer_for_it() {
+async fn consecutive_errors_eject_an_instance() {
     let bad = App::serving("one", |_| {
         "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n".to_owned()
     })
@@ -72,7 +72,7 @@ async fn errors_in_a_row_take_an_instance_out_and_others_answer_for_it() {
 }
 
 #[tokio::test]
-async fn the_only_instance_is_never_taken_out() {
+async fn the_only_instance_is_never_ejected() {
     let app = App::serving("one", |_| {
         "HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n".to_owned()
     })

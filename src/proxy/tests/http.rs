@@ -54,7 +54,7 @@ async fn a_client_keeps_its_connection() {
 }
 
 #[tokio::test]
-async fn a_killed_instance_costs_no_request() {
+async fn no_request_fails_when_an_instance_is_killed() {
     let apps = [App::http("one").await, App::http("two").await];
     let harness = Harness::with(upstream(Protocol::Http), &[&apps[0], &apps[1]]).await;
     for _ in 0..20 {
@@ -76,7 +76,7 @@ async fn a_killed_instance_costs_no_request() {
 }
 
 #[tokio::test]
-async fn who_fails_quickly_does_not_draw_the_traffic() {
+async fn an_instance_that_fails_fast_does_not_attract_traffic() {
     let failing = App::serving("one", |_| {
         "HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n".to_owned()
     })
@@ -100,7 +100,7 @@ async fn who_fails_quickly_does_not_draw_the_traffic() {
 }
 
 #[tokio::test]
-async fn an_empty_set_says_so() {
+async fn an_empty_set_is_503_with_the_reason() {
     let app = App::http("one").await;
     let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
     harness.report("one", Health::Critical).await;
@@ -114,7 +114,7 @@ async fn an_empty_set_says_so() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_502_with_the_addresses() {
+async fn unreachable_instances_are_502_with_the_addresses() {
     let app = App::http("one").await;
     app.kill();
     let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
@@ -175,7 +175,7 @@ async fn big_bodies_stream_both_ways() {
 }
 
 #[tokio::test]
-async fn who_is_refused_while_sending_hears_the_answer() {
+async fn a_client_rejected_during_its_upload_gets_the_response() {
     let refusing = |name| {
         App::tcp(name, |mut stream| async move {
             let Some(_) = read_head(&mut stream).await else { return };

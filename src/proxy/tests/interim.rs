@@ -50,7 +50,7 @@ async fn http2_instance() -> App {
 }
 
 #[tokio::test]
-async fn a_client_of_http2_hears_what_comes_before_the_response() {
+async fn an_http2_client_gets_interim_responses() {
     for app in [http1_instance().await, http2_instance().await] {
         let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
         let stream = TcpStream::connect(harness.addr).await.unwrap();

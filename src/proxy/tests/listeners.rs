@@ -6,11 +6,11 @@ use super::*;
 use crate::balance::Policy;
 
 /// Sends a request and returns the response.
-async fn ask(mut client: impl AsyncReadExt + AsyncWriteExt + Unpin, request: &str) -> Answer {
+async fn ask(mut client: impl AsyncReadExt + AsyncWriteExt + Unpin, request: &str) -> TestResponse {
     client.write_all(request.as_bytes()).await.unwrap();
     let mut text = String::new();
     soon(client.read_to_string(&mut text)).await.unwrap();
-    Answer::parse(&text)
+    TestResponse::parse(&text)
 }
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: api\r\nConnection: close\r\n\r\n";

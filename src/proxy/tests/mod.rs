@@ -1,13 +1,13 @@
 //! Tests of the proxy: a cluster of one, apps on loopback, and raw clients.
 
 mod changes;
+mod forwarding;
 mod grpc;
 mod heads;
 mod health;
 mod http;
 mod interim;
 mod listeners;
-mod passing;
 mod retry;
 mod robust;
 mod tcp;
@@ -35,7 +35,7 @@ use super::*;
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Client addresses for tests that ignore them.
-const NOBODY: connect::ClientAddr = {
+const DUMMY_ADDR: connect::ClientAddr = {
     let addr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
     connect::ClientAddr { client: addr, listener: addr }
 };
@@ -70,7 +70,8 @@ impl Harness {
     async fn of(upstream: UpstreamConfig) -> Harness {
         let cluster = Cluster::solo(NodeName::new("here").unwrap());
         let (context, metrics) = (TaskContext::default(), Metrics::default());
-        let bound = bind(Config { upstreams: vec![upstream] }, Shared::default()).unwrap();
+        let bound =
+            bind(Config { upstreams: vec![upstream] }, ListenerResources::default()).unwrap();
         let proxy = start(bound, cluster.clone(), context.clone(), &metrics);
         let addr = proxy.listeners()[0].addr().unwrap_or(([127, 0, 0, 1], 0).into());
         Harness { cluster, context, metrics, proxy, addr }
@@ -130,13 +131,13 @@ impl Harness {
     }
 
     /// Sends one request on a new connection.
-    async fn get(&self, path: &str) -> Answer {
+    async fn get(&self, path: &str) -> TestResponse {
         let head = format!("GET {path} HTTP/1.1\r\nHost: api\r\nConnection: close\r\n\r\n");
         self.raw(head.as_bytes()).await
     }
 
-    async fn raw(&self, request: &[u8]) -> Answer {
-        Answer::parse(&self.raw_text(request).await)
+    async fn raw(&self, request: &[u8]) -> TestResponse {
+        TestResponse::parse(&self.raw_text(request).await)
     }
 
     async fn raw_text(&self, request: &[u8]) -> String {
@@ -162,17 +163,17 @@ impl Drop for Harness {
 }
 
 #[derive(Debug)]
-struct Answer {
+struct TestResponse {
     status: u16,
     head: String,
     body: String,
 }
 
-impl Answer {
-    fn parse(text: &str) -> Answer {
+impl TestResponse {
+    fn parse(text: &str) -> TestResponse {
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or((text, ""));
         let status = head.split(' ').nth(1).and_then(|word| word.parse().ok()).unwrap_or(0);
-        Answer { status, head: head.to_lowercase(), body: body.to_owned() }
+        TestResponse { status, head: head.to_lowercase(), body: body.to_owned() }
     }
 }
 

@@ -4,18 +4,18 @@ use super::*;
 use crate::proxy::retry::{Decision, Repeatable, Stage, decide};
 
 #[test]
-fn only_what_does_no_harm_is_sent_again() {
-    use Decision::{Always, IfAffordable, Never};
+fn only_harmless_retries_are_allowed() {
+    use Decision::{Always, IfBudgetAllows, Never};
     // The decisions for a GET, a DELETE and a POST.
     for (stage, reused, expected) in [
         (Stage::Unsent, false, [Always, Always, Always]),
-        (Stage::Sent { heard: false }, true, [Always, Always, Never]),
-        (Stage::Sent { heard: false }, false, [IfAffordable, IfAffordable, Never]),
-        (Stage::Sent { heard: true }, true, [Never, Never, Never]),
-        (Stage::SlowAttempt, false, [IfAffordable, Never, Never]),
-        (Stage::Hung, false, [IfAffordable, Never, Never]),
-        (Stage::Failing, false, [IfAffordable, IfAffordable, Never]),
-        (Stage::Unavailable, false, [IfAffordable, IfAffordable, Never]),
+        (Stage::Sent { got_bytes: false }, true, [Always, Always, Never]),
+        (Stage::Sent { got_bytes: false }, false, [IfBudgetAllows, IfBudgetAllows, Never]),
+        (Stage::Sent { got_bytes: true }, true, [Never, Never, Never]),
+        (Stage::SlowAttempt, false, [IfBudgetAllows, Never, Never]),
+        (Stage::Hung, false, [IfBudgetAllows, Never, Never]),
+        (Stage::Failing, false, [IfBudgetAllows, IfBudgetAllows, Never]),
+        (Stage::Unavailable, false, [IfBudgetAllows, IfBudgetAllows, Never]),
         (Stage::Slow, false, [Never, Never, Never]),
         (Stage::Malformed, false, [Never, Never, Never]),
         (Stage::Ended, false, [Never, Never, Never]),
@@ -36,7 +36,7 @@ fn methods_with_an_effect_are_not_repeatable() {
 
 /// Serves one request per connection, and closes the connection at the second one without a
 /// response.
-async fn forgetful() -> App {
+async fn closing_app() -> App {
     let requests = Arc::new(AtomicUsize::new(0));
     let counted = requests.clone();
     let app = App::tcp("one", move |mut stream| {
@@ -59,7 +59,7 @@ async fn forgetful() -> App {
 
 #[tokio::test]
 async fn a_get_on_a_connection_that_just_died_is_sent_once_more() {
-    let app = forgetful().await;
+    let app = closing_app().await;
     let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
     assert_eq!(harness.get("/").await.status, 200);
     assert_eq!(harness.get("/").await.status, 200);
@@ -68,7 +68,7 @@ async fn a_get_on_a_connection_that_just_died_is_sent_once_more() {
 
 #[tokio::test]
 async fn a_post_on_a_connection_that_just_died_is_not() {
-    let app = forgetful().await;
+    let app = closing_app().await;
     let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
     assert_eq!(harness.get("/").await.status, 200);
     let post = b"POST / HTTP/1.1\r\nHost: api\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
@@ -94,7 +94,7 @@ async fn a_get_that_dies_is_sent_to_another_instance_if_there_is_one() {
 }
 
 #[tokio::test]
-async fn half_a_response_is_never_asked_for_again() {
+async fn a_partial_response_is_never_retried() {
     let app = App::tcp("one", |mut stream| async move {
         let Some(_) = read_head(&mut stream).await else { return };
         let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\none";

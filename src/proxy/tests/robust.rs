@@ -4,7 +4,7 @@ use crate::balance::{Distance, Policy};
 use crate::lifecycle::Shutdown;
 use crate::model::Endpoint;
 use crate::proxy::connect::Alpn;
-use crate::proxy::endpoint_watch::seen;
+use crate::proxy::endpoint_watch::healthy_instances;
 use crate::proxy::upstream::{Instances, Preference};
 use crate::state::{SnapshotScope, State};
 
@@ -119,7 +119,7 @@ async fn a_vanished_instance_loses_its_idle_connections_but_not_its_requests() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_takes_its_request_along() {
+async fn a_client_disconnect_cancels_its_request() {
     let (closed, mut closes) = watch::channel(false);
     let app = App::tcp("one", move |mut stream| {
         let closed = closed.clone();
@@ -139,7 +139,7 @@ async fn a_client_that_goes_takes_its_request_along() {
 }
 
 #[tokio::test]
-async fn clients_beyond_the_limit_are_told_so() {
+async fn clients_beyond_the_limit_get_503() {
     let app = App::http("one").await;
     let mut upstream = upstream(Protocol::Http);
     upstream.connections = 1;
@@ -150,7 +150,7 @@ async fn clients_beyond_the_limit_are_told_so() {
     let mut second = TcpStream::connect(harness.addr).await.unwrap();
     let mut answer = String::new();
     soon(second.read_to_string(&mut answer)).await.unwrap();
-    let answer = Answer::parse(&answer);
+    let answer = TestResponse::parse(&answer);
     assert_eq!((answer.status, &*answer.body), (503, "remora: too many connections, try later\n"));
     assert_eq!(harness.metric("remora_proxy_refused_total", "api"), 1.0);
     // A client that is still sending gets the response too.
@@ -188,8 +188,11 @@ async fn the_last_set_stays_when_the_state_is_not_synced() {
     let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
     let config = upstream(Protocol::Http);
     let now = harness.cluster.snapshot();
-    assert_eq!(seen(true, &now, &config, None).map(|set| set.endpoints.len()), Some(1));
-    assert_eq!(seen(false, &State::new(SnapshotScope::Shared), &config, None), None);
+    assert_eq!(
+        healthy_instances(true, &now, &config, None).map(|set| set.endpoints.len()),
+        Some(1)
+    );
+    assert_eq!(healthy_instances(false, &State::new(SnapshotScope::Shared), &config, None), None);
 }
 
 /// Returns an upstream whose instances are never updated.
@@ -204,7 +207,7 @@ fn connector() -> connect::Connector {
 }
 
 #[tokio::test]
-async fn a_request_before_the_first_sync_is_told_so() {
+async fn a_request_before_the_first_sync_fails_with_the_reason() {
     let unsynced = alone(upstream(Protocol::Http));
     let failure = unsynced.pick(&[], Preference::default()).await.err().unwrap();
     assert_eq!(failure.status(), 503);
@@ -272,17 +275,17 @@ fn a_host_name_waits_for_no_thread() {
         let (node, id, host) = ("here".into(), "one".into(), "localhost".into());
         let port = app.local_addr().unwrap().port();
         let endpoint = Endpoint { node, id, host, port, socket: None, weight: 1 };
-        let connected = connector().connect(&endpoint, &NOBODY, Alpn::None).await;
+        let connected = connector().connect(&endpoint, &DUMMY_ADDR, Alpn::None).await;
         assert!(connected.is_ok());
     });
 }
 
 #[tokio::test]
-async fn a_listener_beyond_loopback_must_be_wanted() {
+async fn a_listener_beyond_loopback_needs_insecure() {
     let mut wide =
         UpstreamConfig::new("api", Listen::Tcp(([0, 0, 0, 0], 0).into()), Protocol::Http);
     let begin = |upstream: &UpstreamConfig| {
-        bind(Config { upstreams: vec![upstream.clone()] }, Shared::default())
+        bind(Config { upstreams: vec![upstream.clone()] }, ListenerResources::default())
     };
     let error = begin(&wide).err().unwrap().to_string();
     assert!(error.starts_with("upstreams[0].listen: 0.0.0.0:0"), "{error}");
@@ -295,7 +298,9 @@ async fn a_taken_port_is_named() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut upstream = upstream(Protocol::Tcp);
     upstream.listen = Listen::Tcp(taken.local_addr().unwrap());
-    let error =
-        bind(Config { upstreams: vec![upstream] }, Shared::default()).err().unwrap().to_string();
+    let error = bind(Config { upstreams: vec![upstream] }, ListenerResources::default())
+        .err()
+        .unwrap()
+        .to_string();
     assert!(error.starts_with("upstreams[0].listen: cannot listen on"), "{error}");
 }

@@ -75,14 +75,14 @@ async fn an_idle_connection_is_closed() {
 }
 
 #[tokio::test]
-async fn the_kernel_asks_whether_an_instance_is_still_there() {
+async fn connections_to_instances_have_tcp_keepalive() {
     let app = echo("one").await;
     let (host, port) = ("127.0.0.1".into(), app.addr.port());
     let (node, id) = ("here".into(), "one".into());
     let endpoint = Endpoint { node, id, host, port, socket: None, weight: 1 };
     let connector =
         connect::Connector { timeout: DEADLINE, tls: None, server_name: None, send_proxy: false };
-    let stream = connector.connect(&endpoint, &NOBODY, Alpn::None).await.ok().unwrap();
+    let stream = connector.connect(&endpoint, &DUMMY_ADDR, Alpn::None).await.ok().unwrap();
     let stream::Stream::Tcp(stream) = &stream else { panic!("it is TCP") };
     let socket = socket2::SockRef::from(stream);
     assert!(socket.keepalive().unwrap());

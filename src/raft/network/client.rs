@@ -28,7 +28,7 @@ use crate::raft::types::{Snapshot, Types, Vote};
 use crate::telemetry::{Family, Histogram, Labels, Metrics, latencies};
 
 use super::codec::PlainVote;
-use super::lost_log::{Acknowledged, LogExtent};
+use super::lost_log::{AckTracker, LogExtent};
 use super::messages::{self, AppendReply, Ballot, Chunk, ChunkReply, Request, Response};
 
 /// Maximum number of append requests in flight to one server.
@@ -58,7 +58,7 @@ pub trait Transport: Send + Sync + 'static {
 /// Creates openraft's client for each other server.
 pub struct Network {
     transport: Arc<dyn Transport>,
-    acknowledged: Arc<Acknowledged>,
+    acknowledged: Arc<AckTracker>,
     /// Bytes of a snapshot that are sent in one request.
     chunk_size: usize,
     round_trips: RoundTrips,
@@ -70,11 +70,11 @@ type RoundTrips = Family<Labels, Histogram, fn() -> Histogram>;
 impl Network {
     pub fn new(
         transport: Arc<dyn Transport>,
-        acknowledged: Arc<Acknowledged>,
+        acknowledged: Arc<AckTracker>,
         chunk_size: usize,
         metrics: &Metrics,
     ) -> Network {
-        let round_trips = metrics.register_known(
+        let round_trips = metrics.register_unprefixed(
             "etcd_network_peer_round_trip_time_seconds",
             "Round-trip time of heartbeats to other servers",
             RoundTrips::new_with_constructor(latencies),
@@ -99,7 +99,7 @@ impl RaftNetworkFactory<Types> for Network {
 pub struct Peer {
     target: u64,
     transport: Arc<dyn Transport>,
-    acknowledged: Arc<Acknowledged>,
+    acknowledged: Arc<AckTracker>,
     chunk_size: usize,
     round_trips: Histogram,
 }
@@ -206,7 +206,7 @@ struct Check {
     target: u64,
     required: Option<LogExtent>,
     transport: Arc<dyn Transport>,
-    acknowledged: Arc<Acknowledged>,
+    acknowledged: Arc<AckTracker>,
 }
 
 impl Check {

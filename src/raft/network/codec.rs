@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::storage::wal::Position;
 use crate::raft::types::{
-    Entry, LogId, Logged, Membership, Payload, StoredMembership, Vote, log_id, position,
+    EncodedProposal, Entry, LogId, Membership, Payload, StoredMembership, Vote, log_id, position,
 };
 
 /// Bytes that cannot be decoded.
@@ -122,7 +122,7 @@ pub fn decode_entry(at: Position, bytes: &Bytes) -> Result<Entry, CodecError> {
     let (kind, body) = bytes.split_first().ok_or_else(|| garbled("it is empty"))?;
     let payload = match *kind {
         BLANK => EntryPayload::Blank,
-        NORMAL => EntryPayload::Normal(Logged(bytes.slice(1..))),
+        NORMAL => EntryPayload::Normal(EncodedProposal(bytes.slice(1..))),
         MEMBERSHIP => {
             EntryPayload::Membership(decode::<PlainMembership>("a membership", body)?.into())
         }
@@ -134,7 +134,7 @@ pub fn decode_entry(at: Position, bytes: &Bytes) -> Result<Entry, CodecError> {
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     match postcard::to_stdvec(value) {
         Ok(bytes) => bytes,
-        Err(error) => unreachable!("plain data has bytes: {error}"),
+        Err(error) => unreachable!("plain data can always be encoded: {error}"),
     }
 }
 

@@ -19,7 +19,7 @@ pub struct LogExtent {
 /// acknowledged in the present term. Of earlier terms it must keep only committed entries, as a new
 /// leader may have truncated the others.
 #[derive(Debug, Default)]
-pub struct Acknowledged {
+pub struct AckTracker {
     acked: Mutex<AckedLogs>,
 }
 
@@ -39,7 +39,7 @@ struct Log {
     committed: u64,
 }
 
-impl Acknowledged {
+impl AckTracker {
     fn acked(&self) -> MutexGuard<'_, AckedLogs> {
         self.acked.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -62,7 +62,7 @@ impl Acknowledged {
         Some(LogExtent { incarnation: log.incarnation, next: log.next })
     }
 
-    /// Like [`Acknowledged::required`], but for a response that may be given in any term.
+    /// Like [`AckTracker::required`], but for a response that may be given in any term.
     pub fn required_always(&self, server: u64) -> Option<LogExtent> {
         let acked = self.acked();
         let log = acked.logs.get(&server).filter(|log| log.committed > 0)?;
@@ -111,8 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_must_stay() {
-        let acked = Acknowledged::default();
+    fn losing_acknowledged_entries_is_detected() {
+        let acked = AckTracker::default();
         assert!(!acked.is_lost(7, acked.required(2, 7), extent(0)));
         acked.note(2, 7, extent(51), 10);
         acked.note(2, 7, extent(41), 10);
@@ -126,15 +126,15 @@ mod tests {
     }
 
     #[test]
-    fn another_log_under_the_same_id_is_a_lost_one() {
-        let acked = Acknowledged::default();
+    fn another_incarnation_under_the_same_id_counts_as_lost() {
+        let acked = AckTracker::default();
         acked.note(2, 7, extent(51), 10);
         assert!(acked.is_lost(7, acked.required(2, 7), LogExtent { incarnation: 6, next: 90 }));
     }
 
     #[test]
-    fn an_answer_is_held_against_what_was_known_when_it_was_asked_for() {
-        let acked = Acknowledged::default();
+    fn a_response_is_checked_against_the_acks_before_its_request() {
+        let acked = AckTracker::default();
         acked.note(2, 7, extent(41), 10);
         let before = acked.required(2, 7);
         acked.note(2, 7, extent(51), 10);
@@ -142,8 +142,8 @@ mod tests {
     }
 
     #[test]
-    fn in_another_term_only_what_was_committed_must_stay() {
-        let acked = Acknowledged::default();
+    fn in_a_later_term_only_committed_entries_are_required() {
+        let acked = AckTracker::default();
         acked.note(2, 7, extent(51), 31);
         assert_eq!(acked.required(3, 7), Some(extent(31)));
         acked.note(4, 7, extent(60), 40);

@@ -10,10 +10,10 @@ use tokio::sync::{Mutex, watch};
 
 use crate::lifecycle::run_blocking;
 use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::open::Opened;
+use crate::raft::storage::open::Storage;
 use crate::raft::storage::snapshot_store::SnapshotStore;
 use crate::raft::storage::state_machine::{SnapshotSource, StateMachine};
-use crate::raft::storage::wal::Pressure;
+use crate::raft::storage::wal::FillLevel;
 use crate::raft::types::{Snapshot, SnapshotMeta, Types};
 
 use super::codec::PlainVote;
@@ -27,7 +27,7 @@ type Core = openraft::Raft<Types, StateMachine>;
 pub struct RaftService {
     core: Core,
     store: SnapshotStore,
-    pressure: Arc<Pressure>,
+    pressure: Arc<FillLevel>,
     log: LogStore,
     incarnation: u64,
     /// Set once another server reports that this one's log lacks entries which this one
@@ -38,8 +38,8 @@ pub struct RaftService {
 }
 
 impl RaftService {
-    pub fn new(core: Core, opened: Opened) -> RaftService {
-        let Opened { incarnation, log, pressure, snapshots: store } = opened;
+    pub fn new(core: Core, opened: Storage) -> RaftService {
+        let Storage { incarnation, log, pressure, snapshots: store } = opened;
         let lost = Arc::new(watch::Sender::new(false));
         RaftService { core, store, pressure, log, incarnation, lost, receive_lock: Arc::default() }
     }
@@ -48,7 +48,7 @@ impl RaftService {
         &self.store
     }
 
-    pub fn pressure(&self) -> &Pressure {
+    pub fn pressure(&self) -> &FillLevel {
         &self.pressure
     }
 

@@ -87,7 +87,7 @@ impl Disk for RealDisk {
             Ok(ioctl_setflags(&dir, flags | IFlags::NOCOW)?)
         });
         if let Err(error) = marked {
-            tracing::debug!(%error, dir = %dir.display(), "files there are written as usual");
+            tracing::debug!(%error, dir = %dir.display(), "cannot turn off copy-on-write");
         }
     }
 

@@ -12,7 +12,7 @@ use super::fs::Disk;
 use super::log_marker::LogMark;
 use super::log_store::LogStore;
 use super::snapshot_store::SnapshotStore;
-use super::wal::{self, Floors, Pressure, Recovered, Wal};
+use super::wal::{self, FillLevel, FloorStore, Recovered, Wal};
 
 pub const WAL: &str = "wal";
 pub const SNAPSHOTS: &str = "snapshots";
@@ -22,14 +22,14 @@ const LOCK: &str = "lock";
 pub type Lock = Box<dyn Send + Sync>;
 
 /// The open log and snapshot store of a data directory.
-pub struct Opened {
+pub struct Storage {
     pub incarnation: u64,
     pub log: LogStore,
-    pub pressure: Arc<Pressure>,
+    pub pressure: Arc<FillLevel>,
     pub snapshots: SnapshotStore,
 }
 
-pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Opened, OpenError> {
+pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Storage, OpenError> {
     let dir = config.dir.as_path();
     let lock = lock(&**disk, dir)?;
     let (wal_dir, snapshot_dir) = (dir.join(WAL), dir.join(SNAPSHOTS));
@@ -49,7 +49,7 @@ pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Opened, OpenError> 
     let mark = config.mark.unwrap_or_else(|| LogMark { incarnation: rng::random(), floor: 0 });
     let marker = config.marker.clone();
     let keep = move |floor| (marker.0)(LogMark { floor, ..mark });
-    let floors = Floors { known: mark.floor, keep: Box::new(keep), failing: false };
+    let floors = FloorStore { known: mark.floor, keep: Box::new(keep), failing: false };
     let (wal, recovered) =
         Wal::open_with(disk.clone(), &wal_dir, config.sizes.segment_bytes, floors)?;
     let reached = snapshots.newest().and_then(|newest| newest.meta.last_log_id);
@@ -65,7 +65,7 @@ pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Opened, OpenError> 
     pressure.count(recovered.bytes_behind(reached));
     let log = LogStore::new(wal, recovered, lock)
         .map_err(|error| OpenError::Entries { dir: wal_dir, why: error.to_string() })?;
-    Ok(Opened { incarnation: mark.incarnation, log, pressure, snapshots })
+    Ok(Storage { incarnation: mark.incarnation, log, pressure, snapshots })
 }
 
 /// Checks that the log continues the snapshot, and that both together reach everything that this

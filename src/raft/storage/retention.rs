@@ -26,7 +26,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_being_sent_one_is_waited_for() {
+    fn a_snapshot_transfer_delays_the_next_snapshot() {
         assert!(!snapshot_due(128, 10, 64, true));
         assert!(snapshot_due(129, 10, 64, true));
     }

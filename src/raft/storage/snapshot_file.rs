@@ -33,7 +33,7 @@ struct Meta {
 /// Why a file is not a valid snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("it does not begin as a snapshot of the log does")]
+    #[error("it is not a Raft snapshot: wrong magic number")]
     Magic,
     #[error("snapshot format {0} is newer than this release reads ({VERSION})")]
     Version(u32),
@@ -57,13 +57,18 @@ pub fn is_newer(error: &io::Error) -> bool {
 
 /// Length and checksum of a file. Together with the log position, they identify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sum {
+pub struct FileChecksum {
     pub bytes: u64,
     pub crc: u32,
 }
 
 /// Writes and syncs a snapshot. Its name is not durable yet.
-pub fn write(disk: &dyn Disk, path: &Path, meta: &SnapshotMeta, state: &State) -> io::Result<Sum> {
+pub fn write(
+    disk: &dyn Disk,
+    path: &Path,
+    meta: &SnapshotMeta,
+    state: &State,
+) -> io::Result<FileChecksum> {
     let file = disk.create(path)?;
     let meta = codec::encode(&Meta {
         applied: meta.last_log_id.as_ref().map(PlainId::from),
@@ -77,7 +82,7 @@ pub fn write(disk: &dyn Disk, path: &Path, meta: &SnapshotMeta, state: &State) -
     state.encode_to(SnapshotScope::Server, |chunk| compressor.write_all(chunk))?;
     let mut out = compressor.finish()?;
     out.flush()?;
-    let sum = Sum { bytes: out.at, crc: out.crc.finalize() };
+    let sum = FileChecksum { bytes: out.at, crc: out.crc.finalize() };
     let mut head = MAGIC.to_vec();
     head.extend_from_slice(&VERSION.to_le_bytes());
     head.extend_from_slice(&sum.crc.to_le_bytes());
@@ -87,7 +92,7 @@ pub fn write(disk: &dyn Disk, path: &Path, meta: &SnapshotMeta, state: &State) -
 }
 
 /// Reads a whole file to verify its checksum, and returns its metadata.
-pub fn check(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, Sum)> {
+pub fn check(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, FileChecksum)> {
     let mut reader = FileReader::open(disk, path)?;
     let expected = read_head(&mut reader)?;
     let mut checked = ChecksumReader { inner: reader, crc: new_hasher() };
@@ -97,7 +102,7 @@ pub fn check(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, Sum)> {
 
 /// Reads a whole snapshot, and fails if it is damaged. There is no size limit: the log before the
 /// snapshot is purged, so a server that rejected its own snapshot could never start again.
-pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, State, Sum)> {
+pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, State, FileChecksum)> {
     let mut reader = FileReader::open(disk, path)?;
     let expected = read_head(&mut reader)?;
     let mut checked = ChecksumReader { inner: reader, crc: new_hasher() };
@@ -212,10 +217,14 @@ struct ChecksumReader<'a> {
 
 impl ChecksumReader<'_> {
     /// Reads to the end, and compares the checksum.
-    fn finish(mut self, expected: u32) -> io::Result<Sum> {
+    fn finish(mut self, expected: u32) -> io::Result<FileChecksum> {
         io::copy(&mut self, &mut io::sink())?;
         let (crc, bytes) = (self.crc.finalize(), self.inner.at);
-        if crc == expected { Ok(Sum { bytes, crc }) } else { Err(SnapshotError::Checksum.into()) }
+        if crc == expected {
+            Ok(FileChecksum { bytes, crc })
+        } else {
+            Err(SnapshotError::Checksum.into())
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::raft::types::{LogId, SnapshotMeta};
 use crate::state::State;
 
 use super::fs::Disk;
-use super::snapshot_file::{self, SnapshotError, Sum};
+use super::snapshot_file::{self, FileChecksum, SnapshotError};
 
 const PREFIX: &str = "snapshot-";
 const SUFFIX: &str = ".snap";
@@ -24,7 +24,7 @@ const INCOMING: &str = "incoming-";
 pub struct StoredSnapshot {
     pub meta: SnapshotMeta,
     pub path: PathBuf,
-    pub sum: Sum,
+    pub sum: FileChecksum,
     disk: Arc<dyn Disk>,
     replaced: AtomicBool,
 }
@@ -156,7 +156,13 @@ impl SnapshotStore {
     }
 
     /// Renames a complete file to its final name, and makes it the newest snapshot.
-    fn publish(&self, from: &Path, to: PathBuf, meta: SnapshotMeta, sum: Sum) -> io::Result<()> {
+    fn publish(
+        &self,
+        from: &Path,
+        to: PathBuf,
+        meta: SnapshotMeta,
+        sum: FileChecksum,
+    ) -> io::Result<()> {
         self.disk.rename(from, &to)?;
         self.disk.sync_dir(&self.dir)?;
         let (disk, replaced) = (self.disk.clone(), AtomicBool::new(false));
@@ -252,7 +258,7 @@ impl SnapshotStore {
         if self.newest().is_some_and(|newest| newest.meta.last_log_id >= last) {
             return Ok(());
         }
-        let sum = Sum { bytes: id.total, crc: id.crc };
+        let sum = FileChecksum { bytes: id.total, crc: id.crc };
         let path = self.dir.join(name(last.as_ref()));
         self.publish(&self.dir.join(incoming_name(id)), path, meta.clone(), sum)
     }

@@ -1,10 +1,10 @@
 //! Tests of Raft with one server and with three, in one process, on real files.
 
-mod alone;
-pub mod faulty;
-pub mod forgetful;
-mod full;
-mod suite;
-mod three;
-mod transfers;
+pub mod faulty_disk;
+mod full_disk;
+mod openraft_suite;
+pub mod power_loss_disk;
+mod single_server;
+mod snapshot_transfers;
+mod three_servers;
 mod world;

@@ -21,10 +21,10 @@ use crate::raft::{
     Transport,
 };
 use crate::replica::{self, Replica};
-use crate::state::{Admission, Command, Founding, Put, Settings, SnapshotScope};
+use crate::state::{Admission, ClusterBootstrap, Command, Put, Settings, SnapshotScope};
 use crate::telemetry::Metrics;
 
-use super::faulty::{Faulty, Shared};
+use super::faulty_disk::{FaultyDisk, SharedDisk};
 
 /// Returns a directory below the build directory, as syncs on its file system reach a disk.
 pub fn dir() -> TempDir {
@@ -47,9 +47,9 @@ pub fn config(id: u64, dir: &TempDir) -> Config {
 }
 
 /// A transport that reaches no server.
-pub struct Nowhere;
+pub struct NoTransport;
 
-impl Transport for Nowhere {
+impl Transport for NoTransport {
     fn call(
         &self,
         to: NodeId,
@@ -61,8 +61,8 @@ impl Transport for Nowhere {
     }
 }
 
-pub fn found() -> Command {
-    Command::Bootstrap(Founding {
+pub fn bootstrap_command() -> Command {
+    Command::Bootstrap(ClusterBootstrap {
         cluster: 7,
         lineage: 1,
         settings: Settings::default(),
@@ -99,7 +99,7 @@ struct Switch {
     cut: Mutex<BTreeSet<u64>>,
     pieces: Mutex<Pieces>,
     /// The next response that reports an installed snapshot is lost.
-    unheard: AtomicBool,
+    drop_installed: AtomicBool,
 }
 
 /// Counts the requests with a snapshot chunk.
@@ -115,7 +115,7 @@ impl Switch {
     fn returns(&self, answer: &Bytes) -> bool {
         let taken =
             matches!(messages::decode(answer), Ok(Response::Chunk(ChunkReply::Installed(_))));
-        !(taken && self.unheard.swap(false, Ordering::SeqCst))
+        !(taken && self.drop_installed.swap(false, Ordering::SeqCst))
     }
 
     /// Returns true if a chunk reaches the receiver.
@@ -138,11 +138,11 @@ impl Transport for Port {
     fn call(
         &self,
         to: NodeId,
-        purpose: RpcChannel,
+        channel: RpcChannel,
         body: Bytes,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        if purpose == RpcChannel::Snapshot && body.len() > CHUNK && !self.switch.carries() {
+        if channel == RpcChannel::Snapshot && body.len() > CHUNK && !self.switch.carries() {
             return Box::pin(async { Err(CallError::Lost("broken off".to_owned())) });
         }
         let is_cut = |id: u64| self.switch.cut.lock().unwrap().contains(&id);
@@ -178,7 +178,7 @@ pub struct Cluster {
     here: Runtime,
     switch: Arc<Switch>,
     dirs: BTreeMap<u64, TempDir>,
-    disks: BTreeMap<u64, Arc<Faulty>>,
+    disks: BTreeMap<u64, Arc<FaultyDisk>>,
     /// The log mark that each server has stored.
     marks: BTreeMap<u64, Arc<Mutex<Option<LogMark>>>>,
     servers: BTreeMap<u64, Server>,
@@ -186,7 +186,7 @@ pub struct Cluster {
     silence: Option<Duration>,
 }
 
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Cluster {
     /// Starts servers that are all voters, with a bootstrapped state.
@@ -195,8 +195,8 @@ impl Cluster {
     }
 
     /// Like [`Cluster::new`], but the first server stays the leader, however busy the machine is.
-    pub fn led_by_the_first(servers: u64) -> Cluster {
-        Cluster::of(servers, Some(2 * PATIENCE))
+    pub fn with_fixed_leader(servers: u64) -> Cluster {
+        Cluster::of(servers, Some(2 * TIMEOUT))
     }
 
     fn of(servers: u64, silence: Option<Duration>) -> Cluster {
@@ -210,8 +210,8 @@ impl Cluster {
         (1..=servers).for_each(|id| cluster.start(id));
         let first = cluster.raft(1);
         cluster.here.block_on(async {
-            first.found().await.unwrap();
-            first.propose(found()).await.unwrap();
+            first.bootstrap().await.unwrap();
+            first.propose(bootstrap_command()).await.unwrap();
             for id in 2..=servers {
                 first.add_learner(NodeId(id)).await.unwrap();
             }
@@ -237,7 +237,7 @@ impl Cluster {
         let port = Arc::new(Port { from: id, switch: self.switch.clone() });
         let (writer, replica) = replica::new(SnapshotScope::Server);
         let metrics = Metrics::default();
-        let disk = Arc::new(Shared(self.disks[&id].clone()));
+        let disk = Arc::new(SharedDisk(self.disks[&id].clone()));
         let opening = RaftHandle::open_on(disk, config, writer, port, &metrics);
         let raft = runtime.block_on(opening).unwrap();
         self.switch.servers.lock().unwrap().insert(id, raft.clone());
@@ -275,9 +275,9 @@ impl Cluster {
     }
 
     pub fn wait(&self, what: &str, done: impl Fn() -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !done() {
-            assert!(Instant::now() < deadline, "in vain: {what}");
+            assert!(Instant::now() < deadline, "timed out waiting until: {what}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -306,7 +306,7 @@ impl Cluster {
     }
 
     fn write_bytes(&self, key: &str, value: Vec<u8>) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             assert!(Instant::now() < deadline, "nobody takes {key}");
             match self.here.block_on(self.raft(self.leader()).propose(put(key, value.clone()))) {
@@ -333,7 +333,7 @@ impl Cluster {
         }
     }
 
-    pub fn disk(&self, id: u64) -> &Faulty {
+    pub fn disk(&self, id: u64) -> &FaultyDisk {
         &self.disks[&id]
     }
 
@@ -367,8 +367,8 @@ impl Cluster {
     }
 
     /// Loses the next response that reports an installed snapshot.
-    pub fn lose_word_of_a_snapshot(&self) {
-        self.switch.unheard.store(true, Ordering::SeqCst);
+    pub fn drop_install_response(&self) {
+        self.switch.drop_installed.store(true, Ordering::SeqCst);
     }
 
     /// Writes a value that cannot be compressed.

@@ -1,12 +1,12 @@
 //! Tests of registrations: against a cluster of one in paused time, and unit tests of pure code.
 
-mod configuring;
+mod alias_and_script_checks;
+mod anti_entropy;
+mod config_reload;
 mod harness;
-mod keeping;
-mod many;
-mod pure;
+mod in_flight;
+mod persistence;
 mod registering;
-mod remembering;
-mod repeating;
-mod setting_right;
-mod under_way;
+mod scale;
+mod sync_properties;
+mod unit;

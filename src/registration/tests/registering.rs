@@ -11,7 +11,7 @@ use crate::telemetry::Metrics;
 use super::harness::{self, Harness, service, ttl};
 
 #[tokio::test(start_paused = true)]
-async fn the_agent_is_there_with_its_node_and_its_configured_services() {
+async fn the_agent_registers_its_node_and_configured_services() {
     let harness = Harness::open(vec![(service("w1"), vec![])]).await;
     let state = harness.state();
     assert_eq!(state.node("web-1").unwrap().def.address.as_ref(), "10.0.0.1");
@@ -21,7 +21,7 @@ async fn the_agent_is_there_with_its_node_and_its_configured_services() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_is_to_stop_promises_nothing() {
+async fn a_stopping_agent_rejects_registrations() {
     // Repeated, because the error would not occur every time.
     for _ in 0..64 {
         let cluster = Cluster::solo(NodeName::new(harness::NODE).unwrap());
@@ -51,12 +51,12 @@ async fn a_ttl_check_follows_its_reports_and_its_deadline() {
     tokio::time::sleep(Duration::from_secs(14)).await;
     assert_eq!(harness.healthy(), 1, "the report has moved the deadline");
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let said = "TTL expired (last output before timeout follows): fine".to_owned();
-    assert_eq!(harness.check("service:w1"), Some((Health::Critical, said)));
+    let expired_output = "TTL expired (last output before timeout follows): fine".to_owned();
+    assert_eq!(harness.check("service:w1"), Some((Health::Critical, expired_output)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_there_is_said_to_be_unknown() {
+async fn unknown_services_and_checks_are_errors() {
     let harness = Harness::open(vec![]).await;
     let registration = &harness.registration;
     let unknown = RegistrationError::UnknownService("nope".to_owned());
@@ -113,7 +113,9 @@ async fn an_output_that_changes_with_every_report_is_shown_once_a_minute() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         harness.registration.report("service:w1", Health::Passing, tick.to_string()).await.unwrap();
     }
-    harness.until("the output has rested", |harness| harness.state().index() > before + 1).await;
+    harness
+        .until("the deferred output is written", |harness| harness.state().index() > before + 1)
+        .await;
     let logged = harness.state().index() - before;
     assert!((2..=3).contains(&logged), "{logged} changes for 120 outputs");
 }

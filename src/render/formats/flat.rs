@@ -31,7 +31,7 @@ pub(super) fn write(value: &Value, style: Style) -> Result<String, Error> {
     if value.kind() != ValueKind::Map {
         return Err(fail(style, format!("expected a map, got a {}", value.kind())));
     }
-    let mut flat = Flat { style, lines: BTreeMap::new() };
+    let mut flat = FlatWriter { style, lines: BTreeMap::new() };
     flat.add(&mut Vec::new(), value)?;
     let lines = flat.lines.into_iter().map(|(name, (_, value))| match style {
         Style::Env => format!("{name}={}", env_value(&value)),
@@ -46,13 +46,13 @@ fn fail(style: Style, what: String) -> Error {
     Error::new(ErrorKind::InvalidOperation, format!("{}: {what}", style.filter()))
 }
 
-struct Flat {
+struct FlatWriter {
     style: Style,
     /// By the written name: the path that it came from, and the value.
     lines: BTreeMap<String, (String, String)>,
 }
 
-impl Flat {
+impl FlatWriter {
     fn add(&mut self, path: &mut Vec<String>, value: &Value) -> Result<(), Error> {
         if path.len() > limits::NESTED_KEYS {
             let max = limits::NESTED_KEYS;

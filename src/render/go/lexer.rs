@@ -9,7 +9,7 @@ use super::syntax::Number;
 
 /// The kind and value of a token.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Word {
+pub(super) enum TokenKind {
     /// A keyword or a function.
     Name(Arc<str>),
     /// `.Name`
@@ -35,7 +35,7 @@ pub(super) struct Token {
     pub(super) line: usize,
     /// True if white space precedes the token.
     pub(super) is_spaced: bool,
-    pub(super) word: Word,
+    pub(super) word: TokenKind,
 }
 
 /// A part of a template: literal text, or the tokens of one action.
@@ -172,30 +172,30 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    fn word(&mut self, first: char) -> Result<Word, SyntaxError> {
+    fn word(&mut self, first: char) -> Result<TokenKind, SyntaxError> {
         let rest = self.rest();
         let second = rest.chars().nth(1);
         let is_digit = |c: Option<char>| c.is_some_and(|c| c.is_ascii_digit());
         let (len, word) = match first {
-            '(' => (1, Word::Open),
-            ')' => (1, Word::Close),
-            '|' => (1, Word::Pipe),
-            ',' => (1, Word::Comma),
-            ':' if second == Some('=') => (2, Word::Declare),
-            '=' => (1, Word::Assign),
+            '(' => (1, TokenKind::Open),
+            ')' => (1, TokenKind::Close),
+            '|' => (1, TokenKind::Pipe),
+            ',' => (1, TokenKind::Comma),
+            ':' if second == Some('=') => (2, TokenKind::Declare),
+            '=' => (1, TokenKind::Assign),
             '"' | '`' => return self.quoted(first),
             '\'' => return self.character(),
             '0'..='9' => return self.number(),
             '.' | '+' | '-' if is_digit(second) => return self.number(),
             '.' if second.is_some_and(is_name_char) => {
-                return Ok(Word::Field(self.name(1)?));
+                return Ok(TokenKind::Field(self.name(1)?));
             }
-            '.' => (1, Word::Dot),
+            '.' => (1, TokenKind::Dot),
             '$' if second.is_some_and(is_name_char) => {
-                return Ok(Word::Variable(self.name(1)?));
+                return Ok(TokenKind::Variable(self.name(1)?));
             }
-            '$' => (1, Word::Variable("$".into())),
-            c if is_name_char(c) => return Ok(Word::Name(self.name(0)?)),
+            '$' => (1, TokenKind::Variable("$".into())),
+            c if is_name_char(c) => return Ok(TokenKind::Name(self.name(0)?)),
             c => return self.fail(format!("unexpected character `{c}` in an action")),
         };
         self.skip(len);
@@ -219,7 +219,7 @@ impl<'a> Lexer<'a> {
         Ok(name.into())
     }
 
-    fn quoted(&mut self, quote: char) -> Result<Word, SyntaxError> {
+    fn quoted(&mut self, quote: char) -> Result<TokenKind, SyntaxError> {
         let rest = self.rest().get(1..).unwrap_or_default();
         let end = if quote == '`' { rest.find('`') } else { literal::end_of_quoted(rest, '"') };
         let Some(inside) = end.and_then(|end| rest.get(..end)) else {
@@ -234,20 +234,20 @@ impl<'a> Lexer<'a> {
             Err(what) => return self.fail(what),
         };
         self.skip(inside.len() + 2);
-        Ok(Word::Text(text.into()))
+        Ok(TokenKind::Text(text.into()))
     }
 
-    fn character(&mut self) -> Result<Word, SyntaxError> {
+    fn character(&mut self) -> Result<TokenKind, SyntaxError> {
         let rest = self.rest().get(1..).unwrap_or_default();
         let inside = literal::end_of_quoted(rest, '\'').and_then(|end| rest.get(..end));
         let Some((inside, c)) = inside.and_then(|s| Some((s, literal::character(s)?))) else {
             return self.fail("a character constant needs one character: `'a'`");
         };
         self.skip(inside.len() + 2);
-        Ok(Word::Number(literal::of_character(c)))
+        Ok(TokenKind::Number(literal::of_character(c)))
     }
 
-    fn number(&mut self) -> Result<Word, SyntaxError> {
+    fn number(&mut self) -> Result<TokenKind, SyntaxError> {
         let rest = self.rest();
         let len = literal::number_len(rest);
         let text = rest.get(..len).unwrap_or_default();
@@ -260,6 +260,6 @@ impl<'a> Lexer<'a> {
             Err(what) => return self.fail(what),
         };
         self.skip(len);
-        Ok(Word::Number(number))
+        Ok(TokenKind::Number(number))
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::model::limits;
 use crate::render::dependencies::Session;
 
-use super::print::{self, Printed};
+use super::print::{self, PrintContext};
 use super::syntax::{Action, Block, Branch, Node, Tree};
 use super::types::{CHANNEL, DICT};
 use super::value::{Key, List, Map, Value};
@@ -208,7 +208,7 @@ impl<'t> Machine<'t> {
         if value.kind() == Some(CHANNEL) {
             return Err("loop is only for range: it can't be written".into());
         }
-        let text = print::shown(value, Printed::Output)?;
+        let text = print::to_text(value, PrintContext::Output)?;
         self.spend(text.len())?;
         self.write(&text)
     }

@@ -9,7 +9,7 @@ use crate::model::limits;
 use crate::render::syntax::Delimiters;
 
 use super::functions::{Dialect, Function};
-use super::lexer::{Piece, SyntaxError, Token, Word, pieces};
+use super::lexer::{Piece, SyntaxError, Token, TokenKind, pieces};
 use super::syntax::{Action, Block, Branch, Command, Node, Operand, Pipeline, Tree};
 
 pub(super) fn parse(
@@ -58,44 +58,46 @@ fn fail<T>(line: usize, what: impl Into<String>) -> Result<T, SyntaxError> {
 }
 
 impl Tokens {
-    fn next(&mut self) -> Option<Word> {
+    fn next(&mut self) -> Option<TokenKind> {
         let token = self.rest.next()?;
         self.line = token.line;
         Some(token.word)
     }
 
-    fn next_if(&mut self, word: &Word) -> bool {
+    fn next_if(&mut self, word: &TokenKind) -> bool {
         self.rest.next_if(|token| token.word == *word).is_some()
     }
 
     fn next_keyword(&mut self, keyword: &str) -> bool {
-        self.next_if(&Word::Name(keyword.into()))
+        self.next_if(&TokenKind::Name(keyword.into()))
     }
 
     fn finish(mut self, after: &str) -> Result<(), SyntaxError> {
         match self.next() {
             None => Ok(()),
-            Some(word) => fail(self.line, format!("unexpected {} after {after}", shown(&word))),
+            Some(word) => {
+                fail(self.line, format!("unexpected {} after {after}", token_text(&word)))
+            }
         }
     }
 }
 
 /// Formats a token as it appears in the template.
-fn shown(word: &Word) -> String {
+fn token_text(word: &TokenKind) -> String {
     match word {
-        Word::Name(name) => format!("`{name}`"),
-        Word::Field(name) => format!("`.{name}`"),
-        Word::Variable(name) if &**name == "$" => "`$`".to_owned(),
-        Word::Variable(name) => format!("`${name}`"),
-        Word::Text(text) => format!("{text:?}"),
-        Word::Number(number) => format!("`{}`", number.text),
-        Word::Dot => "`.`".to_owned(),
-        Word::Open => "`(`".to_owned(),
-        Word::Close => "`)`".to_owned(),
-        Word::Pipe => "`|`".to_owned(),
-        Word::Comma => "`,`".to_owned(),
-        Word::Declare => "`:=`".to_owned(),
-        Word::Assign => "`=`".to_owned(),
+        TokenKind::Name(name) => format!("`{name}`"),
+        TokenKind::Field(name) => format!("`.{name}`"),
+        TokenKind::Variable(name) if &**name == "$" => "`$`".to_owned(),
+        TokenKind::Variable(name) => format!("`${name}`"),
+        TokenKind::Text(text) => format!("{text:?}"),
+        TokenKind::Number(number) => format!("`{}`", number.text),
+        TokenKind::Dot => "`.`".to_owned(),
+        TokenKind::Open => "`(`".to_owned(),
+        TokenKind::Close => "`)`".to_owned(),
+        TokenKind::Pipe => "`|`".to_owned(),
+        TokenKind::Comma => "`,`".to_owned(),
+        TokenKind::Declare => "`:=`".to_owned(),
+        TokenKind::Assign => "`=`".to_owned(),
     }
 }
 
@@ -118,7 +120,7 @@ impl Parser {
             };
             let mut tokens = Tokens { line, rest: tokens.into_iter().peekable() };
             let keyword = match tokens.rest.peek().map(|token| &token.word) {
-                Some(Word::Name(name)) => name.clone(),
+                Some(TokenKind::Name(name)) => name.clone(),
                 Some(_) => "".into(),
                 None => return fail(line, "the action is empty"),
             };
@@ -200,7 +202,7 @@ impl Parser {
 
     fn name(&self, tokens: &mut Tokens, keyword: &str) -> Result<Arc<str>, SyntaxError> {
         match tokens.next() {
-            Some(Word::Text(name)) => Ok(name),
+            Some(TokenKind::Text(name)) => Ok(name),
             _ => fail(tokens.line, format!("`{keyword}` needs a name in quotes")),
         }
     }
@@ -301,15 +303,18 @@ impl Parser {
             }
             commands.push(command);
             match tokens.rest.peek().map(|token| &token.word) {
-                Some(Word::Pipe) => {
+                Some(TokenKind::Pipe) => {
                     tokens.next();
                     if tokens.rest.peek().is_none() {
                         break;
                     }
                 }
-                Some(Word::Close) if context == "(" => break,
+                Some(TokenKind::Close) if context == "(" => break,
                 Some(word) => {
-                    return fail(tokens.line, format!("unexpected {} in {context}", shown(word)));
+                    return fail(
+                        tokens.line,
+                        format!("unexpected {} in {context}", token_text(word)),
+                    );
                 }
                 None => break,
             }
@@ -326,21 +331,21 @@ impl Parser {
         tokens: &mut Tokens,
         is_loop: bool,
     ) -> Result<(Vec<Arc<str>>, bool), SyntaxError> {
-        if !matches!(tokens.rest.peek().map(|token| &token.word), Some(Word::Variable(_))) {
+        if !matches!(tokens.rest.peek().map(|token| &token.word), Some(TokenKind::Variable(_))) {
             return Ok((Vec::new(), false));
         }
         let mut ahead = tokens.rest.clone();
         let mut variables = Vec::new();
-        while let Some(Word::Variable(name)) = ahead.next().map(|token| token.word) {
+        while let Some(TokenKind::Variable(name)) = ahead.next().map(|token| token.word) {
             variables.push(name.clone());
             let sign = ahead.next().map(|token| token.word);
             match sign {
-                Some(Word::Comma) if is_loop && variables.len() == 1 => continue,
-                Some(Word::Comma) => {
+                Some(TokenKind::Comma) if is_loop && variables.len() == 1 => continue,
+                Some(TokenKind::Comma) => {
                     return fail(tokens.line, "only `range` takes two variables, and no more");
                 }
-                Some(Word::Declare) => {}
-                Some(Word::Assign) => {
+                Some(TokenKind::Declare) => {}
+                Some(TokenKind::Assign) => {
                     if let Some(name) = variables.iter().find(|v| !self.variables.contains(v)) {
                         return fail(tokens.line, format!("the variable ${name} is not declared"));
                     }
@@ -348,7 +353,7 @@ impl Parser {
                 _ => break,
             }
             tokens.rest = ahead;
-            return Ok((variables, sign == Some(Word::Assign)));
+            return Ok((variables, sign == Some(TokenKind::Assign)));
         }
         Ok((Vec::new(), false))
     }
@@ -356,7 +361,7 @@ impl Parser {
     fn command(&mut self, tokens: &mut Tokens, context: &str) -> Result<Command, SyntaxError> {
         let Some(first) = self.operand(tokens)? else {
             let what = match tokens.rest.peek() {
-                Some(token) => format!("unexpected {} in {context}", shown(&token.word)),
+                Some(token) => format!("unexpected {} in {context}", token_text(&token.word)),
                 None => format!("there is no value for {context}"),
             };
             return fail(tokens.line, what);
@@ -377,31 +382,39 @@ impl Parser {
     /// Parses a value with the fields after it. Returns `None` if the next token does not begin a
     /// value.
     fn operand(&mut self, tokens: &mut Tokens) -> Result<Option<Operand>, SyntaxError> {
-        let sign = |word: &Word| {
-            matches!(word, Word::Close | Word::Pipe | Word::Comma | Word::Declare | Word::Assign)
+        let sign = |word: &TokenKind| {
+            matches!(
+                word,
+                TokenKind::Close
+                    | TokenKind::Pipe
+                    | TokenKind::Comma
+                    | TokenKind::Declare
+                    | TokenKind::Assign
+            )
         };
         if tokens.rest.peek().is_none_or(|token| sign(&token.word)) {
             return Ok(None);
         }
         let mut operand = match tokens.next() {
             None => return Ok(None),
-            Some(Word::Open) => Operand::Pipeline(Box::new(self.parenthesized(tokens)?)),
-            Some(Word::Name(name)) => self.named(&name, tokens.line)?,
-            Some(Word::Field(name)) => Operand::Field(vec![name]),
-            Some(Word::Variable(name)) => {
+            Some(TokenKind::Open) => Operand::Pipeline(Box::new(self.parenthesized(tokens)?)),
+            Some(TokenKind::Name(name)) => self.named(&name, tokens.line)?,
+            Some(TokenKind::Field(name)) => Operand::Field(vec![name]),
+            Some(TokenKind::Variable(name)) => {
                 if !self.variables.contains(&name) {
                     return fail(tokens.line, format!("the variable ${name} is not declared"));
                 }
                 Operand::Variable(name, Vec::new())
             }
-            Some(Word::Text(text)) => Operand::Text(text),
-            Some(Word::Number(number)) => Operand::Number(number),
+            Some(TokenKind::Text(text)) => Operand::Text(text),
+            Some(TokenKind::Number(number)) => Operand::Number(number),
             Some(_) => Operand::Dot,
         };
-        let is_field =
-            |token: &Token| !token.is_spaced && matches!(token.word, Word::Field(_) | Word::Dot);
+        let is_field = |token: &Token| {
+            !token.is_spaced && matches!(token.word, TokenKind::Field(_) | TokenKind::Dot)
+        };
         while let Some(token) = tokens.rest.next_if(is_field) {
-            let Word::Field(name) = token.word else {
+            let TokenKind::Field(name) = token.word else {
                 return fail(token.line, "unexpected `.`");
             };
             match &mut operand {
@@ -424,7 +437,7 @@ impl Parser {
             return fail(tokens.line, what);
         }
         let pipeline = self.pipeline(tokens, "(", None)?;
-        if !tokens.next_if(&Word::Close) {
+        if !tokens.next_if(&TokenKind::Close) {
             return fail(tokens.line, "a closing parenthesis is missing");
         }
         self.depth -= 1;

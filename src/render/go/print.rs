@@ -11,7 +11,7 @@ use super::machine::Stop;
 
 /// The context in which a value is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Printed {
+pub(super) enum PrintContext {
     /// By an action: a missing value is `<no value>`.
     Output,
     /// By a function: a missing value is `<nil>`.
@@ -49,8 +49,8 @@ impl Verb {
     }
 }
 
-pub(super) fn shown(value: &Value, printed: Printed) -> Result<String, Stop> {
-    if let (Value::Nil, Printed::Output) = (value, printed) {
+pub(super) fn to_text(value: &Value, printed: PrintContext) -> Result<String, Stop> {
+    if let (Value::Nil, PrintContext::Output) = (value, printed) {
         return Ok("<no value>".to_owned());
     }
     let mut out = String::new();

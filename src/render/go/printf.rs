@@ -7,7 +7,7 @@ use super::print::{Verb, write_value};
 use super::value::Value;
 
 /// The largest width and precision. Rust's own formatting panics above it.
-const MOST: usize = 65_535;
+const MAX_WIDTH: usize = 65_535;
 
 pub(super) fn printf(format: &str, arguments: &[Value]) -> Result<String, Stop> {
     let mut filled =
@@ -125,7 +125,7 @@ impl Format<'_> {
 
     fn number(&mut self) -> Option<usize> {
         let len = self.rest.bytes().take_while(u8::is_ascii_digit).count();
-        let number = self.rest.get(..len)?.parse().ok().filter(|number| *number <= MOST);
+        let number = self.rest.get(..len)?.parse().ok().filter(|number| *number <= MAX_WIDTH);
         self.skip(len);
         number
     }
@@ -134,7 +134,7 @@ impl Format<'_> {
     fn star(&mut self) -> Option<i64> {
         let number = self.arguments.get(self.next).and_then(Value::signed);
         self.next += 1;
-        number.filter(|number| number.unsigned_abs() <= MOST as u64)
+        number.filter(|number| number.unsigned_abs() <= MAX_WIDTH as u64)
     }
 
     /// Reads `[2]`, which names the next argument.

@@ -19,7 +19,7 @@ pub(super) fn quoted_ascii(text: &str) -> String {
     escaped(text, '"', |c| c.is_ascii() && is_printable(c))
 }
 
-fn escaped(text: &str, quote: char, is_shown: fn(char) -> bool) -> String {
+fn escaped(text: &str, quote: char, is_literal: fn(char) -> bool) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push(quote);
     for c in text.chars() {
@@ -33,7 +33,7 @@ fn escaped(text: &str, quote: char, is_shown: fn(char) -> bool) -> String {
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
             '\u{b}' => out.push_str("\\v"),
-            c if is_shown(c) => out.push(c),
+            c if is_literal(c) => out.push(c),
             c if c < ' ' || c == '\u{7f}' => out.push_str(&format!("\\x{:02x}", u32::from(c))),
             c if u32::from(c) < 0x10000 => out.push_str(&format!("\\u{:04x}", u32::from(c))),
             c => out.push_str(&format!("\\U{:08x}", u32::from(c))),

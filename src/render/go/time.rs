@@ -17,7 +17,7 @@ pub(super) const RFC3339: &str = "2006-01-02T15:04:05Z07:00";
 pub(super) const RFC3339_NANO: &str = "2006-01-02T15:04:05.999999999Z07:00";
 
 /// The most seconds before and after 1970.
-const MOST: i64 = 300_000_000_000;
+const MAX_SECONDS: i64 = 300_000_000_000;
 
 const MONTHS: [&str; 12] = [
     "January",
@@ -105,7 +105,7 @@ impl Time {
 
     pub(super) fn from_seconds(seconds: i64) -> Time {
         // Years that Go can't write either are cut off.
-        Time { seconds: seconds.clamp(-MOST, MOST), nanos: 0 }
+        Time { seconds: seconds.clamp(-MAX_SECONDS, MAX_SECONDS), nanos: 0 }
     }
 
     /// Adds nanoseconds. Times that Go can't hold stay at the limit.
@@ -113,7 +113,7 @@ impl Time {
         let sum = i64::from(self.nanos) + nanos.rem_euclid(1_000_000_000);
         let seconds = nanos.div_euclid(1_000_000_000) + sum / 1_000_000_000;
         Time {
-            seconds: self.seconds.saturating_add(seconds).clamp(-MOST, MOST),
+            seconds: self.seconds.saturating_add(seconds).clamp(-MAX_SECONDS, MAX_SECONDS),
             nanos: u32::try_from(sum % 1_000_000_000).unwrap_or_default(),
         }
     }
@@ -164,7 +164,7 @@ impl Time {
                 self.push_fraction(&mut out, rest.get(..len).unwrap_or_default());
                 rest = rest.get(len..).unwrap_or_default();
             } else if let Some(part) = part {
-                out.push_str(&self.shown(part));
+                out.push_str(&self.format_part(part));
                 rest = rest.get(part.len()..).unwrap_or_default();
             } else {
                 out.push(c);
@@ -185,7 +185,7 @@ impl Time {
         }
     }
 
-    fn shown(self, part: &str) -> String {
+    fn format_part(self, part: &str) -> String {
         let date = self.date();
         let seconds = self.seconds.rem_euclid(86_400);
         let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
@@ -225,7 +225,7 @@ impl Time {
 
     /// Reads a time that was written by a layout. A zone's offset is taken off.
     pub(super) fn parse(layout: &str, text: &str) -> Option<Time> {
-        let mut read = Parsed { month: 1, day: 1, ..Parsed::default() };
+        let mut read = ParsedTime { month: 1, day: 1, ..ParsedTime::default() };
         let (mut layout, mut text) = (layout, text);
         while let Some(c) = layout.chars().next() {
             let Some(part) = part(layout) else {
@@ -312,7 +312,7 @@ impl Time {
 
 /// The fields of a time that were parsed so far.
 #[derive(Default)]
-struct Parsed {
+struct ParsedTime {
     year: i64,
     month: usize,
     day: i64,
@@ -325,7 +325,7 @@ struct Parsed {
     offset: i64,
 }
 
-impl Parsed {
+impl ParsedTime {
     /// Parses the text for one part of the layout, and returns the rest.
     fn part<'a>(&mut self, part: &str, text: &'a str) -> Option<&'a str> {
         let most = if part == "2006" {

@@ -287,18 +287,18 @@ impl Eq for Key {}
 
 impl Drop for List {
     fn drop(&mut self) {
-        dismantle(std::mem::take(&mut self.items));
+        drop_iteratively(std::mem::take(&mut self.items));
     }
 }
 
 impl Drop for Map {
     fn drop(&mut self) {
-        dismantle(std::mem::take(self.entries.get_mut()).into_values().collect());
+        drop_iteratively(std::mem::take(self.entries.get_mut()).into_values().collect());
     }
 }
 
 /// Drops values one after the other: a list of lists can be nested deeper than the stack allows.
-fn dismantle(mut pending: Vec<Value>) {
+fn drop_iteratively(mut pending: Vec<Value>) {
     while let Some(value) = pending.pop() {
         match value {
             Value::List(list) => {

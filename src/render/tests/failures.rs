@@ -63,7 +63,7 @@ fn a_value_that_is_no_text_is_named() {
 }
 
 #[test]
-fn bad_arguments_say_what_would_be_good() {
+fn errors_for_bad_arguments_name_the_valid_ones() {
     let world = World::new();
     let said = world.error(r#"{{ service("web", health="good") }}"#);
     assert!(said.contains("use \"healthy\", \"any\", \"passing\""), "{said}");
@@ -90,7 +90,7 @@ fn an_endless_recursion_is_stopped() {
 }
 
 #[test]
-fn text_has_a_largest_size() {
+fn the_output_size_is_limited() {
     let mut world = World::new();
     world.put("k", "x".repeat(limits::KV_VALUE));
     let fits = limits::RENDERED_FILE / limits::KV_VALUE;
@@ -120,7 +120,7 @@ fn rendering_leaves_the_template_as_it_was() {
 }
 
 #[test]
-fn a_name_that_stands_for_nothing_is_found_without_a_rendering() {
+fn an_undefined_name_is_found_without_a_rendering() {
     let host: Arc<dyn Host> = Arc::new(NoHost);
     let check = |source: &str| match Template::compile("app.conf.j2", source) {
         Ok(template) => template.check(&host).err().map(|error| error.to_string()),

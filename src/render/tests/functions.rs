@@ -158,14 +158,14 @@ fn env_answers_from_the_map_it_is_given() {
 }
 
 #[test]
-fn text_is_taken_as_it_stands() {
+fn text_is_not_escaped() {
     let mut world = World::new();
     world.put("k", "<a href=\"x\">&'</a>");
     assert_eq!(world.text("{{ key(\"k\") }}\n\n"), "<a href=\"x\">&'</a>\n\n");
 }
 
 #[test]
-fn filters_go_there_and_back() {
+fn filters_round_trip() {
     let mut world = World::new();
     world.put("json", r#"{"hosts": ["a", "b"], "n": 1.5, "deep": {"x": null}}"#);
     assert_eq!(world.text(r#"{{ (key("json")|from_json).hosts|join(",") }}"#), "a,b");
@@ -184,7 +184,7 @@ fn with_flags(source: &str) -> String {
 }
 
 #[test]
-fn what_is_written_has_the_words_of_json() {
+fn output_uses_json_literals() {
     assert_eq!(
         with_flags("{{ c.on }} {{ c.off }} {{ c.none }} {{ 1 == 1 }}"),
         "true false null true"
@@ -197,7 +197,7 @@ fn what_is_written_has_the_words_of_json() {
 }
 
 #[test]
-fn what_is_compared_is_as_it_was() {
+fn expressions_keep_the_engines_literals() {
     let holds =
         |condition: &str| with_flags(&format!("{{% if {condition} %}}yes{{% endif %}}")) == "yes";
     for condition in [
@@ -216,7 +216,7 @@ fn what_is_compared_is_as_it_was() {
 }
 
 #[test]
-fn an_address_stands_before_a_port() {
+fn host_puts_ipv6_addresses_in_brackets() {
     let mut world = World::new();
     world.node("n1", "fd00::3");
     world.node("n2", "10.0.0.2");

@@ -1,12 +1,12 @@
 //! Tests of rendering, on states built by commands.
 
+mod doc_examples;
 mod failures;
 mod formats;
 mod functions;
 mod go;
 mod includes;
 mod lines;
-mod page;
 mod reads;
 mod recorded;
 
@@ -17,8 +17,8 @@ use crate::model::{
     Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, NodeName, ServiceDef, Source,
 };
 use crate::state::{
-    CatalogOp, Command, Founding, KvCommand, NodeDef, Outcome as Applying, Proposal, SnapshotScope,
-    State,
+    CatalogOp, ClusterBootstrap, Command, KvCommand, NodeDef, Outcome as Applying, Proposal,
+    SnapshotScope, State,
 };
 
 use super::{Host, NoHost, Outcome, Rendering, Template};
@@ -38,7 +38,7 @@ impl World {
     fn new() -> World {
         let state = State::new(SnapshotScope::Server);
         let mut world = World { state, host: no_host(), environment: BTreeMap::new() };
-        let founding = Founding::unshared(NodeName::new("n1").expect("a name"));
+        let founding = ClusterBootstrap::unshared(NodeName::new("n1").expect("a name"));
         world.run(Command::Bootstrap(founding));
         world
     }

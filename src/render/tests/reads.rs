@@ -7,7 +7,7 @@ use crate::model::{Folded, limits};
 use crate::render::{Dependency, Outcome};
 
 #[test]
-fn every_function_leaves_its_read() {
+fn every_function_records_its_read() {
     let mut world = World::new();
     world.put("a", "1");
     let source = r#"{{ key("a") }}{{ key_or("b", "") }}{{ ls("c") }}{{ tree("d/") }}{{

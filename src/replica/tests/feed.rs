@@ -4,7 +4,7 @@ use crate::model::{Applied, Role, TokenId, limits};
 use crate::replica::{Backlog, Fetch};
 use crate::state::{Changes, Command, SnapshotScope, State, TokenDef, TokenPut};
 
-use super::{founded, put, run};
+use super::{bootstrapped, put, run};
 
 fn tail(fetch: Fetch) -> Vec<u64> {
     match fetch {
@@ -19,7 +19,7 @@ fn at(index: u64) -> Applied {
 
 #[test]
 fn a_follower_gets_everything_after_its_position_in_order() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     for n in 0..5 {
         run(&mut writer, put("a", &n.to_string()));
     }
@@ -31,8 +31,8 @@ fn a_follower_gets_everything_after_its_position_in_order() {
 }
 
 #[test]
-fn what_a_follower_absorbs_makes_the_same_state() {
-    let (mut writer, replica) = founded();
+fn applying_the_feed_reproduces_the_state() {
+    let (mut writer, replica) = bootstrapped();
     for n in 0..5 {
         run(&mut writer, put("a", &n.to_string()));
     }
@@ -49,8 +49,8 @@ fn what_a_follower_absorbs_makes_the_same_state() {
 }
 
 #[test]
-fn who_stands_outside_the_ring_takes_a_snapshot() {
-    let (mut writer, replica) = founded();
+fn a_position_outside_the_ring_needs_a_snapshot() {
+    let (mut writer, replica) = bootstrapped();
     assert!(matches!(replica.feed().after(at(99), 1), Fetch::Snapshot));
     let bytes = writer.state().encode(SnapshotScope::Server);
     let state = State::decode(&bytes, SnapshotScope::Server).unwrap();
@@ -62,7 +62,7 @@ fn who_stands_outside_the_ring_takes_a_snapshot() {
 
 #[test]
 fn the_ring_is_bounded_in_entries() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     for _ in 0..limits::RING_ENTRIES + 10 {
         let next = Applied { term: 1, index: writer.state().applied().index + 1 };
         writer.blank(next);
@@ -74,7 +74,7 @@ fn the_ring_is_bounded_in_entries() {
 
 #[test]
 fn the_ring_is_bounded_in_bytes() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     let large = "x".repeat(limits::KV_VALUE);
     let fitting = limits::RING_BYTES / limits::KV_VALUE;
     for _ in 0..fitting {
@@ -86,8 +86,8 @@ fn the_ring_is_bounded_in_bytes() {
 }
 
 #[tokio::test]
-async fn a_backlog_has_what_the_ring_forgets_until_it_is_too_much() {
-    let (mut writer, replica) = founded();
+async fn a_backlog_keeps_evicted_entries_up_to_its_limit() {
+    let (mut writer, replica) = bootstrapped();
     let large = "x".repeat(limits::KV_VALUE);
     let mut backlog = Backlog::after(at(1));
     let mut write = async |times| {
@@ -112,8 +112,8 @@ async fn a_backlog_has_what_the_ring_forgets_until_it_is_too_much() {
 
 /// Join tokens never leave servers, but the position advances.
 #[test]
-fn what_travels_holds_no_token() {
-    let (mut writer, replica) = founded();
+fn replicated_changes_contain_no_join_token() {
+    let (mut writer, replica) = bootstrapped();
     let def = TokenDef { id: TokenId(5), role: Role::Edge, public: vec![7; 65].into() };
     run(&mut writer, Command::TokenPut(TokenPut { def, ttl: None, uses: None }));
     assert!(replica.snapshot().token(TokenId(5)).is_some());
@@ -124,7 +124,7 @@ fn what_travels_holds_no_token() {
 
 #[test]
 fn an_entry_is_sent_once_every_receiver_has_it() {
-    let (_, replica) = founded();
+    let (_, replica) = bootstrapped();
     let feed = replica.feed();
     assert!(feed.is_sent(9), "there is no receiver");
     let (near, far) = (feed.add_receiver(at(9)), feed.add_receiver(at(3)));

@@ -7,13 +7,13 @@ use bytes::Bytes;
 
 use crate::model::{Applied, ClusterTime, Folded, LeaseId, NodeName, Role, ServiceDef, Source};
 use crate::state::{
-    Admission, CatalogOp, Command, Founding, NodeDef, Outcome, Proposal, Put, Settings,
+    Admission, CatalogOp, ClusterBootstrap, Command, NodeDef, Outcome, Proposal, Put, Settings,
     SnapshotScope,
 };
 
 use super::{Replica, Writer};
 
-pub(super) fn founded() -> (Writer, Replica) {
+pub(super) fn bootstrapped() -> (Writer, Replica) {
     let (mut writer, replica) = super::new(SnapshotScope::Server);
     let founder = Admission {
         name: NodeName::new("n1").unwrap(),
@@ -28,7 +28,7 @@ pub(super) fn founded() -> (Writer, Replica) {
     let settings = Settings::default();
     take(
         &mut writer,
-        Command::Bootstrap(Founding {
+        Command::Bootstrap(ClusterBootstrap {
             cluster: 1,
             lineage: 1,
             settings,
@@ -84,7 +84,7 @@ pub(super) fn instance(node: &str, id: &str, service: &str, port: i32) -> Catalo
 
 #[test]
 fn readers_see_nothing_before_publish_and_all_after() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     let before = replica.snapshot();
     take(&mut writer, put("a", "1"));
     take(&mut writer, put("b", "2"));
@@ -98,8 +98,8 @@ fn readers_see_nothing_before_publish_and_all_after() {
 }
 
 #[tokio::test]
-async fn a_blank_entry_lets_who_waits_for_its_position_go_on() {
-    let (mut writer, replica) = founded();
+async fn a_blank_entry_wakes_waiters_for_its_index() {
+    let (mut writer, replica) = bootstrapped();
     let next = Applied { term: 2, index: writer.state().applied().index + 1 };
     let waiter = tokio::spawn({
         let replica = replica.clone();

@@ -11,7 +11,7 @@ use crate::state::{
     CatalogOp, Command, DeleteRange, KeyRange, SnapshotScope, State, presence_check,
 };
 
-use super::{founded, instance, node, put, run, take};
+use super::{bootstrapped, instance, node, put, run, take};
 
 /// Returns whether the subscription was woken since the last call.
 fn woken(watch: &mut Watch) -> bool {
@@ -36,7 +36,7 @@ fn watches<const N: usize>(replica: &Replica, topics: [Topic; N]) -> [Watch; N] 
 
 #[test]
 fn a_key_wakes_its_own_watchers_and_those_of_its_prefixes() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     let topics = [key("a/b"), prefix("a/"), prefix(""), key("a/c"), prefix("a/b/"), prefix("b")];
     let mut all = watches(&replica, topics);
     run(&mut writer, put("a/b", "1"));
@@ -48,8 +48,8 @@ fn a_key_wakes_its_own_watchers_and_those_of_its_prefixes() {
 }
 
 #[test]
-fn a_key_wakes_who_watches_a_range_that_has_it() {
-    let (mut writer, replica) = founded();
+fn a_key_wakes_watchers_of_ranges_that_contain_it() {
+    let (mut writer, replica) = bootstrapped();
     let range = |key: &'static str, end: &'static str| {
         Topic::Range(KeyRange { key: key.into(), end: end.into() })
     };
@@ -66,7 +66,7 @@ fn a_key_wakes_who_watches_a_range_that_has_it() {
 
 #[test]
 fn an_instance_that_goes_wakes_only_its_own_service() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     let ops = vec![node("x"), instance("x", "w", "web", 80), instance("x", "d", "db", 5432)];
     run(&mut writer, Command::Catalog(ops));
     let mut all = watches(&replica, [service("web"), service("db"), Topic::Services]);
@@ -77,7 +77,7 @@ fn an_instance_that_goes_wakes_only_its_own_service() {
 
 #[test]
 fn an_instance_that_moves_wakes_the_service_it_leaves_and_the_one_it_joins() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     run(&mut writer, Command::Catalog(vec![node("x"), instance("x", "w", "web", 80)]));
     let mut all = watches(&replica, [service("web"), service("shop"), service("db")]);
     run(&mut writer, Command::Catalog(vec![instance("x", "w", "Shop", 80)]));
@@ -86,7 +86,7 @@ fn an_instance_that_moves_wakes_the_service_it_leaves_and_the_one_it_joins() {
 
 #[test]
 fn a_check_that_goes_with_its_instance_wakes_no_other_service_of_the_node() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     let mut def = presence_check();
     (def.id, def.service_id) = ("c".into(), Some("w".into()));
     let check = CatalogOp::PutCheck {
@@ -106,7 +106,7 @@ fn a_check_that_goes_with_its_instance_wakes_no_other_service_of_the_node() {
 
 #[test]
 fn a_port_concerns_the_service_but_not_the_list_of_services() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     run(&mut writer, Command::Catalog(vec![node("x"), instance("x", "w", "web", 80)]));
     let mut all = watches(&replica, [service("web"), Topic::Services, Topic::Nodes]);
     run(&mut writer, Command::Catalog(vec![instance("x", "w", "web", 81)]));
@@ -117,7 +117,7 @@ fn a_port_concerns_the_service_but_not_the_list_of_services() {
 
 #[test]
 fn a_watch_of_many_topics_wakes_once_for_a_batch() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     let mut watch = replica.watch([key("a"), key("b"), prefix("")]);
     take(&mut writer, put("a", "1"));
     take(&mut writer, put("b", "1"));
@@ -129,7 +129,7 @@ fn a_watch_of_many_topics_wakes_once_for_a_batch() {
 
 #[test]
 fn an_installed_snapshot_wakes_everyone() {
-    let (mut writer, replica) = founded();
+    let (mut writer, replica) = bootstrapped();
     let range = Topic::Range(KeyRange::one("a".into()));
     let mut all = watches(&replica, [key("a"), prefix("z"), service("web"), range]);
     let bytes = writer.state().encode(SnapshotScope::Server);
@@ -138,8 +138,8 @@ fn an_installed_snapshot_wakes_everyone() {
 }
 
 #[test]
-fn a_watch_knows_how_far_nothing_touched_its_topics() {
-    let (mut writer, replica) = founded();
+fn a_watch_reports_the_last_revision_without_changes() {
+    let (mut writer, replica) = bootstrapped();
     let watch = replica.watch([key("a")]);
     let revision = || replica.snapshot().revision();
     run(&mut writer, put("b", "1"));
@@ -149,7 +149,7 @@ fn a_watch_knows_how_far_nothing_touched_its_topics() {
     run(&mut writer, put("b", "2"));
     run(&mut writer, put("a", "2"));
     assert_eq!(watch.untouched(), quiet);
-    assert_eq!(watch.untouched(), revision(), "what it was told of is behind it");
+    assert_eq!(watch.untouched(), revision(), "a change is reported only once");
     let bytes = writer.state().encode(SnapshotScope::Server);
     let quiet = revision();
     run(&mut writer, put("b", "3"));
@@ -159,8 +159,8 @@ fn a_watch_knows_how_far_nothing_touched_its_topics() {
 }
 
 #[test]
-fn who_waits_apart_from_a_watch_is_told_that_it_is_gone() {
-    let (_writer, replica) = founded();
+fn dropping_a_watch_wakes_a_detached_waiter() {
+    let (_writer, replica) = bootstrapped();
     let watch = replica.watch([key("a")]);
     let touched = watch.touched();
     drop(watch);
@@ -169,7 +169,7 @@ fn who_waits_apart_from_a_watch_is_told_that_it_is_gone() {
 
 #[test]
 fn a_watch_that_is_dropped_leaves_nothing_behind() {
-    let (_writer, replica) = founded();
+    let (_writer, replica) = bootstrapped();
     let kept = replica.watch([prefix("a/"), key("a")]);
     drop(replica.watch([prefix("a/"), prefix("b/"), prefix("b/c"), Topic::All]));
     assert!(!replica.shared.topics.is_empty());
@@ -178,8 +178,8 @@ fn a_watch_that_is_dropped_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn ten_thousand_may_wait_for_one_thing() {
-    let (mut writer, replica) = founded();
+async fn ten_thousand_watches_of_one_topic_all_wake() {
+    let (mut writer, replica) = bootstrapped();
     let mut waiting: Vec<Watch> = (0..10_000).map(|_| replica.watch([prefix("a")])).collect();
     run(&mut writer, put("a", "1"));
     for watch in &mut waiting {
@@ -190,8 +190,8 @@ async fn ten_thousand_may_wait_for_one_thing() {
 }
 
 #[tokio::test]
-async fn a_change_between_two_looks_is_not_missed() {
-    let (mut writer, replica) = founded();
+async fn a_change_between_two_waits_is_not_missed() {
+    let (mut writer, replica) = bootstrapped();
     let mut watch = replica.watch([key("a")]);
     let seen = Arc::new(tokio::sync::Notify::new());
     run(&mut writer, put("a", "1"));

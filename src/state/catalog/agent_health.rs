@@ -55,7 +55,7 @@ impl State {
 
     fn health_on<'a>(&self, agent: NodeId, node: &'a Folded) -> Option<AgentHealth<'a>> {
         let ttl = self.catalog.nodes.get(node)?.row.def.presence_ttl;
-        Some(AgentHealth { agent, node: Some(node), ttl, silent: self.is_silent(node) })
+        Some(AgentHealth { agent, node: Some(node), ttl, silent: self.is_failed(node) })
     }
 
     fn edges_without_a_node(&self) -> impl Iterator<Item = AgentHealth<'_>> {
@@ -72,12 +72,12 @@ impl State {
     }
 
     /// Returns true if the node's agent counts as failed.
-    pub fn is_silent(&self, node: &Folded) -> bool {
+    pub fn is_failed(&self, node: &Folded) -> bool {
         self.check(node, PRESENCE_CHECK).is_some_and(|check| check.status == Health::Critical)
     }
 
     /// Returns true if the member's agent has registered its node and doesn't count as failed.
-    pub fn is_there(&self, member: &Member) -> bool {
+    pub fn is_alive(&self, member: &Member) -> bool {
         let check = self.check(&member.name.folded(), PRESENCE_CHECK);
         check.is_some_and(|check| check.status != Health::Critical)
     }

@@ -85,7 +85,7 @@ pub(super) struct TableIndexes {
 
 /// The kind of change to a service, which decides which of its indexes advance.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Concern {
+enum ServiceChange {
     /// An instance or the row of its node changed.
     Catalog,
     /// A check of its node changed.
@@ -128,7 +128,7 @@ impl Catalog {
         self.touch_node(name, true, touch);
         let keys = self.instances_on(name);
         for key in &keys {
-            self.touch_instance(key, Concern::Catalog, touch);
+            self.touch_instance(key, ServiceChange::Catalog, touch);
         }
         // Clients can filter the list of services by node metadata.
         let was = old.as_ref().map(|old| &old.row.def.meta);
@@ -191,21 +191,21 @@ impl Catalog {
         if !entry.instances.contains(key) {
             entry.instances.insert(key.clone());
         }
-        entry.touch(&name, Concern::Catalog, touch);
+        entry.touch(&name, ServiceChange::Catalog, touch);
         if checks || new {
-            entry.touch(&name, Concern::OwnCheck, touch);
+            entry.touch(&name, ServiceChange::OwnCheck, touch);
         }
     }
 
     fn leave_service(&mut self, name: &Folded, key: &InstanceKey, checks: bool, touch: &mut Touch) {
         let Some(entry) = self.services.get_mut(name) else { return };
         entry.instances.remove(key);
-        let extinct = entry.instances.is_empty();
-        entry.touch(name, Concern::Catalog, touch);
-        if checks || extinct {
-            entry.touch(name, Concern::OwnCheck, touch);
+        let is_last_instance = entry.instances.is_empty();
+        entry.touch(name, ServiceChange::Catalog, touch);
+        if checks || is_last_instance {
+            entry.touch(name, ServiceChange::OwnCheck, touch);
         }
-        if extinct {
+        if is_last_instance {
             self.services.remove(name);
             self.indexes.lost_service = touch.index;
         }
@@ -251,20 +251,20 @@ impl Catalog {
                 if let Some(entry) = self.instances.get_mut(&subject) {
                     put_check(&mut entry.checks, &key.id, row);
                 }
-                self.touch_instance(&subject, Concern::OwnCheck, touch);
+                self.touch_instance(&subject, ServiceChange::OwnCheck, touch);
             }
             None => {
                 if let Some(entry) = self.nodes.get_mut(&key.node) {
                     put_check(&mut entry.checks, &key.id, row);
                 }
                 for subject in self.instances_on(&key.node) {
-                    self.touch_instance(&subject, Concern::NodeCheck, touch);
+                    self.touch_instance(&subject, ServiceChange::NodeCheck, touch);
                 }
             }
         }
     }
 
-    fn touch_instance(&mut self, key: &InstanceKey, concern: Concern, touch: &mut Touch) {
+    fn touch_instance(&mut self, key: &InstanceKey, concern: ServiceChange, touch: &mut Touch) {
         let Some(entry) = self.instances.get(key) else { return };
         let service = Folded::of(&entry.row.def.name);
         if let Some(entry) = self.services.get_mut(&service) {
@@ -334,17 +334,17 @@ impl ServiceEntry {
         [self.catalog_index, self.health_index, self.checks_index]
     }
 
-    fn touch(&mut self, name: &Folded, concern: Concern, touch: &mut Touch) {
+    fn touch(&mut self, name: &Folded, concern: ServiceChange, touch: &mut Touch) {
         touch.mark(&mut self.health_index, Topic::Service(name.clone()));
         match concern {
-            Concern::Catalog => {
+            ServiceChange::Catalog => {
                 touch.mark(&mut self.catalog_index, Topic::ServiceCatalog(name.clone()));
                 touch.topics.insert(Topic::Instances);
             }
-            Concern::OwnCheck => {
+            ServiceChange::OwnCheck => {
                 touch.mark(&mut self.checks_index, Topic::ServiceChecks(name.clone()));
             }
-            Concern::NodeCheck => {}
+            ServiceChange::NodeCheck => {}
         }
     }
 }

@@ -37,7 +37,7 @@ pub type Events = OrdMap<u64, Arc<EventDef>>;
 
 impl State {
     /// Returns the newest events with their numbers, oldest first.
-    pub fn fired(&self) -> impl Iterator<Item = (u64, &Arc<EventDef>)> {
+    pub fn user_events(&self) -> impl Iterator<Item = (u64, &Arc<EventDef>)> {
         self.events.iter().map(|(number, event)| (*number, event))
     }
 

@@ -11,7 +11,7 @@ use crate::state::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef, 
 use super::change_set::ChangeSet;
 use super::members;
 
-pub(super) fn operate(
+pub(super) fn apply_op(
     change_set: &mut ChangeSet<'_>,
     ops: &[CatalogOp],
 ) -> Result<Outcome, CommandRejected> {
@@ -201,7 +201,7 @@ pub(super) fn remove_failed(
     agents: &[NodeId],
 ) -> Result<Outcome, CommandRejected> {
     for node in nodes_of(change_set, agents) {
-        if change_set.state().is_silent(&node) {
+        if change_set.state().is_failed(&node) {
             remove_node(change_set, &node);
         }
     }

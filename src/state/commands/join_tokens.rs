@@ -11,7 +11,7 @@ use super::change_identity;
 use super::change_set::ChangeSet;
 
 /// The feature level from which on join tokens can have policies.
-const WITH_POLICIES: u32 = 3;
+const TOKEN_POLICIES_LEVEL: u32 = 3;
 
 /// Returns the bootstrap join token: the one whose key the cluster was created with, if any.
 pub(super) fn founding(trust: &Trust) -> Option<TokenId> {
@@ -50,8 +50,8 @@ pub(super) fn put_for(
     policies: &Arc<[AclId]>,
 ) -> Result<Outcome, CommandRejected> {
     let current = change_set.base().identity.level;
-    if current < WITH_POLICIES {
-        return Err(CommandRejected::Level { asked: WITH_POLICIES, current });
+    if current < TOKEN_POLICIES_LEVEL {
+        return Err(CommandRejected::Level { asked: TOKEN_POLICIES_LEVEL, current });
     }
     // A server has all keys.
     if !token.def.role.follows() {

@@ -14,7 +14,7 @@ use super::kv_etcd::{Content, valid, written};
 
 /// Why an operation on a key has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unmet {
+pub(super) enum UnmetCondition {
     /// The key is at another revision.
     Stale,
     NoSession(SessionId),
@@ -54,7 +54,7 @@ pub(super) fn kv(
     };
     match done {
         Ok(()) => Ok(Outcome::Kv(true)),
-        Err(Unmet::NoSession(id)) => Err(CommandRejected::SessionNotFound(id)),
+        Err(UnmetCondition::NoSession(id)) => Err(CommandRejected::SessionNotFound(id)),
         Err(_) => Ok(Outcome::Kv(false)),
     }
 }
@@ -66,10 +66,10 @@ pub(super) fn set(
     value: &Bytes,
     flags: u64,
     cas: Option<Revision>,
-) -> Result<(), Unmet> {
+) -> Result<(), UnmetCondition> {
     let old = change_set.state().key(key).cloned();
     if cas.is_some_and(|cas| cas != old.as_ref().map_or(0, |old| old.modified)) {
-        return Err(Unmet::Stale);
+        return Err(UnmetCondition::Stale);
     }
     let lock = old.as_ref().and_then(|old| old.lock.clone());
     put(change_set, key, old.as_ref(), content(value, flags, lock));
@@ -83,18 +83,18 @@ pub(super) fn acquire(
     value: &Bytes,
     flags: u64,
     session: SessionId,
-) -> Result<(), Unmet> {
+) -> Result<(), UnmetCondition> {
     let state = change_set.state();
     if state.lock_delay(key).is_some() {
-        return Err(Unmet::Delayed);
+        return Err(UnmetCondition::Delayed);
     }
     if state.session(session).is_none() {
-        return Err(Unmet::NoSession(session));
+        return Err(UnmetCondition::NoSession(session));
     }
     let old = state.key(key).cloned();
     let lock = match old.as_ref().and_then(|old| old.lock.clone()) {
         Some(lock) if lock.holder == Some(session) => lock,
-        Some(lock) if lock.holder.is_some() => return Err(Unmet::Held),
+        Some(lock) if lock.holder.is_some() => return Err(UnmetCondition::Held),
         freed => {
             let index = freed.map_or(0, |lock| lock.index) + 1;
             Arc::new(Lock { holder: Some(session), index })
@@ -111,10 +111,10 @@ pub(super) fn release(
     value: &Bytes,
     flags: u64,
     session: SessionId,
-) -> Result<(), Unmet> {
+) -> Result<(), UnmetCondition> {
     let old = change_set.state().key(key).cloned();
     let held = old.as_ref().filter(|old| old.holder() == Some(session));
-    let held = held.ok_or(Unmet::NotHeld)?;
+    let held = held.ok_or(UnmetCondition::NotHeld)?;
     put(change_set, key, old.as_ref(), content(value, flags, free(held)));
     Ok(())
 }
@@ -129,10 +129,10 @@ pub(super) fn delete(
     change_set: &mut ChangeSet<'_>,
     key: &Key,
     cas: Option<Revision>,
-) -> Result<(), Unmet> {
+) -> Result<(), UnmetCondition> {
     let Some(old) = change_set.state().key(key) else { return Ok(()) };
     if cas.is_some_and(|cas| cas != old.modified) {
-        return Err(Unmet::Stale);
+        return Err(UnmetCondition::Stale);
     }
     change_set.push(Change::Key(key.clone(), None));
     Ok(())

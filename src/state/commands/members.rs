@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::model::{Folded, Member, NodeId, limits};
 use crate::state::State;
 use crate::state::change::Change;
-use crate::state::command::{Admission, CommandRejected, Founding, Outcome};
+use crate::state::command::{Admission, ClusterBootstrap, CommandRejected, Outcome};
 use crate::state::rows::Identity;
 
 use super::change_set::ChangeSet;
@@ -14,11 +14,11 @@ use super::{acl, catalog, change_identity, join_tokens};
 
 /// The id of the cluster's first member. It is fixed, because the Raft log must name the member
 /// before the first command is applied.
-const FOUNDER: NodeId = NodeId(1);
+const FIRST_MEMBER: NodeId = NodeId(1);
 
 pub(super) fn bootstrap(
     change_set: &mut ChangeSet<'_>,
-    founding: &Founding,
+    founding: &ClusterBootstrap,
 ) -> Result<Outcome, CommandRejected> {
     if change_set.state().is_bootstrapped() {
         return Err(CommandRejected::Founded);
@@ -27,18 +27,18 @@ pub(super) fn bootstrap(
         cluster: founding.cluster,
         lineage: founding.lineage,
         level: founding.founder.level,
-        next_node: FOUNDER.0 + 1,
+        next_node: FIRST_MEMBER.0 + 1,
         settings: founding.settings.clone(),
         root: founding.trust.root,
         founding: join_tokens::founding(&founding.trust),
         restored: 0,
     }));
     join_tokens::add_offline(change_set, &founding.trust);
-    change_set.push(Change::Member(FOUNDER, Some(member(FOUNDER, &founding.founder))));
+    change_set.push(Change::Member(FIRST_MEMBER, Some(member(FIRST_MEMBER, &founding.founder))));
     if let Some(command) = &founding.acl {
         acl::change(change_set, command)?;
     }
-    Ok(Outcome::Admitted { id: FOUNDER, cluster: founding.cluster })
+    Ok(Outcome::Admitted { id: FIRST_MEMBER, cluster: founding.cluster })
 }
 
 pub(super) fn add(

@@ -76,7 +76,7 @@ fn authorize_and_evaluate(
     quota::allows(change_set.base(), command)?;
     let outcome = match command {
         // Its operations are authorized one by one.
-        Command::ConsulTxn(ops) => txn_consul::sequence(change_set, caller, ops),
+        Command::ConsulTxn(ops) => txn_consul::evaluate_txn(change_set, caller, ops),
         command => evaluate(change_set, at, command)?,
     };
     sessions::end_unbound(change_set);
@@ -115,7 +115,7 @@ fn evaluate(
         Command::SessionDestroy(id) => sessions::expire(change_set, &[*id]),
         Command::SessionExpire { ids, .. } => sessions::expire(change_set, ids),
         Command::LockDelayEnd { delays, .. } => sessions::end_delays(change_set, delays),
-        Command::Catalog(ops) => catalog::operate(change_set, ops),
+        Command::Catalog(ops) => catalog::apply_op(change_set, ops),
         Command::MarkAgentFailed { nodes, .. } => catalog::mark_failed(change_set, nodes),
         Command::RemoveFailedAgent { nodes, .. } => catalog::remove_failed(change_set, nodes),
         Command::PruneHistory { tombstones, history } => {
@@ -131,7 +131,7 @@ fn evaluate(
         Command::Unstage(id) => Ok(restore::unstage(change_set, *id)),
         Command::Recover { survivor, lineage } => restore::recover(change_set, *survivor, *lineage),
         Command::EtcdTxn(txn) => txn_etcd::txn(change_set, txn),
-        Command::ConsulTxn(ops) => Ok(txn_consul::sequence(change_set, None, ops)),
+        Command::ConsulTxn(ops) => Ok(txn_consul::evaluate_txn(change_set, None, ops)),
         Command::Account(command) => auth::change(change_set, command),
         Command::QueryPut { def, new } => prepared_queries::put(change_set, def, *new),
         Command::QueryDelete(id) => prepared_queries::delete(change_set, *id),

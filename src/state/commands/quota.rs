@@ -16,7 +16,7 @@ use super::change_set::ChangeSet;
 
 /// From this feature level on, a write that needs no more space than it frees is accepted even if
 /// the store is full. Below it, every write of a value is then rejected.
-const BY_GROWTH: u32 = 2;
+const GROWTH_RULE_LEVEL: u32 = 2;
 
 /// Checks that no alarm blocks the command.
 pub(super) fn allows(state: &State, command: &Command) -> Result<(), CommandRejected> {
@@ -28,7 +28,7 @@ pub(super) fn allows(state: &State, command: &Command) -> Result<(), CommandReje
     }
     // If the quota raised the alarm, the decision depends on the size of the command's changes: see
     // `fits`.
-    let by_growth = state.identity.level >= BY_GROWTH;
+    let by_growth = state.identity.level >= GROWTH_RULE_LEVEL;
     let blocks_growth = |(alarm, by): (&Alarm, &RaisedBy)| {
         alarm.kind == AlarmKind::NoSpace && (!by_growth || *by == RaisedBy::Client)
     };
@@ -93,7 +93,7 @@ pub(super) fn fits(change_set: &ChangeSet<'_>, command: &Command) -> Result<(), 
     let (state, quota) = (change_set.base(), settings(change_set).quota);
     let live = state.live_size();
     let most = match (grows(command), releases(command)) {
-        (true, _) if state.identity.level < BY_GROWTH => quota,
+        (true, _) if state.identity.level < GROWTH_RULE_LEVEL => quota,
         // While the alarm is raised, the stored data may shrink but not grow.
         (true, _) if state.has_alarm(AlarmKind::NoSpace) => live,
         (true, _) | (false, true) => quota.max(live),
@@ -106,7 +106,7 @@ pub(super) fn fits(change_set: &ChangeSet<'_>, command: &Command) -> Result<(), 
 }
 
 /// Returns true if a tenth of the quota is free, which clears the alarm.
-fn is_roomy(size: u64, quota: u64) -> bool {
+fn has_headroom(size: u64, quota: u64) -> bool {
     size <= quota - quota / 10
 }
 
@@ -114,7 +114,7 @@ fn is_roomy(size: u64, quota: u64) -> bool {
 /// again. Raises none if there is space, and only a single large write didn't fit.
 pub(super) fn raise(change_set: &mut ChangeSet<'_>) {
     let (state, quota) = (change_set.base(), settings(change_set).quota);
-    if state.has_alarm(AlarmKind::NoSpace) || is_roomy(state.live_size(), quota) {
+    if state.has_alarm(AlarmKind::NoSpace) || has_headroom(state.live_size(), quota) {
         return;
     }
     // etcd's alarms belong to one member. All servers store the same data, so any of them will do.
@@ -130,7 +130,7 @@ pub(super) fn settle(change_set: &mut ChangeSet<'_>) {
     let raised = state.alarms.iter().find(|(_, by)| **by == RaisedBy::Quota);
     let quota = settings(change_set).quota;
     if let Some((alarm, _)) = raised
-        && is_roomy(live_after(change_set), quota)
+        && has_headroom(live_after(change_set), quota)
     {
         change_set.push(Change::Alarm(*alarm, None));
     }

@@ -5,18 +5,18 @@ use crate::state::command::CommandRejected;
 use crate::state::mvcc::quota_usage;
 use crate::state::rows::KeyRow;
 
-/// The remaining bytes of `limits::TXN_ANSWER`.
+/// The remaining bytes of `limits::TXN_RESPONSE`.
 pub(super) struct ResponseBudget(u64);
 
 impl ResponseBudget {
     pub(super) fn new() -> ResponseBudget {
-        ResponseBudget(limits::TXN_ANSWER)
+        ResponseBudget(limits::TXN_RESPONSE)
     }
 
     /// Subtracts the size of one returned key.
     pub(super) fn take(&mut self, key: &[u8], row: &KeyRow) -> Result<(), CommandRejected> {
         let left = self.0.checked_sub(quota_usage::version(key, Some(row)));
-        self.0 = left.ok_or(CommandRejected::AnswerTooLarge(limits::TXN_ANSWER))?;
+        self.0 = left.ok_or(CommandRejected::AnswerTooLarge(limits::TXN_RESPONSE))?;
         Ok(())
     }
 }

@@ -19,12 +19,12 @@ use super::{acl, auth, members, sessions};
 
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no id,
 /// revision or index is assigned twice.
-const UNSEEN_IDS: u64 = 1 << 10;
+const ID_GAP: u64 = 1 << 10;
 /// From this feature level on, a restore keeps the locks of current holders, because the commands
 /// that they protect keep running.
-const WITH_LOCKS: u32 = 2;
-const UNSEEN_REVISIONS: Revision = 1 << 20;
-const UNSEEN_INDEXES: Index = 1 << 20;
+const KEEP_LOCKS_LEVEL: u32 = 2;
+const REVISION_GAP: Revision = 1 << 20;
+const INDEX_GAP: Index = 1 << 20;
 
 pub(super) fn stage(
     change_set: &mut ChangeSet<'_>,
@@ -117,7 +117,7 @@ fn keys(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
 /// removed, so that its client learns that they are gone.
 fn keeps_a_lock(base: &State, id: LeaseId) -> bool {
     let mut keys = base.lease_keys(id).peekable();
-    base.identity.level >= WITH_LOCKS
+    base.identity.level >= KEEP_LOCKS_LEVEL
         && keys.peek().is_some()
         && keys.all(|key| lease_of_lock_key(key) == Some(id))
 }
@@ -142,7 +142,7 @@ fn sessions(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
     for id in base.sessions.rows.keys().filter(|id| backup.session(**id).is_none()) {
         change_set.push(Change::Session(*id, None));
     }
-    let with_locks = base.identity.level >= WITH_LOCKS;
+    let with_locks = base.identity.level >= KEEP_LOCKS_LEVEL;
     let ended = base.sessions.delays.keys().filter(|key| backup.lock_delay(key).is_none());
     for key in ended.filter(|_| !with_locks) {
         change_set.push(Change::LockDelay(key.clone(), None));
@@ -158,13 +158,13 @@ fn sessions(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
     let lost = state.sessions().filter(|row| !is_bound(row)).map(|row| row.def.id).collect();
     sessions::end(change_set, &lost);
     if with_locks {
-        delay_lost(change_set, base);
+        delay_lost_locks(change_set, base);
     }
 }
 
 /// Starts a lock delay for each key whose lock a session lost by the restore, because its holder
 /// doesn't know that yet.
-fn delay_lost(change_set: &mut ChangeSet<'_>, base: &State) {
+fn delay_lost_locks(change_set: &mut ChangeSet<'_>, base: &State) {
     let index = change_set.index();
     for session in base.sessions() {
         let Some(lasts) = session.def.delay() else { continue };
@@ -251,11 +251,11 @@ pub(super) fn recover(
     for member in lost {
         members::remove(change_set, member.id)?;
     }
-    let revision = base.revision + UNSEEN_REVISIONS;
-    change_set.jump(base.index + UNSEEN_INDEXES, revision);
+    let revision = base.revision + REVISION_GAP;
+    change_set.jump(base.index + INDEX_GAP, revision);
     let mut identity = base.identity.clone();
     (identity.lineage, identity.restored) = (lineage, revision);
-    identity.next_node += UNSEEN_IDS;
+    identity.next_node += ID_GAP;
     change_set.push(Change::Identity(identity));
     // Ended sessions change their keys, which must be part of the history that starts now.
     sessions::end_unbound(change_set);

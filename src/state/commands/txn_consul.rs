@@ -8,16 +8,16 @@ use bytes::Bytes;
 use crate::access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
 use crate::model::{Index, KeyRange, LeaseId, ServiceDef, Source};
 use crate::state::State;
-use crate::state::authorize_catalog::CatalogSteps;
+use crate::state::authorize_catalog::CatalogAuthorizer;
 use crate::state::change::Change;
 use crate::state::command::{CatalogOp, CommandRejected, Outcome};
 use crate::state::rows::{Key, KeyRow};
 use crate::state::txn_consul::{
-    CheckPut, ConsulTxnOp, ConsulTxnResult, KeyOp, OpError, OpFailure, RowOp, Shown,
+    CheckPut, ConsulTxnOp, ConsulTxnResult, ConsulTxnRow, KeyOp, OpError, OpFailure, RowOp,
 };
 
 use super::change_set::ChangeSet;
-use super::kv_consul::{self, Unmet};
+use super::kv_consul::{self, UnmetCondition};
 use super::response_budget::ResponseBudget;
 use super::{catalog, kv_etcd, sessions};
 
@@ -29,7 +29,7 @@ impl State {
     }
 }
 
-pub(super) fn sequence(
+pub(super) fn evaluate_txn(
     change_set: &mut ChangeSet<'_>,
     caller: Option<&Caller>,
     ops: &[ConsulTxnOp],
@@ -56,7 +56,7 @@ fn perform(
         found.into_iter().map(|(op, why)| OpFailure { op, early, why }).collect::<Vec<_>>()
     };
     let mut steps = match &authorizer {
-        Some(Ok(authorizer)) => Some(CatalogSteps::new(base, authorizer)),
+        Some(Ok(authorizer)) => Some(CatalogAuthorizer::new(base, authorizer)),
         _ => None,
     };
     let early = ops.iter().enumerate();
@@ -69,7 +69,7 @@ fn perform(
     }
     let (mut shown, mut late, mut budget) = (Vec::new(), Vec::new(), ResponseBudget::new());
     for (at, op) in ops.iter().enumerate() {
-        match operate(change_set, &authorizer, op, &mut budget) {
+        match apply_op(change_set, &authorizer, op, &mut budget) {
             Ok(rows) => shown.extend(rows),
             Err(why @ OpError::Refused(CommandRejected::AnswerTooLarge(_))) => {
                 late.push((at, why));
@@ -98,7 +98,7 @@ fn may(authorizer: &CallerAuthorizer<'_>, need: RequiredPermission<'_>) -> Resul
 fn precheck(
     base: &State,
     authorizer: &CallerAuthorizer<'_>,
-    steps: &mut Option<CatalogSteps<'_>>,
+    steps: &mut Option<CatalogAuthorizer<'_>>,
     op: &ConsulTxnOp,
 ) -> Option<OpError> {
     let ConsulTxnOp::Key(key, op) = op else {
@@ -160,33 +160,33 @@ fn change(op: &ConsulTxnOp) -> Option<CatalogOp> {
 }
 
 /// Returns true if the caller may see a row that an operation returns.
-fn shows(state: &State, authorizer: &CallerAuthorizer<'_>, shown: &Shown) -> bool {
+fn is_visible(state: &State, authorizer: &CallerAuthorizer<'_>, shown: &ConsulTxnRow) -> bool {
     let authorizer = match authorizer {
         None => return true,
         Some(Ok(authorizer)) => authorizer,
         Some(Err(_)) => return false,
     };
     match shown {
-        Shown::Key(..) => true,
-        Shown::Node(row) => authorizer.sees(Resource::Node, &row.def.name),
-        Shown::Instance(row) => state.shows_instance(authorizer, row),
-        Shown::Check(row) => state.shows_check(authorizer, row),
+        ConsulTxnRow::Key(..) => true,
+        ConsulTxnRow::Node(row) => authorizer.sees(Resource::Node, &row.def.name),
+        ConsulTxnRow::Instance(row) => state.is_instance_visible(authorizer, row),
+        ConsulTxnRow::Check(row) => state.is_check_visible(authorizer, row),
     }
 }
 
-fn operate(
+fn apply_op(
     change_set: &mut ChangeSet<'_>,
     authorizer: &CallerAuthorizer<'_>,
     op: &ConsulTxnOp,
     budget: &mut ResponseBudget,
-) -> Result<Vec<Shown>, OpError> {
+) -> Result<Vec<ConsulTxnRow>, OpError> {
     let shown = match op {
         ConsulTxnOp::Key(key, op) => return key_op(change_set, authorizer, key, op, budget),
         ConsulTxnOp::Node(name, op) => {
             let is = change_set.state().node(name.as_str()).map(|row| row.modified);
             let gone = CatalogOp::RemoveNode(name.clone());
             step(change_set, op, is, |def| CatalogOp::PutNode(def.clone()), gone)?;
-            change_set.state().node(name.as_str()).cloned().map(Shown::Node)
+            change_set.state().node(name.as_str()).cloned().map(ConsulTxnRow::Node)
         }
         ConsulTxnOp::Instance(key, op) => {
             let is = change_set.state().instance(&key.node, &key.id).map(|row| row.modified);
@@ -194,7 +194,7 @@ fn operate(
             let gone = CatalogOp::RemoveInstance { node: node.clone(), id };
             let put = |def: &ServiceDef| CatalogOp::PutInstance { node, def: def.clone(), source };
             step(change_set, op, is, put, gone)?;
-            change_set.state().instance(&key.node, &key.id).cloned().map(Shown::Instance)
+            change_set.state().instance(&key.node, &key.id).cloned().map(ConsulTxnRow::Instance)
         }
         ConsulTxnOp::Check(key, op) => {
             let is = change_set.state().check(&key.node, &key.id).map(|row| row.modified);
@@ -205,11 +205,11 @@ fn operate(
                 CatalogOp::PutCheck { node, def, status, output, source }
             };
             step(change_set, op, is, put, gone)?;
-            change_set.state().check(&key.node, &key.id).cloned().map(Shown::Check)
+            change_set.state().check(&key.node, &key.id).cloned().map(ConsulTxnRow::Check)
         }
     };
     let state = change_set.state();
-    Ok(shown.into_iter().filter(|shown| shows(state, authorizer, shown)).collect())
+    Ok(shown.into_iter().filter(|shown| is_visible(state, authorizer, shown)).collect())
 }
 
 /// Applies an operation to a row that was last changed at index `is`, and ends the sessions that
@@ -230,7 +230,7 @@ fn step<T>(
         RowOp::DeleteCas(cas) if is == Some(*cas) => gone,
         RowOp::Cas(..) | RowOp::DeleteCas(_) => return Err(OpError::Stale),
     };
-    catalog::operate(change_set, &[change]).map_err(OpError::Refused)?;
+    catalog::apply_op(change_set, &[change]).map_err(OpError::Refused)?;
     sessions::end_unbound(change_set);
     Ok(())
 }
@@ -241,7 +241,7 @@ fn key_op(
     key: &Key,
     op: &KeyOp,
     budget: &mut ResponseBudget,
-) -> Result<Vec<Shown>, OpError> {
+) -> Result<Vec<ConsulTxnRow>, OpError> {
     match op {
         KeyOp::Get | KeyOp::GetOrEmpty | KeyOp::GetTree => {
             return read(change_set.state(), authorizer, key, op, budget);
@@ -268,7 +268,7 @@ fn key_op(
     let without_value =
         |row: &Arc<KeyRow>| Arc::new(KeyRow { value: Bytes::new(), ..KeyRow::clone(row) });
     let row = change_set.state().key(key).map(without_value);
-    Ok(row.map(|row| Shown::Key(key.clone(), row)).into_iter().collect())
+    Ok(row.map(|row| ConsulTxnRow::Key(key.clone(), row)).into_iter().collect())
 }
 
 /// Returns the keys that the caller asked for and may read.
@@ -278,12 +278,12 @@ fn read(
     key: &Key,
     op: &KeyOp,
     budget: &mut ResponseBudget,
-) -> Result<Vec<Shown>, OpError> {
+) -> Result<Vec<ConsulTxnRow>, OpError> {
     let seen =
         |key: &Key| may(authorizer, RequiredPermission::Read(&KeyRange::one(key.clone()))).is_ok();
     let mut show = |key: &Key, row: &Arc<KeyRow>| {
         budget.take(key, row).map_err(OpError::Refused)?;
-        Ok(Shown::Key(key.clone(), row.clone()))
+        Ok(ConsulTxnRow::Key(key.clone(), row.clone()))
     };
     if matches!(op, KeyOp::GetTree) {
         let tree = state.keys_with_prefix(key).filter(|(key, _)| seen(key));
@@ -323,14 +323,14 @@ fn check(row: Option<&Arc<KeyRow>>, op: &KeyOp) -> Result<(), OpError> {
     }
 }
 
-impl From<Unmet> for OpError {
-    fn from(unmet: Unmet) -> OpError {
+impl From<UnmetCondition> for OpError {
+    fn from(unmet: UnmetCondition) -> OpError {
         match unmet {
-            Unmet::Stale => OpError::Stale,
-            Unmet::NoSession(id) => OpError::NoSession(id),
-            Unmet::Delayed => OpError::Delayed,
-            Unmet::Held => OpError::Held,
-            Unmet::NotHeld => OpError::NotHeld,
+            UnmetCondition::Stale => OpError::Stale,
+            UnmetCondition::NoSession(id) => OpError::NoSession(id),
+            UnmetCondition::Delayed => OpError::Delayed,
+            UnmetCondition::Held => OpError::Held,
+            UnmetCondition::NotHeld => OpError::NotHeld,
         }
     }
 }

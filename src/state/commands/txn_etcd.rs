@@ -26,7 +26,7 @@ pub(super) fn txn(change_set: &mut ChangeSet<'_>, txn: &Txn) -> Result<Outcome, 
     checked_puts(change_set.base(), txn)?;
     checked_ranges(change_set.base(), txn)?;
     let done = run(change_set, txn, &mut ResponseBudget::new())?;
-    Ok(Outcome::Txn { done, revision: so_far(change_set) })
+    Ok(Outcome::Txn { done, revision: revision_so_far(change_set) })
 }
 
 /// Checks the puts of the taken branches before any operation is applied. As in etcd, a missing key
@@ -60,7 +60,7 @@ fn run(
 ) -> Result<TxnDone, CommandRejected> {
     let (succeeded, operations) = txn.branch(change_set.base());
     let answers = operations.iter().map(|operation| {
-        let answer = operate(change_set, operation, budget)?;
+        let answer = apply_op(change_set, operation, budget)?;
         charge(&answer, budget)?;
         Ok(answer)
     });
@@ -79,7 +79,7 @@ fn charge(answer: &TxnAnswer, budget: &mut ResponseBudget) -> Result<(), Command
     rows.iter().try_for_each(|(key, row)| budget.take(key, row))
 }
 
-fn operate(
+fn apply_op(
     change_set: &mut ChangeSet<'_>,
     operation: &TxnOp,
     budget: &mut ResponseBudget,
@@ -90,7 +90,7 @@ fn operate(
         TxnOp::Put(put) => kv_etcd::put(change_set, put)?,
         TxnOp::Delete(delete) => kv_etcd::delete_range(change_set, delete)?,
     };
-    let revision = so_far(change_set);
+    let revision = revision_so_far(change_set);
     Ok(match outcome {
         Outcome::Deleted { count, prev, .. } => TxnAnswer::Deleted { count, prev, revision },
         Outcome::Put { prev, .. } => TxnAnswer::Put { prev, revision },
@@ -103,10 +103,10 @@ fn operate(
 fn range(change_set: &mut ChangeSet<'_>, query: &RangeQuery) -> Result<TxnAnswer, CommandRejected> {
     let state = if query.revision > 0 { change_set.base() } else { change_set.state() };
     let result = state.range(query)?;
-    Ok(TxnAnswer::Range { result, revision: so_far(change_set) })
+    Ok(TxnAnswer::Range { result, revision: revision_so_far(change_set) })
 }
 
 /// Returns the key space's revision after the operations so far.
-fn so_far(change_set: &ChangeSet<'_>) -> Revision {
+fn revision_so_far(change_set: &ChangeSet<'_>) -> Revision {
     if change_set.has_written() { change_set.revision() } else { change_set.base().revision() }
 }

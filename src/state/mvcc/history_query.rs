@@ -16,9 +16,9 @@ use super::quota_usage;
 use super::range::{KeyRange, RangeError};
 
 /// The maximum number of revisions that are scanned for one page.
-const PASS: usize = 1000;
+const PAGE_REVISIONS: usize = 1000;
 /// The target size of a page. A single row or revision may exceed it.
-const PASS_BYTES: u64 = 1024 * 1024;
+const PAGE_BYTES: u64 = 1024 * 1024;
 
 /// A query that an agent without a history sends to a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,7 +103,7 @@ impl PageBuilder<'_> {
     /// Advances `next`, and returns true if the page ends after this revision.
     fn is_done(&mut self, revision: Revision) -> bool {
         self.next = revision + 1;
-        !self.events.is_empty() && (revision > self.query.past || self.weight > PASS_BYTES)
+        !self.events.is_empty() && (revision > self.query.past || self.weight > PAGE_BYTES)
     }
 }
 
@@ -130,13 +130,16 @@ impl State {
         let (events, next) = (Vec::new(), query.from);
         let mut page = PageBuilder { query, events, weight: 0, next };
         let ended = match &self.history {
-            Some(history) => history.from(query.from).take(PASS).any(|(revision, log)| {
-                for event in log.events.iter().filter(|event| query.range.contains(&event.key)) {
-                    let prev = history.before(&event.key, revision).filter(|_| query.prev);
-                    page.add(revision, event, prev);
-                }
-                page.is_done(revision)
-            }),
+            Some(history) => {
+                history.from(query.from).take(PAGE_REVISIONS).any(|(revision, log)| {
+                    for event in log.events.iter().filter(|event| query.range.contains(&event.key))
+                    {
+                        let prev = history.before(&event.key, revision).filter(|_| query.prev);
+                        page.add(revision, event, prev);
+                    }
+                    page.is_done(revision)
+                })
+            }
             None if !self.recent.reaches(query.from) => return Err(RangeError::NoHistory),
             None => self.recent.from(query.from).any(|(revision, events)| {
                 for HistoryEvent { event, prev, .. } in events {
@@ -175,7 +178,7 @@ impl State {
         let mut page = self.events(query)?;
         let weight: u64 = page.events.iter().map(HistoryEvent::weight).sum();
         let last = page.events.last().map(|past| past.revision);
-        let Some(last) = last.filter(|_| weight > limits::TXN_ANSWER) else {
+        let Some(last) = last.filter(|_| weight > limits::TXN_RESPONSE) else {
             return Ok(HistoryPage::Events(page));
         };
         // Only the last revision can exceed the limit, because a page ends after the revision that
@@ -201,7 +204,7 @@ impl State {
         let log = history.from(revision).next().filter(|(at, _)| *at == revision);
         let events = log.iter().flat_map(|(_, log)| &log.events);
         for event in events.filter(|event| query.range.contains(&event.key)).skip(told) {
-            if part.weight > PASS_BYTES {
+            if part.weight > PAGE_BYTES {
                 let page = EventsPage { events: part.events, next: revision, current };
                 return Ok(HistoryPage::Part(page));
             }
@@ -245,7 +248,7 @@ impl State {
         let rest = after.map_or_else(|| Some(range.clone()), |after| range.after(after));
         let Some(rest) = rest else { return Ok(HistoryPage::Rows(page, false)) };
         for (key, row) in history.rows_at(&rest, revision) {
-            if weight > PASS_BYTES {
+            if weight > PAGE_BYTES {
                 return Ok(HistoryPage::Rows(page, true));
             }
             weight += quota_usage::version(&key, Some(&row));

@@ -21,7 +21,7 @@ const LIST: usize = 48;
 /// The maximum number of events that one command may compact besides its own work.
 pub const STEP: usize = 1024;
 /// The maximum number of events for a command that only compacts.
-const STEPS: usize = 4 * STEP;
+const FULL_STEP: usize = 4 * STEP;
 
 /// Returns the size of one version of a key.
 pub fn version(key: &[u8], row: Option<&KeyRow>) -> u64 {
@@ -67,19 +67,19 @@ impl State {
     }
 
     /// Returns true if history should be compacted now, before a write has to do it.
-    pub fn is_pressed(&self) -> bool {
+    pub fn needs_compaction(&self) -> bool {
         self.history_size() > self.history_budget() + self.identity.settings.quota / 16
     }
 
     /// Returns the revision for one step of compaction, or `None` if history doesn't take too much
     /// space.
     pub fn quota_compaction(&self) -> Option<Revision> {
-        if self.is_pressed() { self.compaction_for_space(STEPS) } else { None }
+        if self.needs_compaction() { self.compaction_for_space(FULL_STEP) } else { None }
     }
 
     /// Returns the age for one step of compaction, when everything older than `age` has to go.
     pub fn age_compaction_limit(&self, age: ClusterTime) -> ClusterTime {
-        self.history.as_ref().map_or(age, |history| history.age_compaction_limit(age, STEPS))
+        self.history.as_ref().map_or(age, |history| history.age_compaction_limit(age, FULL_STEP))
     }
 
     /// Returns the revision for one step of a compaction to `wanted`, when everything before `gone`
@@ -88,7 +88,7 @@ impl State {
     pub fn compaction_step(&self, gone: Revision, wanted: Revision) -> Revision {
         match &self.history {
             _ if wanted > self.revision => wanted,
-            Some(history) => history.step(gone, wanted, STEPS),
+            Some(history) => history.step(gone, wanted, FULL_STEP),
             None => wanted.min(gone + STEP as Revision),
         }
     }

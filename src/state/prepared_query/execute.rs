@@ -14,7 +14,7 @@ impl State {
             return Vec::new();
         }
         let all = self.instances(&target.service);
-        all.filter(|view| target.wants_health(view) && target.wants(view)).collect()
+        all.filter(|view| target.matches_health(view) && target.matches_filters(view)).collect()
     }
 }
 
@@ -34,7 +34,7 @@ pub fn is_near_agent(wanted: &str) -> bool {
 }
 
 impl QueryTarget {
-    fn wants_health(&self, view: &InstanceView<'_>) -> bool {
+    fn matches_health(&self, view: &InstanceView<'_>) -> bool {
         let ignored = |id: &str| self.ignored_checks.iter().flatten().any(|other| other == id);
         let counted = view.all_checks().filter(|check| !ignored(&check.def.id));
         match Health::worst(counted.map(|check| check.status)) {
@@ -44,7 +44,7 @@ impl QueryTarget {
         }
     }
 
-    fn wants(&self, view: &InstanceView<'_>) -> bool {
+    fn matches_filters(&self, view: &InstanceView<'_>) -> bool {
         let def = &view.instance.def;
         let tags = self.tags.iter().flatten().all(|tag| match tag.strip_prefix('!') {
             Some(unwanted) => !def.has_tag(unwanted),

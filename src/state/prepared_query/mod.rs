@@ -124,8 +124,8 @@ impl QueryDef {
     }
 
     /// Returns the error in the query's template, if it is one and has an error.
-    pub fn template_flaw(&self) -> Option<String> {
-        template::flaw(self)
+    pub fn template_error(&self) -> Option<String> {
+        template::find_error(self)
     }
 
     fn folded(&self) -> String {

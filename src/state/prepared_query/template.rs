@@ -43,7 +43,7 @@ pub(super) fn texts(target: &mut QueryTarget) -> Vec<(String, &mut String)> {
 }
 
 /// Returns the error in a template, in Consul's words.
-pub(super) fn flaw(def: &QueryDef) -> Option<String> {
+pub(super) fn find_error(def: &QueryDef) -> Option<String> {
     if !def.template.is_set {
         return None;
     }
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn names_fill_in_what_stands_for_them() {
+    fn variables_are_filled_in_from_the_name() {
         let geo =
             query("geo-", "", "x-${name.suffix}.${ name.full }", &["${name.prefix}", "$${a}"]);
         let tags = vec!["geo-".to_owned(), "${a}".to_owned()];
@@ -152,32 +152,35 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_filled_in_is_refused_in_consuls_words() {
-        let flaw = |def: &QueryDef| def.template_flaw().unwrap_or_default();
-        assert_eq!(flaw(&query("a", "", "b${name.suffix}", &[])), "");
+    fn invalid_templates_have_consuls_error_texts() {
+        let find_error = |def: &QueryDef| def.template_error().unwrap_or_default();
+        assert_eq!(find_error(&query("a", "", "b${name.suffix}", &[])), "");
         assert_eq!(
-            flaw(&query("a", "(", "b", &[])),
+            find_error(&query("a", "(", "b", &[])),
             "Bad Regexp: error parsing regexp: missing closing ): `(`"
         );
         assert_eq!(
-            flaw(&query("a", "", "${name.nope}", &[])),
+            find_error(&query("a", "", "${name.nope}", &[])),
             "Bad evaluation for '${name.nope}' in Service.Service: 1:3: unknown variable accessed: \
              name.nope"
         );
         assert_eq!(
-            flaw(&query("a", "", "x", &["ok", "a ${nope(1)}"])),
+            find_error(&query("a", "", "x", &["ok", "a ${nope(1)}"])),
             "Bad evaluation for 'a ${nope(1)}' in Service.Tags[1]: 1:5: unknown function called: \
              nope"
         );
-        assert!(flaw(&query("a", "", "${name.full", &[])).ends_with("1:3: \"}\" expected"));
-        assert!(flaw(&query("a", "", "${match(x)}", &[])).contains("1:3: match takes"));
+        assert!(find_error(&query("a", "", "${name.full", &[])).ends_with("1:3: \"}\" expected"));
+        assert!(find_error(&query("a", "", "${match(x)}", &[])).contains("1:3: match takes"));
     }
 
     proptest::proptest! {
         #[test]
-        fn nothing_makes_it_panic(text in r"(\$|\{|\}|name\.full|match|\(|\)|1|é|\n){0,12}", asked in ".{0,8}") {
+        fn no_input_panics(
+            text in r"(\$|\{|\}|name\.full|match|\(|\)|1|é|\n){0,12}",
+            asked in ".{0,8}",
+        ) {
             let def = query("é", "", &text, &[]);
-            _ = def.template_flaw();
+            _ = def.template_error();
             _ = filled_in(def, &asked);
         }
     }

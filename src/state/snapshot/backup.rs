@@ -21,7 +21,7 @@ const END: &[u8; 8] = b"rmrbend\0";
 const TAIL: usize = 12;
 const VERSION: u32 = 1;
 /// The length of magic, version, head length and head checksum.
-const FIXED: usize = 20;
+const PREAMBLE_LEN: usize = 20;
 /// The maximum length of a head, far more than any has.
 const HEAD_MAX: usize = 64 * 1024;
 /// The default compression level of zstd.
@@ -230,7 +230,7 @@ fn read_head(bytes: &[u8]) -> Result<Option<(BackupHead, &[u8])>, BackupError> {
     if bytes.get(..known) != MAGIC.get(..known) {
         return Err(BackupError::Magic);
     }
-    let Some((fixed, rest)) = bytes.split_first_chunk::<FIXED>() else { return Ok(None) };
+    let Some((fixed, rest)) = bytes.split_first_chunk::<PREAMBLE_LEN>() else { return Ok(None) };
     let number = |at: usize| {
         let number = fixed.get(at..).and_then(<[u8]>::first_chunk::<4>);
         number.map_or(0, |number| u32::from_le_bytes(*number))

@@ -78,16 +78,16 @@ mod tests {
 
     fn is_read_to<T: Serialize + DeserializeOwned>(most: usize, empty: &T, one: &T) {
         let read = |levels| postcard::from_bytes::<T>(&nested(empty, one, levels));
-        let deepest = read(most).expect("as deep as may be");
+        let deepest = read(most).expect("the maximum depth is accepted");
         let written = postcard::to_stdvec(&deepest).unwrap();
         assert_eq!(written, nested(empty, one, most));
         assert!(read(most + 1).is_err());
         assert!(read(1_000_000).is_err());
-        assert!(read(most).is_ok(), "a refusal leaves nothing behind");
+        assert!(read(most).is_ok(), "an error resets the depth");
     }
 
     #[test]
-    fn what_lies_in_another_of_its_kind_is_read_to_a_bounded_depth() {
+    fn nested_values_are_decoded_to_a_bounded_depth() {
         let command = Command::RemoveMember(NodeId(12345));
         is_read_to(limits::COMMAND_DEPTH, &command, &command.clone().by(Caller::Nobody));
         let most = limits::COMMAND_DEPTH + limits::TXN_DEPTH;

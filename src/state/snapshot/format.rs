@@ -41,13 +41,13 @@ pub enum SnapshotError {
     #[error("the snapshot is cut off after {0} bytes")]
     Short(u64),
     #[error("{0} bytes follow the snapshot's end")]
-    Surplus(usize),
+    TrailingBytes(usize),
     #[error("section {kind} at byte {offset} does not match its checksum")]
     Checksum { kind: u8, offset: u64 },
     #[error("section {kind} at byte {offset} cannot be read: {why}")]
-    Garbled { kind: u8, offset: u64, why: String },
+    Malformed { kind: u8, offset: u64, why: String },
     #[error("the history refers to a current row of revision {0} that the snapshot does not have")]
-    Astray(Revision),
+    DanglingRow(Revision),
     #[error("the snapshot lacks its {0} part")]
     Missing(&'static str),
 }
@@ -201,7 +201,7 @@ impl Decoder {
             return Err(SnapshotError::Short(self.offset + self.rest.len() as u64));
         }
         if !self.rest.is_empty() {
-            return Err(SnapshotError::Surplus(self.rest.len()));
+            return Err(SnapshotError::TrailingBytes(self.rest.len()));
         }
         self.tables.finish(self.part)
     }
@@ -221,9 +221,9 @@ impl Decoder {
         let [kind, l0, l1, l2, l3, c0, c1, c2, c3] = *head;
         let (len, offset) = ([l0, l1, l2, l3], self.offset + at);
         let long = u32::from_le_bytes(len) as usize;
-        let garbled = |why: String| SnapshotError::Garbled { kind, offset, why };
+        let malformed = |why: String| SnapshotError::Malformed { kind, offset, why };
         if long > limits::SNAPSHOT_SECTION {
-            return Err(garbled(format!("{long} bytes are too long for a section")));
+            return Err(malformed(format!("{long} bytes are too long for a section")));
         }
         let Some(rows) = rest.get(..long) else { return Ok(None) };
         if section_crc(kind, len, rows) != u32::from_le_bytes([c0, c1, c2, c3]) {
@@ -231,17 +231,17 @@ impl Decoder {
         }
         if kind == END {
             let sections: u64 =
-                postcard::from_bytes(rows).map_err(|error| garbled(error.to_string()))?;
+                postcard::from_bytes(rows).map_err(|error| malformed(error.to_string()))?;
             if sections != self.sections {
                 let why = format!("found {} sections, expected {sections}", self.sections);
-                return Err(garbled(why));
+                return Err(malformed(why));
             }
             self.ended = true;
         } else {
             self.sections += 1;
             self.tables.take(kind, self.part, rows).map_err(|error| match error {
-                sections::RowError::Garbled(why) => garbled(why),
-                sections::RowError::Astray(revision) => SnapshotError::Astray(revision),
+                sections::RowError::Malformed(why) => malformed(why),
+                sections::RowError::DanglingRow(revision) => SnapshotError::DanglingRow(revision),
             })?;
         }
         Ok(Some(SECTION_HEAD + long))

@@ -12,7 +12,7 @@ use crate::state::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 
 /// The maximum number of strings to deduplicate. Otherwise lookups would become slow when names,
 /// tags and addresses differ in every row.
-const SHARED: usize = 4096;
+const MAX_INTERNED: usize = 4096;
 
 /// Deduplicates equal strings, so that they share memory.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl StringInterner {
     fn share(&mut self, text: &mut Arc<str>) {
         match self.known.get(text.as_ref()) {
             Some(known) => *text = known.clone(),
-            None if self.known.len() < SHARED => _ = self.known.insert(text.clone()),
+            None if self.known.len() < MAX_INTERNED => _ = self.known.insert(text.clone()),
             None => {}
         }
     }

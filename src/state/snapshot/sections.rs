@@ -179,8 +179,8 @@ fn write_history<E, S: FnMut(&[u8]) -> Result<(), E>>(
 
 /// Why a section's rows can't be loaded.
 pub enum RowError {
-    Garbled(String),
-    Astray(Revision),
+    Malformed(String),
+    DanglingRow(Revision),
 }
 
 /// A state under construction.
@@ -294,7 +294,7 @@ impl Tables {
             return each(rows, |piece: Piece| self.state.apply_piece(&piece));
         }
         let Some(history) = &mut self.history else {
-            return Err(RowError::Garbled("it comes before the history's header".to_owned()));
+            return Err(RowError::Malformed("it comes before the history's header".to_owned()));
         };
         let (keys, past) = (&self.state.keys, &mut self.past);
         let row = |key: &Key, revision, version| match version {
@@ -302,7 +302,7 @@ impl Tables {
             Version::Past(row) => Ok(Some(row)),
             Version::Current => {
                 let row = keys.get(key).filter(|row| row.modified == revision);
-                row.map(|row| Some(row.clone())).ok_or(RowError::Astray(revision))
+                row.map(|row| Some(row.clone())).ok_or(RowError::DanglingRow(revision))
             }
         };
         match kind {
@@ -357,7 +357,7 @@ fn try_each<T: DeserializeOwned>(
 ) -> Result<(), RowError> {
     while !rows.is_empty() {
         let (row, rest) = postcard::take_from_bytes(rows)
-            .map_err(|error| RowError::Garbled(error.to_string()))?;
+            .map_err(|error| RowError::Malformed(error.to_string()))?;
         take(row)?;
         rows = rest;
     }

@@ -81,7 +81,7 @@ pub(super) fn denied(outcome: &Outcome) -> Option<Denied> {
 }
 
 #[test]
-fn each_command_takes_the_keys_that_it_touches() {
+fn each_command_requires_permission_for_its_keys() {
     let txn = |compare: Option<&'static str>, success: Vec<TxnOp>, failure: Vec<TxnOp>| {
         let compare = compare.map(|key| Compare {
             range: one(key),
@@ -135,24 +135,28 @@ fn each_command_takes_the_keys_that_it_touches() {
     ];
     let store = TestStore::closed();
     let (root, bob) = (store.caller("root"), store.caller("bob"));
-    let judged = |caller: &Caller, command: &Command| {
+    let authorize_as = |caller: &Caller, command: &Command| {
         let (outcome, changes) = store.decide(ClusterTime(0), command.clone().by(caller.clone()));
         assert!(denied(&outcome).is_none() || changes.rows.is_empty());
         denied(&outcome)
     };
     for command in &may {
-        assert_eq!(judged(&bob, command), None, "{command:?}");
-        assert_eq!(judged(&root, command), None, "{command:?}");
+        assert_eq!(authorize_as(&bob, command), None, "{command:?}");
+        assert_eq!(authorize_as(&root, command), None, "{command:?}");
     }
     for command in &may_not {
-        assert_eq!(judged(&bob, command), Some(Denied::Permission), "{command:?}");
+        assert_eq!(authorize_as(&bob, command), Some(Denied::Permission), "{command:?}");
     }
     for command in may.iter().chain(&may_not) {
         let open = matches!(command, Command::Catalog(_));
         let nobody = (!open).then_some(Denied::Nobody);
-        let stranger = (!open).then_some(Denied::Token);
-        assert_eq!(judged(&Caller::Nobody, command), nobody, "{command:?}");
-        assert_eq!(judged(&Caller::InvalidToken, command), stranger, "{command:?}");
+        let invalid_token_error = (!open).then_some(Denied::Token);
+        assert_eq!(authorize_as(&Caller::Nobody, command), nobody, "{command:?}");
+        assert_eq!(
+            authorize_as(&Caller::InvalidToken, command),
+            invalid_token_error,
+            "{command:?}"
+        );
         // Commands of the cluster itself have no caller and need no permission.
         let (outcome, _) = store.decide(ClusterTime(0), command.clone());
         let inside = matches!(command, Command::OnBehalfOf(_));
@@ -161,7 +165,7 @@ fn each_command_takes_the_keys_that_it_touches() {
 }
 
 #[test]
-fn a_right_that_is_withdrawn_is_withdrawn_for_what_comes_after_it_in_the_log() {
+fn a_revoked_permission_applies_to_later_log_entries() {
     let mut store = TestStore::closed();
     let bob = store.caller("bob");
     assert!(denied(&store.by(&bob, Command::Put(put("app/1")))).is_none());
@@ -176,7 +180,7 @@ fn a_right_that_is_withdrawn_is_withdrawn_for_what_comes_after_it_in_the_log() {
 }
 
 #[test]
-fn a_snapshot_keeps_accounts_and_tells_edges_no_password() {
+fn snapshots_keep_accounts_and_edges_get_no_passwords() {
     let store = TestStore::closed();
     let same = |part| State::decode(&store.state.encode(SnapshotScope::Server), part).unwrap();
     let server = same(SnapshotScope::Server);
@@ -200,7 +204,7 @@ fn a_snapshot_keeps_accounts_and_tells_edges_no_password() {
 }
 
 #[test]
-fn a_backup_brings_users_back_and_ends_every_token() {
+fn a_restore_brings_back_users_and_invalidates_login_tokens() {
     let saved = TestStore::closed();
     let mut store = TestStore::founded();
     store.change(C::RoleAdd("gone".into()));

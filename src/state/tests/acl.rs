@@ -99,7 +99,7 @@ impl TestStore {
 }
 
 #[test]
-fn each_step_in_the_catalog_takes_the_service_or_the_node_that_it_touches() {
+fn each_catalog_op_requires_permission_for_its_service_or_node() {
     let store = TestStore::with_tokens();
     let x = || Folded::new("x");
     let report = |check: &str| CatalogOp::Report {
@@ -155,7 +155,7 @@ fn each_step_in_the_catalog_takes_the_service_or_the_node_that_it_touches() {
 }
 
 #[test]
-fn other_commands_take_what_their_area_does() {
+fn other_commands_require_the_permission_of_their_resource() {
     let mut store = TestStore::with_tokens();
     let session = |id: u128, node: &str| Command::SessionCreate(session(id, node, &[]));
     assert_eq!(denied(&store.by(&holder(12), session(1, "x"))), None);
@@ -206,7 +206,7 @@ fn other_commands_take_what_their_area_does() {
 }
 
 #[test]
-fn turning_one_side_on_takes_the_other_sides_root() {
+fn enabling_users_or_acls_requires_root_of_the_other() {
     // While users are enabled, only root may enable ACLs and create the first token.
     let mut store = TestStore::closed();
     let (root, bob) = (store.caller("root"), store.caller("bob"));
@@ -235,7 +235,7 @@ fn turning_one_side_on_takes_the_other_sides_root() {
 }
 
 #[test]
-fn a_snapshot_keeps_tokens_and_tells_edges_no_secret() {
+fn snapshots_keep_tokens_and_edges_get_no_secrets() {
     let store = TestStore::with_tokens();
     let same = |part| State::decode(&store.state.encode(SnapshotScope::Server), part).unwrap();
     let server = same(SnapshotScope::Server);
@@ -263,7 +263,7 @@ fn a_snapshot_keeps_tokens_and_tells_edges_no_secret() {
 }
 
 #[test]
-fn a_backup_brings_tokens_back_with_the_time_that_they_had_left() {
+fn a_restore_brings_back_tokens_with_their_remaining_ttl() {
     let mut saved = TestStore::with_tokens();
     let ttl = Some(Duration::from_secs(60));
     saved.acl(C::TokenPut(AclTokenPut { ttl, ..token(30, &[100]) }));
@@ -290,7 +290,7 @@ fn a_backup_brings_tokens_back_with_the_time_that_they_had_left() {
 }
 
 #[test]
-fn a_token_is_worth_nothing_from_its_end_on() {
+fn an_expired_token_is_invalid() {
     let mut store = TestStore::with_tokens();
     let ttl = Some(Duration::from_secs(60));
     store.acl(C::TokenPut(AclTokenPut { ttl, ..token(30, &[1]) }));
@@ -303,19 +303,22 @@ fn a_token_is_worth_nothing_from_its_end_on() {
     assert_eq!(read(&store), Ok(()));
     store.apply(ends, Command::Checkpoint);
     assert_eq!(read(&store), Err(Denied::Token));
-    assert!(store.state.acl().token(AclId(30)).is_some(), "its row goes when the leader says so");
+    assert!(
+        store.state.acl().token(AclId(30)).is_some(),
+        "the row stays until the leader removes it"
+    );
     assert_eq!(store.apply(ends, Command::Acl(C::Expire)), Outcome::Done);
     assert_eq!(store.state.acl().token(AclId(30)), None);
     assert_eq!(store.state.secret(AclId(30)), None);
     let index = store.state.index();
     store.apply(ends, Command::Acl(C::Expire));
-    assert_eq!(store.state.index(), index, "where nothing ends nothing changes");
+    assert_eq!(store.state.index(), index, "no change if no token has expired");
 }
 
 #[test]
-fn a_cluster_can_be_founded_with_tokens() {
+fn a_cluster_can_be_bootstrapped_with_acls() {
     let mut store = TestStore { state: State::new(SnapshotScope::Server), entries: Vec::new() };
-    let founding = crate::state::Founding {
+    let founding = crate::state::ClusterBootstrap {
         cluster: 1,
         lineage: 1,
         settings: Default::default(),

@@ -14,7 +14,7 @@ use super::{TestStore, founder, key_row};
 
 proptest! {
     #[test]
-    fn commands_do_and_say_what_the_model_does(commands in commands()) {
+    fn commands_match_the_model(commands in commands()) {
         let (mut store, mut model) = (TestStore::founded(), Model::founded(&founder()));
         for (stamp, command) in commands {
             let expected = model.apply(stamp, &command);
@@ -24,11 +24,11 @@ proptest! {
         }
         same_key_indexes(&store.state, &model);
         same_views(&store.state, &model);
-        same_holdings(&store.state, &model);
+        same_session_locks(&store.state, &model);
     }
 
     #[test]
-    fn ranges_answer_as_the_model_does(
+    fn ranges_match_the_model(
         commands in commands(),
         queries in proptest::collection::vec(query(), 20),
     ) {
@@ -122,7 +122,8 @@ fn same_queries(state: &State, model: &Model) {
         let found = state.find_query(asked).map(|row| row.def.id);
         assert_eq!(found, super::queries::found(&queries, asked), "{asked} of {queries:?}");
     }
-    let events: Vec<_> = state.fired().map(|(number, event)| (number, (**event).clone())).collect();
+    let events: Vec<_> =
+        state.user_events().map(|(number, event)| (number, (**event).clone())).collect();
     let expected: Vec<_> = (1..).zip(model.events.iter().cloned()).collect();
     assert_eq!(events, expected);
     assert_eq!(*state.autopilot(), model.autopilot);
@@ -191,7 +192,7 @@ fn same_key_indexes(state: &State, model: &Model) {
 }
 
 /// Compares the keys that sessions hold, and the sessions of each node.
-fn same_holdings(state: &State, model: &Model) {
+fn same_session_locks(state: &State, model: &Model) {
     for id in (1..4).map(SessionId) {
         let keys = model.keys.all().into_iter();
         let held = keys.filter(|(_, found)| {
@@ -246,7 +247,7 @@ fn same_views(state: &State, model: &Model) {
     let nodes = node_rows(model).into_iter().filter(|row| row.def.agent.is_some());
     let expected: Vec<_> = nodes
         .map(|row| {
-            let silent = model.is_silent(&Folded::new(&row.def.name));
+            let silent = model.is_failed(&Folded::new(&row.def.name));
             (row.def.agent.unwrap(), row.def.presence_ttl, silent)
         })
         .collect();

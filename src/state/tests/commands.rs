@@ -118,7 +118,7 @@ pub fn key_command() -> impl Strategy<Value = Command> {
         .prop_map(|(range, prev_kv)| Command::DeleteRange(DeleteRange { range, prev_kv }));
     prop_oneof![
         6 => put_of(any_key()).prop_map(Command::Put),
-        3 => super::txn::txn().prop_map(Command::EtcdTxn),
+        3 => super::txn_etcd::txn().prop_map(Command::EtcdTxn),
         2 => delete,
         6 => kv_command().prop_map(Command::Kv),
         2 => (lease(), 1..60u64).prop_map(|(id, ttl)| {
@@ -361,7 +361,7 @@ pub fn command() -> impl Strategy<Value = (ClusterTime, Command)> {
         7 => key_command(),
         4 => session_command(),
         3 => query_command(),
-        4 => super::sequence::sequence().prop_map(Command::ConsulTxn),
+        4 => super::txn_consul::sequence().prop_map(Command::ConsulTxn),
         8 => ops.prop_map(Command::Catalog),
         3 => member_command(),
         1 => token_command(),

@@ -23,7 +23,9 @@ fn everything_at(revision: i64) -> RangeQuery {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn at_every_revision(commands in proptest::collection::vec(key_command(), 1..30)) {
+    fn compaction_at_any_revision_keeps_later_reads(
+        commands in proptest::collection::vec(key_command(), 1..30)
+    ) {
         let (mut store, mut model) = (TestStore::founded(), Model::founded(&founder()));
         for command in commands {
             model.apply(ClusterTime(0), &command);
@@ -65,7 +67,7 @@ proptest! {
             }).collect();
             prop_assert_eq!(&events, &model.keys.since(floor as u64), "watches see every event");
             let needed = model.keys.all_at(floor as u64).len() + events.len();
-            prop_assert_eq!(history.versions.len(), needed, "nothing is kept in vain");
+            prop_assert_eq!(history.versions.len(), needed, "no unreachable version is kept");
         }
     }
 }

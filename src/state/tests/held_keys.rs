@@ -56,7 +56,7 @@ fn range_of((prefix, name): &(bool, String)) -> KeyRange {
 
 proptest! {
     #[test]
-    fn an_edge_holds_what_it_may_read_and_has_asked_for_and_can_tell_what_is_missing(
+    fn an_edge_holds_the_requested_ranges_that_it_may_read(
         rules in btree_map((any::<bool>(), text()), any::<bool>(), 0..5),
         keys in btree_set(text(), 0..12),
         asked in btree_set((any::<bool>(), text()), 0..5),

@@ -28,7 +28,7 @@ fn filled(count: usize) -> TestStore {
 }
 
 #[test]
-fn no_more_deletions_are_remembered_than_the_table_may_hold() {
+fn the_number_of_tombstones_is_bounded() {
     let surplus = 3;
     let mut store = filled(limits::TOMBSTONES + surplus);
     for n in 0..surplus {
@@ -44,12 +44,12 @@ fn no_more_deletions_are_remembered_than_the_table_may_hold() {
     assert_eq!(store.state.deletion_floor(), floor);
     let index = store.state.index();
     store.apply(ClusterTime(0), forget);
-    assert_eq!(store.state.index(), index, "nothing more to forget is no change");
+    assert_eq!(store.state.index(), index, "pruning again changes nothing");
 }
 
 /// Compaction goes in steps, so that clients can write in between.
 #[test]
-fn an_old_past_goes_in_steps() {
+fn old_history_is_compacted_in_steps() {
     let mut store = TestStore::founded();
     let put = |n: u64| {
         Command::Kv(KvCommand::Set {

@@ -148,7 +148,7 @@ fn check(store: &mut TestStore, command: Command, exact: bool) -> Result<(), Tes
         let woken = is_woken(&topic, &touched);
         let (moved, changed) = (to != from, was != is);
         prop_assert!(to >= from, "{topic:?} went back by {command:?}");
-        prop_assert!(woken || !changed, "{topic:?} changed unseen by {command:?}");
+        prop_assert!(woken || !changed, "{command:?} changed {topic:?} without a wake-up");
         if was.is_some() || is.is_some() {
             let floor_rose = before.deletion_floor() != after.deletion_floor();
             prop_assert!(moved == woken || floor_rose, "{topic:?}: {from} {to} by {command:?}");
@@ -170,7 +170,9 @@ fn check(store: &mut TestStore, command: Command, exact: bool) -> Result<(), Tes
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
     #[test]
-    fn of_any_command(commands in proptest::collection::vec(command(), 0..40)) {
+    fn indexes_advance_and_wake_when_results_change(
+        commands in proptest::collection::vec(command(), 0..40)
+    ) {
         let mut store = TestStore::founded();
         for (_, command) in commands {
             check(&mut store, command, false)?;
@@ -180,7 +182,7 @@ proptest! {
     /// A command with several steps may add an item and remove it again. One with a single step
     /// wakes only subscribers whose result changed.
     #[test]
-    fn and_wake_nobody_in_vain(
+    fn single_step_commands_cause_no_spurious_wakeups(
         commands in proptest::collection::vec(prop_oneof![
             3 => catalog_op().prop_map(|op| Command::Catalog(vec![op])),
             1 => key_command(),

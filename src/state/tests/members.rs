@@ -24,7 +24,7 @@ impl Model {
         }
     }
 
-    pub fn speaks(&self, spoken: u32) -> Result<(), CommandRejected> {
+    pub fn supports_level(&self, spoken: u32) -> Result<(), CommandRejected> {
         let current = self.level;
         if spoken >= current { Ok(()) } else { Err(CommandRejected::Outdated { spoken, current }) }
     }
@@ -41,7 +41,7 @@ impl Model {
     }
 
     pub fn admit(&mut self, admission: &Admission) -> Decision {
-        self.speaks(admission.level)?;
+        self.supports_level(admission.level)?;
         let lost = self.lost.all().into_iter().map(|(_, found)| found.value);
         let members = self.members.all().into_iter().map(|(_, found)| found.value);
         let members: Vec<Member> = members.chain(lost).collect();
@@ -51,7 +51,7 @@ impl Model {
         });
         let same_name = |member: &&Member| member.name.folded() == admission.name.folded();
         let is_new = known.is_none() && !members.iter().any(|member| same_name(&member));
-        self.show_token(admission, known.is_none(), is_new)?;
+        self.check_token(admission, known.is_none(), is_new)?;
         for other in members.iter().filter(same_name) {
             if Some(other.id) == known.map(|known| known.id) {
                 continue;
@@ -77,7 +77,7 @@ impl Model {
         Ok(Outcome::Admitted { id, cluster: 1 })
     }
 
-    pub fn show_token(
+    pub fn check_token(
         &mut self,
         admission: &Admission,
         asks_first: bool,

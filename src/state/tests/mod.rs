@@ -2,26 +2,26 @@
 
 mod accounts;
 mod acl;
+mod address_index;
 mod against_model;
 mod commands;
 mod compaction;
-mod followers;
 mod held_keys;
 mod housekeeping;
 mod indexes;
 mod members;
 mod model;
-mod moved;
-mod places;
 mod queries;
 mod quota;
+mod recent_changes;
+mod replication;
 mod restore;
-mod sequence;
 mod sessions;
 mod snapshots;
 mod table;
 mod tokens;
-mod txn;
+mod txn_consul;
+mod txn_etcd;
 mod views;
 
 use std::sync::Arc;
@@ -29,8 +29,8 @@ use std::sync::Arc;
 use crate::model::{Applied, ClusterTime, Digest, LeaseId, NodeName, Role, TokenId};
 
 use super::{
-    Admission, Changes, Command, Founding, KeyRow, Outcome, Proposal, Put, Settings, SnapshotScope,
-    State, TokenDef, Trust,
+    Admission, Changes, ClusterBootstrap, Command, KeyRow, Outcome, Proposal, Put, Settings,
+    SnapshotScope, State, TokenDef, Trust,
 };
 use model::Write;
 use table::Version;
@@ -45,8 +45,14 @@ impl TestStore {
     fn founded() -> TestStore {
         let mut store = TestStore { state: State::new(SnapshotScope::Server), entries: Vec::new() };
         let (settings, founder) = (Settings::default(), founder());
-        let founding =
-            Founding { cluster: 1, lineage: 1, settings, founder, trust: trust(), acl: None };
+        let founding = ClusterBootstrap {
+            cluster: 1,
+            lineage: 1,
+            settings,
+            founder,
+            trust: trust(),
+            acl: None,
+        };
         store.apply(ClusterTime(0), Command::Bootstrap(founding));
         store
     }

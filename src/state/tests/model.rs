@@ -90,7 +90,7 @@ impl Model {
                 return Outcome::Refused(refusal);
             }
         };
-        self.end_unborne();
+        self.end_unbound_sessions();
         if self.keys.len() > before.keys.len() {
             self.revision += 1;
             self.stamps.push((self.revision, self.stamp));
@@ -106,8 +106,8 @@ impl Model {
         let [nodes, instances] = [self.nodes.len(), self.instances.len()];
         let [sessions, delays] = [self.sessions.len(), self.delays.len()];
         let [checks, tokens] = [self.checks.len(), self.tokens.len()];
-        let beside = self.queries.len() + self.events.len() + self.lost.len();
-        [keys, leases, members, nodes, instances, checks, tokens, sessions, delays, beside]
+        let other_rows = self.queries.len() + self.events.len() + self.lost.len();
+        [keys, leases, members, nodes, instances, checks, tokens, sessions, delays, other_rows]
     }
 
     pub fn decide(&mut self, command: &Command) -> Decision {
@@ -117,7 +117,7 @@ impl Model {
             Command::UpdateMember { id, peer_addr, client_urls, version, level } => {
                 let lost = self.lost.get(id).map(|found| found.value);
                 let mut member = lost.map_or_else(|| self.member(*id), Ok)?;
-                self.speaks(*level)?;
+                self.supports_level(*level)?;
                 member.level = *level;
                 member.peer_addr = *peer_addr;
                 member.client_urls = client_urls.clone();
@@ -150,7 +150,7 @@ impl Model {
                 Ok(Outcome::Deleted { count: gone.len() as u64, prev, revision })
             }
             Command::Kv(command) => self.kv(command),
-            Command::EtcdTxn(txn) => super::txn::decide(self, txn),
+            Command::EtcdTxn(txn) => super::txn_etcd::decide(self, txn),
             Command::Compact(revision) => self.compact(*revision),
             Command::LeaseGrant { id, ttl } => {
                 if *id == LeaseId(0) {
@@ -167,8 +167,8 @@ impl Model {
             }
             Command::LeaseRevoke(id) => self.end_leases(&[*id]),
             Command::LeaseExpire { ids, term: 1 } => self.end_leases(ids),
-            Command::MarkAgentFailed { nodes, term: 1 } => self.silence(nodes),
-            Command::RemoveFailedAgent { nodes, term: 1 } => self.reap(nodes),
+            Command::MarkAgentFailed { nodes, term: 1 } => self.mark_failed(nodes),
+            Command::RemoveFailedAgent { nodes, term: 1 } => self.remove_failed(nodes),
             Command::SessionCreate(def) => self.create_session(def),
             Command::SessionDestroy(id) => Ok(self.end_sessions(&[*id])),
             Command::SessionExpire { ids, term: 1 } => Ok(self.end_sessions(ids)),
@@ -179,15 +179,15 @@ impl Model {
             | Command::MarkAgentFailed { .. }
             | Command::RemoveFailedAgent { .. } => Err(CommandRejected::StaleTerm),
             Command::Catalog(ops) => {
-                ops.iter().try_for_each(|op| self.operate(op))?;
+                ops.iter().try_for_each(|op| self.apply_op(op))?;
                 Ok(Outcome::Done)
             }
             Command::QueryPut { .. }
             | Command::QueryDelete(_)
             | Command::EventFire(_)
-            | Command::Autopilot { .. } => self.decide_beside(command),
+            | Command::Autopilot { .. } => self.decide_other(command),
             Command::PruneHistory { tombstones, history } => self.forget(*tombstones, *history),
-            Command::ConsulTxn(ops) => Ok(super::sequence::decide(self, ops)),
+            Command::ConsulTxn(ops) => Ok(super::txn_consul::decide(self, ops)),
             Command::Stage { .. }
             | Command::Restore { .. }
             | Command::Unstage(_)
@@ -198,7 +198,7 @@ impl Model {
             | Command::Acl(_)
             | Command::OnBehalfOf(_)
             | Command::PolicyTokenPut { .. }
-            | Command::Checkpoint => unreachable!("they are tested apart"),
+            | Command::Checkpoint => unreachable!("these commands are tested separately"),
             Command::RaiseFeatureLevel(level) => self.raise(*level),
             Command::TokenPut(put) => self.put_token(put),
             Command::TokenRetire(id) => self.retire_token(*id),
@@ -334,7 +334,7 @@ impl Model {
 
 /// Operations on the catalog.
 impl Model {
-    pub fn operate(&mut self, op: &CatalogOp) -> Result<(), CommandRejected> {
+    pub fn apply_op(&mut self, op: &CatalogOp) -> Result<(), CommandRejected> {
         match op {
             CatalogOp::PutNode(def) => self.put_node(def)?,
             CatalogOp::PutInstance { node, def, source } => {
@@ -444,12 +444,12 @@ impl Model {
         }
     }
 
-    pub fn is_silent(&self, node: &Folded) -> bool {
+    pub fn is_failed(&self, node: &Folded) -> bool {
         let check = self.checks.get(&CheckKey::new(node, PRESENCE_CHECK));
         check.is_some_and(|check| check.value.status == Health::Critical)
     }
 
-    fn silence(&mut self, agents: &[NodeId]) -> Decision {
+    fn mark_failed(&mut self, agents: &[NodeId]) -> Decision {
         for node in self.nodes_of(agents) {
             let old = self.checks.get(&CheckKey::new(&node, PRESENCE_CHECK));
             let old = old.map_or((presence_check(), Source::System), |old| {
@@ -461,9 +461,9 @@ impl Model {
         Ok(Outcome::Done)
     }
 
-    fn reap(&mut self, agents: &[NodeId]) -> Decision {
+    fn remove_failed(&mut self, agents: &[NodeId]) -> Decision {
         for node in self.nodes_of(agents) {
-            if self.is_silent(&node) {
+            if self.is_failed(&node) {
                 self.remove_node(&node);
             }
         }

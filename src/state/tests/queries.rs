@@ -47,7 +47,7 @@ pub fn event(name: &str) -> EventDef {
 
 /// Prepared queries, user events and autopilot's settings.
 impl Model {
-    pub fn decide_beside(&mut self, command: &Command) -> Decision {
+    pub fn decide_other(&mut self, command: &Command) -> Decision {
         match command {
             Command::QueryPut { def, new } => self.put_query(def, *new),
             Command::QueryDelete(id) if !self.queries.has(id) => {
@@ -123,7 +123,7 @@ fn put(store: &mut TestStore, def: QueryDef) -> Outcome {
 }
 
 #[test]
-fn a_name_finds_its_query_before_the_longest_template_fills_in() {
+fn an_exact_name_takes_precedence_over_the_longest_template() {
     let mut store = TestStore::founded();
     for def in [
         query(1, "Plain", "web"),
@@ -145,7 +145,7 @@ fn a_name_finds_its_query_before_the_longest_template_fills_in() {
 }
 
 #[test]
-fn names_are_given_once_whatever_their_case_and_never_those_of_ids() {
+fn names_are_unique_ignoring_case_and_differ_from_ids() {
     let mut store = TestStore::founded();
     put(&mut store, query(1, "a", "web"));
     put(&mut store, template(2, "", ""));
@@ -220,7 +220,7 @@ fn with_instances() -> TestStore {
 }
 
 #[test]
-fn a_query_wants_the_instances_that_all_of_it_holds_for() {
+fn a_query_returns_the_instances_that_match_all_its_filters() {
     let store = with_instances();
     let wanted = |change: &dyn Fn(&mut QueryTarget)| {
         let mut target = query(1, "q", "QS").target;
@@ -244,7 +244,7 @@ fn a_query_wants_the_instances_that_all_of_it_holds_for() {
 }
 
 #[test]
-fn a_query_goes_with_its_session_and_not_without_one() {
+fn a_query_is_deleted_with_its_session_and_needs_it_to_exist() {
     let mut store = with_instances();
     let bound =
         |id, session| QueryDef { session: Some(SessionId(session)), ..query(id, "b", "qs") };
@@ -264,11 +264,11 @@ fn the_newest_events_are_kept_and_their_numbers_go_on() {
     for _ in 0..limits::EVENTS + 5 {
         store.apply(ClusterTime(1), Command::EventFire(event("deploy")));
     }
-    let numbers: Vec<u64> = store.state.fired().map(|(number, _)| number).collect();
+    let numbers: Vec<u64> = store.state.user_events().map(|(number, _)| number).collect();
     assert_eq!(numbers, (6..=limits::EVENTS as u64 + 5).collect::<Vec<_>>());
     let again =
         State::decode(&store.state.encode(SnapshotScope::Shared), SnapshotScope::Shared).unwrap();
-    assert_eq!(again.fired().map(|(number, _)| number).collect::<Vec<_>>(), numbers);
+    assert_eq!(again.user_events().map(|(number, _)| number).collect::<Vec<_>>(), numbers);
     let large = EventDef { payload: vec![0; limits::EVENT].into(), ..event("large") };
     let outcome = store.apply(ClusterTime(1), Command::EventFire(large));
     assert!(matches!(outcome, Outcome::Refused(CommandRejected::EventTooLarge { .. })));

@@ -94,7 +94,7 @@ fn nearly_full() -> TestStore {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_until_a_tenth_is_free() {
+fn writes_over_the_quota_are_rejected_until_a_tenth_is_free() {
     let mut store = nearly_full();
     let revision = store.state.revision();
     assert_eq!(store.apply(ClusterTime(0), put("more", 369)), NO_SPACE, "501 bytes do not fit");
@@ -135,7 +135,7 @@ fn moved(from: &str, to: &str, len: usize) -> Command {
 }
 
 #[test]
-fn a_full_store_takes_what_does_not_grow() {
+fn a_full_store_accepts_writes_that_do_not_grow_it() {
     let mut store = full();
     for round in 0..200 {
         for command in [put("k00", 369), moved("k01", "k99", 369), moved("k99", "k01", 369)] {
@@ -144,7 +144,7 @@ fn a_full_store_takes_what_does_not_grow() {
         }
     }
     assert_eq!((store.state.live_size(), raised(&store.state)), (10_000, OURS.to_vec()));
-    assert!(store.state.size() < 10_000 + 2_000, "the past goes: {}", store.state.size());
+    assert!(store.state.size() < 10_000 + 2_000, "history is compacted: {}", store.state.size());
     assert_eq!(store.apply(ClusterTime(0), moved("k01", "k99", 370)), NO_SPACE);
     assert!(matches!(store.apply(ClusterTime(0), put("k00", 368)), Outcome::Put { .. }));
     assert_eq!(store.apply(ClusterTime(0), put("k00", 369)), NO_SPACE, "it is smaller by now");
@@ -157,7 +157,7 @@ fn a_full_store_takes_what_does_not_grow() {
 /// Servers of the previous release know only the old rule, so it applies until all of them are
 /// upgraded.
 #[test]
-fn below_level_two_a_full_store_takes_no_value_at_all() {
+fn below_level_two_a_full_store_rejects_every_put() {
     let mut store = full();
     store.state.identity.level = 1;
     for command in [put("k00", 369), put("k00", 1), moved("k01", "k99", 1), set("k00")] {
@@ -175,7 +175,11 @@ fn exactly_the_quota_fits_and_a_key_that_is_put_anew_counts_once() {
     for _ in 0..100 {
         assert!(matches!(store.apply(ClusterTime(0), put("more", 368)), Outcome::Put { .. }));
     }
-    assert_eq!(store.apply(ClusterTime(0), grant(7)), NO_SPACE, "a lease weighs something, too");
+    assert_eq!(
+        store.apply(ClusterTime(0), grant(7)),
+        NO_SPACE,
+        "a lease counts against the quota, too"
+    );
 }
 
 #[test]
@@ -201,7 +205,7 @@ fn a_larger_quota_ends_the_alarm_and_so_does_the_end_of_a_lease() {
 }
 
 #[test]
-fn the_past_makes_room_before_a_write_is_refused() {
+fn history_is_compacted_before_a_write_is_rejected() {
     let quota = 100_000;
     let mut store = with_quota(quota);
     for n in 0..5_000 {
@@ -211,12 +215,15 @@ fn the_past_makes_room_before_a_write_is_refused() {
     }
     let history = store.state.history().unwrap();
     assert!(history.compacted() > 4_000, "{}", history.compacted());
-    assert!(history.compacted() < store.state.revision() - 100, "no more goes than has to");
+    assert!(
+        history.compacted() < store.state.revision() - 100,
+        "no more is compacted than necessary"
+    );
     assert_eq!(raised(&store.state), []);
 }
 
 #[test]
-fn under_pressure_the_oldest_of_the_past_goes_in_steps() {
+fn near_the_quota_the_oldest_history_is_compacted_in_steps() {
     let mut store = with_quota(1_000_000);
     assert_eq!(store.apply(ClusterTime(0), Command::CompactForQuota), Outcome::Done);
     let index = store.state.index();
@@ -226,10 +233,10 @@ fn under_pressure_the_oldest_of_the_past_goes_in_steps() {
         store.apply(ClusterTime(0), put(&key, 10));
         assert!(store.state.size() < 1_000_000);
     }
-    assert!(store.state.is_pressed());
+    assert!(store.state.needs_compaction());
     let before = store.state.size();
     let mut steps = 0;
-    while store.state.is_pressed() {
+    while store.state.needs_compaction() {
         let compacted = store.state.history().unwrap().compacted();
         store.apply(ClusterTime(0), Command::CompactForQuota);
         let now = store.state.history().unwrap().compacted();
@@ -240,7 +247,7 @@ fn under_pressure_the_oldest_of_the_past_goes_in_steps() {
     assert!(store.state.index() > index);
     let index = store.state.index();
     store.apply(ClusterTime(0), Command::CompactForQuota);
-    assert_eq!(store.state.index(), index, "without pressure nothing goes");
+    assert_eq!(store.state.index(), index, "nothing is compacted while there is space");
 }
 
 fn alarm(kind: AlarmKind, member: u64, on: bool) -> Command {
@@ -248,7 +255,7 @@ fn alarm(kind: AlarmKind, member: u64, on: bool) -> Command {
 }
 
 #[test]
-fn an_alarm_of_a_client_stays_until_a_client_ends_it() {
+fn an_operators_alarm_stays_until_an_operator_clears_it() {
     let mut store = with_quota(limits::QUOTA);
     let on = alarm(AlarmKind::NoSpace, 77, true);
     for _ in 0..2 {
@@ -266,7 +273,7 @@ fn an_alarm_of_a_client_stays_until_a_client_ends_it() {
 }
 
 #[test]
-fn one_that_the_quota_raised_is_the_clients_once_it_has_raised_it_too() {
+fn a_quota_alarm_becomes_the_operators_when_raised_again() {
     let mut store = nearly_full();
     store.apply(ClusterTime(0), put("more", 1_000));
     store.apply(ClusterTime(0), alarm(AlarmKind::NoSpace, 1, true));
@@ -276,7 +283,7 @@ fn one_that_the_quota_raised_is_the_clients_once_it_has_raised_it_too() {
 }
 
 #[test]
-fn a_corrupt_cluster_takes_no_write_but_ends_leases() {
+fn the_corrupt_alarm_rejects_writes_but_leases_still_expire() {
     let mut store = with_quota(limits::QUOTA);
     store.apply(ClusterTime(0), grant(7));
     store.apply(ClusterTime(0), put("k", 1));
@@ -308,7 +315,7 @@ fn a_corrupt_cluster_takes_no_write_but_ends_leases() {
 }
 
 #[test]
-fn no_more_alarms_are_kept_than_the_table_may_hold() {
+fn the_number_of_alarms_is_bounded() {
     let mut store = with_quota(limits::QUOTA);
     for member in 0..limits::ALARMS as u64 {
         store.apply(ClusterTime(0), alarm(AlarmKind::NoSpace, member, true));
@@ -349,7 +356,7 @@ fn the_hash_of_a_revision_is_the_same_before_and_after_a_compaction() {
 
 proptest! {
     #[test]
-    fn what_is_counted_is_what_is_there(
+    fn the_accounted_size_matches_a_recount(
         commands in proptest::collection::vec(key_command(), 1..60),
         quota in 300..3_000u64,
     ) {
@@ -409,7 +416,7 @@ fn node() -> CatalogOp {
 }
 
 #[test]
-fn sessions_and_delays_weigh_and_their_end_gives_room_again() {
+fn sessions_and_lock_delays_count_against_the_quota_until_they_end() {
     let mut store = with_quota(limits::QUOTA);
     store.apply(ClusterTime(0), Command::Catalog(vec![node()]));
     let session = SessionDef {
@@ -439,7 +446,7 @@ fn sessions_and_delays_weigh_and_their_end_gives_room_again() {
 }
 
 #[test]
-fn a_key_is_let_go_without_room_but_not_for_a_larger_value() {
+fn a_full_store_allows_a_lock_release_unless_the_value_grows() {
     let mut store = with_quota(10_000);
     for n in 0..17 {
         store.apply(ClusterTime(0), put(&format!("k{n:02}"), 369));

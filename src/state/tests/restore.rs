@@ -58,7 +58,7 @@ fn keys(state: &State) -> Vec<(Key, KeyRow)> {
 
 /// Returns the saved keys after ending the sessions whose node or check wasn't restored.
 fn keys_without_lost(saved: &State, restored: &State, revision: Revision) -> Vec<(Key, KeyRow)> {
-    let is_borne = |session: &SessionDef| {
+    let has_bindings = |session: &SessionDef| {
         let node = Folded::new(&session.node);
         let well = |id| restored.check(&node, id).is_some_and(|c| c.status != Health::Critical);
         restored.node(&session.node).is_some() && session.all_checks().all(|id| well(id))
@@ -66,7 +66,7 @@ fn keys_without_lost(saved: &State, restored: &State, revision: Revision) -> Vec
     let mut kept = Vec::new();
     for (key, mut row) in keys(saved) {
         let session = row.holder().and_then(|id| saved.session(id));
-        match session.filter(|session| !is_borne(&session.def)) {
+        match session.filter(|session| !has_bindings(&session.def)) {
             None => kept.push((key, row)),
             Some(session) if session.def.behavior == Behavior::Delete => {}
             Some(_) => {
@@ -78,7 +78,7 @@ fn keys_without_lost(saved: &State, restored: &State, revision: Revision) -> Vec
     }
     for session in saved.sessions() {
         let there = restored.session(session.def.id) == Some(session);
-        assert_eq!(there, is_borne(&session.def), "{session:?}");
+        assert_eq!(there, has_bindings(&session.def), "{session:?}");
     }
     assert!(restored.sessions().all(|session| saved.session(session.def.id) == Some(session)));
     kept
@@ -104,7 +104,7 @@ fn content_with(state: &State, keys: Vec<(Key, KeyRow)>) -> String {
 
 proptest! {
     #[test]
-    fn what_is_restored_is_what_was_saved(
+    fn a_restore_reproduces_the_backup(
         saved in commands(),
         there in commands(),
         piece in 1usize..2000,
@@ -158,8 +158,8 @@ proptest! {
         prop_assert!(later.range(&then).is_err());
         // An edge that applies the changes and a server that loads a snapshot get the same state.
         for entry in store.entries.iter().skip(entries) {
-            let travelled = postcard::to_stdvec(&*entry.shared()).unwrap();
-            edge.apply_changes(&postcard::from_bytes(&travelled).unwrap());
+            let encoded = postcard::to_stdvec(&*entry.shared()).unwrap();
+            edge.apply_changes(&postcard::from_bytes(&encoded).unwrap());
         }
         prop_assert_eq!(edge.checksum(Scope::Shared), state.checksum(Scope::Shared));
         let bytes = state.encode(Scope::Server);
@@ -194,11 +194,11 @@ proptest! {
 }
 
 #[test]
-fn what_is_staged_is_kept_by_servers_and_their_snapshots_alone() {
+fn staged_pieces_are_kept_only_by_servers_and_their_snapshots() {
     let mut store = TestStore::founded();
     let index = store.state.index();
     stage(&mut store, 3, b"some bytes that are no backup", 10);
-    assert_eq!(store.state.index(), index, "nothing that anyone can ask for has changed");
+    assert_eq!(store.state.index(), index, "no visible state has changed");
     let bytes = store.state.encode(Scope::Server);
     let server = State::decode(&bytes, Scope::Server).unwrap();
     assert_eq!(server.staging(), store.state.staging());
@@ -208,7 +208,7 @@ fn what_is_staged_is_kept_by_servers_and_their_snapshots_alone() {
 }
 
 #[test]
-fn who_has_a_lock_has_it_after_a_restore_too() {
+fn lock_holders_keep_their_locks_across_a_restore() {
     let mut store = TestStore::founded();
     store.state.identity.level = LEVEL;
     let now = store.state.stamp();
@@ -229,11 +229,7 @@ fn who_has_a_lock_has_it_after_a_restore_too() {
     let before = store.state.key(b"job/1f").cloned();
     assert!(matches!(restore(&mut store, &saved, 100), Outcome::Restored { .. }));
     let left: Vec<Key> = store.state.keys_with_prefix(b"").map(|(key, _)| key.clone()).collect();
-    assert_eq!(
-        left,
-        ["job/1f"],
-        "what has more on its lease than locks has to hear that it is gone"
-    );
+    assert_eq!(left, ["job/1f"], "a lease with other keys than locks is removed");
     assert_eq!(store.state.key(b"job/1f").cloned(), before);
     let leases: Vec<LeaseId> = store.state.leases().map(|lease| lease.id).collect();
     assert_eq!(leases, [LeaseId(0x1f)]);
@@ -241,7 +237,7 @@ fn who_has_a_lock_has_it_after_a_restore_too() {
 
 /// The holder may keep running until it learns of the restore.
 #[test]
-fn a_key_that_a_session_lost_by_a_restore_is_nobodys_for_a_while() {
+fn a_lock_lost_by_a_restore_gets_a_lock_delay() {
     let mut store = super::sessions::with_node();
     store.state.identity.level = LEVEL;
     let now = store.state.stamp();
@@ -292,7 +288,7 @@ fn check(node: &str, id: &str, instance: Option<&str>) -> CatalogOp {
 }
 
 #[test]
-fn what_members_run_stays_as_it_is_and_strangers_nodes_stay_away() {
+fn a_restore_keeps_members_services_and_skips_nodes_of_unknown_agents() {
     let put = |node: &str, id: &str, source| CatalogOp::PutInstance {
         node: Folded::new(node),
         def: ServiceDef::new(id, id),
@@ -332,7 +328,7 @@ fn what_members_run_stays_as_it_is_and_strangers_nodes_stay_away() {
 }
 
 #[test]
-fn a_check_that_comes_back_before_its_instance_is_its_check_again() {
+fn a_check_restored_before_its_instance_is_reattached() {
     let put = |source| CatalogOp::PutInstance {
         node: Folded::new("n1"),
         def: ServiceDef::new("web1", "web"),
@@ -368,7 +364,7 @@ fn a_check_that_comes_back_before_its_instance_is_its_check_again() {
 }
 
 #[test]
-fn a_backup_tells_what_it_is() {
+fn a_backup_has_its_metadata_in_the_head() {
     let mut store = TestStore::founded();
     store.apply(ClusterTime(1), super::commands::key_put("k"));
     let lease = Command::LeaseGrant { id: LeaseId(4), ttl: Duration::from_secs(5) };
@@ -389,7 +385,7 @@ fn a_backup_tells_what_it_is() {
 }
 
 #[test]
-fn a_survivor_goes_on_alone_past_everything_that_the_lost_may_have_given_out() {
+fn recovery_leaves_one_server_and_skips_possibly_used_numbers() {
     use crate::model::{NodeName, Role};
     let mut store = TestStore::founded();
     for (n, role) in [(2u128, Role::Server), (3, Role::Server), (4, Role::Edge)] {

@@ -77,7 +77,7 @@ impl Model {
     }
 
     /// Ends the sessions that depended on what the current command removed from the catalog.
-    pub fn end_unborne(&mut self) {
+    pub fn end_unbound_sessions(&mut self) {
         let nodes = self.nodes.writes_since(self.index).into_iter();
         let nodes: Vec<Folded> =
             nodes.filter(|(_, def)| def.is_none()).map(|(name, _)| name).collect();
@@ -219,7 +219,7 @@ fn a_critical_check_ends_its_sessions_and_frees_their_keys_in_the_same_entry() {
 }
 
 #[test]
-fn a_delay_keeps_a_key_from_being_taken_until_its_own_end() {
+fn a_lock_delay_blocks_acquisition_until_it_ends() {
     let mut store = held();
     store.apply(ClusterTime(0), Command::SessionDestroy(SessionId(1)));
     assert_eq!(store.apply(ClusterTime(0), acquire("b", 2)), Outcome::Kv(false));
@@ -242,7 +242,7 @@ fn a_delay_keeps_a_key_from_being_taken_until_its_own_end() {
 }
 
 #[test]
-fn what_etcd_does_to_a_key_leaves_the_lock_to_it_and_takes_it_along() {
+fn an_etcd_put_keeps_the_lock_and_a_delete_removes_it() {
     let mut store = held();
     store
         .apply(ClusterTime(0), Command::LeaseGrant { id: LeaseId(7), ttl: Duration::from_secs(5) });

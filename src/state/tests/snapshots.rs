@@ -29,7 +29,7 @@ fn store(commands: Vec<(ClusterTime, Command)>) -> TestStore {
 
 proptest! {
     #[test]
-    fn what_is_read_is_what_was_written(commands in commands()) {
+    fn a_snapshot_round_trips(commands in commands()) {
         let state = store(commands).state;
         let (server, shared) = (state.encode(Scope::Server), state.encode(Scope::Shared));
         let again = State::decode(&server, Scope::Server).unwrap();
@@ -44,7 +44,7 @@ proptest! {
 
     /// Derived tables aren't part of a snapshot, and are built by other code than `apply_changes`.
     #[test]
-    fn what_is_read_answers_as_what_was_written(commands in commands()) {
+    fn a_loaded_snapshot_answers_queries_like_the_original(commands in commands()) {
         let state = store(commands).state;
         let again = State::decode(&state.encode(Scope::Server), Scope::Server).unwrap();
         prop_assert_eq!(derived(&again), derived(&state));
@@ -63,7 +63,7 @@ proptest! {
     }
 
     #[test]
-    fn every_cut_is_found(commands in commands(), at in any::<prop::sample::Index>()) {
+    fn every_truncation_is_detected(commands in commands(), at in any::<prop::sample::Index>()) {
         let bytes = store(commands).state.encode(Scope::Server);
         let at = at.index(bytes.len());
         prop_assert!(State::decode(&bytes[..at], Scope::Server).is_err(), "cut at {at}");
@@ -99,7 +99,7 @@ proptest! {
 
     /// Invalid data with a correct checksum must not cause a panic either.
     #[test]
-    fn nonsense_under_a_true_checksum_never_panics(
+    fn garbage_with_a_valid_checksum_never_panics(
         commands in commands(),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
@@ -108,7 +108,7 @@ proptest! {
         let at = at.index(bytes.len());
         bytes[at] = byte;
         let mut sealed = bytes.clone();
-        reseal(&mut sealed);
+        fix_checksums(&mut sealed);
         let _ = State::decode(&sealed, Scope::Server);
     }
 }
@@ -150,7 +150,7 @@ fn derived(state: &State) -> Vec<String> {
 }
 
 /// Recomputes the checksums of all sections.
-fn reseal(bytes: &mut [u8]) {
+fn fix_checksums(bytes: &mut [u8]) {
     let mut head = MAGIC.len() + 4;
     while head + SECTION_HEAD <= bytes.len() {
         let mut len = [0; 4];
@@ -165,7 +165,7 @@ fn reseal(bytes: &mut [u8]) {
 
 /// Every agent may hold a hundred thousand instances, so equal strings must share memory.
 #[test]
-fn what_rows_say_alike_they_share() {
+fn equal_strings_are_shared_after_loading() {
     let (node, source) = (Folded::new("n1"), Source::Api);
     let put = |id: &str| {
         let mut def = ServiceDef::new(id, "web");
@@ -210,10 +210,10 @@ fn a_large_state_comes_in_small_pieces() {
 }
 
 #[test]
-fn what_follows_the_end_is_an_error() {
+fn trailing_bytes_are_an_error() {
     let mut bytes = sample().encode(Scope::Server);
     bytes.push(0);
-    assert_eq!(State::decode(&bytes, Scope::Server).err(), Some(SnapshotError::Surplus(1)));
+    assert_eq!(State::decode(&bytes, Scope::Server).err(), Some(SnapshotError::TrailingBytes(1)));
 }
 
 /// Returns a state with rows in every table. It must be the same in every release.
@@ -325,7 +325,7 @@ fn format_1_is_read_and_written_as_it_was_released() {
     assert_eq!(state.session_keys(SessionId(6)).count(), 1);
     assert!(state.lock_delay(b"free").is_some());
     assert_eq!(state.find_query("geo-web").unwrap().def.target.service, "web");
-    assert_eq!(state.fired().count(), 1);
+    assert_eq!(state.user_events().count(), 1);
     assert!(state.autopilot().modified > 0);
     assert_eq!(state.encode(Scope::Server), sample().encode(Scope::Server));
     assert_eq!(state.encode(Scope::Server), bytes);

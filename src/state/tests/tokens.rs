@@ -25,19 +25,19 @@ fn admit(name: &str, nonce: u128, role: Role, token: Option<TokenId>) -> Command
 fn refused(outcome: Outcome) -> CommandRejected {
     match outcome {
         Outcome::Refused(refusal) => refusal,
-        other => panic!("{other:?} is no refusal"),
+        other => panic!("expected a rejection, got {other:?}"),
     }
 }
 
 fn admitted(outcome: Outcome) -> u64 {
     match outcome {
         Outcome::Admitted { id, cluster: 1 } => id.0,
-        other => panic!("{other:?} lets nobody in"),
+        other => panic!("expected an admission, got {other:?}"),
     }
 }
 
 #[test]
-fn a_token_lets_in_what_its_role_allows() {
+fn a_token_admits_only_the_roles_that_it_allows() {
     use Role::{Edge, Relay, Server};
     let mut store = TestStore::founded();
     assert_eq!(store.apply(ClusterTime(0), put(3, Relay, None, None)), Outcome::Done);
@@ -66,11 +66,11 @@ fn a_token_lets_in_what_its_role_allows() {
 }
 
 #[test]
-fn without_a_token_only_members_are_known() {
+fn without_a_token_only_existing_members_are_admitted() {
     let mut store = TestStore::founded();
-    let stranger = admit("a", 9, Role::Edge, None);
+    let without_token = admit("a", 9, Role::Edge, None);
     assert_eq!(
-        refused(store.apply(ClusterTime(0), stranger.clone())),
+        refused(store.apply(ClusterTime(0), without_token.clone())),
         CommandRejected::TokenNeeded
     );
     let unknown = admit("a", 9, Role::Edge, Some(TokenId(77)));
@@ -79,7 +79,7 @@ fn without_a_token_only_members_are_known() {
         CommandRejected::NoToken(TokenId(77))
     );
     let id = admitted(store.apply(ClusterTime(0), admit("a", 9, Role::Edge, Some(EDGE))));
-    assert_eq!(admitted(store.apply(ClusterTime(0), stranger)), id);
+    assert_eq!(admitted(store.apply(ClusterTime(0), without_token)), id);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn uses_are_counted_once_per_agent() {
 }
 
 #[test]
-fn an_end_in_cluster_time_binds_new_names_only() {
+fn an_expired_token_rejects_only_new_names() {
     let mut store = TestStore::founded();
     store.apply(ClusterTime(1000), put(5, Role::Edge, Some(60), Some(1)));
     store.apply(ClusterTime(1000), put(6, Role::Server, Some(60), None));
@@ -130,7 +130,7 @@ fn an_end_in_cluster_time_binds_new_names_only() {
 }
 
 #[test]
-fn who_was_silent_for_too_long_comes_back_without_a_token_unless_it_is_put_out() {
+fn a_lost_member_rejoins_without_a_token_unless_it_was_removed() {
     let mut store = TestStore::founded();
     store.apply(ClusterTime(0), put(5, Role::Edge, None, Some(2)));
     let ids = [("a", 20), ("b", 21)].map(|(name, nonce)| {
@@ -187,7 +187,7 @@ fn an_edges_token_changes_no_server() {
 }
 
 #[test]
-fn a_retired_token_lets_nobody_in() {
+fn a_revoked_token_admits_no_agent() {
     let mut store = TestStore::founded();
     store.apply(ClusterTime(0), put(5, Role::Edge, None, None));
     let five = Some(TokenId(5));
@@ -209,7 +209,7 @@ fn a_retired_token_lets_nobody_in() {
 }
 
 #[test]
-fn the_founding_token_takes_its_kin_along() {
+fn revoking_the_bootstrap_token_revokes_the_other_offline_tokens() {
     let mut store = TestStore::founded();
     store.apply(ClusterTime(0), put(5, Role::Edge, None, None));
     assert_eq!(store.state.identity().founding, Some(SERVER));
@@ -220,7 +220,7 @@ fn the_founding_token_takes_its_kin_along() {
 }
 
 #[test]
-fn there_are_only_so_many() {
+fn the_number_of_join_tokens_is_bounded() {
     let mut store = TestStore::founded();
     for id in 3..=limits::JOIN_TOKENS as u64 {
         assert_eq!(store.apply(ClusterTime(0), put(id, Role::Edge, None, None)), Outcome::Done);
@@ -263,7 +263,7 @@ fn tokens_never_leave_servers() {
         assert!(!holds(&bytes), "{entry:?}");
         edge.apply_changes(&postcard::from_bytes(&bytes).unwrap());
     }
-    assert_eq!(seen, 6, "two at founding, one made, one used, two retired");
+    assert_eq!(seen, 6, "two at bootstrap, one created, one used, two revoked");
     assert_eq!(edge.tokens().count(), 0);
     assert_eq!(edge.checksum(SnapshotScope::Shared), store.state.checksum(SnapshotScope::Shared));
     let (server, shared) =

@@ -12,7 +12,7 @@ use crate::state::{Change, Changes, Command, SnapshotScope, State, StateDiff, Vi
 
 use super::TestStore;
 use super::commands::{NODES, SERVICES, catalog_op, command};
-use super::followers::picture;
+use super::replication::dump;
 
 const EDGE: NodeId = NodeId(70);
 const RELAY: NodeId = NodeId(71);
@@ -164,7 +164,7 @@ proptest! {
             follow(&mut behind_relay, &old_relay, &relay);
             for (state, upstream) in [(&edge, new), (&relay, new), (&behind_relay, &relay)] {
                 let expected = state.view().unwrap().select(upstream);
-                prop_assert_eq!(picture(state), picture(&expected));
+                prop_assert_eq!(dump(state), dump(&expected));
                 let scope = SnapshotScope::Shared;
                 prop_assert_eq!(state.checksum(scope), expected.checksum(scope));
             }
@@ -175,7 +175,7 @@ proptest! {
 }
 
 #[test]
-fn where_no_rule_matches_an_edge_holds_what_needs_no_token() {
+fn without_a_matching_rule_the_default_policy_decides_the_view() {
     let (web, nothing) = (rule("service:Web", "read"), rule("service_prefix:", "deny"));
     let all = rule("service_prefix:", "read") + &rule("node_prefix:", "read");
     for (default, rules, expected) in [

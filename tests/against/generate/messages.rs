@@ -156,9 +156,9 @@ impl Generator {
     /// leases: keeping those of a key that the same transaction has deleted crashes etcd.
     pub fn txn(&mut self, depth: usize) -> TxnRequest {
         let mut txn = self.any_txn(depth);
-        if deletes_from_a_key_on(&txn) {
-            keep_nothing(&mut txn);
-            self.fragile = true;
+        if deletes_open_range(&txn) {
+            clear_ignore_flags(&mut txn);
+            self.may_crash_etcd = true;
         }
         txn
     }
@@ -195,21 +195,21 @@ impl Generator {
     }
 }
 
-fn deletes_from_a_key_on(txn: &TxnRequest) -> bool {
+fn deletes_open_range(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
         Some(Request::RequestDeleteRange(delete)) => delete.range_end == b"\0"[..],
-        Some(Request::RequestTxn(inner)) => deletes_from_a_key_on(inner),
+        Some(Request::RequestTxn(inner)) => deletes_open_range(inner),
         _ => false,
     })
 }
 
-fn keep_nothing(txn: &mut TxnRequest) {
+fn clear_ignore_flags(txn: &mut TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {
             Some(Request::RequestPut(put)) => {
                 (put.ignore_value, put.ignore_lease) = (false, false);
             }
-            Some(Request::RequestTxn(inner)) => keep_nothing(inner),
+            Some(Request::RequestTxn(inner)) => clear_ignore_flags(inner),
             _ => {}
         }
     }

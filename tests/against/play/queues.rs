@@ -10,14 +10,14 @@ use futures::StreamExt as _;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::normal::number;
+use crate::normalize::number;
 use crate::proto::{
     CampaignResponse, LeaderRequest, LeaderResponse, LockResponse, RangeRequest, RangeResponse,
 };
 use crate::script::AcquireRequest;
 use crate::wire::{self, Answer, Answers, Protocol, Server};
 
-use super::{DEADLINE, shown};
+use super::{DEADLINE, to_json};
 
 /// Interval of checks whether a place in the queue is taken.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -62,7 +62,7 @@ impl Queues {
             }
             if tokio::time::Instant::now() > until {
                 call.abort();
-                return json!("it takes no place");
+                return json!("the caller never joins the queue");
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -79,7 +79,7 @@ impl Queues {
     async fn answer(&mut self, mut call: JoinHandle<Answer>) -> Value {
         let Ok(answer) = tokio::time::timeout(DEADLINE, &mut call).await else {
             call.abort();
-            return json!("its turn does not come");
+            return json!("the caller never acquires");
         };
         let answer = answer.unwrap();
         if let Ok(answer) = &answer
@@ -88,7 +88,7 @@ impl Queues {
         {
             self.won.insert(key.to_owned(), rev);
         }
-        shown(answer)
+        to_json(answer)
     }
 
     /// Returns the revision that the last campaign with this key returned.
@@ -103,7 +103,7 @@ impl Queues {
         let until = tokio::time::Instant::now() + DEADLINE;
         while key_exists(server, &key).await {
             if tokio::time::Instant::now() > until {
-                return json!("it keeps its place");
+                return json!("the caller stays in the queue");
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -128,7 +128,7 @@ impl Queues {
     pub async fn observed(&mut self) -> Value {
         let Some(observer) = &mut self.observer else { return json!("nobody observes") };
         match observer.next(DEADLINE).await {
-            Ok(answer) => shown(answer),
+            Ok(answer) => to_json(answer),
             Err(why) => json!(why),
         }
     }

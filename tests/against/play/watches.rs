@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use serde_json::{Value, json};
 
-use crate::normal::number;
+use crate::normalize::number;
 use crate::proto::request_op::Request;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{
@@ -18,7 +18,7 @@ use crate::proto::{
 };
 use crate::wire::{self, Answer, Answers, Protocol};
 
-use super::{DEADLINE, Play};
+use super::{DEADLINE, Player};
 
 /// Time to wait for a response that should not come.
 const SILENCE: Duration = Duration::from_millis(400);
@@ -75,10 +75,10 @@ fn creates(request: &WatchRequest) -> Option<WatchCreateRequest> {
     }
 }
 
-impl Play {
+impl Player {
     pub async fn watch(&mut self, requests: Vec<WatchRequest>) -> Value {
         let requests: Vec<WatchRequest> =
-            requests.into_iter().map(|request| self.anchor.watch(request)).collect();
+            requests.into_iter().map(|request| self.mapping.watch(request)).collect();
         let pending_creates: Vec<_> = requests.iter().filter_map(creates).collect();
         let count = pending_creates.len();
         let (sender, more) = mpsc::unbounded();
@@ -103,10 +103,12 @@ impl Play {
     }
 
     pub async fn send_watch_request(&mut self, request: WatchRequest) -> Value {
-        let request = self.anchor.watch(request);
+        let request = self.mapping.watch(request);
         let Some(stream) = self.watches.streams.last_mut() else { return json!("no stream") };
         stream.compacted = self.compacted;
-        let Some(requests) = &stream.requests else { return json!("the gateway takes no more") };
+        let Some(requests) = &stream.requests else {
+            return json!("the gateway accepts no further requests");
+        };
         let create = creates(&request);
         let is_answered = match &request.request_union {
             Some(RequestUnion::CancelRequest(cancel)) => stream.is_live(cancel.watch_id),

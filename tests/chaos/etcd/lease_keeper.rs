@@ -1,7 +1,7 @@
 //! A lease kept alive over a stream, through one agent after the other.
 
-use crate::ask::number;
 use crate::history::Micros;
+use crate::http_client::number;
 use crate::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
 };
@@ -53,7 +53,7 @@ impl LeaseKeeper {
             }
             // The stream is dropped. Otherwise a late response to this keep-alive could be taken
             // for the response to the next one.
-            Ok(Err(_)) | Err(_) => return self.caller.client.move_on(),
+            Ok(Err(_)) | Err(_) => return self.caller.client.switch_agent(),
         }
         self.stream = Some(stream);
     }

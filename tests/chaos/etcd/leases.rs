@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::ask::number;
 use crate::history::{Lease, Micros};
+use crate::http_client::number;
 use crate::proto::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse,
@@ -14,7 +14,7 @@ use crate::wire;
 
 use super::deletions::Deletions;
 use super::lease_keeper::LeaseKeeper;
-use super::{Caller, GONE, KEEP_ALIVE_INTERVAL, TTL, TTL_MICROS};
+use super::{Caller, EXPIRY_TIMEOUT, KEEP_ALIVE_INTERVAL, TTL, TTL_MICROS};
 
 pub const PREFIX: &str = "leased/";
 /// Interval of queries for a lease that is no longer kept alive.
@@ -22,7 +22,7 @@ const QUERY_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_KEEP_ALIVES: u32 = 8;
 
 pub async fn client(mut caller: Caller, deletions: Deletions) {
-    while caller.client.goes_on().await {
+    while caller.client.next_iteration().await {
         run_lease(&mut caller, &deletions).await;
     }
 }
@@ -33,7 +33,7 @@ async fn run_lease(caller: &mut Caller, deletions: &Deletions) {
     let name = caller.client.next();
     let key = format!("{PREFIX}{name}");
     let Some(mut keeper) = LeaseKeeper::grant(caller.clone()).await else {
-        return caller.client.move_on();
+        return caller.client.switch_agent();
     };
     let (value, lease) = (name.clone().into(), keeper.id);
     let put = PutRequest { key: key.clone().into(), value, lease, ..Default::default() };
@@ -53,13 +53,16 @@ async fn run_lease(caller: &mut Caller, deletions: &Deletions) {
     let gone = match keeper.gone {
         Some(gone) => Some(gone),
         None => {
-            tokio::time::timeout(GONE, wait_for_expiry(caller, deletions, &key, lease)).await.ok()
+            tokio::time::timeout(EXPIRY_TIMEOUT, wait_for_expiry(caller, deletions, &key, lease))
+                .await
+                .ok()
         }
     };
     match gone {
         Some(_) => check_key_deleted(caller, &key).await,
-        None => shared
-            .add_error(format!("{name} still exists, though it was not kept alive for {GONE:?}")),
+        None => shared.add_error(format!(
+            "{name} still exists, though it was not kept alive for {EXPIRY_TIMEOUT:?}"
+        )),
     }
     let lease = Lease { name, ttl: TTL_MICROS, renewed: keeper.renewed, gone };
     shared.history.lock().unwrap().leases.push(lease);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::ask::{decode, number};
 use crate::history::{Hold, Lease};
+use crate::http_client::{decode, number};
 use crate::proto::{
     LeaseRevokeRequest, LeaseRevokeResponse, LockRequest, LockResponse, RangeRequest,
     RangeResponse, UnlockRequest, UnlockResponse,
@@ -14,7 +14,7 @@ use crate::wire;
 
 use super::deletions::Deletions;
 use super::lease_keeper::LeaseKeeper;
-use super::{Caller, GONE, TTL_MICROS, send_request};
+use super::{Caller, EXPIRY_TIMEOUT, TTL_MICROS, send_request};
 
 pub const PREFIX: &str = "lock/";
 const LOCKS: usize = 2;
@@ -24,13 +24,13 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const HOLDS: std::ops::Range<u64> = 10..150;
 
 pub async fn client(mut caller: Caller, deletions: Deletions) {
-    while caller.client.goes_on().await {
+    while caller.client.next_iteration().await {
         let Some(mut keeper) = LeaseKeeper::grant(caller.clone()).await else {
-            caller.client.move_on();
+            caller.client.switch_agent();
             continue;
         };
         if hold_lock(&mut caller, &mut keeper, &deletions).await.is_none() {
-            caller.client.move_on();
+            caller.client.switch_agent();
         }
         // Revoking the lease also removes the client from the lock's queue. If the request fails,
         // the lease expires.
@@ -77,9 +77,11 @@ async fn hold_lock(
         // Without a response, the lock is released when its lease ends.
         let _ = caller.send::<_, UnlockResponse>(wire::UNLOCK, request).await;
     }
-    let end = tokio::time::timeout(GONE, deletions.wait_for_deletion(&key)).await.ok();
+    let end = tokio::time::timeout(EXPIRY_TIMEOUT, deletions.wait_for_deletion(&key)).await.ok();
     if end.is_none() {
-        shared.add_error(format!("{key} still exists, though no client has held it for {GONE:?}"));
+        shared.add_error(format!(
+            "{key} still exists, though no client has held it for {EXPIRY_TIMEOUT:?}"
+        ));
     }
     let mut history = shared.history.lock().unwrap();
     if !unlocks {
@@ -98,7 +100,7 @@ async fn hold_lock(
             until,
             called,
             returned,
-            sure: valid_until,
+            certain_until: valid_until,
         });
     }
     Some(())

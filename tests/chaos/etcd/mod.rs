@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::clients::was_not_applied;
-use super::history::End;
+use super::history::OpResult;
 use super::load::Client;
 use super::wire::{Answers, Call, Protocol, Server};
 
@@ -30,7 +30,7 @@ const TTL_MICROS: u64 = 2_000_000;
 /// Interval of keep-alives.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(650);
 /// Time in which an abandoned lease has to expire, including elections of leaders.
-const GONE: Duration = Duration::from_secs(30);
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client with a connection to its current agent.
 #[derive(Clone)]
@@ -53,14 +53,14 @@ impl Caller {
     }
 
     /// Sends a request, and chooses another agent after an error.
-    async fn send<Q, A>(&mut self, call: Call, request: Q) -> Result<Value, End>
+    async fn send<Q, A>(&mut self, call: Call, request: Q) -> Result<Value, OpResult>
     where
         Q: Message + Serialize + 'static,
         A: Message + Serialize + Default + 'static,
     {
         let answer = send_request::<Q, A>(&self.server(), call, request, TIMEOUT).await;
         if answer.is_err() {
-            self.client.move_on();
+            self.client.switch_agent();
         }
         answer
     }
@@ -89,7 +89,7 @@ async fn send_request<Q, A>(
     call: Call,
     request: Q,
     timeout: Duration,
-) -> Result<Value, End>
+) -> Result<Value, OpResult>
 where
     Q: Message + Serialize + 'static,
     A: Message + Serialize + Default + 'static,
@@ -97,8 +97,8 @@ where
     let answer = server.unary::<Q, A>(Protocol::Grpc, call, request);
     match tokio::time::timeout(timeout, answer).await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) if rules_out_write(&error) => Err(End::Failed),
-        Ok(Err(_)) | Err(_) => Err(End::Unknown),
+        Ok(Err(error)) if rules_out_write(&error) => Err(OpResult::Failed),
+        Ok(Err(_)) | Err(_) => Err(OpResult::Unknown),
     }
 }
 

@@ -7,8 +7,8 @@ use futures::channel::mpsc;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::ask::{decode, number};
 use crate::history::{Event, Revision};
+use crate::http_client::{decode, number};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use crate::wire::{self, Answers, Protocol};
@@ -34,7 +34,7 @@ pub enum WatchUpdate {
 /// A watch, with the revision from which it resumes.
 pub struct Watcher {
     caller: Caller,
-    way: Protocol,
+    protocol: Protocol,
     prefix: String,
     /// The first revision whose events are not complete yet.
     next: Revision,
@@ -55,11 +55,11 @@ struct WatchStream {
 }
 
 impl Watcher {
-    pub fn new(caller: Caller, way: Protocol, prefix: &str, from: Revision) -> Watcher {
+    pub fn new(caller: Caller, protocol: Protocol, prefix: &str, from: Revision) -> Watcher {
         let (prefix, goal_seen) = (prefix.to_owned(), None);
         Watcher {
             caller,
-            way,
+            protocol,
             prefix,
             next: from,
             messages: 0,
@@ -117,12 +117,13 @@ impl Watcher {
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let first = futures::stream::iter([create]);
         let (requests, more) = mpsc::unbounded();
-        let (requests, outgoing) = match self.way {
+        let (requests, outgoing) = match self.protocol {
             Protocol::Grpc => (Some(requests), first.chain(more).boxed()),
             Protocol::Json => (None, first.boxed()),
         };
         let server = self.caller.server();
-        let answers = server.open_stream::<_, WatchResponse>(self.way, wire::WATCH, outgoing).await;
+        let answers =
+            server.open_stream::<_, WatchResponse>(self.protocol, wire::WATCH, outgoing).await;
         let now = Instant::now();
         self.stream =
             Some(WatchStream { requests, answers, last_request: now, last_response: now });
@@ -136,7 +137,7 @@ impl Watcher {
         self.stream = None;
         self.caller.client.pause().await;
         if rand::random_bool(0.5) {
-            self.caller.client.move_on();
+            self.caller.client.switch_agent();
         }
     }
 

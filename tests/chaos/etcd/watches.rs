@@ -12,10 +12,10 @@ use super::{Caller, leases, locks};
 const BEGINNING: u64 = 1;
 
 /// Records what a watch of all keys receives.
-pub async fn recorder(caller: Caller, way: Protocol) {
+pub async fn recorder(caller: Caller, protocol: Protocol) {
     let shared = caller.client.shared.clone();
     let (name, prefix) = (caller.client.name.clone(), PREFIX.to_owned());
-    let mut watcher = Watcher::new(caller, way, &prefix, BEGINNING);
+    let mut watcher = Watcher::new(caller, protocol, &prefix, BEGINNING);
     let mut watch = Watch { name, prefix, from: BEGINNING, ..Watch::default() };
     while let Some(update) = watcher.next().await {
         let had = watch.events.len();

@@ -169,7 +169,7 @@ fn every_alert_fires_over_its_condition_and_no_other() {
 /// waits for a key.
 fn servers() -> [Agent; 2] {
     let spec = AgentSpec::server("watched");
-    let ip = spec.place.0;
+    let ip = spec.loopback.0;
     let spec = spec.with(&format!(
         "services: [{{ name: api, port: 8500, checks: [{{ ttl: 60s, initial: passing }}] }}]\n\
          upstreams:\n\
@@ -183,20 +183,20 @@ fn servers() -> [Agent; 2] {
         let answer = client.get("/v1/status/leader")?.text();
         if answer.contains(":8300") { Ok(()) } else { Err(answer) }
     });
-    let other = AgentSpec::server("other").joining(vec![watched.spec.place.peer()]);
+    let other = AgentSpec::server("other").joining(vec![watched.spec.loopback.peer()]);
     [watched, Agent::start(other)]
 }
 
 #[test]
 fn a_running_prometheus_evaluates_the_rules_and_fills_the_dashboard() {
     let agents = servers();
-    let (watched, ip) = (&agents[0], agents[0].spec.place.0);
+    let (watched, ip) = (&agents[0], agents[0].spec.loopback.0);
     // Removes the `for` clauses, so that alerts fire at once.
     let rules = read(&example("alerts.yaml"));
     let rules: Vec<&str> =
         rules.lines().filter(|line| !line.starts_with("        for: ")).collect();
     fs::write(watched.path("alerts.yaml"), rules.join("\n")).unwrap();
-    let targets = agents.each_ref().map(|agent| agent.spec.place.http());
+    let targets = agents.each_ref().map(|agent| agent.spec.loopback.http());
     let prometheus = Prometheus::start(
         watched,
         &format!(

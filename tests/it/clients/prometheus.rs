@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Client, Place, Process, eventually};
+use crate::harness::{Agent, AgentSpec, Client, Loopback, Process, eventually};
 
 /// Both kinds of discovery refresh every second, but the machine may be loaded.
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the path to which `scripts/test` installs Prometheus.
 fn program() -> PathBuf {
@@ -22,14 +22,14 @@ fn program() -> PathBuf {
 
 pub(super) struct Prometheus {
     _child: Process,
-    place: Place,
+    loopback: Loopback,
 }
 
 impl Prometheus {
     /// Starts Prometheus in a mount namespace whose `/etc/resolv.conf` names the agent, because
     /// Prometheus uses the system's resolver.
     pub(super) fn start(agent: &Agent, config_text: &str) -> Prometheus {
-        let (place, dns) = (Place::new(), agent.spec.place.0);
+        let (loopback, dns) = (Loopback::new(), agent.spec.loopback.0);
         let resolv = agent.path("resolv.conf");
         fs::write(&resolv, format!("nameserver {dns}\n")).unwrap();
         let config = agent.path("prometheus.yml");
@@ -43,17 +43,17 @@ impl Prometheus {
                 .arg(program())
                 .arg(format!("--config.file={}", config.display()))
                 .arg(format!("--storage.tsdb.path={}", agent.path("tsdb").display()))
-                .arg(format!("--web.listen-address={}:9090", place.0))
+                .arg(format!("--web.listen-address={}:9090", loopback.0))
                 .stdin(Stdio::null())
                 .stdout(log.try_clone().unwrap())
                 .stderr(log),
         );
-        Prometheus { _child: child, place }
+        Prometheus { _child: child, loopback }
     }
 
     /// Returns the `data` of a response of its API.
     pub(super) fn get(&self, path: &str) -> Result<serde_json::Value, String> {
-        let answer = Client::new(&format!("{}:9090", self.place.0)).get(path)?;
+        let answer = Client::new(&format!("{}:9090", self.loopback.0)).get(path)?;
         if answer.status == 200 { Ok(answer.json()["data"].take()) } else { Err(answer.text()) }
     }
 
@@ -69,12 +69,12 @@ impl Prometheus {
     }
 
     fn scrapes(&self, agent: &Agent, ports: &[u16]) {
-        let ip = agent.spec.place.0;
+        let ip = agent.spec.loopback.0;
         // With DNS discovery the address contains the target name of the SRV record, so only ports
         // are compared.
         let wanted: BTreeSet<String> = ports.iter().map(|port| port.to_string()).collect();
         for job in ["consul", "dns"] {
-            eventually(&format!("{job} scrapes {ports:?} of {ip}"), SOON, || {
+            eventually(&format!("{job} scrapes {ports:?} of {ip}"), TIMEOUT, || {
                 let found = self.targets(job).map_err(|error| with_log(agent, error))?;
                 let port = |target: &String| target.rsplit(':').next().unwrap().to_owned();
                 let found_ports: BTreeSet<String> = found.iter().map(port).collect();
@@ -100,7 +100,7 @@ fn config_for(agent: &Agent) -> String {
          - {{ source_labels: [__meta_consul_service_metadata_team], regex: a, action: keep }}\n\
          - job_name: dns\n  dns_sd_configs:\n  \
          - {{ names: [scraped.web.service.consul], type: SRV, refresh_interval: 1s }}\n",
-        http = agent.spec.place.http(),
+        http = agent.spec.loopback.http(),
     )
 }
 
@@ -115,7 +115,7 @@ fn register(client: &Client, id: &str, port: u16, tag: &str) {
 #[test]
 fn prometheus_finds_its_targets_and_follows_them() {
     let spec = AgentSpec::server("watched");
-    let dns = format!("listen: [\"{}:53\"]", spec.place.0);
+    let dns = format!("listen: [\"{}:53\"]", spec.loopback.0);
     let agent = Agent::start(AgentSpec { dns, ..spec });
     let client = agent.client();
     register(&client, "one", 8081, "scraped");

@@ -11,14 +11,14 @@ fn packages() -> PathBuf {
 }
 
 #[test]
-fn python_consul_does_what_it_does_with_consul() {
+fn python_consul_works_as_with_consul() {
     let packages = packages();
     assert!(packages.join("consul").is_dir(), "{}: scripts/test installs it", packages.display());
     let agent = Agent::start(AgentSpec::server("n1"));
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/clients/python_consul.py");
     let output = Command::new("python3")
         .arg(script)
-        .arg(agent.spec.place.0.to_string())
+        .arg(agent.spec.loopback.0.to_string())
         .env("PYTHONPATH", packages)
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()

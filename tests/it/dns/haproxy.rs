@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::harness::{Agent, AgentSpec, App, Client, Haproxy, eventually, run};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Prints HAProxy's state of its servers.
 const SERVERS: &str = r#"
@@ -47,7 +47,7 @@ fn answering(client: &Client) -> Result<BTreeSet<String>, String> {
 fn its_servers_follow_the_catalog() {
     let spec = AgentSpec::server("n1").with_dns("weight_scale: 256");
     let agent = Agent::start(spec);
-    let (ip, client) = (agent.spec.place.0, agent.client());
+    let (ip, client) = (agent.spec.loopback.0, agent.client());
     let _apps = [("one", 8081), ("two", 8082)].map(|(name, port)| App::start(name, ip, port));
     let file = agent.path("haproxy.cfg");
     let socket = agent.path("haproxy.sock");
@@ -67,7 +67,7 @@ fn its_servers_follow_the_catalog() {
     };
     let becomes = |what: &str, want: &[&str]| {
         let want: BTreeSet<String> = want.iter().map(|name| (*name).to_owned()).collect();
-        eventually(what, SOON, || {
+        eventually(what, TIMEOUT, || {
             let seen = answering(&front)?;
             if seen == want { Ok(()) } else { Err(format!("{seen:?} instead of {want:?}")) }
         });
@@ -76,16 +76,16 @@ fn its_servers_follow_the_catalog() {
     register("one", 8081, 10);
     register("two", 8082, 40);
     becomes("it fills", &["one", "two"]);
-    let shown = run("python3", &["-c", SERVERS, &socket.display().to_string()]).unwrap();
+    let printed = run("python3", &["-c", SERVERS, &socket.display().to_string()]).unwrap();
     // Column 18 is the server's port, column 7 its current weight.
-    let mut weights: Vec<(&str, &str)> = shown
+    let mut weights: Vec<(&str, &str)> = printed
         .lines()
         .filter(|line| line.contains(&ip.to_string()))
         .map(|line| line.split(' ').collect::<Vec<_>>())
         .map(|columns| (columns[18], columns[7]))
         .collect();
     weights.sort_unstable();
-    assert_eq!(weights, [("8081", "10"), ("8082", "40")], "{shown}");
+    assert_eq!(weights, [("8081", "10"), ("8082", "40")], "{printed}");
     deregister("one");
     becomes("one has gone", &["two"]);
     deregister("two");

@@ -105,9 +105,9 @@ fn ask(program: &str, server: Ipv4Addr, options: &[&str], names: &[&str]) -> Vec
         }
     }
     let text = run(program, &args).unwrap();
-    let shown = text.split("->>HEADER<<-").skip(1).map(parse).collect::<Vec<_>>();
-    assert_eq!(shown.len(), names.len() * TYPES.len(), "{program} {options:?}: {text}");
-    shown
+    let responses = text.split("->>HEADER<<-").skip(1).map(parse).collect::<Vec<_>>();
+    assert_eq!(responses.len(), names.len() * TYPES.len(), "{program} {options:?}: {text}");
+    responses
 }
 
 fn parse(text: &str) -> Response {
@@ -147,7 +147,7 @@ fn expected(name: &str, kind: &str) -> Response {
 }
 
 #[test]
-fn dig_and_kdig_are_told_the_same_in_every_way() {
+fn dig_and_kdig_get_the_expected_answers_with_every_option() {
     let agent = Agent::start(AgentSpec::server("n1"));
     let rows: serde_json::Value = serde_json::from_str(NODES).unwrap();
     for row in rows.as_array().unwrap() {
@@ -155,17 +155,21 @@ fn dig_and_kdig_are_told_the_same_in_every_way() {
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
     let names: Vec<&str> = EXISTING.iter().map(|(name, _)| *name).chain(ABSENT).collect();
-    let ip = agent.spec.place.0;
+    let ip = agent.spec.loopback.0;
     for program in ["dig", "kdig"] {
         for transport in ["+notcp", "+tcp"] {
             for edns in
                 [&["+noedns"][..], &["+bufsize=512"], &["+bufsize=1232"], &["+bufsize=4096"]]
             {
                 let options = [&[transport][..], edns].concat();
-                let shown = ask(program, ip, &options, &names);
+                let responses = ask(program, ip, &options, &names);
                 let asked = names.iter().flat_map(|name| TYPES.map(|kind| (*name, kind)));
-                for ((name, kind), shown) in asked.zip(shown) {
-                    assert_eq!(shown, expected(name, kind), "{program} {options:?} {name} {kind}");
+                for ((name, kind), responses) in asked.zip(responses) {
+                    assert_eq!(
+                        responses,
+                        expected(name, kind),
+                        "{program} {options:?} {name} {kind}"
+                    );
                 }
             }
         }

@@ -3,5 +3,5 @@
 mod haproxy;
 mod matrix;
 mod port53;
-mod remote;
+mod rate_limit;
 mod stale;

@@ -8,7 +8,7 @@ use crate::harness::{Agent, AgentSpec, eventually, run};
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 
 #[test]
-fn without_the_capability_it_is_named() {
+fn the_bind_error_names_the_missing_capability() {
     // In a new network namespace port 53 is privileged, whatever this machine's setting is.
     let script = format!(
         "ip link set lo up; dir=$(mktemp -d); chown 65534 $dir; \
@@ -21,7 +21,7 @@ fn without_the_capability_it_is_named() {
 }
 
 #[test]
-fn the_c_library_finds_services_and_others() {
+fn the_c_library_resolves_services_and_forwarded_names() {
     // The other names are served by a second agent with another domain.
     let others = Agent::start(AgentSpec::server("n2").with_dns("domains: [others.test]"));
     let register = |agent: &Agent, name: &str, address: &str| {
@@ -33,14 +33,14 @@ fn the_c_library_finds_services_and_others() {
         assert_eq!(answer.status, 200, "{}", answer.text());
     };
     register(&others, "shop", "10.5.5.5");
-    let forward = format!("forward: [\"{}:8600\"]", others.spec.place.0);
+    let forward = format!("forward: [\"{}:8600\"]", others.spec.loopback.0);
     let spec = AgentSpec::server("n1").with_dns(&forward);
-    let at = format!("{}:53", spec.place.0);
+    let at = format!("{}:53", spec.loopback.0);
     let agent = Agent::start(spec.with_args(&["--dns", &at]));
     register(&agent, "web", "10.4.4.4");
     // The `resolv.conf` of docs/dns.md, with another address.
     let resolv = agent.path("resolv.conf");
-    let text = format!("nameserver {}\nsearch service.remora\n", agent.spec.place.0);
+    let text = format!("nameserver {}\nsearch service.remora\n", agent.spec.loopback.0);
     fs::write(&resolv, text).unwrap();
     let script = format!(
         "mount --bind {} /etc/resolv.conf && getent ahostsv4 web && \

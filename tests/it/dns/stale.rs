@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use crate::harness::{Agent, AgentSpec, Cluster, eventually, run};
 
-const SOON: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 fn ask(agent: &Agent) -> String {
-    let server = format!("@{}", agent.spec.place.0);
+    let server = format!("@{}", agent.spec.loopback.0);
     let name = "web.service.remora";
     run("dig", &[&server, "-p", "8600", "+tries=2", "+time=2", name, "A"]).unwrap()
 }
 
-fn becomes(what: &str, agent: &Agent, wanted: &[&str], unwanted: &[&str]) {
-    eventually(what, SOON, || {
-        let shown = ask(agent);
-        let right = wanted.iter().all(|part| shown.contains(part))
-            && !unwanted.iter().any(|part| shown.contains(part));
-        if right { Ok(()) } else { Err(shown) }
+fn wait_for_answer(what: &str, agent: &Agent, wanted: &[&str], unwanted: &[&str]) {
+    eventually(what, TIMEOUT, || {
+        let printed = ask(agent);
+        let right = wanted.iter().all(|part| printed.contains(part))
+            && !unwanted.iter().any(|part| printed.contains(part));
+        if right { Ok(()) } else { Err(printed) }
     });
 }
 
@@ -36,7 +36,7 @@ fn staleness_level(agent: &Agent) -> String {
 }
 
 #[test]
-fn answers_go_on_marked_and_end_at_the_bound() {
+fn stale_answers_are_marked_and_fail_after_max_stale() {
     let mut cluster = Cluster::of(1);
     let patient = Agent::start(AgentSpec::edge("patient", cluster.peers()));
     let strict = Agent::start(AgentSpec::edge("strict", cluster.peers()).with_dns("max_stale: 3s"));
@@ -44,23 +44,35 @@ fn answers_go_on_marked_and_end_at_the_bound() {
     let server = &mut cluster.servers[0];
     assert_eq!(server.client().put("/v1/catalog/register", body).unwrap().status, 200);
     for agent in [&patient, &strict] {
-        becomes("it is known", agent, &["NOERROR", "10.0.0.1"], &["EDE"]);
+        wait_for_answer("the service resolves", agent, &["NOERROR", "10.0.0.1"], &["EDE"]);
         assert!(staleness(agent) < 3.0);
         assert_eq!(staleness_level(agent), "");
     }
     server.kill();
-    becomes("the strict one ends", &strict, &["SERVFAIL", "EDE: 22"], &["10.0.0.1"]);
+    wait_for_answer(
+        "the edge with max_stale fails",
+        &strict,
+        &["SERVFAIL", "EDE: 22"],
+        &["10.0.0.1"],
+    );
     assert!(staleness(&strict) > 3.0);
     assert_eq!(staleness_level(&strict), "failed");
-    becomes("the patient one says so", &patient, &["NOERROR", "10.0.0.1", "EDE: 3 "], &[]);
+    wait_for_answer(
+        "the other edge marks its answers as stale",
+        &patient,
+        &["NOERROR", "10.0.0.1", "EDE: 3 "],
+        &[],
+    );
     assert!(staleness(&patient) > 10.0);
     assert_eq!(staleness_level(&patient), "warning");
     server.launch_again();
     for agent in [&patient, &strict] {
-        becomes("it is back", agent, &["NOERROR", "10.0.0.1"], &["EDE"]);
-        eventually("the board is clear", SOON, || match staleness_level(agent).as_str() {
-            "" => Ok(()),
-            level => Err(level.to_owned()),
+        wait_for_answer("answers are fresh again", agent, &["NOERROR", "10.0.0.1"], &["EDE"]);
+        eventually("the status reports no staleness", TIMEOUT, || {
+            match staleness_level(agent).as_str() {
+                "" => Ok(()),
+                level => Err(level.to_owned()),
+            }
         });
     }
 }

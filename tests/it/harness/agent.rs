@@ -10,7 +10,7 @@ use remora::identity::{JoinToken, OfflineTokens};
 use tempfile::TempDir;
 
 use super::client::Client;
-use super::place::Place;
+use super::loopback::Loopback;
 use super::wait::eventually;
 
 /// The startup timeout, for a loaded machine.
@@ -29,7 +29,7 @@ pub struct AgentSpec {
     /// The program to start: by default the one that was built with the tests.
     pub program: PathBuf,
     pub name: String,
-    pub place: Place,
+    pub loopback: Loopback,
     pub server: bool,
     /// The role of an agent with a data directory.
     pub role: &'static str,
@@ -59,7 +59,7 @@ impl AgentSpec {
         AgentSpec {
             program: env!("CARGO_BIN_EXE_remora").into(),
             name: name.into(),
-            place: Place::new(),
+            loopback: Loopback::new(),
             server: true,
             role: "server",
             join: vec![],
@@ -102,7 +102,7 @@ impl AgentSpec {
     }
 
     pub fn with_dns(mut self, yaml: &str) -> AgentSpec {
-        self.dns = format!("listen: [\"{}:8600\"], {yaml}", self.place.0);
+        self.dns = format!("listen: [\"{}:8600\"], {yaml}", self.loopback.0);
         self
     }
 
@@ -112,7 +112,7 @@ impl AgentSpec {
     }
 
     fn yaml(&self, data: &Path, token: &Path) -> String {
-        let Place(ip) = self.place;
+        let Loopback(ip) = self.loopback;
         let data = if self.server {
             format!("data_dir: {}\nrole: {}\n", data.display(), self.role)
         } else {
@@ -225,7 +225,7 @@ impl Agent {
     }
 
     pub fn client(&self) -> Client {
-        Client::new(&self.spec.place.http())
+        Client::new(&self.spec.loopback.http())
     }
 
     pub fn pid(&self) -> u32 {

@@ -117,7 +117,7 @@ fn parse(raw: &[u8]) -> Option<Answer> {
     let headers = lines.filter_map(header).collect();
     let mut answer = Answer { status, headers, body: raw[end + 4..].into() };
     if answer.header("transfer-encoding").is_some() {
-        answer.body = joined(&answer.body)?;
+        answer.body = decode_chunked(&answer.body)?;
     } else if let Some(length) = answer.header("content-length") {
         answer.body.get(..length.parse().ok()?)?;
     }
@@ -125,7 +125,7 @@ fn parse(raw: &[u8]) -> Option<Answer> {
 }
 
 /// Returns the data of a chunked body.
-fn joined(mut chunks: &[u8]) -> Option<Vec<u8>> {
+fn decode_chunked(mut chunks: &[u8]) -> Option<Vec<u8>> {
     let mut data = Vec::new();
     loop {
         let line = chunks.windows(2).position(|two| two == b"\r\n")?;

@@ -23,7 +23,7 @@ impl Cluster {
     pub fn with(size: usize, configure: impl Fn(usize, AgentSpec) -> AgentSpec) -> Cluster {
         let mut specs: Vec<AgentSpec> =
             (0..size).map(|i| AgentSpec::server(&format!("server-{i}"))).collect();
-        let founder = specs[0].place.peer();
+        let founder = specs[0].loopback.peer();
         for (i, spec) in specs.iter_mut().enumerate() {
             let join = if i == 0 { vec![] } else { vec![founder.clone()] };
             *spec = configure(i, spec.clone().joining(join));
@@ -38,7 +38,7 @@ impl Cluster {
     }
 
     pub fn peers(&self) -> Vec<String> {
-        self.servers.iter().map(|server| server.spec.place.peer()).collect()
+        self.servers.iter().map(|server| server.spec.loopback.peer()).collect()
     }
 
     /// Waits until every running server sees `count` voters and one leader.

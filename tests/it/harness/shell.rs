@@ -14,7 +14,7 @@ fn shell(agent: &Agent, script: &str) -> Output {
     let path = format!("{built}:{}", std::env::var("PATH").unwrap());
     let mut shell = Command::new("bash");
     shell.args(["-o", "pipefail", "-c", script]).current_dir(agent.path("")).env("PATH", path);
-    shell.env("REMORA_HTTP_ADDR", agent.spec.place.http()).output().unwrap()
+    shell.env("REMORA_HTTP_ADDR", agent.spec.loopback.http()).output().unwrap()
 }
 
 pub fn run_ok(agent: &Agent, script: &str) -> String {

@@ -16,7 +16,7 @@ fn play(test: &str, agents: &[&Agent]) {
     let output = Command::new("python3")
         .arg(root().join("tests/it/ui/page.py"))
         .arg(test)
-        .args(agents.iter().map(|agent| agent.spec.place.http()))
+        .args(agents.iter().map(|agent| agent.spec.loopback.http()))
         .env("AXE", axe)
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()
@@ -27,9 +27,9 @@ fn play(test: &str, agents: &[&Agent]) {
 }
 
 /// Starts a server with sample data for every tab.
-fn furnished(name: &str) -> Agent {
+fn server_with_sample_data(name: &str) -> Agent {
     let spec = AgentSpec::server(name);
-    let ip = spec.place.0;
+    let ip = spec.loopback.0;
     let file = format!("{}/{name}-db.conf", env!("CARGO_TARGET_TMPDIR"));
     let _ = std::fs::remove_file(&file);
     let agent = Agent::launch(spec.with(&format!(
@@ -52,18 +52,18 @@ fn furnished(name: &str) -> Agent {
 
 #[test]
 fn every_page_is_accessible_in_both_themes_and_on_a_phone() {
-    play("accessible", &[&furnished("axe")]);
+    play("accessible", &[&server_with_sample_data("axe")]);
 }
 
 #[test]
-fn an_operator_sees_what_is_wrong_and_mends_it() {
-    play("mend", &[&furnished("mend")]);
+fn an_operator_sees_problems_and_fixes_them() {
+    play("mend", &[&server_with_sample_data("mend")]);
 }
 
 #[test]
 fn a_sidecar_without_its_cluster_says_how_old_its_view_is() {
-    let server = furnished("lost");
-    let edge = Agent::start(AgentSpec::edge("sidecar", vec![server.spec.place.peer()]));
+    let server = server_with_sample_data("lost");
+    let edge = Agent::start(AgentSpec::edge("sidecar", vec![server.spec.loopback.peer()]));
     server.pause();
     play("cut_off", &[&edge]);
     server.resume();
@@ -77,7 +77,7 @@ fn the_page_has_a_strict_policy_and_can_be_switched_off() {
     let policy = page.header("content-security-policy").unwrap();
     assert!(policy.starts_with("default-src 'none'; script-src 'self'"), "{policy}");
     assert!(!page.text().contains("://"), "{}", page.text());
-    spec.http = format!("listen: [\"{}:8500\"], ui: false", spec.place.0);
+    spec.http = format!("listen: [\"{}:8500\"], ui: false", spec.loopback.0);
     let closed = Agent::start(spec);
     for path in ["/ui/", "/ui", "/ui/app.js"] {
         assert_eq!(

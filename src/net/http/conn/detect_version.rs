@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_bytes_tell_and_are_not_lost() {
+    async fn the_first_bytes_decide_the_version_and_are_read_again() {
         let long = [b"GET / HTTP/1.1\r\n".as_slice(), &[b'x'; 3 * PIECE]].concat();
         let two = [PREFACE, b"frames"].concat();
         for (version, sent) in [
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_narrow_reader_gets_everything() {
+    async fn a_reader_with_a_small_buffer_gets_everything() {
         let (mut client, server) = duplex(4096);
         client.write_all(b"0123456789").await.unwrap();
         let (_, mut stream) = detect_version(server).await.unwrap();

@@ -47,7 +47,7 @@ impl<B> UnreadBody<B> {
 }
 
 /// Drains a body that the handler did not read: at most `limits::HTTP_BODY` bytes, for at most
-/// `limits::REFUSED_BODY`. A client that sends more, or never ends the body, gets its response as
+/// `limits::REJECTED_BODY_DRAIN`. A client that sends more, or never ends the body, gets its response as
 /// well.
 pub async fn drain_body<B>(mut body: B)
 where
@@ -134,35 +134,35 @@ mod tests {
         (body, taken)
     }
 
-    async fn let_come(rest: UnreadBody<Body>) {
+    async fn drain_rest(rest: UnreadBody<Body>) {
         drain_body(rest.back().expect("it came back")).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_not_read_is_taken_in_but_not_without_end() {
+    async fn an_unread_body_is_drained_up_to_a_limit() {
         let begun = Instant::now();
         let (body, taken) = counted(3, 10, true);
         let (mut body, rest) = drainable(body);
         body.frame().await.unwrap().unwrap();
         drop(body);
-        let_come(rest).await;
+        drain_rest(rest).await;
         assert_eq!((taken.load(Ordering::Relaxed), begun.elapsed()), (3, Duration::ZERO));
 
         let (body, taken) = counted(10, limits::HTTP_BODY / 2, true);
         let (body, rest) = drainable(body);
         drop(body);
-        let_come(rest).await;
+        drain_rest(rest).await;
         assert_eq!((taken.load(Ordering::Relaxed), begun.elapsed()), (3, Duration::ZERO));
 
         let (body, _) = counted(3, 10, false);
         let (body, rest) = drainable(body);
         drop(body);
-        let_come(rest).await;
+        drain_rest(rest).await;
         assert_eq!(begun.elapsed(), limits::REJECTED_BODY_DRAIN);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_still_read_is_left_alone() {
+    async fn a_body_that_the_handler_still_holds_is_not_drained() {
         let (body, taken) = counted(3, 10, true);
         let (body, rest) = drainable(body);
         assert!(rest.back().is_none());
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_read_or_given_or_never_there_does_not_come_back() {
+    async fn a_read_empty_or_undrainable_body_is_not_returned() {
         let (body, rest) = drainable(counted(3, 10, true).0);
         body.collect().await.unwrap();
         assert!(rest.back().is_none());

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_request_runs_beside_its_connection_and_the_others_apart() {
+    async fn one_request_runs_inline_and_others_on_their_own_tasks() {
         let executor = InlineExecutor::default();
         let (held, release) = oneshot::channel::<()>();
         let (answer, answered) = oneshot::channel();
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_comes_with_the_end_goes_with_it() {
+    async fn a_request_is_dropped_with_its_connection() {
         let executor = InlineExecutor::default();
         let slot = Arc::downgrade(&executor.0);
         let (last, itself) = (executor.clone(), executor.clone());

@@ -157,13 +157,13 @@ impl TimedStream {
     }
 
     /// Reports the end of the stream. While a request is in flight, the end is delayed by up to
-    /// `limits::HTTP_LISTENER`: hyper takes it for a disconnect and drops the response, although
+    /// `limits::HTTP_HALF_CLOSE_TIMEOUT`: hyper takes it for a disconnect and drops the response, although
     /// `nc -N` and others have only finished sending. Only a write could tell the two apart.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.timer.poll_answered(cx).is_ready() {
             return Poll::Ready(Ok(()));
         }
-        let half_closed = || Box::pin(sleep(limits::HTTP_LISTENER));
+        let half_closed = || Box::pin(sleep(limits::HTTP_HALF_CLOSE_TIMEOUT));
         self.half_closed.get_or_insert_with(half_closed).as_mut().poll(cx).map(Ok)
     }
 }
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_head_has_its_time_and_silence_a_longer_one() {
+    async fn the_header_timeout_and_the_idle_timeout_are_separate() {
         let start = Instant::now();
         let timer = ConnectionTimer::new(start);
         assert_eq!(timer.check(after(start, 10), TIMEOUTS), Verdict::HalfSent, "nothing came");
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn frames_between_requests_are_no_half_sent_heads() {
+    async fn http2_frames_between_requests_start_no_header_timeout() {
         let start = Instant::now();
         let timer = ConnectionTimer::new(start);
         timer.arrived(start);
@@ -293,10 +293,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_said_all_may_listen_for_a_while() {
+    async fn a_half_closed_connection_stays_open_for_its_response() {
         for (answer, heard) in [
-            (limits::HTTP_LISTENER / 2, limits::HTTP_LISTENER / 2),
-            (limits::HTTP_LISTENER * 2, limits::HTTP_LISTENER),
+            (limits::HTTP_HALF_CLOSE_TIMEOUT / 2, limits::HTTP_HALF_CLOSE_TIMEOUT / 2),
+            (limits::HTTP_HALF_CLOSE_TIMEOUT * 2, limits::HTTP_HALF_CLOSE_TIMEOUT),
         ] {
             let (mut client, ours) = tokio::io::duplex(64);
             let timer = ConnectionTimer::new(Instant::now());

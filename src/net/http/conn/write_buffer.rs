@@ -58,12 +58,12 @@ mod tests {
     use super::*;
 
     /// A writer that accepts so many bytes at once, and records each call.
-    struct Narrow {
+    struct ShortWriter {
         most: usize,
         calls: Vec<Vec<u8>>,
     }
 
-    impl AsyncWrite for Narrow {
+    impl AsyncWrite for ShortWriter {
         fn poll_write(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
@@ -84,14 +84,14 @@ mod tests {
         }
     }
 
-    async fn write(buffer: &mut WriteBuffer, stream: &mut Narrow, piece: &[u8]) -> usize {
+    async fn write(buffer: &mut WriteBuffer, stream: &mut ShortWriter, piece: &[u8]) -> usize {
         poll_fn(|cx| buffer.poll_write(stream, cx, piece)).await.unwrap()
     }
 
     #[tokio::test]
-    async fn small_pieces_leave_together_and_everything_in_order() {
+    async fn small_writes_are_coalesced_in_order() {
         let mut buffer = WriteBuffer::default();
-        let mut stream = Narrow { most: usize::MAX, calls: Vec::new() };
+        let mut stream = ShortWriter { most: usize::MAX, calls: Vec::new() };
         assert_eq!(write(&mut buffer, &mut stream, b"head").await, 4);
         assert_eq!(write(&mut buffer, &mut stream, b"message").await, 7);
         assert_eq!(write(&mut buffer, &mut stream, b"end").await, 3);
@@ -108,14 +108,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_takes_little_is_given_the_rest_later() {
+    async fn short_writes_are_continued() {
         let mut buffer = WriteBuffer::default();
-        let mut stream = Narrow { most: 3, calls: Vec::new() };
+        let mut stream = ShortWriter { most: 3, calls: Vec::new() };
         assert_eq!(write(&mut buffer, &mut stream, b"01234567").await, 8);
         poll_fn(|cx| buffer.poll_out(&mut stream, cx)).await.unwrap();
         assert_eq!(stream.calls.concat(), b"01234567");
         // A stream that accepts no bytes is an error.
-        let mut stream = Narrow { most: 0, calls: Vec::new() };
+        let mut stream = ShortWriter { most: 0, calls: Vec::new() };
         assert_eq!(write(&mut buffer, &mut stream, b"8").await, 1);
         let error = poll_fn(|cx| buffer.poll_out(&mut stream, cx)).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::WriteZero);

@@ -17,9 +17,9 @@ use crate::net::bind_tcp;
 
 use super::{ClientName, HostRules, HttpListener, Limits, serve};
 
-mod secure;
+mod https;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Responds with the path and reads no body. `/slow` takes a while, `/who` returns the client's
 /// name.
@@ -54,16 +54,16 @@ async fn open(
 }
 
 /// Sends the bytes, and returns everything that is received until the server closes.
-async fn talk(addr: SocketAddr, bytes: &str) -> String {
+async fn round_trip(addr: SocketAddr, bytes: &str) -> String {
     let mut stream = TcpStream::connect(addr).await.expect("a connection");
     stream.write_all(bytes.as_bytes()).await.expect("sent");
     let mut answer = Vec::new();
-    let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("closed in time");
+    let _ = timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.expect("closed in time");
     String::from_utf8_lossy(&answer).into_owned()
 }
 
 #[tokio::test]
-async fn old_and_new_clients_are_answered_and_strangers_refused() {
+async fn old_and_new_clients_are_answered_and_foreign_hosts_rejected() {
     let (addr, _context) = serving(Limits::default()).await;
     let cases = [
         ("GET /a HTTP/1.0\r\n\r\n", "HTTP/1.0 200", "/a"),
@@ -82,31 +82,31 @@ async fn old_and_new_clients_are_answered_and_strangers_refused() {
         ),
     ];
     for (request, status, text) in cases {
-        let answer = talk(addr, request).await;
+        let answer = round_trip(addr, request).await;
         assert!(answer.starts_with(status) && answer.contains(text), "{request}: {answer}");
     }
 }
 
 #[tokio::test]
-async fn who_closes_its_side_after_the_request_is_answered() {
+async fn a_client_that_half_closes_gets_its_response() {
     let (addr, _context) = serving(Limits::default()).await;
     for request in ["GET /slow HTTP/1.0\r\n\r\n", "GET /slow HTTP/1.1\r\nHost: localhost\r\n\r\n"] {
         let mut stream = TcpStream::connect(addr).await.expect("a connection");
         stream.write_all(request.as_bytes()).await.expect("sent");
         stream.shutdown().await.expect("closed");
         let mut answer = String::new();
-        let read = timeout(PATIENCE, stream.read_to_string(&mut answer)).await;
-        read.expect("closed in time").expect("in peace");
+        let read = timeout(TIMEOUT, stream.read_to_string(&mut answer)).await;
+        read.expect("closed in time").expect("closed cleanly");
         assert!(answer.ends_with("/slow"), "{answer:?}");
     }
 }
 
 #[tokio::test]
-async fn who_is_answered_without_the_body_may_send_it_and_go_on() {
+async fn an_unread_body_is_drained_and_the_connection_reused() {
     let (addr, _context) = serving(Limits::default()).await;
     let answer = async |stream: &mut TcpStream| {
         let mut answer = [0; 1024];
-        let read = timeout(PATIENCE, stream.read(&mut answer)).await.expect("answered");
+        let read = timeout(TIMEOUT, stream.read(&mut answer)).await.expect("answered");
         String::from_utf8_lossy(&answer[..read.expect("read")]).into_owned()
     };
     let foreign = "Origin: http://evil.example\r\n";
@@ -118,33 +118,34 @@ async fn who_is_answered_without_the_body_may_send_it_and_go_on() {
         // By now the server has read the header; the body comes later.
         tokio::time::sleep(limits::REJECTED_BODY_DRAIN / 25).await;
         stream.write_all(b"body").await.expect("sent");
-        let told = answer(&mut stream).await;
-        assert!(told.starts_with(status), "{told}");
-        assert!(!told.to_lowercase().contains("connection: close"), "{told}");
+        let response = answer(&mut stream).await;
+        assert!(response.starts_with(status), "{response}");
+        assert!(!response.to_lowercase().contains("connection: close"), "{response}");
         stream.write_all(b"GET /next HTTP/1.1\r\nHost: localhost\r\n\r\n").await.expect("sent");
         assert!(answer(&mut stream).await.ends_with("/next"));
 
         // A client that never sends the body gets a response too, with `Expect` and without.
         for more in ["", "Expect: 100-continue\r\n"] {
-            let told = talk(addr, &format!("{head}{more}Content-Length: 4\r\n\r\n")).await;
-            assert!(told.starts_with(status), "{told}");
+            let response =
+                round_trip(addr, &format!("{head}{more}Content-Length: 4\r\n\r\n")).await;
+            assert!(response.starts_with(status), "{response}");
         }
     }
 }
 
 #[tokio::test]
-async fn half_a_request_and_too_long_a_one_end() {
+async fn incomplete_and_oversized_headers_close_the_connection() {
     let limits = Limits {
         header_timeout: Duration::from_millis(100),
         header_bytes: 8192,
         ..Limits::default()
     };
     let (addr, _context) = serving(limits).await;
-    let half = talk(addr, "GET / HTTP/1.1\r\nHost: loc").await;
+    let half = round_trip(addr, "GET / HTTP/1.1\r\nHost: loc").await;
     assert!(!half.contains("200"), "{half}");
     let long = format!("GET / HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n", "x".repeat(20_000));
-    assert!(talk(addr, &long).await.starts_with("HTTP/1.1 431"));
-    assert!(!talk(addr, "\0\0garbage\r\n\r\n").await.contains("200"));
+    assert!(round_trip(addr, &long).await.starts_with("HTTP/1.1 431"));
+    assert!(!round_trip(addr, "\0\0garbage\r\n\r\n").await.contains("200"));
 }
 
 #[tokio::test]
@@ -161,7 +162,7 @@ async fn a_connection_may_be_idle_longer_than_a_head_may_take() {
         let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
         stream.write_all(request.as_bytes()).await.expect("sent");
         let mut answer = [0; 1024];
-        let read = timeout(PATIENCE, stream.read(&mut answer)).await.expect("answered");
+        let read = timeout(TIMEOUT, stream.read(&mut answer)).await.expect("answered");
         let answer = String::from_utf8_lossy(&answer[..read.expect("read")]).into_owned();
         assert!(answer.ends_with(path), "{path}: {answer:?}");
         tokio::time::sleep(head * 5).await;
@@ -169,26 +170,26 @@ async fn a_connection_may_be_idle_longer_than_a_head_may_take() {
     // The header of the next request begins on the same connection, and never ends.
     stream.write_all(b"GET /three HTTP/1.1\r\n").await.expect("sent");
     let begun = std::time::Instant::now();
-    let end = timeout(PATIENCE, stream.read(&mut [0; 64])).await.expect("closed in time");
+    let end = timeout(TIMEOUT, stream.read(&mut [0; 64])).await.expect("closed in time");
     assert_eq!(end.unwrap_or(0), 0);
     assert!(begun.elapsed() < Duration::from_millis(900), "not by the idle limit");
 
     let mut idle = TcpStream::connect(addr).await.expect("a connection");
     idle.write_all(b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n").await.expect("sent");
     let mut all = Vec::new();
-    let ended = timeout(PATIENCE, idle.read_to_end(&mut all)).await.expect("closed in time");
-    assert!(ended.is_ok() && all.ends_with(b"/a"), "in peace: {ended:?}");
+    let ended = timeout(TIMEOUT, idle.read_to_end(&mut all)).await.expect("closed in time");
+    assert!(ended.is_ok() && all.ends_with(b"/a"), "closed cleanly: {ended:?}");
 }
 
 #[tokio::test]
-async fn connections_beyond_the_bound_wait_for_a_place() {
+async fn connections_beyond_the_limit_wait() {
     let (addr, _context) = serving(Limits { connections: 1, ..Limits::default() }).await;
     let mut first = TcpStream::connect(addr).await.expect("a connection");
     first.write_all(b"GET /1 HTTP/1.1\r\nHost: localhost\r\n\r\n").await.expect("sent");
     let mut some = [0; 64];
-    let read = timeout(PATIENCE, first.read(&mut some)).await.expect("answered");
+    let read = timeout(TIMEOUT, first.read(&mut some)).await.expect("answered");
     assert!(read.expect("read") > 0);
-    let second = tokio::spawn(talk(addr, "GET /2 HTTP/1.0\r\n\r\n"));
+    let second = tokio::spawn(round_trip(addr, "GET /2 HTTP/1.0\r\n\r\n"));
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!second.is_finished());
     drop(first);
@@ -196,13 +197,13 @@ async fn connections_beyond_the_bound_wait_for_a_place() {
 }
 
 #[tokio::test]
-async fn a_request_under_way_is_answered_before_the_end() {
+async fn a_request_in_flight_is_answered_before_shutdown() {
     let (addr, context) = serving(Limits::default()).await;
-    let slow = tokio::spawn(talk(addr, "GET /slow HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+    let slow = tokio::spawn(round_trip(addr, "GET /slow HTTP/1.1\r\nHost: localhost\r\n\r\n"));
     tokio::time::sleep(Duration::from_millis(50)).await;
     context.shutdown.begin();
     assert!(slow.await.expect("no panic").ends_with("/slow"));
-    assert!(context.tasks.join(PATIENCE).await);
+    assert!(context.tasks.join(TIMEOUT).await);
     assert!(TcpStream::connect(addr).await.is_err());
 }
 
@@ -224,7 +225,7 @@ async fn ask_twice(addr: SocketAddr, authority: &str) -> Vec<u8> {
     let mut said = Vec::new();
     while said.len() < 2 {
         let mut head = [0; 9];
-        timeout(PATIENCE, stream.read_exact(&mut head)).await.expect("answered").expect("read");
+        timeout(TIMEOUT, stream.read_exact(&mut head)).await.expect("answered").expect("read");
         let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
         stream.read_exact(&mut payload).await.expect("a frame");
         match head[3] {
@@ -237,7 +238,7 @@ async fn ask_twice(addr: SocketAddr, authority: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn an_authority_that_only_go_takes_is_taken() {
+async fn an_authority_that_only_go_accepts_is_accepted() {
     const OK: u8 = 0x88;
     let (addr, _context) = serving(Limits::default()).await;
     for authority in ["localhost:1", "http://127.0.0.1:2379", "#initially=[127.0.0.1:1;b:2]"] {

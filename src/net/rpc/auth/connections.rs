@@ -47,10 +47,10 @@ impl ConnectionRegistry {
     }
 
     /// Closes the connections of all peers that the given check rejects.
-    pub fn recheck(&self, knows: impl Fn(Peer) -> Result<(), PeerRejected>) {
+    pub fn recheck(&self, check_peer: impl Fn(Peer) -> Result<(), PeerRejected>) {
         let open: Vec<(Peer, CancellationToken)> = self.lock().open.values().cloned().collect();
         for (peer, cut) in open {
-            if let Err(why) = knows(peer) {
+            if let Err(why) = check_peer(peer) {
                 let why = why.to_string();
                 tracing::info!(id = %peer.id, role = peer.role.as_str(), why, "peer disconnected");
                 cut.cancel();

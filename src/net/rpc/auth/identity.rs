@@ -51,18 +51,18 @@ pub enum PeerRejected {
     #[error("member {0} was retired")]
     Retired(NodeId),
     #[error("{0}")]
-    Unfit(String),
+    Other(String),
 }
 
 impl From<String> for PeerRejected {
     fn from(why: String) -> PeerRejected {
-        PeerRejected::Unfit(why)
+        PeerRejected::Other(why)
     }
 }
 
 impl From<&str> for PeerRejected {
     fn from(why: &str) -> PeerRejected {
-        PeerRejected::Unfit(why.to_owned())
+        PeerRejected::Other(why.to_owned())
     }
 }
 
@@ -81,21 +81,22 @@ pub trait PeerAuthenticator: Send + Sync + 'static {
     /// certificate is used at once. `calling`: the address and channel, if this agent connects.
     /// None: it connects without a certificate, or accepts no connections. Must return the same
     /// `Arc` until something changes.
-    fn shown(&self, calling: Option<(SocketAddr, RpcChannel)>) -> Option<Arc<LocalCertificate>>;
+    fn presented(&self, calling: Option<(SocketAddr, RpcChannel)>)
+    -> Option<Arc<LocalCertificate>>;
 
     /// Verifies a chain (DER, the peer's own certificate first). Returns why it is rejected, if it
     /// is.
     fn verify(&self, chain: &[&[u8]]) -> Result<VerifiedPeer, PeerRejected>;
 
     /// Checks whether a peer that was verified before is still accepted.
-    fn knows(&self, peer: Peer) -> Result<(), PeerRejected>;
+    fn check_peer(&self, peer: Peer) -> Result<(), PeerRejected>;
 
     /// Returns whether a member may open this channel to this agent. Not called for peers without a
     /// certificate.
-    fn admits(&self, caller: Peer, purpose: RpcChannel) -> bool;
+    fn admits(&self, caller: Peer, channel: RpcChannel) -> bool;
 
     /// Returns whether this agent opens this channel to such a peer.
-    fn may_call(&self, callee: Peer, purpose: RpcChannel) -> bool;
+    fn may_call(&self, callee: Peer, channel: RpcChannel) -> bool;
 
     /// Called when a peer has rejected this agent's certificate. `retired`: permanently.
     fn certificate_rejected(&self, _by: SocketAddr, _retired: bool) {}

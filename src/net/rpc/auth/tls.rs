@@ -41,7 +41,7 @@ struct Shared {
 }
 
 /// A connection after the handshake, with the verified identity of the peer.
-pub struct Secured {
+pub struct SecuredConnection {
     pub stream: Connection,
     pub peer: Option<Peer>,
     pub late: bool,
@@ -66,20 +66,20 @@ impl PeerTls {
 
     /// Closes the connections of peers that are no longer accepted, in both directions.
     pub fn recheck(&self) {
-        self.shared.registry.recheck(|peer| self.shared.authenticator.knows(peer));
+        self.shared.registry.recheck(|peer| self.shared.authenticator.check_peer(peer));
     }
 
     /// Reports a failed attempt to connect, if the peer has rejected this agent's certificate.
     pub fn failed(&self, by: SocketAddr, error: &io::Error) {
-        if let Some(NotTaken { retired }) = NotTaken::of(error) {
+        if let Some(CertificateNotAccepted { retired }) = CertificateNotAccepted::of(error) {
             self.shared.authenticator.certificate_rejected(by, *retired);
         }
     }
 
     /// Reports that the peer has accepted this agent's certificate. On the join channel that says
     /// nothing: it accepts agents without a certificate.
-    pub fn succeeded(&self, purpose: RpcChannel) {
-        if purpose != RpcChannel::Join {
+    pub fn succeeded(&self, channel: RpcChannel) {
+        if channel != RpcChannel::Join {
             self.shared.authenticator.certificate_accepted();
         }
     }
@@ -92,12 +92,12 @@ impl PeerTls {
 
     /// Returns a permit for a connection during its handshake, if one is left.
     pub fn handshake(&self, from: IpAddr) -> Option<SourcePermit> {
-        self.shared.handshakes.acquire(from, limits::PEER_HANDSHAKES_FROM_ONE)
+        self.shared.handshakes.acquire(from, limits::PEER_HANDSHAKES_PER_SOURCE)
     }
 
     /// Returns a permit for an established connection without a certificate, if one is left.
     pub fn admit_unauthenticated(&self, from: IpAddr) -> Option<SourcePermit> {
-        self.shared.unauthenticated.acquire(from, limits::PEER_HANDSHAKES_FROM_ONE)
+        self.shared.unauthenticated.acquire(from, limits::PEER_HANDSHAKES_PER_SOURCE)
     }
 
     /// Checks whether a caller may use the channel that it asks for.
@@ -105,15 +105,15 @@ impl PeerTls {
         &self,
         caller: Option<Peer>,
         late: bool,
-        purpose: RpcChannel,
+        channel: RpcChannel,
     ) -> Result<(), String> {
         let authenticator = &self.shared.authenticator;
         match caller {
-            _ if purpose == RpcChannel::Join => Ok(()),
-            None => Err(format!("{purpose:?} is not for agents without a certificate")),
+            _ if channel == RpcChannel::Join => Ok(()),
+            None => Err(format!("{channel:?} is not for agents without a certificate")),
             Some(_) if late => Err("the certificate has expired".to_owned()),
-            Some(peer) if authenticator.admits(peer, purpose) => Ok(()),
-            Some(peer) => Err(format!("{purpose:?} is not for the role {}", peer.role.as_str())),
+            Some(peer) if authenticator.admits(peer, channel) => Ok(()),
+            Some(peer) => Err(format!("{channel:?} is not for the role {}", peer.role.as_str())),
         }
     }
 
@@ -122,13 +122,13 @@ impl PeerTls {
         &self,
         stream: Connection,
         addr: SocketAddr,
-        purpose: RpcChannel,
-    ) -> io::Result<Secured> {
+        channel: RpcChannel,
+    ) -> io::Result<SecuredConnection> {
         let authenticator = self.shared.authenticator.clone();
-        let verifier = self.verifier(authenticator.clone(), Some(purpose));
+        let verifier = self.verifier(authenticator.clone(), Some(channel));
         let config = verifier::client_config(
             &verifier,
-            self.certified_key(&*authenticator, Some((addr, purpose)))?,
+            self.certified_key(&*authenticator, Some((addr, channel)))?,
         )
         .map_err(io::Error::other)?;
         let name = ServerName::IpAddress(addr.ip().into());
@@ -139,7 +139,7 @@ impl PeerTls {
     }
 
     /// Secures an incoming connection.
-    pub async fn take(&self, stream: Connection) -> io::Result<Secured> {
+    pub async fn take(&self, stream: Connection) -> io::Result<SecuredConnection> {
         let authenticator = self.shared.authenticator.clone();
         let verifier = self.verifier(authenticator.clone(), None);
         let Some(certificate) = self.certified_key(&*authenticator, None)? else {
@@ -156,9 +156,9 @@ impl PeerTls {
     fn verifier(
         &self,
         authenticator: Arc<dyn PeerAuthenticator>,
-        purpose: Option<RpcChannel>,
+        channel: Option<RpcChannel>,
     ) -> Arc<PeerVerifier> {
-        PeerVerifier::new(authenticator, self.shared.provider.clone(), purpose)
+        PeerVerifier::new(authenticator, self.shared.provider.clone(), channel)
     }
 
     fn admit(
@@ -167,7 +167,7 @@ impl PeerTls {
         binding: Binding,
         verifier: &PeerVerifier,
         calling: bool,
-    ) -> io::Result<Secured> {
+    ) -> io::Result<SecuredConnection> {
         let denied = |why: &str| io::Error::new(io::ErrorKind::PermissionDenied, why.to_owned());
         let verified = verifier.verified();
         match verified {
@@ -181,9 +181,15 @@ impl PeerTls {
         let guard = self.shared.registry.register(peer);
         // The peer may have been removed after its verification, but before its registration.
         if let Some(peer) = peer {
-            self.shared.authenticator.knows(peer).map_err(|why| denied(&why.to_string()))?;
+            self.shared.authenticator.check_peer(peer).map_err(|why| denied(&why.to_string()))?;
         }
-        Ok(Secured { stream, peer, late: verified.is_some_and(|j| j.late), binding, guard })
+        Ok(SecuredConnection {
+            stream,
+            peer,
+            late: verified.is_some_and(|j| j.late),
+            binding,
+            guard,
+        })
     }
 
     /// Returns the certificate to present now. Its key is parsed once.
@@ -192,7 +198,7 @@ impl PeerTls {
         authenticator: &dyn PeerAuthenticator,
         calling: Option<(SocketAddr, RpcChannel)>,
     ) -> io::Result<Option<Arc<CertifiedKey>>> {
-        let Some(certificate) = authenticator.shown(calling) else { return Ok(None) };
+        let Some(certificate) = authenticator.presented(calling) else { return Ok(None) };
         let mut certified_key =
             self.shared.certified_key.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((last, key)) = &*certified_key
@@ -219,32 +225,32 @@ fn binding<Data>(connection: &ConnectionCommon<Data>) -> io::Result<Binding> {
 fn explained(error: io::Error, verifier: &PeerVerifier) -> io::Error {
     match verifier.why() {
         Some(why) => io::Error::new(io::ErrorKind::PermissionDenied, why.to_string()),
-        None => in_words(error),
+        None => describe_tls_error(error),
     }
 }
 
 /// The peer has rejected this agent's certificate.
 #[derive(Debug, thiserror::Error)]
-#[error("the peer rejected this agent's certificate{}", if *.retired { FOR_GOOD } else { "" })]
-pub struct NotTaken {
+#[error("the peer rejected this agent's certificate{}", if *.retired { REMOVED_SUFFIX } else { "" })]
+pub struct CertificateNotAccepted {
     retired: bool,
 }
 
-impl NotTaken {
-    fn of(error: &io::Error) -> Option<&NotTaken> {
+impl CertificateNotAccepted {
+    fn of(error: &io::Error) -> Option<&CertificateNotAccepted> {
         error.get_ref().and_then(|inner| inner.downcast_ref())
     }
 }
 
 /// Returns whether the peer does not know yet that this agent has joined, which takes a moment.
-pub fn is_early(error: &io::Error) -> bool {
-    matches!(NotTaken::of(error), Some(NotTaken { retired: false }))
+pub fn is_not_known_yet(error: &io::Error) -> bool {
+    matches!(CertificateNotAccepted::of(error), Some(CertificateNotAccepted { retired: false }))
 }
 
-const FOR_GOOD: &str = ": this agent was removed from the cluster";
+const REMOVED_SUFFIX: &str = ": this agent was removed from the cluster";
 
 /// Describes TLS errors in words; returns other errors unchanged.
-pub fn in_words(error: io::Error) -> io::Error {
+pub fn describe_tls_error(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     let text = match inner {
         Some(Error::InvalidMessage(_)) => {
@@ -258,7 +264,10 @@ pub fn in_words(error: io::Error) -> io::Error {
             alert @ (AlertDescription::AccessDenied | AlertDescription::CertificateRevoked),
         )) => {
             let retired = *alert == AlertDescription::CertificateRevoked;
-            return io::Error::new(io::ErrorKind::PermissionDenied, NotTaken { retired });
+            return io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                CertificateNotAccepted { retired },
+            );
         }
         Some(Error::AlertReceived(alert)) => {
             format!("the peer aborted the TLS handshake ({alert:?}): is an agent of Remora there?")

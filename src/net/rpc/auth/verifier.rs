@@ -23,7 +23,7 @@ pub struct PeerVerifier {
     authenticator: Arc<dyn PeerAuthenticator>,
     provider: Arc<CryptoProvider>,
     /// The channel that this agent opens; none for an incoming connection.
-    purpose: Option<RpcChannel>,
+    channel: Option<RpcChannel>,
     outcome: OnceLock<Result<VerifiedPeer, PeerRejected>>,
 }
 
@@ -37,9 +37,9 @@ impl PeerVerifier {
     pub fn new(
         authenticator: Arc<dyn PeerAuthenticator>,
         provider: Arc<CryptoProvider>,
-        purpose: Option<RpcChannel>,
+        channel: Option<RpcChannel>,
     ) -> Arc<PeerVerifier> {
-        Arc::new(PeerVerifier { authenticator, provider, purpose, outcome: OnceLock::new() })
+        Arc::new(PeerVerifier { authenticator, provider, channel, outcome: OnceLock::new() })
     }
 
     /// Returns the verified peer; none if it presented no certificate.
@@ -65,7 +65,7 @@ impl PeerVerifier {
             Ok(_) => None,
             Err(PeerRejected::Retired(_)) => Some(CertificateError::Revoked),
             // The peer receives the alert "access denied".
-            Err(PeerRejected::Unfit(_)) => Some(CertificateError::ApplicationVerificationFailure),
+            Err(PeerRejected::Other(_)) => Some(CertificateError::ApplicationVerificationFailure),
         };
         if self.outcome.set(verified).is_err() {
             // A peer sends one certificate message per handshake.
@@ -76,10 +76,10 @@ impl PeerVerifier {
 
     fn fits(&self, verified: VerifiedPeer) -> Result<VerifiedPeer, PeerRejected> {
         let VerifiedPeer { peer: Peer { id, role }, .. } = verified;
-        match self.purpose {
-            Some(purpose) if !self.authenticator.may_call(verified.peer, purpose) => {
+        match self.channel {
+            Some(channel) if !self.authenticator.may_call(verified.peer, channel) => {
                 let role = role.as_str();
-                Err(format!("{role} {id} does not serve {purpose:?}").into())
+                Err(format!("{role} {id} does not serve {channel:?}").into())
             }
             _ => Ok(verified),
         }

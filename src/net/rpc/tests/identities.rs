@@ -45,8 +45,8 @@ impl Authority {
 }
 
 /// Credentials whose every part a test can change.
-pub struct Identities {
-    pub shown: Mutex<Option<Arc<LocalCertificate>>>,
+pub struct TestCredentials {
+    pub presented: Mutex<Option<Arc<LocalCertificate>>>,
     pub gone: Mutex<BTreeSet<u64>>,
     authority: Arc<Authority>,
 }
@@ -55,17 +55,17 @@ pub fn later() -> SystemTime {
     SystemTime::now() + Duration::from_secs(3600)
 }
 
-impl Identities {
-    pub fn of(authority: &Arc<Authority>, id: u64, role: Role) -> Arc<Identities> {
-        Identities::showing(authority, Some(authority.issue(id, role, later())))
+impl TestCredentials {
+    pub fn of(authority: &Arc<Authority>, id: u64, role: Role) -> Arc<TestCredentials> {
+        TestCredentials::with_certificate(authority, Some(authority.issue(id, role, later())))
     }
 
-    pub fn showing(
+    pub fn with_certificate(
         authority: &Arc<Authority>,
-        shown: Option<Arc<LocalCertificate>>,
-    ) -> Arc<Identities> {
-        let (shown, gone) = (Mutex::new(shown), Mutex::default());
-        Arc::new(Identities { shown, gone, authority: authority.clone() })
+        presented: Option<Arc<LocalCertificate>>,
+    ) -> Arc<TestCredentials> {
+        let (presented, gone) = (Mutex::new(presented), Mutex::default());
+        Arc::new(TestCredentials { presented, gone, authority: authority.clone() })
     }
 
     pub fn retire(&self, id: u64) {
@@ -73,9 +73,9 @@ impl Identities {
     }
 }
 
-impl PeerAuthenticator for Identities {
-    fn shown(&self, _: Option<(SocketAddr, RpcChannel)>) -> Option<Arc<LocalCertificate>> {
-        self.shown.lock().unwrap().clone()
+impl PeerAuthenticator for TestCredentials {
+    fn presented(&self, _: Option<(SocketAddr, RpcChannel)>) -> Option<Arc<LocalCertificate>> {
+        self.presented.lock().unwrap().clone()
     }
 
     fn verify(&self, chain: &[&[u8]]) -> Result<VerifiedPeer, PeerRejected> {
@@ -116,21 +116,21 @@ impl PeerAuthenticator for Identities {
             _ => Role::Edge,
         };
         let peer = Peer { id: NodeId(id), role };
-        self.knows(peer).map(|()| VerifiedPeer { peer, late })
+        self.check_peer(peer).map(|()| VerifiedPeer { peer, late })
     }
 
-    fn knows(&self, peer: Peer) -> Result<(), PeerRejected> {
+    fn check_peer(&self, peer: Peer) -> Result<(), PeerRejected> {
         match self.gone.lock().unwrap().contains(&peer.id.0) {
             true => Err(PeerRejected::Retired(peer.id)),
             false => Ok(()),
         }
     }
 
-    fn admits(&self, caller: Peer, purpose: RpcChannel) -> bool {
-        purpose == RpcChannel::Control || caller.role == Role::Server
+    fn admits(&self, caller: Peer, channel: RpcChannel) -> bool {
+        channel == RpcChannel::Control || caller.role == Role::Server
     }
 
-    fn may_call(&self, callee: Peer, purpose: RpcChannel) -> bool {
-        callee.role == Role::Server || purpose == RpcChannel::Join
+    fn may_call(&self, callee: Peer, channel: RpcChannel) -> bool {
+        callee.role == Role::Server || channel == RpcChannel::Join
     }
 }

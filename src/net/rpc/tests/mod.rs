@@ -1,8 +1,8 @@
 //! Calls and streams between agents over loopback, and connections by strangers.
 
 mod identities;
-mod securing;
-mod timings;
+mod mutual_tls;
+mod timeouts;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ use super::{
     CallError, ConnectionPool, Handler, NotHandled, PeerTls, RpcChannel, Service, StreamSender,
     serve,
 };
-use identities::{Authority, Identities};
+use identities::{Authority, TestCredentials};
 
 /// One authority for all agents of these tests.
 static AUTHORITY: LazyLock<Arc<Authority>> = LazyLock::new(Authority::new);
@@ -41,7 +41,7 @@ impl Server {
         let addr = listener.local_addr().unwrap();
         let (tasks, shutdown) = (Tasks::default(), Shutdown::default());
         let services = BTreeMap::from([(RpcChannel::Control, service)]);
-        let peer_tls = PeerTls::new(Identities::of(&AUTHORITY, 1, Role::Server));
+        let peer_tls = PeerTls::new(TestCredentials::of(&AUTHORITY, 1, Role::Server));
         serve(listener, &peer_tls, services, &tasks, &shutdown);
         Server { addr, tasks, shutdown }
     }
@@ -67,10 +67,10 @@ fn echo() -> Service {
 }
 
 fn pool() -> ConnectionPool {
-    pool_of(&Identities::of(&AUTHORITY, 2, Role::Server))
+    pool_of(&TestCredentials::of(&AUTHORITY, 2, Role::Server))
 }
 
-fn pool_of(identities: &Arc<Identities>) -> ConnectionPool {
+fn pool_of(identities: &Arc<TestCredentials>) -> ConnectionPool {
     let peer_tls = PeerTls::new(identities.clone());
     ConnectionPool::new(&Tasks::default(), &Shutdown::default(), Arc::new(Tcp), &peer_tls)
 }
@@ -160,7 +160,7 @@ async fn the_order_holds_for_more_calls_than_a_task_may_handle_in_one_go() {
 }
 
 #[tokio::test]
-async fn what_cannot_have_been_handled_is_not_sent() {
+async fn an_unhandled_call_fails_as_not_sent() {
     let nobody = Tcp.listen("test", "127.0.0.1:0".parse().unwrap()).unwrap();
     let addr = nobody.local_addr().unwrap();
     drop(nobody);
@@ -175,7 +175,7 @@ async fn what_cannot_have_been_handled_is_not_sent() {
 }
 
 #[tokio::test]
-async fn what_was_written_and_not_answered_is_lost() {
+async fn a_written_call_without_a_response_fails_as_lost() {
     let silent = calls(|_| futures::future::pending().boxed());
     let server = Server::start("127.0.0.1:0", silent);
     let pool = pool();
@@ -191,7 +191,7 @@ async fn what_was_written_and_not_answered_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_call_is_lost_to_a_peer_that_stops_in_good_order() {
+async fn no_call_is_lost_when_a_peer_stops_gracefully() {
     for _ in 0..20 {
         let slow = calls(|body| {
             let answered = async {
@@ -245,7 +245,7 @@ async fn a_peer_that_comes_back_is_found_again() {
 }
 
 #[tokio::test]
-async fn strangers_are_refused_and_nobody_else_notices() {
+async fn foreign_protocols_are_rejected_without_affecting_peers() {
     let server = Server::start("127.0.0.1:0", echo());
     let pool = pool();
     assert!(call(&pool, server.addr, b"x").await.is_ok());
@@ -258,7 +258,7 @@ async fn strangers_are_refused_and_nobody_else_notices() {
         let _ = stream.read_to_end(&mut answer).await;
         assert!(answer.len() <= 7, "closed with no more than an alert of TLS: {answer:?}");
     }
-    let peer_tls = PeerTls::new(Identities::of(&AUTHORITY, 9, Role::Server));
+    let peer_tls = PeerTls::new(TestCredentials::of(&AUTHORITY, 9, Role::Server));
     let hellos: [&[u8]; 3] = [
         &[0; 64],
         // The right length and kind, but another magic.
@@ -273,7 +273,7 @@ async fn strangers_are_refused_and_nobody_else_notices() {
         secured.stream.flush().await.unwrap();
         let mut answer = Vec::new();
         let _ = secured.stream.read_to_end(&mut answer).await;
-        assert_eq!(answer, b"", "closed without a word");
+        assert_eq!(answer, b"", "closed without a response");
     }
     let purpose = pool.call(server.addr, RpcChannel::Raft, Bytes::new(), SOON).await;
     assert!(matches!(purpose, Err(CallError::NotSent(_))), "not served there: {purpose:?}");
@@ -302,7 +302,7 @@ async fn a_stream_brings_everything_in_order_and_ends() {
 }
 
 #[tokio::test]
-async fn too_much_at_once_is_refused_before_it_is_sent() {
+async fn calls_over_the_limits_are_rejected_before_they_are_sent() {
     let server = Server::start("127.0.0.1:0", calls(|_| futures::future::pending().boxed()));
     let pool = pool();
     let waiting: Vec<_> = (0..crate::model::limits::PEER_IN_FLIGHT)
@@ -317,7 +317,7 @@ async fn too_much_at_once_is_refused_before_it_is_sent() {
 }
 
 #[tokio::test]
-async fn an_exchange_keeps_to_one_connection_and_ends_with_it() {
+async fn a_dedicated_connection_never_reconnects() {
     let server = Server::start("127.0.0.1:0", echo());
     let mut exchange = pool().exchange(server.addr, RpcChannel::Control).await.unwrap();
     for word in ["who", "are", "you"] {

@@ -23,4 +23,4 @@ pub use frame::positions as frames;
 pub use record::{Position, Record};
 pub use replay::Recovered;
 pub use segment::exists;
-pub use writer::{Floors, Pressure, Wal};
+pub use writer::{FillLevel, FloorStore, Wal};

@@ -12,7 +12,7 @@ use super::segment::{self, Header, HeaderError};
 
 /// The log that was found on disk.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct ScannedLog {
     pub(super) recovered: Recovered,
     /// Oldest first. New frames are appended to the last one.
     pub(super) segments: Vec<Segment>,
@@ -33,12 +33,12 @@ pub(super) struct Segment {
     pub(super) next_frame: u64,
 }
 
-pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Found, WalError> {
+pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<ScannedLog, WalError> {
     // A segment may have been renamed just before a crash.
     disk.sync_dir(dir).map_err(WalError::io("sync", dir))?;
     let names = disk.list(dir).map_err(WalError::io("list", dir))?;
     let sequences: Vec<u64> = names.iter().filter_map(|name| segment::sequence(name)).collect();
-    let mut found = Found { recovered: Recovered::default(), segments: Vec::new() };
+    let mut found = ScannedLog { recovered: Recovered::default(), segments: Vec::new() };
     for (position, sequence) in sequences.iter().enumerate() {
         if let Some(before) = found.segments.last()
             && before.header.sequence + 1 != *sequence
@@ -121,7 +121,7 @@ fn read_frames(
         && frame.number == found.next_frame
     {
         let records = record::decode_all(frame.payload)
-            .ok_or_else(|| newer(path, "its records are of no known kind".to_owned()))?;
+            .ok_or_else(|| newer(path, "it has a record of an unknown kind".to_owned()))?;
         for record in records {
             if let Record::Entry(position, _) = &record {
                 found.last_index = found.last_index.max(Some(position.index));

@@ -30,7 +30,7 @@ pub(super) struct Header {
 /// Why a segment's header is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HeaderError {
-    #[error("it does not begin as a segment does")]
+    #[error("it is not a log segment: wrong magic number")]
     Magic,
     #[error("segment format {0} is newer than this release reads ({VERSION})")]
     Version(u32),

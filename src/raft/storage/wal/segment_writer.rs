@@ -13,7 +13,7 @@ use crate::raft::storage::fs::{Disk, DiskFile};
 use super::error::WalError;
 use super::frame;
 use super::record::{Position, Record};
-use super::recovery::{self, Found};
+use super::recovery::{self, ScannedLog};
 use super::replay::Recovered;
 use super::segment::{self, Header};
 use super::segment_pool::SegmentPool;
@@ -93,7 +93,7 @@ impl SegmentWriter {
         dir: &Path,
         segment_size: usize,
     ) -> Result<(SegmentWriter, Recovered), WalError> {
-        let Found { recovered, mut segments } = recovery::recover(&*disk, dir)?;
+        let ScannedLog { recovered, mut segments } = recovery::recover(&*disk, dir)?;
         let mut spares = SegmentPool::open(disk.clone(), dir, segment_size)
             .map_err(WalError::io("look for spare segments in", dir))?;
         let (current, next_frame) = match segments.pop() {

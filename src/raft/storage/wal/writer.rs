@@ -36,7 +36,7 @@ struct Operation {
 }
 
 /// Stores the index that the log has durably reached, outside of the log.
-pub struct Floors {
+pub struct FloorStore {
     /// The index that was stored last.
     pub known: u64,
     /// Makes an index durable. Called from the writer's thread.
@@ -45,9 +45,9 @@ pub struct Floors {
     pub failing: bool,
 }
 
-impl Floors {
-    fn none() -> Floors {
-        Floors { known: u64::MAX, keep: Box::new(|_| Ok(())), failing: false }
+impl FloorStore {
+    fn none() -> FloorStore {
+        FloorStore { known: u64::MAX, keep: Box::new(|_| Ok(())), failing: false }
     }
 
     /// Stores a new floor, if one is due. A failure is retried with the next batch. It is no reason
@@ -71,7 +71,7 @@ impl Floors {
 
 /// Fill level of the log, for callers that decide what may still be written.
 #[derive(Debug)]
-pub struct Pressure {
+pub struct FillLevel {
     short: AtomicBool,
     /// Bytes that certainly find room while there is no next segment.
     room: AtomicU64,
@@ -82,9 +82,9 @@ pub struct Pressure {
     syncs: Histogram,
 }
 
-impl Default for Pressure {
-    fn default() -> Pressure {
-        Pressure {
+impl Default for FillLevel {
+    fn default() -> FillLevel {
+        FillLevel {
             short: AtomicBool::default(),
             room: AtomicU64::default(),
             queued: AtomicU64::default(),
@@ -97,7 +97,7 @@ impl Default for Pressure {
 /// Upper bound of a record's size without its payload.
 const OVERHEAD: u64 = 64;
 
-impl Pressure {
+impl FillLevel {
     /// Returns true if the disk has no room for more log. Nothing new should be proposed.
     pub fn is_full(&self) -> bool {
         self.refuses(0)
@@ -144,7 +144,7 @@ impl Pressure {
 /// The open log. Dropping it writes what is queued and waits for the writer to end.
 pub struct Wal {
     open: Mutex<Option<Writer>>,
-    pressure: Arc<Pressure>,
+    pressure: Arc<FillLevel>,
 }
 
 struct Writer {
@@ -159,7 +159,7 @@ impl Wal {
         dir: &Path,
         segment_size: usize,
     ) -> Result<(Wal, Recovered), WalError> {
-        Wal::open_with(disk, dir, segment_size, Floors::none())
+        Wal::open_with(disk, dir, segment_size, FloorStore::none())
     }
 
     /// Opens the log like [`Wal::open`], and also stores how far it has come.
@@ -167,14 +167,14 @@ impl Wal {
         disk: Arc<dyn Disk>,
         dir: &Path,
         segment_size: usize,
-        floors: Floors,
+        floors: FloorStore,
     ) -> Result<(Wal, Recovered), WalError> {
         let (journal, recovered) = SegmentWriter::open(disk, dir, segment_size)?;
         // Unbounded, because proposals and appends in flight have limits of their own.
         let (queue, operations) = unbounded_channel();
-        let pressure = Arc::new(Pressure::default());
-        let shown = pressure.clone();
-        let commits = Commits::new(journal, floors, operations, shown);
+        let pressure = Arc::new(FillLevel::default());
+        let shared = pressure.clone();
+        let commits = GroupCommit::new(journal, floors, operations, shared);
         let worker = Worker::start("wal", commits.run())
             .map_err(WalError::io("start the writer of", dir))?;
         let open = Mutex::new(Some(Writer { queue, worker }));
@@ -199,7 +199,7 @@ impl Wal {
         receiver.await.unwrap_or_else(|_| Err(closed()))
     }
 
-    pub fn pressure(&self) -> Arc<Pressure> {
+    pub fn pressure(&self) -> Arc<FillLevel> {
         self.pressure.clone()
     }
 
@@ -235,23 +235,23 @@ fn closed() -> io::Error {
 }
 
 /// The state of the writer's thread.
-struct Commits {
+struct GroupCommit {
     journal: SegmentWriter,
-    floors: Floors,
+    floors: FloorStore,
     operations: UnboundedReceiver<Operation>,
     /// Operations that were taken from the queue while the disk was full, and are not written yet.
     deferred: VecDeque<Operation>,
-    pressure: Arc<Pressure>,
+    pressure: Arc<FillLevel>,
 }
 
-impl Commits {
+impl GroupCommit {
     fn new(
         journal: SegmentWriter,
-        floors: Floors,
+        floors: FloorStore,
         operations: UnboundedReceiver<Operation>,
-        pressure: Arc<Pressure>,
-    ) -> Commits {
-        Commits { journal, floors, operations, deferred: VecDeque::new(), pressure }
+        pressure: Arc<FillLevel>,
+    ) -> GroupCommit {
+        GroupCommit { journal, floors, operations, deferred: VecDeque::new(), pressure }
     }
 
     async fn run(mut self) {
@@ -267,7 +267,7 @@ impl Commits {
     /// reserve. They may go ahead, because no waiting operation was acknowledged.
     async fn commit(&mut self, batch: &mut Vec<Operation>) -> Result<(), WalError> {
         loop {
-            match self.write(batch, Pressure::update).await {
+            match self.write(batch, FillLevel::update).await {
                 Err(error) if error.is_full() => self.wait(batch, error).await?,
                 written => return written,
             }
@@ -281,7 +281,7 @@ impl Commits {
     async fn write(
         &mut self,
         batch: &mut Vec<Operation>,
-        update: fn(&Pressure, &SegmentWriter),
+        update: fn(&FillLevel, &SegmentWriter),
     ) -> Result<(), WalError> {
         let records = batch.iter().flat_map(|operation| operation.records.iter().cloned());
         let bytes = self.journal.write(&records.collect::<Vec<_>>())?;

@@ -13,7 +13,7 @@ use crate::render::go::value::Value;
 use crate::state::CheckRow;
 
 use super::queries::{Query, datacenter};
-use super::records::{Instance, NodeRecord, Plain};
+use super::records::{Instance, NodeRecord, PlainRecord};
 use super::{Arguments, Function, function};
 
 const TEXT: Type = Type::Text;
@@ -120,7 +120,7 @@ fn services(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let mut rows = Vec::with_capacity(services.len());
     for (name, tags) in services {
         m.spend(0)?;
-        rows.push(Plain::value(
+        rows.push(PlainRecord::value(
             SNIPPET,
             &["Name", "Tags"],
             vec![Value::text(name), tags_of(&tags)],
@@ -153,7 +153,7 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let fields: &[&str] = &["Node", "Services"];
     let Some(row) = session.state.node(name) else {
         let none = Value::nil_list(Type::List(&NODE_SERVICE));
-        return Ok(Plain::value(kind, fields, vec![Value::Nil, none]));
+        return Ok(PlainRecord::value(kind, fields, vec![Value::Nil, none]));
     };
     let folded = Folded::new(name);
     // Each service that runs there is read, so that its changes render the template again.
@@ -168,7 +168,7 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
         session.read(Dependency::Service(Folded::new(&def.name)))?;
         let fields: &[&str] =
             &["ID", "Service", "Tags", "Meta", "Port", "Address", "EnableTagOverride"];
-        services.push(Plain::value(
+        services.push(PlainRecord::value(
             NODE_SERVICE,
             fields,
             vec![
@@ -184,7 +184,7 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     }
     let node = NodeRecord::value(row.clone(), &datacenter(m));
     let services = Value::list_of(Type::List(&NODE_SERVICE), services);
-    Ok(Plain::value(kind, fields, vec![node, services]))
+    Ok(PlainRecord::value(kind, fields, vec![node, services]))
 }
 
 pub(super) fn tags_of(tags: &[Arc<str>]) -> Value {

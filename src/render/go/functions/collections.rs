@@ -71,12 +71,12 @@ pub(super) fn join(m: &mut Machine<'_>, between: &str, items: &[Value]) -> Resul
 }
 
 /// A key-value pair whose name has its first path segment removed.
-struct Below {
+struct NestedPair {
     pair: Rc<dyn Record>,
     key: Arc<str>,
 }
 
-impl Record for Below {
+impl Record for NestedPair {
     fn kind(&self) -> Type {
         self.pair.kind()
     }
@@ -103,7 +103,7 @@ fn by_key(m: &mut Machine<'_>, pairs: &[Value]) -> Result<Value, Stop> {
         let name = pair.field(KEY);
         let parts = name.as_text().and_then(|name| name.split_once('/'));
         let Some((top, key)) = parts.filter(|(_, key)| !key.is_empty()) else { continue };
-        let below = Below { pair: pair.clone(), key: key.into() };
+        let below = NestedPair { pair: pair.clone(), key: key.into() };
         let group = groups.entry(Key::text(top)).or_default();
         group.insert(Key::text(key), Value::Record(Rc::new(below)));
     }

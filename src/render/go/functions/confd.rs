@@ -16,7 +16,7 @@ use crate::render::go::types::{DICT, LIST, TEXTS, Type};
 use crate::render::go::value::{Key, Value};
 
 use super::host::{now, variable};
-use super::records::Plain;
+use super::records::PlainRecord;
 
 use super::text::{decoded, line, parts};
 use super::{Arguments, Function, collections, convert, function, keys, paths};
@@ -133,7 +133,7 @@ fn integer(result: Option<i64>) -> Result<Value, Stop> {
 }
 
 fn pair(key: &str, value: Arc<str>) -> Value {
-    Plain::value(PAIR, &["Key", "Value"], vec![Value::text(key), Value::Text(value)])
+    PlainRecord::value(PAIR, &["Key", "Value"], vec![Value::text(key), Value::Text(value)])
 }
 
 fn by_length(a: &Arguments, kind: Type, len: fn(&Value) -> Option<usize>) -> Value {
@@ -203,14 +203,14 @@ fn matching(m: &mut Machine<'_>, pattern: &str) -> Result<Vec<(String, Arc<str>)
             && patterns.zip(parts).all(|(pattern, part)| {
                 let (pattern, part): (Vec<char>, Vec<char>) =
                     (pattern.chars().collect(), part.chars().collect());
-                fits(&pattern, &part)
+                glob_matches(&pattern, &part)
             })
     });
     Ok(found)
 }
 
 /// Returns whether a glob pattern matches one path segment. Backtracks only to the last `*`.
-fn fits(pattern: &[char], text: &[char]) -> bool {
+fn glob_matches(pattern: &[char], text: &[char]) -> bool {
     let (mut p, mut t, mut star) = (0, 0, None);
     while t < text.len() {
         let one = single(pattern.get(p..).unwrap_or_default(), text.get(t).copied());

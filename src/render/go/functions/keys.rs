@@ -68,7 +68,7 @@ pub(super) fn text<'a>(key: &[u8], row: &'a KeyRow) -> Result<&'a str, Stop> {
 fn pairs(
     machine: &mut Machine<'_>,
     name: &str,
-    is_shown: fn(&str) -> bool,
+    is_included: fn(&str) -> bool,
     may_be_empty: bool,
 ) -> Result<Value, Stop> {
     let prefix = path(machine, name)?;
@@ -86,7 +86,7 @@ fn pairs(
             return Err(format!("the name of the key {path:?} is not UTF-8").into());
         };
         let relative = name.get(prefix.len()..).unwrap_or_default().trim_start_matches('/');
-        if !relative.is_empty() && is_shown(relative) {
+        if !relative.is_empty() && is_included(relative) {
             text(path, row)?;
             let key = path.slice(path.len() - relative.len()..);
             let pair = Pair { path: path.clone(), key, row: row.clone() };

@@ -11,19 +11,19 @@ use crate::state::{CheckRow, InstanceRow, InstanceView, NodeRow};
 use super::catalog::{INSTANCE, meta, status, tags_of, texts};
 
 /// A struct whose fields exist already.
-pub(super) struct Plain {
+pub(super) struct PlainRecord {
     kind: Type,
     names: &'static [&'static str],
     values: Vec<Value>,
 }
 
-impl Plain {
+impl PlainRecord {
     pub(super) fn value(kind: Type, names: &'static [&'static str], values: Vec<Value>) -> Value {
-        Value::Record(Rc::new(Plain { kind, names, values }))
+        Value::Record(Rc::new(PlainRecord { kind, names, values }))
     }
 }
 
-impl Record for Plain {
+impl Record for PlainRecord {
     fn kind(&self) -> Type {
         self.kind
     }
@@ -107,7 +107,7 @@ impl Record for Instance {
             _ => {
                 let weights = [def.weights.passing, def.weights.warning];
                 let weights = weights.map(|weight| Value::Int(weight.into()));
-                Plain::value(WEIGHTS, &["Passing", "Warning"], weights.to_vec())
+                PlainRecord::value(WEIGHTS, &["Passing", "Warning"], weights.to_vec())
             }
         }
     }
@@ -124,7 +124,7 @@ impl Instance {
         let address = |(name, address): (&String, &crate::model::TaggedAddress)| {
             let values =
                 vec![Value::text(address.address.as_str()), Value::Int(address.port.into())];
-            (Key::text(name), Plain::value(ADDRESS, &["Address", "Port"], values))
+            (Key::text(name), PlainRecord::value(ADDRESS, &["Address", "Port"], values))
         };
         let entries: BTreeMap<Key, Value> =
             self.row.def.tagged_addresses.iter().map(address).collect();
@@ -157,7 +157,7 @@ impl Instance {
             "CreateIndex",
             "ModifyIndex",
         ];
-        Plain::value(
+        PlainRecord::value(
             CHECK,
             names,
             vec![
@@ -206,7 +206,7 @@ fn definition() -> Value {
         _ => Value::text(""),
     };
     let values = names.iter().map(value).collect();
-    Plain::value(Type::Struct("api.HealthCheckDefinition"), names, values)
+    PlainRecord::value(Type::Struct("api.HealthCheckDefinition"), names, values)
 }
 
 /// A node of the catalog.

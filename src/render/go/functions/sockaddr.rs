@@ -12,7 +12,7 @@ use crate::render::host::HostAddress;
 use crate::render::syntax::Delimiters;
 use crate::state::GoRegex;
 
-use super::records::Plain;
+use super::records::PlainRecord;
 use super::{Arguments, Dialect, Function, function};
 
 const INT: Type = Type::Int;
@@ -21,15 +21,15 @@ const ADDRESS: Type = Type::Struct("sockaddr.IfAddr");
 const ADDRESSES: Type = Type::List(&ADDRESS);
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    function("GetAllInterfaces", &[], |m, _| Ok(shown(&all(m)?))),
+    function("GetAllInterfaces", &[], |m, _| Ok(to_value(&all(m)?))),
     function("GetDefaultInterfaces", &[], |m, _| {
         let all = all(m)?;
         let name = all.iter().find(|address| address.is_default).map(|a| a.interface.clone());
         let of_it = all.into_iter().filter(|address| Some(&address.interface) == name.as_ref());
-        Ok(shown(&of_it.collect::<Vec<HostAddress>>()))
+        Ok(to_value(&of_it.collect::<Vec<HostAddress>>()))
     }),
-    function("GetPrivateInterfaces", &[], |m, _| Ok(shown(&of_scope(m, true)?))),
-    function("GetPublicInterfaces", &[], |m, _| Ok(shown(&of_scope(m, false)?))),
+    function("GetPrivateInterfaces", &[], |m, _| Ok(to_value(&of_scope(m, true)?))),
+    function("GetPublicInterfaces", &[], |m, _| Ok(to_value(&of_scope(m, false)?))),
     function("GetPrivateIP", &[], |m, _| Ok(first(&of_scope(m, true)?))),
     function("GetPublicIP", &[], |m, _| Ok(first(&of_scope(m, false)?))),
     function("GetPrivateIPs", &[], |m, _| Ok(joined(&of_scope(m, true)?))),
@@ -90,10 +90,10 @@ fn all(m: &Machine<'_>) -> Result<Vec<HostAddress>, Stop> {
 
 const FIELDS: &[&str] = &["name", "address", "size", "type", "default"];
 
-fn shown(addresses: &[HostAddress]) -> Value {
+fn to_value(addresses: &[HostAddress]) -> Value {
     let value = |address: &HostAddress| {
         let kind = if address.ip.is_ipv4() { "IPv4" } else { "IPv6" };
-        Plain::value(
+        PlainRecord::value(
             ADDRESS,
             FIELDS,
             vec![
@@ -259,5 +259,5 @@ fn sort(_: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     sorted.sort_by(|a, b| {
         clauses.iter().fold(Ordering::Equal, |order, clause| order.then(compare(a, b, clause)))
     });
-    Ok(shown(&sorted))
+    Ok(to_value(&sorted))
 }

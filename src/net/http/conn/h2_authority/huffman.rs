@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_code_is_none() {
+    fn invalid_codes_are_rejected() {
         // Eight bits of padding, padding that is not all ones, and an encoded end of string.
         for hex in ["f1e3 c2e5 f23a 6ba0 ab90 f4ff ff", "a8eb 1064 9cb0", "ffff ffff"] {
             assert_eq!(decode(&bytes(hex)), None, "{hex}");

@@ -39,13 +39,13 @@ fn at_once(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the header block after rewriting.
-fn amended(block: &[u8]) -> Vec<u8> {
+fn rewritten(block: &[u8]) -> Vec<u8> {
     let sent = [PREFACE, &frame(1, 4, block)].concat();
     at_once(&sent).split_off(PREFACE.len() + 9)
 }
 
 #[test]
-fn what_etcds_clients_send_is_overwritten_in_every_form() {
+fn an_invalid_authority_is_overwritten_in_every_literal_form() {
     let stand_in = b"-@-------------------";
     for text in
         [URL, b"#initially=[a:1;b:12]", b"/run/etcd/sock/et.sck", b"caf\xc3\xa9:237900000000000"]
@@ -55,7 +55,7 @@ fn what_etcds_clients_send_is_overwritten_in_every_form() {
         // literal name.
         for head in [&[0x41][..], &[0x01], &[0x11], b"\x40\x0a:authority", b"\0\x0a:authority"] {
             let block = |text: &[u8]| [b"\x82\x86", head, &plain(text), b"\x84\xbe"].concat();
-            assert_eq!(amended(&block(text)), block(stand_in), "{head:?}");
+            assert_eq!(rewritten(&block(text)), block(stand_in), "{head:?}");
         }
     }
     assert!(is_placeholder("-@-------------------") && is_placeholder("-@-"));
@@ -69,34 +69,34 @@ const URL_IN_CODE: &[u8] = b"\x8f\x9d\x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xb8\x6
 const NAME_IN_CODE: &[u8] = b"\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 
 #[test]
-fn what_comes_in_code_becomes_plain_and_stays_as_long() {
+fn a_huffman_coded_authority_is_replaced_at_the_same_length() {
     let plain = plain(b"-@-------------");
-    assert_eq!(amended(&[&[0x41], URL_IN_CODE].concat()), [&[0x41], &plain[..]].concat());
+    assert_eq!(rewritten(&[&[0x41], URL_IN_CODE].concat()), [&[0x41], &plain[..]].concat());
     let literal = [&[0x40], NAME_IN_CODE].concat();
-    let amended = amended(&[&literal, URL_IN_CODE].concat());
-    assert_eq!(amended, [literal, plain].concat());
+    let rewritten = rewritten(&[&literal, URL_IN_CODE].concat());
+    assert_eq!(rewritten, [literal, plain].concat());
     // A truncated code, and one that is longer than its text: its replacement would make the entry
     // in hyper's table longer than the client's.
     for block in [&b"\x41\x83\x9d\x29\xae\x84"[..], b"\x41\x84\xff\xff\xff\xf3"] {
-        assert_eq!(self::amended(block), block);
+        assert_eq!(self::rewritten(block), block);
     }
 }
 
 #[test]
-fn what_is_an_authority_is_left_alone() {
+fn a_valid_authority_is_unchanged() {
     let all = ["127.0.0.1:2379", "[::1]:2379", "etcd.example", "user@host", "a", "-@--"];
     for text in all {
         let block = [&[0x41][..], &plain(text.as_bytes())].concat();
-        assert_eq!(amended(&block), block, "{text}");
+        assert_eq!(rewritten(&block), block, "{text}");
     }
     // A text that is too short to be replaced, a path, and another header field.
     for block in [&b"\x41\x02/a"[..], b"\x44\x04/a/b", b"\x40\x01a\x03/a/"] {
-        assert_eq!(amended(block), block);
+        assert_eq!(rewritten(block), block);
     }
 }
 
 #[test]
-fn padding_and_priority_are_no_fields() {
+fn padding_and_priority_are_not_parsed_as_fields() {
     let literal = [&[0x41][..], &plain(URL)].concat();
     let payload = [&[3, 0, 0, 0, 0, 9], &literal[..], &[0x41, 3, b'/']].concat();
     let sent = [PREFACE, &frame(1, 0x2c, &payload)].concat();
@@ -110,7 +110,7 @@ fn padding_and_priority_are_no_fields() {
 }
 
 #[test]
-fn a_frame_that_is_too_long_is_not_gathered() {
+fn a_frame_that_is_too_long_is_not_buffered() {
     let (len, none) = (limits::HTTP2_FRAME + 1, Vec::new());
     let head = u32::try_from(len).unwrap().to_be_bytes();
     let mut sent = [PREFACE, &head[1..], &[1, 4, 0, 0, 0, 1], b"\x41\x15http:", &none].concat();
@@ -179,7 +179,7 @@ fn any_frame() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn it_is_the_same_however_it_comes(
+    fn the_output_does_not_depend_on_how_the_input_is_split(
         frames in vec(any_frame(), 0..6),
         lengths in vec(1..30_usize, 0..40),
         room in 1..40_usize,
@@ -190,7 +190,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_goes_through_as_long_as_it_came(
+    fn garbage_keeps_its_length(
         garbage in vec(any::<u8>(), 0..300),
         lengths in vec(1..30_usize, 0..40),
         is_http2 in any::<bool>(),
@@ -204,7 +204,7 @@ proptest! {
     }
 
     #[test]
-    fn any_block_is_searched_to_an_end(block in vec(any::<u8>(), 0..200)) {
+    fn the_search_of_any_block_terminates(block in vec(any::<u8>(), 0..200)) {
         if let Some(literal) = headers::authority(&block) {
             prop_assert!(literal.value.end <= block.len());
             literal.text(&block);

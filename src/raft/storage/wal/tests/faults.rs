@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::raft::storage::wal::writer::Wal;
-use crate::raft::tests::faulty::{Faulty, Shared};
+use crate::raft::tests::faulty_disk::{FaultyDisk, SharedDisk};
 
 use super::*;
 
 #[tokio::test]
 async fn nothing_is_acknowledged_after_a_failed_sync() {
-    let (dir, faulty) = (dir(), Arc::new(Faulty::default()));
-    let (wal, _) = Wal::open(Arc::new(Shared(faulty.clone())), dir.path(), SEGMENT).unwrap();
+    let (dir, faulty) = (dir(), Arc::new(FaultyDisk::default()));
+    let (wal, _) = Wal::open(Arc::new(SharedDisk(faulty.clone())), dir.path(), SEGMENT).unwrap();
     wal.commit(vec![entry(0, 10)]).await.unwrap();
     faulty.sync_fails.store(true, Ordering::SeqCst);
     let error = wal.commit(vec![entry(1, 10)]).await.unwrap_err();
@@ -25,9 +25,9 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_seen_before_it_hurts_and_waited_out() {
-    let (dir, faulty) = (dir(), Arc::new(Faulty::default()));
-    let (wal, _) = Wal::open(Arc::new(Shared(faulty.clone())), dir.path(), SEGMENT).unwrap();
+async fn a_full_disk_is_detected_early_and_waited_out() {
+    let (dir, faulty) = (dir(), Arc::new(FaultyDisk::default()));
+    let (wal, _) = Wal::open(Arc::new(SharedDisk(faulty.clone())), dir.path(), SEGMENT).unwrap();
     let pressure = wal.pressure();
     faulty.full.store(true, Ordering::SeqCst);
     let mut index = 0;
@@ -48,7 +48,7 @@ async fn a_full_disk_is_seen_before_it_hurts_and_waited_out() {
 }
 
 #[tokio::test]
-async fn what_nobody_waits_for_is_written_all_the_same() {
+async fn lazy_records_are_written_too() {
     let dir = dir();
     let (wal, _) = Wal::open(Arc::new(RealDisk), dir.path(), SEGMENT).unwrap();
     wal.submit_lazily(vec![Record::Committed(Some(Position { index: 0, term: 1 }))]);
@@ -59,9 +59,9 @@ async fn what_nobody_waits_for_is_written_all_the_same() {
 }
 
 #[tokio::test]
-async fn what_finds_no_room_waits_for_it_and_votes_go_ahead() {
-    let (dir, faulty) = (dir(), Arc::new(Faulty::default()));
-    let (wal, _) = Wal::open(Arc::new(Shared(faulty.clone())), dir.path(), SEGMENT).unwrap();
+async fn entries_wait_for_disk_space_and_votes_go_ahead() {
+    let (dir, faulty) = (dir(), Arc::new(FaultyDisk::default()));
+    let (wal, _) = Wal::open(Arc::new(SharedDisk(faulty.clone())), dir.path(), SEGMENT).unwrap();
     faulty.full.store(true, Ordering::SeqCst);
     // The entry needs a segment of its own, for which there is no room.
     let (sender, mut large) = tokio::sync::oneshot::channel();
@@ -80,16 +80,16 @@ async fn what_finds_no_room_waits_for_it_and_votes_go_ahead() {
 }
 
 /// Returns a copy-on-write disk, as btrfs and ZFS have it.
-fn copying() -> Arc<Faulty> {
-    let faulty = Faulty::default();
+fn copying() -> Arc<FaultyDisk> {
+    let faulty = FaultyDisk::default();
     faulty.copies.store(true, Ordering::SeqCst);
     Arc::new(faulty)
 }
 
 #[tokio::test]
-async fn a_full_disk_that_copies_what_it_overwrites_is_waited_out() {
+async fn a_full_copy_on_write_disk_is_waited_out() {
     let (dir, faulty) = (dir(), copying());
-    let (wal, _) = Wal::open(Arc::new(Shared(faulty.clone())), dir.path(), SEGMENT).unwrap();
+    let (wal, _) = Wal::open(Arc::new(SharedDisk(faulty.clone())), dir.path(), SEGMENT).unwrap();
     wal.commit(vec![entry(0, 10)]).await.unwrap();
     faulty.full.store(true, Ordering::SeqCst);
     let vote = wal.commit(vec![Record::Vote(Bytes::from_static(b"vote"))]);
@@ -109,9 +109,9 @@ async fn a_full_disk_that_copies_what_it_overwrites_is_waited_out() {
 }
 
 #[tokio::test]
-async fn a_log_on_a_full_disk_that_copies_what_it_overwrites_can_be_opened() {
+async fn a_log_on_a_full_copy_on_write_disk_can_be_opened() {
     let (dir, faulty) = (dir(), copying());
-    let disk = || Arc::new(Shared(faulty.clone()));
+    let disk = || Arc::new(SharedDisk(faulty.clone()));
     let (wal, _) = Wal::open(disk(), dir.path(), SEGMENT).unwrap();
     wal.commit(vec![entry(0, 10)]).await.unwrap();
     drop(wal);

@@ -73,7 +73,7 @@ proptest! {
 }
 
 #[test]
-fn purged_segments_live_again_and_their_old_frames_do_not_count() {
+fn purged_segments_are_recycled_and_their_old_frames_ignored() {
     let dir = dir();
     let (mut journal, mut model) = open(&dir).unwrap();
     for index in 0..400 {

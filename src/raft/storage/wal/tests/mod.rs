@@ -3,7 +3,7 @@
 mod damage;
 mod faults;
 mod history;
-mod power;
+mod power_loss;
 
 use std::path::Path;
 use std::sync::Arc;

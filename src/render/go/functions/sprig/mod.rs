@@ -13,7 +13,7 @@ mod versions;
 mod words;
 
 use crate::render::go::machine::Stop;
-use crate::render::go::print::{Printed, shown};
+use crate::render::go::print::{PrintContext, to_text};
 use crate::render::go::types::Type;
 use crate::render::go::value::Value;
 
@@ -68,6 +68,6 @@ const fn missing(name: &'static str, reason: &'static str) -> Function {
 fn text_of(value: &Value) -> Result<String, Stop> {
     match value {
         Value::Text(text) => Ok(text.to_string()),
-        other => shown(other, Printed::Argument),
+        other => to_text(other, PrintContext::Argument),
     }
 }

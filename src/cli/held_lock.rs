@@ -1,0 +1,98 @@
+//! Renews a held lock while its command runs, and computes the command's deadline.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures::future::join;
+use http::Method;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::Result;
+use super::api::Api;
+use super::lease::{Lease, Uptime};
+use super::lease_lock::{LockRequest, MARGIN};
+use super::lock_attempt::queue_key;
+
+/// A held lock. Another process can get it only after both leases are lost.
+pub(super) struct HeldLock<'a> {
+    pub(super) api: &'a Api,
+    pub(super) request: &'a LockRequest<'a>,
+    /// The fencing token: the create revision of the queue key, higher than that of all previous
+    /// holders.
+    pub(super) fence: u64,
+    /// The lease of the queue key.
+    pub(super) queue_lease: &'a Rc<Lease<'a>>,
+    pub(super) guard: &'a Lease<'a>,
+}
+
+impl HeldLock<'_> {
+    pub(super) fn key(&self) -> String {
+        queue_key(self.request.name, self.queue_lease.id)
+    }
+
+    /// Returns the time by which the command must have exited. No other process gets the lock
+    /// earlier.
+    pub(super) fn deadline(&self) -> Uptime {
+        let until = self.queue_lease.expires_at().max(self.guard.expires_at());
+        Uptime(until.map_or(Duration::ZERO, |until| until.0.saturating_sub(MARGIN)))
+    }
+
+    /// Renews the leases until the command has to be stopped, and returns the reason. Calls
+    /// `set_deadline` with the current deadline after each check.
+    pub(super) async fn renew_until_lost(
+        &self,
+        mut set_deadline: impl FnMut(Uptime),
+    ) -> anyhow::Error {
+        let every = self.request.renewal_interval();
+        let renewing = join(self.queue_lease.keep_alive(every), self.guard.keep_alive(every));
+        let watching = async {
+            loop {
+                set_deadline(self.deadline());
+                let (Some(queue_lease), Some(guard)) =
+                    (self.queue_lease.expires_at(), self.guard.expires_at())
+                else {
+                    return anyhow!("the lease was lost: the command had to end");
+                };
+                let spare = self.request.args.grace + MARGIN;
+                let left = queue_lease.min(guard).left().saturating_sub(spare);
+                if left.is_zero() {
+                    return anyhow!(
+                        "the lease was lost, as it could not be renewed: the command had to end"
+                    );
+                }
+                let pause = left.min(every);
+                if let Ok(Ok(false)) = timeout(pause, self.has_key()).await {
+                    let what = "the lease was lost, or somebody deleted the key";
+                    return anyhow!("{what} {:?}: the command had to end", self.key());
+                }
+                sleep(pause).await;
+            }
+        };
+        tokio::select! {
+            why = watching => why,
+            never = async { renewing.await; std::future::pending().await } => never,
+        }
+    }
+
+    /// Returns whether the queue key still exists, with the same create revision and lease.
+    async fn has_key(&self) -> Result<bool> {
+        #[derive(Deserialize)]
+        struct Row {
+            create_revision: String,
+            #[serde(default)]
+            lease: String,
+        }
+        let body = json!({ "key": STANDARD.encode(self.key()), "keys_only": true }).to_string();
+        let reply = self.api.send(Method::POST, "/v3/kv/range", body.into_bytes()).await?;
+        let listed: Value = reply.success()?.json()?;
+        let Some(row) = listed["kvs"].get(0) else { return Ok(false) };
+        let row: Row = serde_json::from_value(row.clone())?;
+        let (fence, lease) = (self.fence.to_string(), self.queue_lease.id.to_string());
+        Ok(row.create_revision == fence && row.lease == lease)
+    }
+}

@@ -1,0 +1,331 @@
+//! Acquires a lock or leadership: first waits in etcd's lock queue, then takes the guard lease.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{Method, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use crate::identity::Sha256;
+use crate::model::{LeaseId, lease_of_lock_key, lock_key};
+
+use super::api::{Api, Reply, escape_path};
+use super::held_lock::HeldLock;
+use super::kv::prefix_range;
+use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke};
+use super::lease_lock::LockRequest;
+use super::{Failure, Result, output};
+
+/// Wait time of one blocking query on the queue.
+const BLOCKING_WAIT: &str = "20s";
+/// Timeout for revoking the leases, which expire anyway.
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(5);
+const PREVIOUS_STILL_RUNNING: &str = "the command of the previous holder is still running";
+
+type PendingGrant<'a> = Pin<Box<dyn Future<Output = Result<Option<Lease<'a>>>> + 'a>>;
+
+/// One attempt to acquire a lock, with the leases that it holds so far.
+pub(super) struct LockAttempt<'a> {
+    api: &'a Api,
+    request: &'a LockRequest<'a>,
+    /// The lease of this process's key in the queue. Any client may delete that key.
+    queue_lease: Option<Rc<Lease<'a>>>,
+    /// The guard lease, whose id is derived from the lock's name and slot. Only one process can
+    /// have it, even if keys are deleted.
+    guard: Option<Lease<'a>>,
+    /// The in-flight grant of a guard lease. It is kept so that the lease is revoked even if the
+    /// wait is cancelled.
+    pending_guard: Option<PendingGrant<'a>>,
+    /// The last reported reason for waiting.
+    blocker: Option<String>,
+    /// True once the agent has responded. From then on, connection errors are retried.
+    reached: bool,
+}
+
+impl<'a> LockAttempt<'a> {
+    pub(super) fn new(api: &'a Api, request: &'a LockRequest<'a>) -> LockAttempt<'a> {
+        let (queue_lease, guard, pending_guard, blocker) = (None, None, None, None);
+        LockAttempt { api, request, queue_lease, guard, pending_guard, blocker, reached: false }
+    }
+
+    /// Waits until the lock is acquired and no previous holder's command is running. Queues again
+    /// if the queue key is lost.
+    pub(super) async fn acquire(&mut self) -> Result<HeldLock<'_>> {
+        let request = self.request;
+        let fence = loop {
+            let body = grant_request(0, request.lease_ttl());
+            let (sent, reply) = self.send_with_retry(Method::POST, "/v3/lease/grant", body).await?;
+            let Some(queue_lease) = Lease::from_grant(self.api, false, sent, reply)? else {
+                continue;
+            };
+            let queue_lease = Rc::new(queue_lease);
+            self.queue_lease = Some(queue_lease.clone());
+            let acquired = tokio::select! {
+                acquired = self.queue(&queue_lease) => acquired?,
+                () = queue_lease.keep_alive(request.renewal_interval()) => None,
+            };
+            if let Some(fence) = acquired {
+                break fence;
+            }
+            eprintln!("remora: lost the place in the queue; queueing again");
+            // The guard lease may have been granted at that very moment.
+            self.release().await;
+        };
+        let (Some(queue_lease), Some(guard)) = (&self.queue_lease, &self.guard) else {
+            return Err(anyhow!("the lock has no leases").into());
+        };
+        Ok(HeldLock { api: self.api, request, fence, queue_lease, guard })
+    }
+
+    /// Returns the reason why the lock has not been acquired.
+    pub(super) fn blocker(&self) -> &str {
+        self.blocker.as_deref().unwrap_or("an agent that does not answer")
+    }
+
+    /// Revokes the leases. The guard goes first, so that it is free when the next waiter sees the
+    /// queue key disappear.
+    pub(super) async fn release(&mut self) {
+        let (pending_guard, guard, queue_lease) =
+            (self.pending_guard.take(), self.guard.take(), self.queue_lease.take());
+        let revoke_all = async {
+            let pending_guard = match pending_guard {
+                Some(pending_guard) => pending_guard.await.ok().flatten(),
+                None => None,
+            };
+            let leases = pending_guard.or(guard).map(|guard| guard.id).into_iter();
+            for lease in leases.chain(queue_lease.map(|lease| lease.id)) {
+                let _ = revoke(self.api, lease).await;
+            }
+        };
+        let _ = timeout(REVOKE_TIMEOUT, revoke_all).await;
+    }
+
+    /// Puts the queue key and waits for the lock. Returns the fencing token, or none if the key or
+    /// its lease is gone.
+    async fn queue(&mut self, queue_lease: &Lease<'a>) -> Result<Option<u64>> {
+        let name = self.request.name;
+        let put = json!({
+            "key": STANDARD.encode(queue_key(name, queue_lease.id)),
+            "value": STANDARD.encode(&self.request.value),
+            "lease": queue_lease.id,
+        });
+        let put = put.to_string().into_bytes();
+        let (_, put_reply) = self.send_with_retry(Method::POST, "/v3/kv/put", put).await?;
+        if put_reply.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        put_reply.success()?;
+        let mut index = 0;
+        loop {
+            let folder =
+                format!("/v1/kv/{}/?keys&index={index}&wait={BLOCKING_WAIT}", escape_path(name));
+            let (_, changed) = self.send_with_retry(Method::GET, &folder, Vec::new()).await?;
+            // The index is taken before the queue is read, so that no later change is missed.
+            index = changed.index.unwrap_or(0);
+            if changed.status != StatusCode::NOT_FOUND {
+                changed.success()?;
+            }
+            let all = prefix_range(&format!("{name}/")).to_string().into_bytes();
+            let (_, listed) = self.send_with_retry(Method::POST, "/v3/kv/range", all).await?;
+            let entries = queue_entries(name, listed.success()?.json()?);
+            let Some(at) = entries.iter().position(|other| other.lease == queue_lease.id) else {
+                return Ok(None);
+            };
+            let ahead = entries.get(..at).unwrap_or_default();
+            if ahead.len() >= self.request.slots as usize {
+                self.wait_for(describe_holder(ahead))?;
+                continue;
+            }
+            match self.take_guard(at).await {
+                Ok(true) => return Ok(entries.get(at).map(|entry| entry.created)),
+                Ok(false) => self.wait_for(PREVIOUS_STILL_RUNNING.to_owned())?,
+                Err(failure) => self.tolerate(failure)?,
+            }
+            sleep(RETRY_DELAY).await;
+            index = 0;
+        }
+    }
+
+    /// Tries to take a free guard lease, of which each slot has one. Returns true on success.
+    async fn take_guard(&mut self, at: usize) -> Result<bool> {
+        let (api, slots) = (self.api, self.request.slots);
+        let first = u32::try_from(at).unwrap_or_default();
+        for slot in (0..slots).map(|nth| (first + nth) % slots) {
+            let body = grant_request(guard_id(self.request.name, slot), self.request.lease_ttl());
+            let pending_guard = self.pending_guard.insert(Box::pin(async move {
+                let sent = Uptime::now();
+                let reply = api.send(Method::POST, "/v3/lease/grant", body).await?;
+                Lease::from_grant(api, true, sent, reply)
+            }));
+            let granted = pending_guard.await;
+            self.pending_guard = None;
+            if let Some(guard) = granted? {
+                self.guard = Some(guard);
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Prints the reason for waiting if it has changed. Fails if the user chose not to wait.
+    fn wait_for(&mut self, blocker: String) -> Result {
+        if self.request.max_wait() == Some(Duration::ZERO) {
+            return Err(self.request.not_acquired(&blocker));
+        }
+        if self.blocker.as_ref() != Some(&blocker) {
+            eprintln!("remora: waiting for {}: {blocker}", self.request);
+        }
+        self.blocker = Some(blocker);
+        Ok(())
+    }
+
+    /// Treats a failure as transient and reports it as the reason for waiting. Returns the failure
+    /// if the user chose not to wait.
+    fn tolerate(&mut self, failure: Failure) -> Result {
+        if self.request.max_wait() == Some(Duration::ZERO) {
+            return Err(failure);
+        }
+        self.wait_for(format!("{:#}", failure.error))
+    }
+
+    /// Sends a request, and retries while the agent is unreachable or has no leader. The queue key
+    /// stays for as long as its lease lives. Also returns when the answered request was sent.
+    async fn send_with_retry(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<(Uptime, Reply)> {
+        loop {
+            let sent = Uptime::now();
+            let result = self.api.send(method.clone(), path, body.clone()).await;
+            // Fails at once if the agent has never responded: the address may be wrong.
+            let result = if self.reached { result } else { Ok(result?) };
+            self.reached = true;
+            let result = match result {
+                Ok(reply) if reply.status.is_server_error() => reply.success(),
+                result => result,
+            };
+            match result {
+                Ok(reply) => return Ok((sent, reply)),
+                Err(failure) => self.tolerate(failure)?,
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Returns the key of a lease in the queue of the lock `name`.
+pub(super) fn queue_key(name: &str, lease: i64) -> String {
+    String::from_utf8_lossy(&lock_key(name.as_bytes(), LeaseId(lease))).into_owned()
+}
+
+/// Returns the id of the guard lease for a slot of a lock. Every process on every machine computes
+/// the same id.
+fn guard_id(name: &str, slot: u32) -> i64 {
+    let mut sum = Sha256::default();
+    sum.update(b"remora lock");
+    sum.update(&slot.to_be_bytes());
+    sum.update(name.as_bytes());
+    let id = sum.finish().iter().take(8).fold(0, |all, byte| (all << 8) | i64::from(*byte));
+    // The id must be positive, like other lease ids. 0 would let the server choose one.
+    (id & i64::MAX).max(1)
+}
+
+/// The response to an etcd range request for the keys below the lock's name.
+#[derive(Deserialize)]
+struct RangeResponse {
+    #[serde(default)]
+    kvs: Vec<Row>,
+}
+
+#[derive(Deserialize)]
+struct Row {
+    key: String,
+    #[serde(default)]
+    value: String,
+    create_revision: String,
+    #[serde(default)]
+    lease: String,
+}
+
+/// A holder or waiter in the queue.
+#[derive(Debug, PartialEq, Eq)]
+struct QueueEntry {
+    created: u64,
+    lease: i64,
+    value: String,
+}
+
+/// Returns the queue's entries, oldest first. Other keys below the lock's name are ignored.
+fn queue_entries(name: &str, listed: RangeResponse) -> Vec<QueueEntry> {
+    let entry = |row: Row| {
+        let (key, lease) = (STANDARD.decode(row.key).ok()?, row.lease.parse().ok()?);
+        let is_entry = lease_of_lock_key(&key) == Some(LeaseId(lease))
+            && key == lock_key(name.as_bytes(), LeaseId(lease));
+        let value = STANDARD.decode(row.value).ok()?;
+        let value = output::printable(&String::from_utf8_lossy(&value));
+        is_entry.then_some(QueueEntry { created: row.create_revision.parse().ok()?, lease, value })
+    };
+    let mut entries: Vec<QueueEntry> = listed.kvs.into_iter().filter_map(entry).collect();
+    entries.sort_by_key(|entry| entry.created);
+    entries
+}
+
+/// Describes the holder, by its key's value or lease, and counts the other entries ahead.
+fn describe_holder(ahead: &[QueueEntry]) -> String {
+    let Some(first) = ahead.first() else { return String::new() };
+    let who = match &*first.value {
+        "" => format!("lease {:x}", first.lease),
+        value => value.to_owned(),
+    };
+    match ahead.len() - 1 {
+        0 => format!("{who} has it"),
+        others => format!("{who} has it; {others} more ahead"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn listed(rows: &[(&str, i64, u64, &str)]) -> RangeResponse {
+        let row = |(key, lease, created, value): &(&str, i64, u64, &str)| Row {
+            key: STANDARD.encode(key),
+            value: STANDARD.encode(value),
+            create_revision: created.to_string(),
+            lease: lease.to_string(),
+        };
+        RangeResponse { kvs: rows.iter().map(row).collect() }
+    }
+
+    #[test]
+    fn only_keys_that_name_their_lease_are_queue_entries() {
+        let rows = [
+            ("shop/a", 10, 7, "second"),
+            ("shop/b", 11, 5, "web-1, process 7"),
+            ("shop/color", 0, 1, "blue"),
+            ("shop/cafe", 10, 2, "an instance"),
+            ("shop/eu/a", 10, 3, "the lock shop/eu"),
+        ];
+        let entries = queue_entries("shop", listed(&rows));
+        let leases: Vec<i64> = entries.iter().map(|entry| entry.lease).collect();
+        assert_eq!(leases, [11, 10]);
+        assert_eq!(describe_holder(&entries), "web-1, process 7 has it; 1 more ahead");
+        let of_etcdctl = queue_entries("shop", listed(&[("shop/1f", 31, 1, "")]));
+        assert_eq!(describe_holder(&of_etcdctl), "lease 1f has it");
+    }
+
+    #[test]
+    fn the_guard_id_depends_on_name_and_slot() {
+        assert_eq!(guard_id("job", 0), guard_id("job", 0));
+        let others = [guard_id("job", 1), guard_id("jobs", 0), guard_id("", 0)];
+        assert!(others.iter().all(|id| *id > 0 && *id != guard_id("job", 0)), "{others:?}");
+    }
+}

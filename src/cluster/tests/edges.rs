@@ -1,0 +1,203 @@
+//! Edges: they replicate, forward writes, fail over to another upstream, and are noticed when gone.
+
+use std::time::{Duration, Instant};
+
+use super::world::{Agent, World, until};
+use crate::access::Caller;
+use crate::cluster::{Cluster, ConfiguredRole, Consistency, KeepAlive, ReadError, TtlStatus};
+use crate::lifecycle::Gate;
+use crate::model::{Health, NodeName, Role, SessionId, Source};
+use crate::state::{
+    Behavior, CatalogOp, Command, KvCommand, NodeDef, Outcome, PRESENT, SessionDef, presence_check,
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_that_is_about_to_sync_is_waited_for() {
+    let world = World::new();
+    let outside = Cluster::outside(NodeName::new("n1").unwrap());
+    assert_eq!(outside.synced().await.err(), Some(ReadError::NotSynced));
+    let server = Agent::start(world.server("s1", &[])).await;
+    assert!(server.cluster.synced().await.unwrap().is_bootstrapped());
+    let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
+    until("it has joined", || edge.cluster.cluster_status().id.0 != 0).await;
+    assert!(edge.cluster.synced().await.unwrap().is_bootstrapped());
+    edge.stop().await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edge_replicates_forwards_writes_and_survives_its_upstream() {
+    let world = World::new();
+    let mut servers = world.servers(3).await;
+    servers[0].put("old", "v").await;
+    let edge = Agent::start(world.edge("e1", &[servers[0].addr(), servers[1].addr()])).await;
+    edge.context.readiness_gates.wait(Gate::Synced).await;
+    assert!(edge.has("old"));
+    let cluster_status = edge.cluster.cluster_status();
+    assert_eq!((cluster_status.role, cluster_status.raft), (Role::Edge, None));
+    assert!(cluster_status.last_contact < Duration::from_secs(1));
+    assert_eq!(cluster_status.voters.len(), 3);
+    assert_eq!(edge.put("mine", "v").await, Outcome::Kv(true));
+    assert!(edge.has("mine"), "read your writes");
+    servers[1].put("theirs", "v").await;
+    let read = edge.cluster.read(Consistency::Linearizable).await.unwrap();
+    assert!(read.key(b"theirs").is_some());
+
+    let upstream = edge.cluster.cluster_status().upstream.unwrap();
+    let at = servers.iter().position(|server| server.addr() == upstream).unwrap();
+    let lost = servers.remove(at);
+    let stopping = tokio::spawn(lost.stop());
+    until("it moves", || edge.cluster.cluster_status().upstream.is_some_and(|now| now != upstream))
+        .await;
+    assert!(edge.cluster.read(Consistency::Local).await.is_ok());
+    assert_eq!(edge.put("after", "v").await, Outcome::Kv(true));
+    assert!(servers[0].cluster.read(Consistency::Linearizable).await.is_ok());
+    assert!(servers[0].has("after"));
+    stopping.await.unwrap();
+    edge.stop().await;
+    for server in servers {
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_silent_agent_is_marked_failed_after_its_ttl() {
+    let ttl = Duration::from_secs(1);
+    let world = World::new();
+    let server = Agent::start(world.server("s1", &[])).await;
+    let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
+    edge.synced().await;
+    assert_eq!(
+        edge.cluster.keep_alive(KeepAlive::Presence).await,
+        Ok(TtlStatus::Gone),
+        "no node yet"
+    );
+    let id = edge.cluster.cluster_status().id;
+    let def = NodeDef {
+        name: "e1".into(),
+        agent: Some(id),
+        uuid: String::new(),
+        address: "127.0.0.1".into(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
+        presence_ttl: ttl,
+    };
+    let node = edge.cluster.name().folded();
+    let check = CatalogOp::PutCheck {
+        node: node.clone(),
+        def: presence_check(),
+        status: Health::Passing,
+        output: PRESENT.to_owned(),
+        source: Source::System,
+    };
+    let ops = vec![CatalogOp::PutNode(def), check];
+    assert_eq!(edge.cluster.propose(Command::Catalog(ops)).await, Ok(Outcome::Done));
+    let mut beaten = Instant::now();
+    for _ in 0..6 {
+        assert_eq!(edge.cluster.keep_alive(KeepAlive::Presence).await, Ok(TtlStatus::For(ttl)));
+        beaten = Instant::now();
+        tokio::time::sleep(ttl / 3).await;
+    }
+    edge.stop().await;
+    let silent = || server.cluster.snapshot().is_failed(&node);
+    until("missed", silent).await;
+    let after = beaten.elapsed();
+    assert!(after >= ttl, "never early: {after:?}");
+    assert!(after < ttl + Duration::from_secs(2), "nor late: {after:?}");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_session_is_made_renewed_and_ended_from_an_edge() {
+    let world = World::new();
+    let server = Agent::start(world.server("s1", &[])).await;
+    let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
+    edge.synced().await;
+    let node = CatalogOp::PutNode(NodeDef {
+        name: "n".into(),
+        agent: None,
+        uuid: String::new(),
+        address: "127.0.0.1".into(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
+        presence_ttl: Duration::ZERO,
+    });
+    let (id, ttl) = (SessionId(7), Duration::from_secs(10));
+    let session = SessionDef {
+        id,
+        name: String::new(),
+        node: "n".into(),
+        behavior: Behavior::Release,
+        ttl: Some(ttl),
+        ttl_text: "10s".to_owned(),
+        lock_delay: 0,
+        node_checks: Vec::new(),
+        service_checks: None,
+        checks: Vec::new(),
+    };
+    let propose = async |command| edge.cluster.propose(command).await;
+    // Without a caller, an edge may only change its own node.
+    let node = Command::Catalog(vec![node]).by(Caller::Nobody);
+    assert_eq!(propose(node).await, Ok(Outcome::Done));
+    assert_eq!(edge.cluster.keep_alive(KeepAlive::Session(id)).await, Ok(TtlStatus::Gone));
+    assert_eq!(propose(Command::SessionCreate(session)).await, Ok(Outcome::Done));
+    assert_eq!(edge.cluster.keep_alive(KeepAlive::Session(id)).await, Ok(TtlStatus::For(ttl * 2)));
+    let (key, value) = (bytes::Bytes::from("k"), bytes::Bytes::from("v"));
+    let acquire = KvCommand::Acquire { key, value, flags: 0, session: id };
+    assert_eq!(propose(Command::Kv(acquire)).await, Ok(Outcome::Kv(true)));
+    let holder = |agent: &Agent| agent.cluster.snapshot().key(b"k").and_then(|row| row.holder());
+    assert_eq!((holder(&edge), holder(&server)), (Some(id), Some(id)));
+    assert_eq!(propose(Command::SessionDestroy(id)).await, Ok(Outcome::Done));
+    assert_eq!((holder(&edge), edge.cluster.snapshot().sessions().count()), (None, 0));
+    // Only the leader may expire a session.
+    let expire = Command::SessionExpire { ids: vec![id], term: 1 };
+    assert!(propose(expire).await.is_err());
+    edge.stop().await;
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn role_auto_becomes_a_server_only_if_one_is_needed() {
+    let world = World::new();
+    let mut first = world.server("s1", &[]);
+    (first.settings.voters, first.settings.standbys) = (1, 1);
+    let first = Agent::start(first).await;
+    let join = [first.addr()];
+    // All agents have one config, like machines made from one image.
+    let auto = |name: &str| {
+        let mut config = world.server(name, &join);
+        (config.role, config.expect) = (ConfiguredRole::Auto, 3);
+        config
+    };
+    let spare = Agent::start(auto("s2")).await;
+    spare.synced().await;
+    assert_eq!(spare.cluster.cluster_status().role, Role::Server);
+    let surplus = Agent::start(auto("s3")).await;
+    surplus.synced().await;
+    assert_eq!(surplus.cluster.cluster_status().role, Role::Edge);
+    assert_eq!(first.cluster.cluster_status().voters.len(), 1, "one voter was asked for");
+    for agent in [surplus, spare, first] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn an_edge_restarted_under_its_name_replaces_its_old_member() {
+    let world = World::new();
+    let server = Agent::start(world.server("s1", &[])).await;
+    let config = world.edge("e1", &[server.addr()]);
+    let old = Agent::start(config.clone()).await;
+    old.synced().await;
+    let id = old.cluster.cluster_status().id;
+    old.stop().await;
+    let new = Agent::start(config).await;
+    new.synced().await;
+    assert!(new.cluster.cluster_status().id > id, "ids are never used again");
+    let state = server.cluster.snapshot();
+    assert_eq!(
+        state.member_named("e1").map(|member| member.id),
+        Some(new.cluster.cluster_status().id)
+    );
+    new.stop().await;
+    server.stop().await;
+}

@@ -1,0 +1,110 @@
+//! Checksums and backups requested through an edge, which has a server make them.
+
+use futures::StreamExt as _;
+use zeroize::Zeroizing;
+
+use crate::access::{Denied, UserCommand};
+use crate::cluster::{AuthenticatedCaller, Backup, Credential, ExportError};
+use crate::state::{Command, CommandRejected};
+
+use super::world::{Agent, World, until};
+
+async fn whole(backup: Backup) -> Vec<u8> {
+    let mut all = Vec::new();
+    let mut pieces = backup.pieces;
+    while let Some(piece) = pieces.next().await {
+        all.extend_from_slice(&piece.unwrap());
+    }
+    assert_eq!(all.len() as u64, backup.len);
+    all
+}
+
+/// Starts a server, a relay and an edge in a chain, with more data than the connections buffer.
+async fn start_chain(world: &World) -> [Agent; 3] {
+    let server = Agent::start(world.server("s1", &[])).await;
+    for n in 0..100 {
+        // Random, so that compression does not make it smaller.
+        let value: String = (0..8192).map(|_| rand::random_range('!'..='~')).collect();
+        server.put(&format!("k{n}"), &value).await;
+    }
+    let relay = Agent::start(world.relay("r1", &[server.addr()])).await;
+    relay.synced().await;
+    let edge = Agent::start(world.edge("e1", &[relay.addr()])).await;
+    edge.synced().await;
+    until("it follows the relay", || edge.cluster.cluster_status().upstream == Some(relay.addr()))
+        .await;
+    until("it has all of it", || edge.cluster.snapshot().revision() == 101).await;
+    [server, relay, edge]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edge_behind_a_relay_exports_a_servers_state() {
+    let world = World::new();
+    let [server, relay, edge] = start_chain(&world).await;
+    let nobody = AuthenticatedCaller::nobody();
+    for revision in [0, 50, 101] {
+        let hash = server.cluster.key_hash(&nobody, revision).await.unwrap();
+        assert_eq!(edge.cluster.key_hash(&nobody, revision).await, Ok(hash));
+    }
+    let ahead = edge.cluster.key_hash(&nobody, 102).await;
+    let refused = CommandRejected::FutureRevision { asked: 102, current: 101 };
+    assert_eq!(ahead, Err(ExportError::Refused(refused)));
+    let ours = whole(edge.cluster.back_up(&nobody).await.unwrap()).await;
+    assert_eq!(ours, whole(server.cluster.back_up(&nobody).await.unwrap()).await);
+
+    // If the connection breaks, the client can see that the backup is incomplete.
+    let mut cut = edge.cluster.back_up(&nobody).await.unwrap();
+    let mut come = cut.pieces.next().await.unwrap().unwrap().len();
+    relay.stop().await;
+    let mut broken = false;
+    while let Some(piece) = cut.pieces.next().await {
+        match piece {
+            Ok(piece) => come += piece.len(),
+            Err(_) => broken = true,
+        }
+    }
+    assert!(broken || (come as u64) < cut.len, "{come} of {} bytes", cut.len);
+    for agent in [edge, server] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_verifies_the_token_and_does_not_trust_the_edge() {
+    let world = World::new();
+    let [server, relay, edge] = start_chain(&world).await;
+    let password = || Zeroizing::new("pw".to_owned());
+    let hash = server.cluster.hash_password(password()).await.unwrap();
+    for name in ["root", "bob"] {
+        let add = UserCommand::UserAdd { name: name.into(), hash: Some(hash.clone()) };
+        server.cluster.propose(Command::Account(add)).await.unwrap();
+    }
+    let root = UserCommand::GrantRole { user: "root".into(), role: "root".into() };
+    for command in [root, UserCommand::Enable] {
+        server.cluster.propose(Command::Account(command)).await.unwrap();
+    }
+    until("the edge has heard", || edge.cluster.snapshot().accounts().enabled()).await;
+    let requester = async |name| {
+        let token = edge.cluster.login(name, password()).await.unwrap();
+        edge.cluster.authenticate(&Credential::Token(token.into())).await.unwrap()
+    };
+    let (root, bob) = (requester("root").await, requester("bob").await);
+    let hash = edge.cluster.key_hash(&root, 0).await.unwrap();
+    assert_eq!(server.cluster.key_hash(&root, 0).await, Ok(hash));
+    assert!(edge.cluster.back_up(&root).await.is_ok());
+    // Root's name without its token.
+    let claimed = AuthenticatedCaller { sent: root.caller.clone(), ..root };
+    for (requester, why) in [
+        (AuthenticatedCaller::nobody(), Denied::Nobody),
+        (bob, Denied::Permission),
+        (claimed, Denied::Token),
+    ] {
+        let refused = ExportError::Refused(why.into());
+        assert_eq!(edge.cluster.key_hash(&requester, 0).await, Err(refused.clone()));
+        let backup = edge.cluster.back_up(&requester).await;
+        assert_eq!(backup.map(|backup| backup.len), Err(refused));
+    }
+    for agent in [edge, relay, server] {
+        agent.stop().await;
+    }
+}

@@ -1,0 +1,151 @@
+//! Servers that lost all or part of their log rejoin as new servers under their old name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::world::{Agent, World, until};
+use crate::cluster::Backend;
+use crate::identity::{DataDir, Identity};
+use crate::lifecycle::Level;
+use crate::model::{NodeId, NodeName};
+use crate::raft::{LogMark, RealDisk};
+use crate::state::Command;
+
+fn files(world: &World, name: &str) -> DataDir {
+    DataDir::new(Arc::new(RealDisk), world.path(name))
+}
+
+fn identity(world: &World, name: &str) -> Identity {
+    files(world, name).load_identity(&NodeName::new(name).unwrap()).unwrap().unwrap()
+}
+
+/// Restarts a server whose log is missing. It gets another id, receives everything, and votes.
+async fn rejoins_as_new(world: &World, agents: &mut Vec<Agent>, config: crate::cluster::Config) {
+    let old = identity(world, config.name.as_str()).admitted.unwrap().node;
+    let again = Agent::start(config).await;
+    // The leader finds that no server answers as the old one, and removes it.
+    until("it is admitted", || again.cluster.cluster_status().id > NodeId(3)).await;
+    until("the old one is gone", || agents[0].cluster.snapshot().member(old).is_none()).await;
+    until("it votes", || {
+        let cluster_status = agents[0].cluster.cluster_status();
+        cluster_status.voters.contains(&again.cluster.cluster_status().id)
+            && !cluster_status.voters.contains(&old)
+    })
+    .await;
+    until("it knows everything", || again.has("kept")).await;
+    assert!(identity(world, again.config.name.as_str()).lost.is_none());
+    agents.push(again);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_without_its_log_joins_again_as_a_new_one() {
+    let world = World::new();
+    let mut agents = world.servers(3).await;
+    agents[0].put("kept", "v").await;
+    until("everybody has it", || agents.iter().all(|agent| agent.has("kept"))).await;
+    let config = agents.remove(2).stop().await;
+    let mark = identity(&world, "s3").log.unwrap();
+    assert!(mark.floor > 0, "{mark:?}");
+    std::fs::remove_dir_all(world.path("s3").join("wal")).unwrap();
+    rejoins_as_new(&world, &mut agents, config).await;
+    for agent in agents {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_server_that_lost_its_log_rejoins_and_never_bootstraps_again() {
+    let world = World::new();
+    let mut agents = world.servers(3).await;
+    agents[0].put("kept", "v").await;
+    let others = [agents[1].addr(), agents[2].addr()];
+    until("it has written down where they are", || {
+        let peers = identity(&world, "s1").peers;
+        others.iter().all(|addr| peers.contains(addr))
+    })
+    .await;
+    let config = agents.remove(0).stop().await;
+    assert!(config.join.is_empty());
+    // The log exists, but ends before an index that was already durable.
+    let mut shortened = identity(&world, "s1");
+    shortened.log = shortened.log.map(|mark| LogMark { floor: 100_000, ..mark });
+    files(&world, "s1").store_identity(&shortened).unwrap();
+    rejoins_as_new(&world, &mut agents, config).await;
+    let log_dir = world.path("s1").join("lost").join("wal");
+    assert!(std::fs::read_dir(log_dir).unwrap().next().is_some(), "the remains are kept");
+    for agent in agents {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_learns_of_its_lost_log_stops_and_resets_its_identity() {
+    let world = World::new();
+    let mut agents = world.servers(3).await;
+    agents[0].put("kept", "v").await;
+    until("everybody has it", || agents.iter().all(|agent| agent.has("kept"))).await;
+    let at = (1..3).find(|at| !agents[*at].leads()).unwrap();
+    let leader = agents.iter().position(Agent::leads).unwrap();
+    let config = agents.remove(at).stop().await;
+    let name = config.name.as_str().to_owned();
+    // Another log under the same id. Only the leader can know that it is not the one it replicated
+    // to.
+    let mut swapped = identity(&world, &name);
+    swapped.log = swapped.log.map(|mark| LogMark { incarnation: 1, ..mark });
+    files(&world, &name).store_identity(&swapped).unwrap();
+    let again = Agent::start(config).await;
+    until("it stops", || again.context.shutdown.has_begun()).await;
+    let status_board = again.context.status_board.entries();
+    let failure = status_board.iter().find(|(_, entry)| entry.level == Level::Failed).unwrap();
+    assert!(failure.1.text.contains("lost acknowledged entries"), "{failure:?}");
+    let config = again.stop().await;
+    let now = identity(&world, &name);
+    assert!(now.admitted.is_none() && now.lost.is_some(), "{now:?}");
+    let still = agents.iter().position(Agent::leads);
+    assert!(still.is_some() && leader < 3, "the others go on");
+    agents[0].put("meanwhile", "v").await;
+    tokio::time::timeout(Duration::from_secs(60), async {
+        rejoins_after(&world, &mut agents, config, now.lost.unwrap().node).await;
+    })
+    .await
+    .unwrap();
+    for agent in agents {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_stops_if_raft_fails_and_resumes_after_a_restart() {
+    let world = World::new();
+    let agent = Agent::start(world.server("s1", &[])).await;
+    agent.put("kept", "v").await;
+    let Some(Backend::Server(server)) = agent.cluster.backend_slot.backend() else {
+        panic!("it is a server");
+    };
+    assert!(!agent.context.shutdown.has_begun());
+    // Raft also stops after a failed fsync.
+    server.raft.shutdown().await;
+    until("it stops", || agent.context.shutdown.has_begun()).await;
+    assert!(
+        agent.status_board().contains("cannot be written any more"),
+        "{}",
+        agent.status_board()
+    );
+    let again = Agent::start(agent.stop().await).await;
+    until("it has everything", || again.has("kept")).await;
+    again.stop().await;
+}
+
+async fn rejoins_after(
+    world: &World,
+    agents: &mut Vec<Agent>,
+    config: crate::cluster::Config,
+    old: NodeId,
+) {
+    agents[0].cluster.propose(Command::RemoveMember(old)).await.unwrap();
+    let again = Agent::start(config).await;
+    until("it is admitted", || again.cluster.cluster_status().id > NodeId(3)).await;
+    until("it knows everything", || again.has("kept") && again.has("meanwhile")).await;
+    assert!(identity(world, again.config.name.as_str()).admitted.is_some());
+    agents.push(again);
+}

@@ -1,0 +1,17 @@
+//! Detects whether the probes of a node have run since its agent started.
+
+use crate::model::{CheckKind, Folded, Health};
+use crate::state::{CheckRow, State};
+
+use super::sync::NOT_CHECKED_YET;
+
+/// Returns false while a probe on `node` has not run since its agent started. Until its first
+/// result, a probe is critical.
+pub fn have_probes_run(node: &Folded, state: &State) -> bool {
+    let is_open = |row: &CheckRow| {
+        let has_run = !row.output.is_empty() && row.output != NOT_CHECKED_YET;
+        let is_probe = matches!(row.def.kind, CheckKind::Probe { .. });
+        is_probe && row.status == Health::Critical && !has_run
+    };
+    !state.checks_on_node(node).any(|row| is_open(row))
+}

@@ -1,0 +1,171 @@
+//! Services that apps registered come back after the catalog has dropped the node.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use crate::cluster::Cluster;
+use crate::model::{CheckDef, CheckKind, Folded, Health, NodeName, Source, Target};
+use crate::registration::Config;
+use crate::registration::sync::NOT_APPROVED;
+use crate::state::{CatalogOp, Command};
+
+use super::harness::{Harness, NODE, config, service, ttl};
+
+/// The file in the data directory with what apps registered.
+const FILE: &str = "registrations";
+
+async fn start_with_disk(dir: &Path, cluster: Cluster) -> Harness {
+    let data_dir = Some(dir.to_owned());
+    Harness::begin(Config { data_dir, ..config(vec![]) }, cluster).await
+}
+
+/// Stops the agent, changes the catalog, and starts the agent again.
+async fn restart_after(harness: Harness, dir: &Path, meanwhile: CatalogOp) -> Harness {
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let cluster = harness.end().await;
+    cluster.propose(Command::Catalog(vec![meanwhile])).await.unwrap();
+    start_with_disk(dir, cluster).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn services_do_not_return_after_the_agent_has_left() {
+    let dir = tempfile::tempdir().unwrap();
+    let harness = start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    harness.registration.register(service("a"), vec![], false).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    harness.registration.leave().await.unwrap();
+    let harness = start_with_disk(dir.path(), harness.end().await).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(!harness.has("a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn api_services_are_restored_after_their_node_was_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::solo(NodeName::new(NODE).unwrap());
+    let harness = start_with_disk(dir.path(), cluster).await;
+    harness.registration.register(service("a"), vec![ttl(10)], false).await.unwrap();
+    harness.registration.register(service("gone"), vec![], false).await.unwrap();
+    harness.registration.deregister("gone").await.unwrap();
+
+    let harness =
+        restart_after(harness, dir.path(), CatalogOp::RemoveNode(Folded::new(NODE))).await;
+    harness.until("the service is back", |harness| harness.has("a")).await;
+    assert!(harness.status("service:a").is_some());
+    assert!(!harness.has("gone"));
+
+    // While the node exists, the catalog is the authority for what is on it.
+    let removed = CatalogOp::RemoveInstance { node: Folded::new(NODE), id: "a".into() };
+    let harness = restart_after(harness, dir.path(), removed).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(!harness.has("a"));
+}
+
+fn tcp(id: &str, port: u16) -> CheckDef {
+    let target = Target::Tcp { address: format!("127.0.0.1:{port}"), tls: None };
+    let second = Duration::from_secs(1);
+    CheckDef::new(id, id, CheckKind::probe(target, second, second))
+}
+
+fn not_approved() -> Option<(Health, String)> {
+    Some((Health::Critical, NOT_APPROVED.to_owned()))
+}
+
+/// Other agents can write a check to the catalog as if it were this agent's.
+#[tokio::test(start_paused = true)]
+async fn unapproved_checks_in_the_catalog_are_not_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let harness = start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    let planted = |id, status| CatalogOp::PutCheck {
+        node: Folded::new(NODE),
+        def: tcp(id, 1),
+        status,
+        output: "as somebody said".to_owned(),
+        source: Source::Api,
+    };
+    harness.registration.register_check(tcp("own", 1)).await.unwrap();
+    harness.catalog(planted("now", Health::Passing)).await;
+    harness.catalog(planted("bad", Health::Critical)).await;
+    let harness = restart_after(harness, dir.path(), planted("meanwhile", Health::Passing)).await;
+    for id in ["now", "bad", "meanwhile"] {
+        harness
+            .until("it says that it is not run", |harness| harness.check(id) == not_approved())
+            .await;
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_ne!(harness.check("own"), not_approved());
+    assert_eq!(harness.check("meanwhile"), not_approved());
+}
+
+/// Copies the file in its current state, as after a crash.
+fn crash_copy(dir: &Path) -> TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    std::fs::copy(dir.join(FILE), copy.path().join(FILE)).unwrap();
+    copy
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_check_runs_again_after_a_crash_at_any_point() {
+    let dir = tempfile::tempdir().unwrap();
+    let harness = start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    // Waits until all pending writes are done.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    harness.registration.register_check(tcp("a", 1)).await.unwrap();
+    let just_answered = crash_copy(dir.path());
+    let harness = start_with_disk(just_answered.path(), harness.end().await).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_ne!(harness.check("a"), not_approved());
+
+    // A change of the check is in flight, and may or may not reach the catalog.
+    let in_flight = harness.cluster.hold().await;
+    let changed = harness.registration.register_check(tcp("a", 2));
+    assert!(tokio::time::timeout(Duration::from_secs(5), changed).await.is_err());
+    let cluster = harness.end().await;
+    drop(in_flight);
+    for port in [1, 2] {
+        let op = CatalogOp::PutCheck {
+            node: Folded::new(NODE),
+            def: tcp("a", port),
+            status: Health::Passing,
+            output: String::new(),
+            source: Source::Api,
+        };
+        cluster.propose(Command::Catalog(vec![op])).await.unwrap();
+        let copy = crash_copy(just_answered.path());
+        let harness = start_with_disk(copy.path(), cluster.clone()).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_ne!(harness.check("a"), not_approved(), "{port}");
+        harness.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_agent_with_a_new_disk_adopts_its_checks() {
+    let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let harness = start_with_disk(old.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    harness.registration.register(service("a"), vec![tcp("", 1)], false).await.unwrap();
+    let mut harness = harness;
+    for _ in 0..2 {
+        harness = start_with_disk(new.path(), harness.end().await).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!(harness.status("service:a").is_some());
+        assert_ne!(harness.check("service:a"), not_approved());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_write_is_retried() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join(FILE);
+    let harness = start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    // A file cannot replace a directory that is not empty.
+    std::fs::remove_file(&file).unwrap();
+    std::fs::create_dir_all(file.join("full")).unwrap();
+    harness.registration.register_check(tcp("a", 1)).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    std::fs::remove_dir_all(&file).unwrap();
+    harness.until("it is written", |_| file.is_file()).await;
+}

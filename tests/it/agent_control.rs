@@ -1,0 +1,242 @@
+//! Control of a running agent: leave, reload, log streaming, status.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use rustix::fs::OFlags;
+
+use crate::harness::{Agent, AgentSpec, Client, Cluster, Process, eventually};
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns the ids of the services that are registered with an agent.
+fn services(agent: &Agent) -> Vec<String> {
+    let json = agent.client().get("/v1/agent/services").unwrap().json();
+    json.as_object().unwrap().keys().cloned().collect()
+}
+
+fn nodes(agent: &Agent) -> Vec<String> {
+    let json = agent.client().get("/v1/catalog/nodes").unwrap().json();
+    let names = json.as_array().unwrap().iter().map(|node| node["Node"].as_str().unwrap());
+    names.map(str::to_owned).collect()
+}
+
+#[test]
+fn an_edge_that_leaves_deregisters_its_node_and_exits() {
+    let server = Agent::start(AgentSpec::server("stays"));
+    let mut edge = Agent::start(AgentSpec::edge("leaves", vec![server.spec.loopback.peer()]));
+    edge.client().put("/v1/agent/service/register", r#"{"Name":"web"}"#).unwrap();
+    assert_eq!(nodes(&server), ["leaves", "stays"]);
+    let response = edge.client().put("/v1/agent/leave", "").unwrap();
+    assert_eq!((response.status, response.text().as_str()), (200, ""));
+    assert!(edge.ended().success(), "{}", edge.log());
+    assert_eq!(nodes(&server), ["stays"]);
+    let left = server.client().get("/v1/catalog/service/web").unwrap();
+    assert_eq!(left.text(), "[]");
+    // The agent is listed as left until the leader removes it or an operator prunes it.
+    let members = || server.client().get("/v1/agent/members").unwrap().json();
+    let status = |name: &str| {
+        let members = members();
+        let mut all = members.as_array().unwrap().iter();
+        all.find(|member| member["Name"] == name).map(|member| member["Status"].clone())
+    };
+    assert_eq!(status("leaves"), Some(3.into()));
+    let pruned = server.client().put("/v1/agent/force-leave/leaves?prune", "").unwrap();
+    assert_eq!((pruned.status, status("leaves")), (200, None));
+}
+
+#[test]
+fn a_server_that_leaves_is_removed_and_the_others_continue() {
+    let mut cluster = Cluster::of(3);
+    let at = cluster.leader();
+    let mut leaving = cluster.servers.remove(at);
+    let response = leaving.client().put("/v1/agent/leave", "").unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert!(leaving.ended().success(), "{}", leaving.log());
+    cluster.wait_voters(2);
+    let other = &cluster.servers[0];
+    assert!(!nodes(other).contains(&leaving.spec.name));
+    assert_eq!(other.client().put("/v1/kv/a", "1").unwrap().text(), "true");
+}
+
+#[test]
+fn a_single_server_that_leaves_stops_and_keeps_its_data() {
+    let mut agent = Agent::start(AgentSpec::server("alone"));
+    agent.client().put("/v1/kv/kept", "1").unwrap();
+    agent.client().put("/v1/agent/service/register", r#"{"Name":"web"}"#).unwrap();
+    assert_eq!(agent.client().put("/v1/agent/leave", "").unwrap().status, 200);
+    assert!(agent.ended().success(), "{}", agent.log());
+    agent.start_again();
+    assert_eq!(agent.client().get("/v1/kv/kept?raw").unwrap().text(), "1");
+    assert_eq!(services(&agent), ["web"]);
+}
+
+#[test]
+fn a_reload_applies_changed_services() {
+    let spec = AgentSpec::server("told");
+    let agent = Agent::start(spec.with("services: [{ name: a }, { name: b, port: 1 }]"));
+    let client = agent.client();
+    client.put("/v1/agent/service/register", r#"{"Name":"by-api"}"#).unwrap();
+    let file = agent.path("remora.yaml");
+    let before = fs::read_to_string(&file).unwrap();
+    let rewrite = |to: &str| {
+        let text = before.replace("{ name: a }, { name: b, port: 1 }", to);
+        fs::write(&file, text).unwrap();
+    };
+    rewrite("{ name: b, port: 2 }, { name: c, checks: [{ ttl: 1m }] }");
+    let response = client.put("/v1/agent/reload", "").unwrap();
+    assert_eq!((response.status, response.text().as_str()), (200, ""));
+    assert_eq!(services(&agent), ["b", "by-api", "c"]);
+    let b = client.get("/v1/catalog/service/b").unwrap().json();
+    assert_eq!(b[0]["ServicePort"], 2);
+    assert!(client.get("/v1/agent/checks").unwrap().text().contains("service:c"));
+    // SIGHUP reloads the config, too. The status names changes that need a restart.
+    rewrite("{ name: c }]\nexec_checks: true\nmeta: { a: b }\nupstreams: [");
+    agent.signal("-HUP");
+    eventually("the second change", TIMEOUT, || {
+        let now = services(&agent);
+        if now == ["by-api", "c"] { Ok(()) } else { Err(format!("{now:?}: {}", agent.log())) }
+    });
+    let status = client.get("/status").unwrap().text();
+    assert!(
+        status.contains("meta, exec_checks: changed, but needs a restart to take effect"),
+        "{status}"
+    );
+    assert_eq!(client.get("/v1/agent/checks").unwrap().text(), "{}");
+    // An invalid config changes nothing.
+    rewrite("{ name: c, port: nonsense }");
+    let refused = client.put("/v1/agent/reload", "").unwrap();
+    assert!(refused.status == 500 && refused.text().contains("port"), "{}", refused.text());
+    assert_eq!(services(&agent), ["by-api", "c"]);
+}
+
+#[test]
+fn a_reload_applies_upstreams_or_changes_nothing() {
+    let spec = AgentSpec::server("proxies");
+    let (ip, loopback) = (spec.loopback.0, spec.loopback);
+    // The instance is the agent itself.
+    let agent = Agent::start(spec.with("services: [{ name: web, port: 8500 }]"));
+    let (client, file) = (agent.client(), agent.path("remora.yaml"));
+    let before = fs::read_to_string(&file).unwrap();
+    let reload = |text: String| {
+        fs::write(&file, text).unwrap();
+        let response = client.put("/v1/agent/reload", "").unwrap();
+        (response.status, response.text())
+    };
+    let upstream = |port| format!("{{ service: web, listen: \"{ip}:{port}\", protocol: http }}");
+    assert_eq!(reload(format!("{before}\nupstreams: [{}]\n", upstream(9001))).0, 200);
+    let through = Client::new(&format!("{ip}:9001"));
+    assert_eq!(through.get("/livez").unwrap().status, 200);
+    assert!(client.get("/status").unwrap().text().contains(&format!("{ip}:9001")));
+    let taken = loopback.http().rsplit_once(':').unwrap().1.to_owned();
+    let renamed = before.replace("name: web", "name: other");
+    let wrong = format!("{renamed}\nupstreams: [{}]\n", upstream(taken.parse().unwrap()));
+    let (status, text) = reload(wrong);
+    assert!(status == 500 && text.contains("upstreams[0].listen"), "{text}");
+    assert!(
+        agent.log().contains("cannot reload the config: the old one stays in use"),
+        "{}",
+        agent.log()
+    );
+    assert_eq!(services(&agent), ["web"]);
+    assert_eq!(through.get("/livez").unwrap().status, 200);
+    assert_eq!(reload(before).0, 200);
+    eventually("nobody listens any more", TIMEOUT, || match through.get("/livez") {
+        Ok(answer) => Err(format!("{}: {}", answer.status, answer.text())),
+        Err(_) => Ok(()),
+    });
+}
+
+/// Restarts the agent and blocks its startup, as a long log would: a named pipe replaces its key
+/// file. The agent continues once the key is written to the pipe. Returns the pipe and the key.
+fn restart_blocked(agent: &mut Agent) -> (File, Vec<u8>) {
+    assert!(agent.stop().success(), "{}", agent.log());
+    let (path, saved_key) = (agent.path("data/agent.key"), agent.path("agent.key"));
+    fs::rename(&path, &saved_key).unwrap();
+    let made = Command::new("mkfifo").args(["-m", "600"]).arg(&path).status().unwrap();
+    assert!(made.success());
+    agent.launch_again();
+    let pipe = eventually("the agent opens its key file", TIMEOUT, || {
+        // With `O_NONBLOCK`, opening a pipe without a reader fails instead of blocking.
+        let flags = OFlags::NONBLOCK.bits().cast_signed();
+        let opened = File::options().write(true).custom_flags(flags).open(&path);
+        opened.map_err(|error| format!("{error}: {}", agent.log()))
+    });
+    fs::rename(&saved_key, &path).unwrap();
+    (pipe, fs::read(&path).unwrap())
+}
+
+#[test]
+fn a_stop_signal_during_startup_stops_the_agent() {
+    let mut agent = Agent::start(AgentSpec::server("early"));
+    let pipe = restart_blocked(&mut agent);
+    assert!(agent.stop().success(), "{}", agent.log());
+    drop(pipe);
+}
+
+#[test]
+fn a_sighup_during_startup_reloads_the_config_afterwards() {
+    let mut agent = Agent::start(AgentSpec::server("keen").with("services: [{ name: old }]"));
+    let (mut pipe, key) = restart_blocked(&mut agent);
+    let file = agent.path("remora.yaml");
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text.replace("old", "new")).unwrap();
+    agent.signal("-HUP");
+    pipe.write_all(&key).unwrap();
+    drop(pipe);
+    agent.wait_ready();
+    eventually("the services of the new config", TIMEOUT, || {
+        let now = services(&agent);
+        if now == ["new"] { Ok(()) } else { Err(format!("{now:?}: {}", agent.log())) }
+    });
+}
+
+#[test]
+fn join_succeeds_only_for_an_address_of_the_same_cluster() {
+    let server = Agent::start(AgentSpec::server("here"));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+    let stranger = Agent::start(AgentSpec::server("elsewhere"));
+    let join = |from: &Agent, to: &str| {
+        let response = from.client().put(&format!("/v1/agent/join/{to}"), "").unwrap();
+        (response.status, response.text())
+    };
+    let peer = |agent: &Agent| agent.spec.loopback.peer();
+    for from in [&server, &edge] {
+        assert_eq!(join(from, &peer(&server)), (200, String::new()));
+        let ip = server.spec.loopback.0.to_string();
+        assert_eq!(join(from, &ip), (200, String::new()), "the port is optional");
+        let (status, text) = join(from, &peer(&stranger));
+        assert!(status == 500 && text.contains("* Failed to join"), "{text}");
+        let (status, text) = join(from, &format!("{ip}:1"));
+        let refused = format!("Failed to join {ip}: dial tcp {ip}:1: connect: connection refused");
+        assert!(status == 500 && text.contains(&refused), "{text}");
+    }
+}
+
+#[test]
+fn the_log_is_streamed_at_the_requested_level() {
+    let agent = Agent::start(AgentSpec::server("talks").with_args(&["--log", "warn"]));
+    let url = format!("http://{}/v1/agent/monitor?loglevel=info", agent.spec.loopback.http());
+    let mut watch = Process::spawn(
+        Command::new("curl").args(["-sSN", "--max-time", "20", &url]).stdout(Stdio::piped()),
+    );
+    let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    let joining = std::thread::spawn({
+        let (client, edges) = (agent.client(), vec![agent.spec.loopback.peer()]);
+        move || {
+            // The server logs a line when an agent joins.
+            let edge = Agent::start(AgentSpec::edge("guest", edges));
+            let member_list = client.get("/v1/agent/members").unwrap().text();
+            (edge, member_list)
+        }
+    });
+    let line = lines.map_while(Result::ok).find(|line| line.contains("agent joined"));
+    let line = line.expect("a line about the guest");
+    let begin = "Z [INFO]  cluster.membership.join_server: agent joined: ";
+    assert!(line.contains(begin) && line.contains("name=guest"), "{line}");
+    drop(joining.join().unwrap());
+    assert!(!agent.log().contains("agent joined"), "its own log is as quiet as before");
+}

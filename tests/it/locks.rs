@@ -1,0 +1,421 @@
+//! `remora lock` and `remora elect` with real agents and real commands.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use crate::harness::{Agent, AgentSpec, Process, eventually, run};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+struct Fixture {
+    server: Agent,
+    dir: TempDir,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture { server: Agent::start(AgentSpec::server("server")), dir: TempDir::new().unwrap() }
+    }
+
+    /// Starts `remora VERB... -- sh -c SCRIPT` through an agent, with a lease of 2 s.
+    fn start(&self, agent: &Agent, verb: &[&str], script: &str) -> Process {
+        self.start_for("2s", agent, verb, script)
+    }
+
+    fn start_for(&self, ttl: &str, agent: &Agent, verb: &[&str], script: &str) -> Process {
+        let address = agent.spec.loopback.http();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+        command.args(verb).args(["--http-addr", &address, "--ttl", ttl, "--", "sh", "-c", script]);
+        Process::spawn(command.current_dir(self.dir.path()).stderr(Stdio::piped()))
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn etcdctl(&self, args: &[&str]) -> String {
+        let endpoint = format!("--endpoints=http://{}", self.server.spec.loopback.http());
+        run("etcdctl", &[&[&*endpoint], args].concat()).unwrap()
+    }
+
+    /// Waits until the queue of a lock has `count` entries.
+    fn wait_for_queue(&self, name: &str, count: usize) {
+        let prefix = format!("{name}/");
+        eventually("the queue is that long", TIMEOUT, || {
+            let keys = self.etcdctl(&["get", "--prefix", "--keys-only", &prefix]);
+            let keys = keys.lines().filter(|line| !line.is_empty()).count();
+            if keys == count { Ok(()) } else { Err(keys.to_string()) }
+        });
+    }
+}
+
+fn wait_for_file(file: &Path) {
+    eventually("the file is there", TIMEOUT, || fs::metadata(file).map_err(|e| e.to_string()));
+}
+
+fn wait_for_output(mut child: Process) -> (Option<i32>, String) {
+    let stderr = child.stderr.take().map(|stderr| std::io::read_to_string(stderr).unwrap());
+    (child.wait().unwrap().code(), stderr.unwrap_or_default())
+}
+
+#[test]
+fn a_lock_has_one_holder_at_a_time_and_rising_fencing_tokens() {
+    let fixture = Fixture::new();
+    let edge = Agent::start(AgentSpec::edge("edge", vec![fixture.server.spec.loopback.peer()]));
+    let script = "echo in $REMORA_FENCE >> log; sleep 0.2; echo out $REMORA_FENCE >> log";
+    let agents = [&fixture.server, &edge, &fixture.server, &edge];
+    let all = agents.map(|agent| fixture.start(agent, &["lock", "a/job"], script));
+    for child in all {
+        assert_eq!(wait_for_output(child).0, Some(0));
+    }
+    let log = fs::read_to_string(fixture.file("log")).unwrap();
+    let lines: Vec<&str> = log.lines().collect();
+    let mut fence = 0;
+    assert_eq!(lines.len(), 8, "{log}");
+    for pair in lines.chunks(2) {
+        let token = pair[0].strip_prefix("in ").expect(&log);
+        assert_eq!(pair[1].strip_prefix("out "), Some(token), "two at a time: {log}");
+        let token: u64 = token.parse().unwrap();
+        assert!(token > fence, "{log}");
+        fence = token;
+    }
+    fixture.wait_for_queue("a/job", 0);
+}
+
+#[test]
+fn a_semaphore_admits_no_more_holders_than_its_limit() {
+    let fixture = Fixture::new();
+    let until_released = "touch in.$REMORA_FENCE; while [ ! -e go ]; do sleep 0.05; done";
+    let verb = ["lock", "gate", "--slots", "2"];
+    let first = [(); 2].map(|()| fixture.start(&fixture.server, &verb, until_released));
+    let inside = || {
+        let names =
+            fs::read_dir(fixture.dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
+        names.filter(|name| name.to_string_lossy().starts_with("in.")).count()
+    };
+    eventually("two are in", TIMEOUT, || {
+        let count = inside();
+        if count == 2 { Ok(()) } else { Err(count.to_string()) }
+    });
+    let third = fixture.start(&fixture.server, &verb, "touch in.third");
+    fixture.wait_for_queue("gate", 3);
+    assert_eq!(inside(), 2);
+    fs::write(fixture.file("go"), "").unwrap();
+    first.into_iter().for_each(|child| assert_eq!(wait_for_output(child).0, Some(0)));
+    assert_eq!(wait_for_output(third).0, Some(0));
+    assert_eq!(inside(), 3);
+}
+
+#[test]
+fn a_lost_lease_stops_the_command_and_a_commands_own_exit_is_reported() {
+    let fixture = Fixture::new();
+    let failing = fixture.start(&fixture.server, &["lock", "job"], "exit 7");
+    let (code, stderr) = wait_for_output(failing);
+    assert_eq!((code, &*stderr), (Some(7), "remora: the command ended with exit status: 7\n"));
+    let stubborn = "trap 'touch told; exit' TERM; touch begun; while :; do sleep 0.05; done";
+    let holder = fixture.start(&fixture.server, &["lock", "job"], stubborn);
+    wait_for_file(&fixture.file("begun"));
+    let key = fixture.etcdctl(&["get", "--prefix", "--keys-only", "job/"]);
+    let lease = key.trim().strip_prefix("job/").unwrap().to_owned();
+    fixture.etcdctl(&["lease", "revoke", &lease]);
+    let (code, stderr) = wait_for_output(holder);
+    assert_eq!(code, Some(1));
+    assert!(stderr.contains("the lease was lost"), "{stderr}");
+    assert!(fixture.file("told").exists(), "it was asked to end");
+}
+
+#[test]
+fn a_dead_holders_lock_is_released_when_its_lease_expires() {
+    let fixture = Fixture::new();
+    let mut holder = fixture.start(
+        &fixture.server,
+        &["elect", "boss", "--value", "one"],
+        "touch one; exec sleep 20",
+    );
+    wait_for_file(&fixture.file("one"));
+    assert_eq!(fixture.etcdctl(&["get", "--prefix", "--print-value-only", "boss/"]), "one\n");
+    let next = fixture.start(&fixture.server, &["elect", "boss"], "touch two");
+    fixture.wait_for_queue("boss", 2);
+    holder.kill().unwrap();
+    holder.wait().unwrap();
+    assert_eq!(wait_for_output(next).0, Some(0));
+    assert!(fixture.file("two").exists());
+}
+
+/// Waits until the process whose id is in `file` has ended.
+fn wait_for_exit(file: &Path) {
+    let pid = fs::read_to_string(file).unwrap();
+    let stat = Path::new("/proc").join(pid.trim()).join("stat");
+    eventually("the process is gone", TIMEOUT, || match fs::read_to_string(&stat) {
+        // A zombie has ended too: its parent may not have reaped it yet.
+        Ok(stat) if !stat.contains(") Z ") => Err(stat),
+        _ => Ok(()),
+    });
+}
+
+/// Starts a process that ignores SIGTERM, and waits for it.
+const IGNORES_SIGTERM: &str = "(trap '' TERM; while :; do sleep 0.05; done) & \
+                        echo $! > pid; touch begun; wait";
+
+#[test]
+fn no_process_of_a_command_outlives_the_lock_holder() {
+    let fixture = Fixture::new();
+    let mut holder = fixture.start(&fixture.server, &["lock", "job"], IGNORES_SIGTERM);
+    wait_for_file(&fixture.file("begun"));
+    holder.kill().unwrap();
+    wait_for_exit(&fixture.file("pid"));
+    holder.wait().unwrap();
+}
+
+#[test]
+fn no_process_of_a_command_outlives_its_lease() {
+    let fixture = Fixture::new();
+    let holder = fixture.start(&fixture.server, &["lock", "job", "--grace", "1s"], IGNORES_SIGTERM);
+    wait_for_file(&fixture.file("begun"));
+    let key = fixture.etcdctl(&["get", "--prefix", "--keys-only", "job/"]);
+    fixture.etcdctl(&["lease", "revoke", key.trim().strip_prefix("job/").unwrap()]);
+    assert_eq!(wait_for_output(holder).0, Some(1));
+    wait_for_exit(&fixture.file("pid"));
+}
+
+#[test]
+fn the_next_holder_waits_for_all_processes_of_a_terminated_command() {
+    let fixture = Fixture::new();
+    let slow = "(trap 'sleep 1; echo out >> log; exit' TERM; touch begun; \
+                while :; do sleep 0.05; done) & wait";
+    let holder = fixture.start(&fixture.server, &["lock", "job"], slow);
+    wait_for_file(&fixture.file("begun"));
+    let next = fixture.start(&fixture.server, &["lock", "job"], "echo in >> log");
+    fixture.wait_for_queue("job", 2);
+    run("kill", &["-TERM", &holder.id().to_string()]).unwrap();
+    assert_eq!(wait_for_output(next).0, Some(0));
+    assert_eq!(fs::read_to_string(fixture.file("log")).unwrap(), "out\nin\n");
+    assert_eq!(wait_for_output(holder).0, Some(128 + 15));
+}
+
+#[test]
+fn a_daemon_left_by_a_finished_command_does_not_keep_the_lock() {
+    let fixture = Fixture::new();
+    let daemon = "sleep 60 > /dev/null 2>&1 & echo $! > pid";
+    assert_eq!(
+        wait_for_output(fixture.start(&fixture.server, &["lock", "job"], daemon)).0,
+        Some(0)
+    );
+    fixture.wait_for_queue("job", 0);
+    // `kill` succeeds only if the process is still alive.
+    let pid = fs::read_to_string(fixture.file("pid")).unwrap();
+    run("kill", &["-KILL", pid.trim()]).unwrap();
+}
+
+#[test]
+fn an_interrupted_waiter_leaves_the_queue() {
+    let fixture = Fixture::new();
+    let holder =
+        fixture.start(&fixture.server, &["lock", "job"], "while [ ! -e go ]; do sleep 0.05; done");
+    fixture.wait_for_queue("job", 1);
+    for (signal, code) in [("-TERM", 143), ("-INT", 130)] {
+        let mut waits = fixture.start(&fixture.server, &["lock", "job"], "touch never");
+        let mut stderr = BufReader::new(waits.stderr.take().unwrap());
+        // The command enters the queue before it has found out who holds the lock.
+        let mut waiting = String::new();
+        stderr.read_line(&mut waiting).unwrap();
+        let own = format!(", process {} has it\n", holder.id());
+        assert!(waiting.starts_with("remora: waiting for the lock \"job\": "), "{waiting}");
+        assert!(waiting.ends_with(&own), "{waiting}");
+        run("kill", &[signal, &waits.id().to_string()]).unwrap();
+        let mut end = String::new();
+        stderr.read_to_string(&mut end).unwrap();
+        assert_eq!(end, "remora: interrupted while waiting for the lock \"job\"\n");
+        assert_eq!(waits.wait().unwrap().code(), Some(code));
+        fixture.wait_for_queue("job", 1);
+    }
+    fs::write(fixture.file("go"), "").unwrap();
+    assert_eq!(wait_for_output(holder).0, Some(0));
+    assert!(!fixture.file("never").exists());
+}
+
+#[test]
+fn a_waiter_keeps_its_place_while_its_agent_restarts() {
+    let fixture = Fixture::new();
+    let mut edge = Agent::start(AgentSpec::edge("edge", vec![fixture.server.spec.loopback.peer()]));
+    let holder =
+        fixture.start(&fixture.server, &["lock", "job"], "while [ ! -e go ]; do sleep 0.05; done");
+    fixture.wait_for_queue("job", 1);
+    let mut waits = fixture.start_for("60s", &edge, &["lock", "job"], "touch came");
+    fixture.wait_for_queue("job", 2);
+    edge.kill();
+    let mut stderr = BufReader::new(waits.stderr.take().unwrap());
+    let mut lines = stderr.by_ref().lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("no agent answers at ")));
+    edge.start_again();
+    fs::write(fixture.file("go"), "").unwrap();
+    assert_eq!(wait_for_output(holder).0, Some(0));
+    assert_eq!(wait_for_output(waits).0, Some(0));
+    assert!(fixture.file("came").exists());
+}
+
+/// Runs `remora lock job -- sh job.sh` in a pseudo-terminal, which gets the child's standard input.
+fn at_terminal(fixture: &Fixture, script: &str) -> Process {
+    fs::write(fixture.file("job.sh"), script).unwrap();
+    let (remora, address) = (env!("CARGO_BIN_EXE_remora"), fixture.server.spec.loopback.http());
+    let line = format!("{remora} lock job --http-addr {address} --ttl 2s -- sh job.sh");
+    let mut terminal = Command::new("script");
+    terminal.args(["-q", "-e", "-c", &line, "/dev/null"]).current_dir(fixture.dir.path());
+    Process::spawn(terminal.stdin(Stdio::piped()).stdout(Stdio::null()))
+}
+
+#[test]
+fn a_command_reads_from_the_terminal() {
+    let fixture = Fixture::new();
+    let mut holder = at_terminal(&fixture, "read word; echo \"$word\" > heard");
+    holder.stdin.as_mut().unwrap().write_all(b"hello\n").unwrap();
+    eventually("the command has ended", TIMEOUT, || match holder.try_wait().unwrap() {
+        Some(status) if status.success() => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    assert_eq!(fs::read_to_string(fixture.file("heard")).unwrap(), "hello\n");
+}
+
+#[test]
+fn ctrl_c_reaches_a_command_once_and_the_next_holder_waits_for_its_exit() {
+    let fixture = Fixture::new();
+    let slow = "sh -c \"trap 'echo told >> log; sleep 1; echo out >> log; exit' INT; \
+                touch begun; while :; do sleep 0.05; done\"; touch never";
+    let mut holder = at_terminal(&fixture, slow);
+    wait_for_file(&fixture.file("begun"));
+    let next = fixture.start(&fixture.server, &["lock", "job"], "echo in >> log");
+    fixture.wait_for_queue("job", 2);
+    holder.stdin.as_mut().unwrap().write_all(b"\x03").unwrap();
+    assert_eq!(wait_for_output(next).0, Some(0));
+    assert_eq!(fs::read_to_string(fixture.file("log")).unwrap(), "told\nout\nin\n");
+    assert!(!fixture.file("never").exists());
+    holder.wait().unwrap();
+}
+
+#[test]
+fn a_name_with_dot_segments_is_rejected_at_once() {
+    for verb in ["lock", "elect"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+        command.args([verb, "./backup.sh", "--", "true"]).stderr(Stdio::piped());
+        let (code, why) = wait_for_output(Process::spawn(&mut command));
+        assert_eq!(code, Some(2), "{why}");
+        assert!(why.contains("\"./backup.sh\": a name must not have a part . or .."), "{why}");
+    }
+}
+
+#[test]
+fn try_and_timeout_give_up_with_the_conflict_exit_code() {
+    let fixture = Fixture::new();
+    let until_released = "touch begun; while [ ! -e go ]; do sleep 0.05; done";
+    let holder = fixture.start(&fixture.server, &["lock", "job"], until_released);
+    wait_for_file(&fixture.file("begun"));
+    for (verb, code) in [
+        (&["lock", "job", "--try"][..], 1),
+        (&["elect", "job", "--try", "--conflict-exit-code", "9"], 9),
+        (&["lock", "job", "--timeout", "200ms"], 1),
+    ] {
+        let (exit_code, stderr) =
+            wait_for_output(fixture.start(&fixture.server, verb, "touch never"));
+        assert_eq!(exit_code, Some(code), "{verb:?}: {stderr}");
+        assert!(stderr.contains(&format!("process {} has it", holder.id())), "{verb:?}: {stderr}");
+    }
+    fixture.wait_for_queue("job", 1);
+    fs::write(fixture.file("go"), "").unwrap();
+    assert_eq!(wait_for_output(holder).0, Some(0));
+    let free = fixture.start(&fixture.server, &["lock", "job", "--try"], "exit 3");
+    assert_eq!(wait_for_output(free).0, Some(3));
+    assert!(!fixture.file("never").exists());
+}
+
+#[test]
+fn unrelated_keys_below_a_locks_name_do_not_block_it() {
+    let fixture = Fixture::new();
+    fixture.etcdctl(&["put", "shop/color", "blue"]);
+    let other = fixture.start(&fixture.server, &["lock", "shop/eu"], "touch begun; exec sleep 20");
+    wait_for_file(&fixture.file("begun"));
+    for verb in ["lock", "elect"] {
+        let taken = fixture.start(&fixture.server, &[verb, "shop", "--try"], "exit 3");
+        assert_eq!(wait_for_output(taken).0, Some(3), "{verb}");
+    }
+    run("kill", &["-TERM", &other.id().to_string()]).unwrap();
+    assert_eq!(wait_for_output(other).0, Some(128 + 15));
+}
+
+/// Logs its start and its end in `log`. After SIGTERM it needs a second to end.
+const SLOW: &str = "trap 'sleep 1; echo out >> log; exit' TERM; echo in >> log; touch begun; \
+                    while :; do sleep 0.05; done";
+
+/// Checks that the first holder's command ends before the second's begins, even though `fault`
+/// disturbs the first.
+fn assert_exclusive(fixture: &Fixture, agent: &Agent, fault: impl FnOnce(u32)) {
+    let holder = fixture.start(agent, &["lock", "job", "--grace", "3s"], SLOW);
+    wait_for_file(&fixture.file("begun"));
+    let next = fixture.start(&fixture.server, &["lock", "job"], "echo next >> log");
+    fixture.wait_for_queue("job", 2);
+    fault(holder.id());
+    assert_eq!(wait_for_output(next).0, Some(0));
+    assert_eq!(fs::read_to_string(fixture.file("log")).unwrap(), "in\nout\nnext\n");
+    assert_eq!(wait_for_output(holder).0, Some(1));
+}
+
+#[test]
+fn a_command_whose_agent_is_paused_ends_before_the_next_begins() {
+    let fixture = Fixture::new();
+    let edge = Agent::start(AgentSpec::edge("edge", vec![fixture.server.spec.loopback.peer()]));
+    assert_exclusive(&fixture, &edge, |_| edge.pause());
+    edge.resume();
+}
+
+#[test]
+fn a_command_whose_key_was_deleted_is_over_before_the_next_begins() {
+    let fixture = Fixture::new();
+    assert_exclusive(&fixture, &fixture.server, |_| {
+        fixture.etcdctl(&["del", "--prefix", "job/"]);
+    });
+}
+
+/// The holder is stopped by SIGSTOP, so it can't end its command itself.
+#[test]
+fn a_command_whose_holder_is_paused_is_killed_before_the_next_begins() {
+    let fixture = Fixture::new();
+    let work = "touch begun; while :; do date +%s%N > last; sleep 0.01; done";
+    let holder = fixture.start(&fixture.server, &["lock", "job", "--grace", "0s"], work);
+    wait_for_file(&fixture.file("begun"));
+    let next =
+        fixture.start(&fixture.server, &["lock", "job"], "cp last then; sleep 0.2; cp last now");
+    fixture.wait_for_queue("job", 2);
+    run("kill", &["-STOP", &holder.id().to_string()]).unwrap();
+    assert_eq!(wait_for_output(next).0, Some(0));
+    let read = |name: &str| fs::read_to_string(fixture.file(name)).unwrap();
+    assert_eq!(read("then"), read("now"), "it still works");
+    run("kill", &["-CONT", &holder.id().to_string()]).unwrap();
+    let (code, stderr) = wait_for_output(holder);
+    assert_eq!(code, Some(1));
+    assert!(stderr.contains("the lease was lost"), "{stderr}");
+}
+
+#[test]
+fn a_lock_outlives_a_backup_that_is_restored() {
+    let fixture = Fixture::new();
+    let (address, file) = (fixture.server.spec.loopback.http(), fixture.file("backup"));
+    let snapshot = |verb: &str| {
+        let args = ["snapshot", verb, file.to_str().unwrap(), "--http-addr", &address];
+        run(env!("CARGO_BIN_EXE_remora"), &args).unwrap()
+    };
+    snapshot("save");
+    let work =
+        "echo in >> log; touch begun; while [ ! -e go ]; do sleep 0.05; done; echo out >> log";
+    let holder = fixture.start(&fixture.server, &["lock", "job"], work);
+    wait_for_file(&fixture.file("begun"));
+    snapshot("restore");
+    let next = fixture.start(&fixture.server, &["lock", "job"], "echo next >> log");
+    fixture.wait_for_queue("job", 2);
+    fs::write(fixture.file("go"), "").unwrap();
+    assert_eq!((wait_for_output(holder).0, wait_for_output(next).0), (Some(0), Some(0)));
+    assert_eq!(fs::read_to_string(fixture.file("log")).unwrap(), "in\nout\nnext\n");
+}

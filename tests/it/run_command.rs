@@ -1,0 +1,401 @@
+//! `remora run` with a real app: rendered files, registration, signals and exit codes.
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use crate::harness::{Agent, AgentSpec, App, Calls, Client, Loopback, Process, eventually, run};
+
+const REMORA: &str = env!("CARGO_BIN_EXE_remora");
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// `remora run` on an edge of a server, with a directory of its own.
+struct RunProcess {
+    child: Process,
+    loopback: Loopback,
+    dir: tempfile::TempDir,
+}
+
+impl RunProcess {
+    fn start(server: &Agent, config: &str, options: &[&str], command: &[&str]) -> RunProcess {
+        let command = [&["--"], command].concat();
+        RunProcess::launch(&[REMORA, "run"], server, config, &[options, &command].concat())
+    }
+
+    /// Starts `program` with the path of the config and further arguments.
+    fn launch(program: &[&str], server: &Agent, config: &str, arguments: &[&str]) -> RunProcess {
+        let (loopback, dir) = (Loopback::new(), tempfile::tempdir().unwrap());
+        let path = |name: &str| dir.path().join(name).display().to_string();
+        let token = crate::harness::tokens().edge.reveal();
+        fs::write(path("token"), token.as_str()).unwrap();
+        run("chmod", &["600", &path("token")]).unwrap();
+        let ip = loopback.0;
+        let name = format!("app-{}", ip.octets()[3]);
+        let text = format!(
+            "node: {name}\nrole: edge\ncluster: {{ join: [\"{}\"], token_file: {}, bind: \"{ip}:8300\" }}\n\
+             http: {{ listen: [\"{ip}:8500\"] }}\ndns: {{ listen: [] }}\n{config}\n",
+            server.spec.loopback.peer(),
+            path("token"),
+        );
+        fs::write(path("remora.yaml"), text).unwrap();
+        let child = Process::spawn(
+            Command::new(program[0])
+                .args(&program[1..])
+                .args(["-c", &path("remora.yaml")])
+                .args(arguments)
+                .current_dir(dir.path())
+                .stdin(Stdio::null())
+                .stdout(fs::File::create(path("out")).unwrap())
+                .stderr(fs::File::create(path("log")).unwrap()),
+        );
+        RunProcess { child, loopback, dir }
+    }
+
+    /// Waits until the command has written this to its output.
+    fn wait_for_output(&self, text: &str) {
+        eventually("the command writes", TIMEOUT, || {
+            let (out, log) = (self.read("out"), self.read("log"));
+            if out.contains(text) { Ok(()) } else { Err(format!("{out}\n{log}")) }
+        });
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.dir.path().join(name)).unwrap_or_default()
+    }
+
+    fn signal(&self, signal: &str) {
+        run("kill", &[signal, &self.child.id().to_string()]).unwrap();
+    }
+
+    fn code(&mut self) -> Option<i32> {
+        eventually("it ends", TIMEOUT, || match self.child.try_wait() {
+            Ok(Some(status)) => Ok(status.code()),
+            _ => Err(fs::read_to_string(self.dir.path().join("log")).unwrap()),
+        })
+    }
+}
+
+#[test]
+fn a_job_gets_its_files_and_variables_and_its_exit_code_is_returned() {
+    let server = Agent::start(AgentSpec::server("server"));
+    server.client().put("/v1/kv/app/db-host", "db.internal").unwrap();
+    let config = "templates: [{ contents: \"{{ key('app/name') }}\", destination: name }]";
+    let script = "cat name; echo \" $DB_HOST\"; exit 7";
+    let options = ["--env", "app/", "--wait-for", "db"];
+    let mut job = RunProcess::start(&server, config, &options, &["sh", "-c", script]);
+    let client = Client::new(&job.loopback.http());
+    eventually("the agent waits for the key", TIMEOUT, || {
+        let answer = client.get("/readyz")?;
+        let text = answer.text();
+        if text.contains("app/name") { Ok(()) } else { Err(text) }
+    });
+    let address = ["--http-addr".to_owned(), job.loopback.http()];
+    let ready = |more: &[&str]| {
+        let address = address.each_ref().map(String::as_str);
+        run(REMORA, &[&["ready"], &address[..], more].concat())
+    };
+    assert!(ready(&[]).unwrap_err().contains("app/name"));
+    server.client().put("/v1/kv/app/name", "shop").unwrap();
+    ready(&["--wait", "20s"]).unwrap();
+    assert_eq!(job.read("out"), "", "it waits for a service");
+    let db = "{\"Name\": \"db\", \"Port\": 5432}";
+    server.client().put("/v1/agent/service/register", db).unwrap();
+    assert_eq!(job.code(), Some(7), "{}", job.read("log"));
+    assert_eq!(job.read("out"), "shop db.internal\n");
+}
+
+#[test]
+fn an_app_is_withdrawn_first_and_keeps_its_upstreams_until_it_exits() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let ip = server.spec.loopback.0;
+    let back = App::start("back", ip, 8080);
+    let register = format!("{{\"Name\": \"back\", \"Address\": \"{ip}\", \"Port\": 8080}}");
+    server.client().put("/v1/agent/service/register", register).unwrap();
+    let config = "services: [{ name: web, port: 80 }]\n\
+                  upstreams: [{ service: back, listen: \"unix:SOCKET\", protocol: http }]";
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("back.sock").display().to_string();
+    let config = config.replace("SOCKET", &socket);
+    // On shutdown the app checks whether clients still find it, and whether it reaches other
+    // services.
+    let url = format!("http://{}/v1/health/service/web?passing", server.spec.loopback.http());
+    let script = format!(
+        "trap 'curl -s {url}; curl -s --unix-socket {socket} http://back/who; exit 3' TERM; \
+         echo started; while :; do sleep 0.1; done"
+    );
+    let options = ["--wait-for", "back"];
+    let mut app = RunProcess::start(&server, &config, &options, &["sh", "-c", &script]);
+    eventually("it is registered", TIMEOUT, || {
+        let rows = server.client().get("/v1/catalog/service/web")?.json();
+        let known = rows.as_array().is_some_and(|rows| rows.len() == 1);
+        if known && app.read("out") == "started\n" { Ok(()) } else { Err(app.read("log")) }
+    });
+    app.signal("-TERM");
+    assert_eq!(app.code(), Some(3), "{}", app.read("log"));
+    assert_eq!(app.read("out"), "started\n[]back");
+    drop(back);
+}
+
+#[test]
+fn a_changed_variable_restarts_the_app() {
+    let server = Agent::start(AgentSpec::server("server"));
+    server.client().put("/v1/kv/app/mode", "one").unwrap();
+    let options = ["--env", "app/", "--on-change", "restart"];
+    let script = "echo $MODE; exec sleep 60";
+    let mut app = RunProcess::start(&server, "", &options, &["sh", "-c", script]);
+    let wait_for_output = |app: &RunProcess, text: &str| {
+        eventually("it has started", TIMEOUT, || {
+            if app.read("out") == text { Ok(()) } else { Err(app.read("log")) }
+        });
+    };
+    wait_for_output(&app, "one\n");
+    server.client().put("/v1/kv/app/mode", "two").unwrap();
+    wait_for_output(&app, "one\ntwo\n");
+    app.signal("-INT");
+    assert_eq!(app.code(), Some(128 + 15));
+}
+
+/// A web server that writes the number of requests that came after SIGTERM, and ends half a second
+/// later.
+const SERVER: &str = "
+import http.server as h, os, signal, sys, threading, time
+late, told = [], threading.Event()
+class H(h.BaseHTTPRequestHandler):
+    protocol_version = 'HTTP/1.1'
+    def log_message(self, *a): pass
+    def do_GET(self):
+        if told.is_set(): late.append(1)
+        self.send_response(200)
+        self.send_header('Content-Length', '2')
+        self.end_headers()
+        self.wfile.write(b'ok')
+server = h.ThreadingHTTPServer((sys.argv[1], 8080), H)
+threading.Thread(target=server.serve_forever, daemon=True).start()
+signal.signal(signal.SIGTERM, lambda *a: told.set())
+print('serves', flush=True)
+told.wait()
+time.sleep(0.5)
+print('late:', len(late), flush=True)
+os._exit(4)
+";
+
+#[test]
+fn an_app_that_is_stopped_under_load_gets_no_more_requests() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let caller = AgentSpec::edge("caller", vec![server.spec.loopback.peer()]);
+    let listen = format!("{}:9001", caller.loopback.0);
+    let upstream = format!("upstreams: [{{ service: web, listen: \"{listen}\", protocol: http }}]");
+    let caller = Agent::start(caller.with(&upstream));
+    let mut apps: Vec<RunProcess> = (0..2)
+        .map(|_| {
+            let loopback = Loopback::new();
+            let ip = loopback.0;
+            let config = format!(
+                "services: [{{ name: web, id: \"{ip}\", address: \"{ip}\", port: 8080, \
+                 checks: [{{ tcp: \"{ip}:8080\", interval: 200ms }}] }}]"
+            );
+            let command = ["python3", "-c", SERVER, &ip.to_string()];
+            RunProcess::start(&server, &config, &[], &command)
+        })
+        .collect();
+    eventually("both are found", TIMEOUT, || {
+        let rows = caller.client().get("/v1/health/service/web?passing")?.json();
+        let count = rows.as_array().map_or(0, Vec::len);
+        if count == 2 { Ok(()) } else { Err(format!("{count} instances")) }
+    });
+    let calls = Calls::start(&format!("http://{listen}/"), 8);
+    let answered = |more: usize| {
+        let before = calls.answered();
+        eventually("requests are answered", TIMEOUT, || {
+            if calls.answered() > before + more { Ok(()) } else { Err(String::new()) }
+        });
+    };
+    answered(100);
+    apps[0].signal("-TERM");
+    assert_eq!(apps[0].code(), Some(4), "{}", apps[0].read("log"));
+    let log = apps[0].read("log");
+    assert_eq!(apps[0].read("out"), "serves\nlate: 0\n", "{log}");
+    assert!(!log.contains("not every agent has confirmed"), "{log}");
+    answered(100);
+    let (_, failed) = calls.stop();
+    assert!(failed.is_empty(), "{failed:?}");
+}
+
+#[test]
+fn as_pid_1_the_agent_reaps_orphans_and_forwards_signals_and_exit_codes() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let own = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", REMORA, "run"];
+    // Each subshell leaves an orphan that ends at once.
+    let script = "trap 'echo usr1' USR1; trap 'exit 9' TERM; \
+                  for i in 1 2 3; do (sleep 0 &); done; echo started; \
+                  while :; do grep -l '^State:.Z' /proc/[0-9]*/status | wc -l; sleep 0.1; done";
+    let arguments = ["--signal-group", "--", "sh", "-c", script];
+    let mut app = RunProcess::launch(&own, &server, "", &arguments);
+    app.wait_for_output("started\n");
+    // No zombie is left.
+    app.wait_for_output("\n0\n");
+    let first = run("pgrep", &["-P", &app.child.id().to_string()]).unwrap();
+    run("kill", &["-USR1", first.trim()]).unwrap();
+    app.wait_for_output("usr1\n");
+    run("kill", &["-TERM", first.trim()]).unwrap();
+    assert_eq!(app.code(), Some(9), "{}", app.read("log"));
+}
+
+#[test]
+fn a_sidecar_that_is_stopped_with_its_app_serves_until_that_has_ended() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let ip = server.spec.loopback.0;
+    let _back = App::start("back", ip, 8080);
+    let register = format!("{{\"Name\": \"back\", \"Address\": \"{ip}\", \"Port\": 8080}}");
+    server.client().put("/v1/agent/service/register", register).unwrap();
+    // No other test uses this port: the agent looks for it on all addresses.
+    let mut app = App::start("web", ip, 18473);
+    let loopback = Loopback::new();
+    let config = format!(
+        "services: [{{ name: web, port: 18473 }}]\n\
+         upstreams: [{{ service: back, listen: \"{}:9001\", protocol: http, drain: 60s }}]",
+        loopback.0
+    );
+    let own = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", REMORA, "agent"];
+    let mut agent = RunProcess::launch(&own, &server, &config, &[]);
+    let upstream = Client::new(&format!("{}:9001", loopback.0));
+    let call = || upstream.get("/who").map(|answer| answer.text());
+    eventually("the upstream works", TIMEOUT, || match call()?.as_str() {
+        "back" => Ok(()),
+        other => Err(other.to_owned()),
+    });
+    eventually("the app is registered", TIMEOUT, || {
+        let instances = server.client().get("/v1/catalog/service/web")?.text();
+        if instances.contains("18473") { Ok(()) } else { Err(instances) }
+    });
+    let first = run("pgrep", &["-P", &agent.child.id().to_string()]).unwrap();
+    run("kill", &["-TERM", first.trim()]).unwrap();
+    // Longer than a stopping agent keeps running if its upstreams are idle.
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(call().as_deref(), Ok("back"), "{}", agent.read("log"));
+    app.kill();
+    assert_eq!(agent.code(), Some(0), "{}", agent.read("log"));
+}
+
+#[test]
+fn a_command_that_ignores_sigterm_is_killed() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let script = "trap '' TERM; echo started; while :; do sleep 0.1; done";
+    let mut app = RunProcess::start(&server, "", &["--grace", "300ms"], &["sh", "-c", script]);
+    app.wait_for_output("started\n");
+    app.signal("-TERM");
+    assert_eq!(app.code(), Some(128 + 9));
+    assert!(app.read("log").contains("has not ended within 300ms"), "{}", app.read("log"));
+}
+
+#[test]
+fn missing_dependencies_are_reported_after_the_timeout() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let config = "templates: [{ contents: \"{{ key('app/name') }}\", destination: name }]";
+    let address = format!("{}:1", server.spec.loopback.0);
+    let waits = [
+        (config, vec![], "the agent is not rendered: name: waiting for the key \"app/name\""),
+        ("", vec!["--wait-for", "db"], "service db has no healthy instance"),
+        ("", vec!["--wait-for", &address], "accepts no connection"),
+    ];
+    let start = |(config, options, expected): (&str, Vec<&str>, &'static str)| {
+        let options = [&["--wait-timeout", "8s"], &options[..]].concat();
+        (RunProcess::start(&server, config, &options, &["true"]), expected)
+    };
+    for (mut app, expected) in waits.map(start) {
+        assert_eq!(app.code(), Some(1));
+        let log = app.read("log");
+        assert!(log.contains(expected) && log.contains(" after 8s"), "{log}");
+    }
+}
+
+#[test]
+fn the_before_step_runs_under_a_lock_and_must_succeed() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let options = ["--before", "echo migrates; exec sleep 60", "--lock", "migrations"];
+    let mut first = RunProcess::start(&server, "", &options, &["echo", "app"]);
+    first.wait_for_output("migrates\n");
+    let options = ["--before", "echo migrated", "--lock", "migrations", "--after", "echo cleaned"];
+    let mut second = RunProcess::start(&server, "", &options, &["echo", "app"]);
+    eventually("the second one waits", TIMEOUT, || {
+        let log = second.read("log");
+        if log.contains("waiting for the lock \"migrations\"") { Ok(()) } else { Err(log) }
+    });
+    assert_eq!(second.read("out"), "");
+    // The first host loses the lock: the test deletes its key, which is the oldest.
+    let queue = server.client().get("/v1/kv/migrations/?recurse").unwrap().json();
+    let oldest = queue.as_array().unwrap().iter().min_by_key(|row| row["CreateIndex"].as_u64());
+    let key = oldest.unwrap()["Key"].as_str().unwrap();
+    server.client().delete(&format!("/v1/kv/{key}")).unwrap();
+    assert_ne!(first.code(), Some(0));
+    assert_eq!(first.read("out"), "migrates\n", "the app was not started");
+    assert!(first.read("log").contains("the lease was lost"), "{}", first.read("log"));
+    assert_eq!(second.code(), Some(0), "{}", second.read("log"));
+    assert_eq!(second.read("out"), "migrated\napp\ncleaned\n");
+}
+
+#[test]
+fn a_job_ends_although_its_agent_has_lost_the_cluster() {
+    let mut server = Agent::start(AgentSpec::server("server"));
+    let config = "services: [{ name: job }]";
+    let script = "echo started; while ! test -e end; do sleep 0.1; done; exit 5";
+    let mut job = RunProcess::start(&server, config, &[], &["sh", "-c", script]);
+    job.wait_for_output("started\n");
+    server.kill();
+    fs::write(job.dir.path().join("end"), "").unwrap();
+    assert_eq!(job.code(), Some(5), "{}", job.read("log"));
+}
+
+#[test]
+fn the_config_file_can_replace_the_flags() {
+    let server = Agent::start(AgentSpec::server("server"));
+    server.client().put("/v1/kv/app/mode", "one").unwrap();
+    let config = "run:\n  env: app/\n  command: [sh, -c, 'echo $MODE; exit 3']\n  \
+                  before: [{ command: [echo, first] }]\n  after: [{ command: [echo, last] }]\n";
+    let mut app = RunProcess::launch(&[REMORA, "agent"], &server, config, &[]);
+    assert_eq!(app.code(), Some(3), "{}", app.read("log"));
+    assert_eq!(app.read("out"), "first\none\nlast\n");
+    let config = "templates: [{ contents: \"{{ key('app/mode') }}\", destination: mode }]\n\
+                  run: { once: true }";
+    let mut files = RunProcess::launch(&[REMORA, "agent"], &server, config, &[]);
+    assert_eq!(files.code(), Some(0), "{}", files.read("log"));
+    assert_eq!(files.read("mode"), "one");
+}
+
+#[test]
+fn a_watch_command_runs_on_service_changes_until_the_agent_leaves() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let config = "run: { watch: [{ service: db, command: [sh, -c, \
+                  'echo \"[$REMORA_INSTANCES]\"; cat; echo'] }] }";
+    let mut app = RunProcess::launch(&[REMORA, "agent"], &server, config, &[]);
+    app.wait_for_output("[]\n[]\n");
+    let db = "{\"Name\": \"db\", \"Address\": \"10.0.0.5\", \"Port\": 5432}";
+    server.client().put("/v1/agent/service/register", db).unwrap();
+    app.wait_for_output("[10.0.0.5:5432]\n[{\"address\":\"10.0.0.5:5432\"");
+    run(REMORA, &["leave", "--http-addr", &app.loopback.http()]).unwrap();
+    assert_eq!(app.code(), Some(0), "{}", app.read("log"));
+    let nodes = server.client().get("/v1/catalog/nodes").unwrap().text();
+    assert!(!nodes.contains("\"app-"), "{nodes}");
+}
+
+#[test]
+fn render_takes_keys_from_a_file_or_from_the_cluster() {
+    let server = Agent::start(AgentSpec::server("server"));
+    server.client().put("/v1/kv/app/name", "shop").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    fs::write(path("t.j2"), "name = {{ key('app/name') }}\n").unwrap();
+    fs::write(path("keys.json"), r#"{"app/name": "test"}"#).unwrap();
+    fs::write(path("none.json"), "{}").unwrap();
+    let render = |more: &[&str]| run(REMORA, &[&["render", &path("t.j2")], more].concat());
+    assert_eq!(render(&["--data", &path("keys.json")]).unwrap(), "name = test\n");
+    let error = render(&["--data", &path("none.json")]).unwrap_err();
+    assert!(error.contains("missing keys: app/name"), "{error}");
+    let cluster = ["--http-addr", &server.spec.loopback.http()];
+    assert_eq!(render(&cluster).unwrap(), "name = shop\n");
+    fs::write(path("out"), "name = old\n").unwrap();
+    let error = render(&[&cluster[..], &["--diff", &path("out")]].concat()).unwrap_err();
+    assert!(error.contains("-name = old\n+name = shop\n"), "{error}");
+    fs::write(path("out"), "name = shop\n").unwrap();
+    assert_eq!(render(&[&cluster[..], &["--diff", &path("out")]].concat()).unwrap(), "");
+}

@@ -1,0 +1,44 @@
+//! The delays of a run: distance between hosts, and speed of their disks.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use remora::lifecycle::rng::Rng;
+
+use super::disk::QUICK;
+
+/// The network and disk delays that hold for a whole run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Delays {
+    /// Delay between two hosts, apart from temporary faults.
+    pub latency: Duration,
+    /// Duration of each sync.
+    pub sync: Duration,
+}
+
+impl Delays {
+    /// Hosts at one switch, with fast disks.
+    pub const FAST: Delays = Delays { latency: Duration::ZERO, sync: QUICK };
+
+    /// Draws the delays of a run. Half of the runs are fast. The others have hosts on different
+    /// continents, or worn or shared disks.
+    pub fn draw() -> Delays {
+        let latency = Duration::from_millis(Rng.random_range(5..=150));
+        let sync = Duration::from_millis(Rng.random_range(20..=1000));
+        match Rng.random_range(0..4) {
+            0 => Delays { latency, ..Delays::FAST },
+            1 => Delays { sync, ..Delays::FAST },
+            _ => Delays::FAST,
+        }
+    }
+
+    pub fn is_fast(self) -> bool {
+        self == Delays::FAST
+    }
+
+    /// Returns the factor by which a healthy cluster may be slower than in a fast run. A bootstrap
+    /// is a sequence of writes and round trips.
+    pub fn slowdown(self) -> u32 {
+        if self.is_fast() { 1 } else { 4 }
+    }
+}

@@ -1,0 +1,114 @@
+//! Scenario: a lease's end is proposed while the followers' disks are full.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use remora::cluster::{Cluster, KeepAlive, TtlStatus};
+use remora::model::LeaseId;
+use remora::state::{Command, Outcome};
+use tokio::time::sleep;
+
+use super::clock::{Now, micros, now};
+use super::faults::{self, Fault};
+use super::history::{History, Lease};
+use super::run::World;
+
+const LEASE: LeaseId = LeaseId(1 << 40);
+const TTL: Duration = Duration::from_secs(2);
+/// Interval of keep-alives.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum and maximum time until the followers' disks have no room for more log, while the
+/// followers still answer heartbeats. The exact time depends on the traffic.
+const FILLING: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(18));
+/// Start value of the search, which is the result of an earlier one. Each attempt takes seconds.
+const FIRST_GUESS: Duration = Duration::from_millis(7500);
+/// Precision of the search for the right moment.
+const PRECISION: Duration = Duration::from_millis(50);
+/// Timeout of a proposal. The entry is still committed once the disks have room.
+const PROPOSAL: Duration = Duration::from_secs(3);
+
+/// Keeps the lease alive for the time `filling`, then pauses for longer than its TTL, then
+/// continues until the lease is gone.
+async fn keep_alive(cluster: Cluster, lease: Arc<Mutex<Lease>>, filling: Duration) {
+    let mut silent = now() + filling;
+    while lease.lock().unwrap().gone.is_none() {
+        let called = micros();
+        match cluster.keep_alive(KeepAlive::Lease(LEASE)).await {
+            Ok(TtlStatus::For(_)) => lease.lock().unwrap().renewed.push(called),
+            Ok(TtlStatus::Gone) => lease.lock().unwrap().gone = Some(micros()),
+            Err(_) => {}
+        }
+        if now() >= silent {
+            sleep(TTL + KEEP_ALIVE_INTERVAL).await;
+            silent = Now::MAX;
+        }
+        sleep(KEEP_ALIVE_INTERVAL).await;
+    }
+}
+
+/// The outcome of an attempt for the lease that was due to expire.
+enum ExpiryOutcome {
+    /// The expiry was committed at once: the followers' disks still had room.
+    Ended,
+    /// The leader already knew that the disks were full, and didn't propose the expiry.
+    KeptAlive,
+    /// The expiry was in the log, but it was open whether it would be committed.
+    Open(Lease),
+}
+
+fn scenario(filling: Duration) -> Result<ExpiryOutcome, String> {
+    let mut world = World::begin(7);
+    world.bootstrap()?;
+    let leader = world.leader().ok_or("there is no leader")?;
+    let cluster = world.hosts[leader].cluster().cloned().ok_or("the leader does not run")?;
+    let ttl = u64::try_from(TTL.as_micros()).unwrap();
+    let lease = Lease { name: "it".to_owned(), ttl, ..Lease::default() };
+    let lease = Arc::new(Mutex::new(lease));
+    let (keeper, kept) = (cluster.clone(), lease.clone());
+    world.hosts[leader].spawn(async move {
+        let grant = Command::LeaseGrant { id: LEASE, ttl: TTL };
+        assert_eq!(keeper.propose(grant).await, Ok(Outcome::Done));
+        keep_alive(keeper, kept, filling).await;
+    });
+    let full = Fault::FullDisk(faults::followers(&world));
+    world.pass(KEEP_ALIVE_INTERVAL)?;
+    faults::inject(&mut world, full, filling);
+    world.pass(filling + TTL)?;
+    let renewed = lease.lock().unwrap().renewed.len();
+    world.pass(PROPOSAL)?;
+    assert_eq!(world.leader(), Some(leader));
+    if lease.lock().unwrap().renewed.len() > renewed {
+        return Ok(ExpiryOutcome::KeptAlive);
+    }
+    if cluster.snapshot().lease(LEASE).is_none() {
+        return Ok(ExpiryOutcome::Ended);
+    }
+    faults::heal(&mut world);
+    world.until("it ends", |_| lease.lock().unwrap().gone.is_some())?;
+    let lease = lease.lock().unwrap();
+    Ok(ExpiryOutcome::Open(lease.clone()))
+}
+
+/// Searches for the moment when the disks have just filled up and the leader doesn't know it yet.
+/// Returns the lease whose expiry was proposed then.
+fn find_open_expiry() -> Lease {
+    let (mut early, mut late) = FILLING;
+    let mut filling = FIRST_GUESS;
+    while late - early > PRECISION {
+        println!("the disks fill for {filling:?}");
+        let fate = std::thread::spawn(move || scenario(filling)).join().unwrap().unwrap();
+        match fate {
+            ExpiryOutcome::Ended => early = filling,
+            ExpiryOutcome::KeptAlive => late = filling,
+            ExpiryOutcome::Open(lease) => return lease,
+        }
+        filling = (early + late) / 2;
+    }
+    panic!("at {late:?} no expiry was in the log")
+}
+
+#[test]
+fn a_lease_is_not_renewed_while_its_expiry_may_be_in_the_log() {
+    let history = History { leases: vec![find_open_expiry()], ..History::default() };
+    assert_eq!(history.check(), Vec::<String>::new());
+}

@@ -1,0 +1,76 @@
+//! Scenario: a change of voters stops after its first half.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use remora::model::LeaseId;
+use remora::state::Command;
+use tokio::time::sleep;
+
+use super::faults::{self, Fault};
+use super::run::World;
+
+/// Time that the other servers need for a write. Meanwhile the first half of the change has no
+/// quorum.
+const SLOW: Duration = Duration::from_millis(300);
+/// Longer than any timeout of a change of voters.
+const BEYOND_TIMEOUT: Duration = Duration::from_secs(7);
+/// Time for a healthy cluster to finish the change.
+const SETTLING: Duration = Duration::from_secs(3);
+
+fn all_vote(world: &World) -> bool {
+    let mut statuses = world.hosts.iter().map(|host| host.cluster_status());
+    statuses.all(|cluster_status| cluster_status.is_some_and(|s| s.synced && s.voters.len() == 3))
+}
+
+/// Interrupts a change of voters with `interrupt`, and heals the cluster. Then checks that the
+/// other servers accept writes without the first one.
+fn scenario(interrupt: fn(&mut World) -> Result<(), String>) -> Result<(), String> {
+    let mut world = World::begin(3);
+    (0..world.hosts.len()).for_each(|host| world.boot(host));
+    world.until("the first one leads", |world| world.leader() == Some(0))?;
+    let slow = Fault::SlowDisk(faults::followers(&world), SLOW);
+    faults::inject(&mut world, slow, BEYOND_TIMEOUT);
+    world.until("the change of voters has begun", |world| {
+        world.hosts[0]
+            .cluster_status()
+            .is_some_and(|cluster_status| cluster_status.voters.len() > 1)
+    })?;
+    interrupt(&mut world)?;
+    faults::heal(&mut world);
+    world.until("all servers are voters", all_vote)?;
+    world.pass(SETTLING)?;
+    world.crash(0, true);
+    let taken = Arc::new(AtomicBool::new(false));
+    let (cluster, done) =
+        (world.hosts[1].cluster().cloned().ok_or("host 1 does not run")?, taken.clone());
+    world.hosts[1].spawn(async move {
+        let grant = Command::LeaseGrant { id: LeaseId(1 << 40), ttl: BEYOND_TIMEOUT };
+        while cluster.propose(grant.clone()).await.is_err() {
+            sleep(SLOW).await;
+        }
+        done.store(true, Ordering::SeqCst);
+    });
+    world.until("the others go on without it", |_| taken.load(Ordering::SeqCst))
+}
+
+fn on_new_thread(interrupt: fn(&mut World) -> Result<(), String>) {
+    std::thread::spawn(move || scenario(interrupt)).join().unwrap().unwrap();
+}
+
+#[test]
+fn a_change_of_voters_is_finished_though_its_leader_died_halfway() {
+    on_new_thread(|world| {
+        world.crash(0, true);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_change_of_voters_is_finished_though_its_leader_gave_up_halfway() {
+    on_new_thread(|world| {
+        faults::inject(world, Fault::Isolate(0), BEYOND_TIMEOUT);
+        world.pass(BEYOND_TIMEOUT)
+    });
+}
