@@ -165,26 +165,16 @@ async fn failed(core: &TaskContext) -> String {
 /// Returns the changed keys among those that are only read at startup.
 fn keys_changed(old: &File, new: &File) -> Vec<&'static str> {
     macro_rules! compare {
-        ($($key:ident),+) => {
-            [$((stringify!($key), format!("{:?}", old.$key) != format!("{:?}", new.$key))),+]
-        };
+        ($($key:ident),+; reloaded: $($reloaded:ident),+) => {{
+            // Does not compile if a key of the config is in neither list.
+            let File { $($key,)+ $($reloaded: _),+ } = old;
+            [$((stringify!($key), format!("{:?}", $key) != format!("{:?}", new.$key))),+]
+        }};
     }
     let keys = compare!(
-        node,
-        node_id,
-        data_dir,
-        datacenter,
-        meta,
-        role,
-        cluster,
-        limits,
-        sessions,
-        acl,
-        http,
-        dns,
-        traces,
-        exec_checks,
-        run
+        node, node_id, data_dir, datacenter, meta, locality, role, cluster, limits, sessions, acl,
+        http, dns, traces, exec_checks, run;
+        reloaded: services, service_dir, upstreams, templates, files, reloads
     );
     keys.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| key).collect()
 }

@@ -94,7 +94,7 @@ fn a_reload_applies_changed_services() {
     assert_eq!(b[0]["ServicePort"], 2);
     assert!(client.get("/v1/agent/checks").unwrap().text().contains("service:c"));
     // SIGHUP reloads the config, too. The status names changes that need a restart.
-    rewrite("{ name: c }]\nexec_checks: true\nmeta: { a: b }\nupstreams: [");
+    rewrite("{ name: c }]\nexec_checks: true\nmeta: { a: b }\nlocality: { zone: z }\nupstreams: [");
     agent.signal("-HUP");
     eventually("the second change", TIMEOUT, || {
         let now = services(&agent);
@@ -102,7 +102,7 @@ fn a_reload_applies_changed_services() {
     });
     let status = client.get("/status").unwrap().text();
     assert!(
-        status.contains("meta, exec_checks: changed, but needs a restart to take effect"),
+        status.contains("meta, locality, exec_checks: changed, but needs a restart to take effect"),
         "{status}"
     );
     assert_eq!(client.get("/v1/agent/checks").unwrap().text(), "{}");
