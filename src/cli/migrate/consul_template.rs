@@ -2,6 +2,7 @@
 
 use crate::access::hcl::Value;
 
+use super::exec::Exec;
 use super::output::{Map, Migrated, Yaml};
 use super::settings::{Block, texts};
 
@@ -76,15 +77,15 @@ pub(super) fn translate(mut files: Vec<Block>) -> Migrated {
             block.note_remaining(&[], &mut migrated.notes);
         }
     }
+    let mut exec = Exec::default();
     for mut file in files {
         for block in file.blocks("template") {
             template(block, &defaults, &mut migrated);
         }
-        for block in file.blocks("exec") {
-            exec(block, &mut migrated);
-        }
+        exec.merge(&mut file, &mut migrated.notes);
         file.note_remaining(&GLOBAL, &mut migrated.notes);
     }
+    migrated.run = exec.into_run();
     migrated
 }
 
@@ -157,7 +158,7 @@ pub(super) fn reload(command: Vec<String>, timeout: Option<String>) -> Yaml {
 }
 
 /// Returns the program and arguments of a command. A single string is a shell command line.
-fn argv(command: Value) -> Option<Vec<String>> {
+pub(super) fn argv(command: Value) -> Option<Vec<String>> {
     let mut command = texts(command);
     match command.len() {
         0 => None,
@@ -211,38 +212,4 @@ fn wait(block: &mut Block, migrated: &mut Migrated) -> Option<Map> {
         None => humantime::format_duration(humantime::parse_duration(&min).ok()? * 4).to_string(),
     };
     Some(vec![("min", Yaml::Text(min)), ("max", Yaml::Text(max))])
-}
-
-/// Translates the program that consul-template and envconsul run.
-pub(super) fn exec(mut block: Block, migrated: &mut Migrated) {
-    if block.is_set("enabled", false) {
-        return;
-    }
-    let mut run = Map::new();
-    let mut command = block.value("command").and_then(argv).unwrap_or_default();
-    for mut env in block.blocks("env") {
-        let custom = env.value("custom").map(texts).unwrap_or_default();
-        if !custom.is_empty() {
-            command = [vec!["env".to_owned()], custom, command].concat();
-        }
-        if env.is_set("pristine", true) {
-            run.push(("clean_env", Yaml::Word("true".to_owned())));
-        }
-        let reason = "the program gets the agent's environment, or none with `clean_env`";
-        env.note_remaining(&[("allowlist", reason), ("denylist", reason)], &mut migrated.notes);
-    }
-    run.insert(0, ("command", Yaml::List(command)));
-    let on_change = block.text("reload_signal").unwrap_or_else(|| "restart".to_owned());
-    run.push(("on_change", Yaml::Text(on_change)));
-    // consul-template's defaults differ from Remora's, so they are written explicitly.
-    for (key, name, default) in [
-        ("splay", "splay", None),
-        ("stop_signal", "kill_signal", Some("SIGINT")),
-        ("grace", "kill_timeout", Some("30s")),
-    ] {
-        let text = block.text(name).or_else(|| default.map(str::to_owned));
-        run.extend(text.map(|text| (key, Yaml::Text(text))));
-    }
-    block.note_remaining(&[], &mut migrated.notes);
-    migrated.run.extend(run);
 }

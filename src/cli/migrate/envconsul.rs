@@ -1,7 +1,7 @@
 //! Translates the settings of envconsul.
 
-use super::consul_template::exec;
-use super::output::{Map, Migrated, Yaml};
+use super::exec::Exec;
+use super::output::{Migrated, Yaml};
 use super::settings::Block;
 
 const STORE: &str = "Remora holds keys and services itself";
@@ -33,7 +33,7 @@ pub(super) fn is_envconsul(file: &Block) -> bool {
 pub(super) fn translate(files: Vec<Block>) -> Migrated {
     let mut migrated = Migrated::default();
     let mut prefixes = Vec::new();
-    let mut run = Map::new();
+    let mut exec = Exec::default();
     for mut file in files {
         for mut prefix in file.blocks("prefix") {
             prefixes.extend(prefix.text("path").map(|path| format!("{}/", path.trim_matches('/'))));
@@ -41,12 +41,8 @@ pub(super) fn translate(files: Vec<Block>) -> Migrated {
             let known = [("no_prefix", ""), ("format", names), ("key_format", names)];
             prefix.note_remaining(&known, &mut migrated.notes);
         }
-        for block in file.blocks("exec") {
-            exec(block, &mut migrated);
-        }
-        if file.is_set("pristine", true) {
-            run.push(("clean_env", Yaml::Word("true".to_owned())));
-        }
+        exec.merge(&mut file, &mut migrated.notes);
+        exec.pristine |= file.is_set("pristine", true);
         if !file.is_set("upcase", true) {
             let reason = "Remora writes names of variables in upper case: `db/host` is `DB_HOST`";
             migrated.notes.push(file.note("upcase", reason));
@@ -54,7 +50,7 @@ pub(super) fn translate(files: Vec<Block>) -> Migrated {
         let _ = file.value("sanitize");
         file.note_remaining(&GLOBAL, &mut migrated.notes);
     }
-    migrated.run.extend(run);
+    migrated.run = exec.into_run();
     migrated.run.push(("env", Yaml::List(prefixes)));
     migrated
 }

@@ -3,6 +3,7 @@
 mod confd;
 mod consul_template;
 mod envconsul;
+mod exec;
 mod output;
 mod settings;
 #[cfg(test)]
@@ -52,7 +53,7 @@ fn translate(paths: &[PathBuf]) -> anyhow::Result<Migrated> {
         }
     }
     if files.is_empty() {
-        return Err(anyhow!("there are no settings: no file ends in .hcl, .json, .conf or .toml"));
+        return Err(anyhow!("there are no settings: no file ends in .{}", EXTENSIONS.join(", .")));
     }
     if files.iter().any(envconsul::is_envconsul) {
         return Ok(envconsul::translate(files));

@@ -168,6 +168,16 @@ fn prefixes_of_envconsul_become_variables() {
 }
 
 #[test]
+fn exec_blocks_of_several_files_are_merged() {
+    let first = "pristine = true\nprefix { path = \"app\" }\n\
+                 exec { command = \"app\" kill_timeout = \"2s\" splay = \"1s\" }";
+    let second = "exec { splay = \"5s\" env { pristine = true } }";
+    let expected = "run:\n  command: [\"app\"]\n  clean_env: true\n  on_change: restart\n  \
+                    splay: \"5s\"\n  stop_signal: SIGINT\n  grace: \"2s\"\n  env: [\"app/\"]\n";
+    assert_eq!(config(&[("d/1.hcl", first), ("d/2.hcl", second)], "d"), expected);
+}
+
+#[test]
 fn modes_are_octal_in_hcl_and_decimal_in_json() {
     let text = |text: &str| Value::Text(text.to_owned());
     let word = |text: &str| Value::Other(text.to_owned());
