@@ -404,11 +404,7 @@ fn transport_failure(base: &str, error: &reqwest::Error) -> Failure {
         .into();
     }
     if error.is_timeout() {
-        return anyhow!(
-            "the agent at {base} does not answer within {} s",
-            REQUEST_TIMEOUT.as_secs()
-        )
-        .into();
+        return anyhow!("the request to the agent at {base} timed out").into();
     }
     anyhow!("the connection to the agent at {base} was lost before the response was complete")
         .into()

@@ -17,8 +17,8 @@ use crate::model::{
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// One service in YAML or JSON, as under `services:` in the config, or Consul's definitions of
-    /// services and checks in HCL or JSON; `-` for standard input
+    /// One service in YAML or JSON, as under `services:` in the config. Consul's definitions of
+    /// services and checks in HCL or JSON work, too. `-` is standard input
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]

@@ -128,8 +128,7 @@ impl PartialFile {
             return Err(anyhow!("{write_error}: {error}{}", kept.unwrap_or_default()).into());
         }
         // Syncs the directory where possible, so that the new name survives a power cut.
-        let directory = self.target.parent().map(File::open);
-        let _ = directory.and_then(io::Result::ok).map(|directory| directory.sync_all());
+        let _ = File::open(self.target.with_file_name(".")).map(|directory| directory.sync_all());
         Ok(())
     }
 

@@ -43,8 +43,8 @@ struct ServiceArgs {
     tag: Option<String>,
     #[command(flatten)]
     common: CommonArgs,
-    /// Command to run for each change, one at a time, with the instances as JSON on its standard
-    /// input, and their addresses in REMORA_INSTANCES; the watch ends when a command fails
+    /// Command to run for each change, one at a time. It gets the instances as JSON on standard
+    /// input, and their addresses in REMORA_INSTANCES. The watch ends when a command fails
     #[arg(last = true, value_name = "CMD")]
     command: Vec<String>,
 }

@@ -37,8 +37,8 @@ pub(super) struct Args {
     rev: Option<i64>,
     #[command(flatten)]
     common: CommonArgs,
-    /// Command to run for each change, one at a time, with the value on its standard input and
-    /// REMORA_EVENT (PUT or DELETE), REMORA_KEY and REMORA_REVISION set; the watch ends when a
+    /// Command to run for each change, one at a time. It gets the value on standard input, and
+    /// REMORA_EVENT (PUT or DELETE), REMORA_KEY and REMORA_REVISION. The watch ends when a
     /// command fails
     #[arg(last = true, value_name = "CMD")]
     command: Vec<String>,
