@@ -238,9 +238,7 @@ impl Server {
                 self.leader_tasks.batches.inc();
                 self.confirm_here(heartbeats).await.into()
             }
-            PeerRequest::Admin(operation) => {
-                PeerResponse::Admin(self.admin_request(operation).await)
-            }
+            PeerRequest::Admin(request) => PeerResponse::Admin(self.admin_request(request).await),
             PeerRequest::ReportChecksum(report) if self.raft.status().borrow().leads() => {
                 PeerResponse::ChecksumVerdict(consistency_check::take(self, report))
             }

@@ -19,7 +19,7 @@ use super::http::response;
 const DIMENSIONS: usize = 8;
 
 pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
-    let datacenter = &call.front.config.datacenter;
+    let datacenter = &call.frontend.config.datacenter;
     let own = json!([{ "Datacenter": datacenter, "AreaID": "wan", "Coordinates": [] }]);
     Ok(response::json(&own, call.pretty()))
 }
@@ -27,11 +27,11 @@ pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
 /// Returns no coordinates, like a cluster before its first measurement.
 pub async fn nodes(call: ConsulRequest<'_>) -> HttpResult {
     // The only read in Consul's API that ignores namespaces.
-    let datacenter = &call.front.config.datacenter;
+    let datacenter = &call.frontend.config.datacenter;
     let options = Options::parse(&call.params, call.cache_control(), datacenter)
         .map_err(Failure::with_index)?;
     let mark = |_: &State| QueryIndex { index: 1, found: false };
-    let view = blocking::read(call.front, Class::Keys, &options, Vec::new, mark)
+    let view = blocking::read(call.frontend, Class::Keys, &options, Vec::new, mark)
         .await
         .map_err(Failure::with_index)?;
     Ok(respond(&call, &view, &[(); 0]))
@@ -51,7 +51,7 @@ pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let mut fields =
         decode::object(&body, "structs.CoordinateUpdateRequest").map_err(undecodable)?;
     let datacenter = fields.string(&["Datacenter"]).map_err(undecodable)?;
-    if !datacenter.is_empty() && datacenter != call.front.config.datacenter {
+    if !datacenter.is_empty() && datacenter != call.frontend.config.datacenter {
         return Err(Failure::internal("No path to datacenter"));
     }
     let node = fields.string(&["Node"]).map_err(undecodable)?;
@@ -63,7 +63,7 @@ pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     if node.is_empty() {
         return Err(Failure::bad("Missing node name"));
     }
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     call.authorizer(&state)?.may(RequiredPermission::Rule(Resource::Node, &node, Level::Write))?;
     let dimensions = match coordinate.take(&["Vec"]) {
         Some(serde_json::Value::Array(numbers)) => numbers.len(),

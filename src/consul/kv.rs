@@ -51,17 +51,18 @@ async fn one(call: &ConsulRequest<'_>, options: &Options, key: Key) -> HttpResul
     let (raw, pretty) = (call.params.has("raw"), call.pretty());
     let query = OneKey { key, range, raw, pretty };
     // A client may not wait for a key that it may not read.
-    query.admit(&call.acl_filter(&call.front.cluster.snapshot())?)?;
+    query.admit(&call.acl_filter(&call.frontend.cluster.snapshot())?)?;
     if options.index == 0 {
         // Looking up a cached response would take as long as finding the key.
         let (state, known_leader) =
-            blocking::fresh(&call.front.cluster, Class::Keys, options).await?;
+            blocking::fresh(&call.frontend.cluster, Class::Keys, options).await?;
         let acl_filter = call.acl_filter(&state)?;
         // The caller may have lost its permission in the meantime.
         query.admit(&acl_filter)?;
         let content = query.answer(&acl_filter)?;
         let index = query.mark(&state).index;
-        let freshness = blocking::freshness(call.front, Class::Keys, options, index, known_leader);
+        let freshness =
+            blocking::freshness(call.frontend, Class::Keys, options, index, known_leader);
         return Ok(shown(call, options, &query.key, &content, &freshness));
     }
     let key = query.key.clone();
@@ -153,7 +154,7 @@ async fn prefix(
     let separator = call.params.get("separator").or_else(|| call.params.get("seperator"));
     let separator = lists.then(|| separator.unwrap_or_default().as_bytes().to_vec());
     let query = Keys { prefix: prefix.clone(), range, separator, pretty: call.pretty() };
-    query.admit(&call.acl_filter(&call.front.cluster.snapshot())?)?;
+    query.admit(&call.acl_filter(&call.frontend.cluster.snapshot())?)?;
     let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(query)) };
     let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
     Ok(shown(call, options, &prefix, &cached.evaluated.content, &cached.freshness))
@@ -258,7 +259,7 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
     let flags = call.params.number("flags")?.unwrap_or_default();
     let cas = cas(&call)?;
-    let limit = call.front.config.kv_value_limit;
+    let limit = call.frontend.config.kv_value_limit;
     let value =
         whole(body, limit).await.map_err(|error| Failure::of_body(error, "kv_max_value_size"))?;
     let command = match (call.params.get("acquire"), call.params.get("release")) {

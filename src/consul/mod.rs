@@ -146,10 +146,10 @@ struct RequestLimits {
 /// Returns the API as a router that has only a fallback: it handles every path that no other
 /// frontend claims.
 pub fn router(config: Config, handles: Handles) -> Router {
-    Router::new().fallback(http::request::answer).with_state(front(config, handles))
+    Router::new().fallback(http::request::answer).with_state(frontend(config, handles))
 }
 
-fn front(config: Config, handles: Handles) -> Arc<ConsulContext> {
+fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
     let Handles { cluster, registration, requests, metrics, logs, agent_control, context } =
         handles;
     let cache = ResponseCache::new(cluster.clone(), &metrics);

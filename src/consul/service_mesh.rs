@@ -96,7 +96,7 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
         }
         Mesh::IntentionCheck => {
             // Without intentions, the default ACL policy decides, as in Consul.
-            let switch = call.front.cluster.snapshot().acl().switch();
+            let switch = call.frontend.cluster.snapshot().acl().switch();
             let allowed = !switch.enabled || switch.default == DefaultPolicy::Allow;
             Ok(response::json(&serde_json::json!({ "Allowed": allowed }), call.pretty()))
         }
@@ -117,7 +117,7 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
 async fn nothing(call: &ConsulRequest<'_>) -> Result<QueryMeta, Failure> {
     let options = call.options()?;
     let mark = |_: &State| QueryIndex { index: 1, found: false };
-    let view = blocking::read(call.front, Class::Catalog, &options, Vec::new, mark)
+    let view = blocking::read(call.frontend, Class::Catalog, &options, Vec::new, mark)
         .await
         .map_err(Failure::with_index)?;
     Ok(view.freshness)

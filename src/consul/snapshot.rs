@@ -29,12 +29,12 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
     let mut options = call.options()?;
     options.index = 0;
     let mark = |state: &State| QueryIndex { index: state.index(), found: true };
-    let view = blocking::read(call.front, Class::Keys, &options, Vec::new, mark).await?;
+    let view = blocking::read(call.frontend, Class::Keys, &options, Vec::new, mark).await?;
     let consistency = match options.mode {
         Mode::Stale => Consistency::Local,
         Mode::Default | Mode::Consistent => Consistency::Linearizable,
     };
-    let backup = call.front.cluster.back_up_at(consistency, &call.requester).await;
+    let backup = call.frontend.cluster.back_up_at(consistency, &call.requester).await;
     let Backup { len, pieces } = backup.map_err(save_failure)?;
     let mut response = Response::new(Body::from_stream(pieces));
     let headers = response.headers_mut();
@@ -55,11 +55,11 @@ fn save_failure(error: ExportError) -> Failure {
 }
 
 async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    params::same_datacenter(&call.params, &call.front.config.datacenter)?;
+    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
     params::no_namespace(&call.params)?;
-    let cluster = &call.front.cluster;
+    let cluster = &call.frontend.cluster;
     cluster.require_server().map_err(operator::failed)?;
-    let Ok(_permit) = call.front.limits.restores.try_acquire() else {
+    let Ok(_permit) = call.frontend.limits.restores.try_acquire() else {
         return Err(Failure::new(
             StatusCode::TOO_MANY_REQUESTS,
             "too many snapshots are being restored through this agent",

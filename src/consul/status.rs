@@ -7,13 +7,13 @@ use super::http::response;
 
 /// Validates the options of a read. Namespaces are ignored.
 fn check_options(call: &ConsulRequest<'_>) -> Result<(), Failure> {
-    Options::parse(&call.params, call.cache_control(), &call.front.config.datacenter)?;
+    Options::parse(&call.params, call.cache_control(), &call.frontend.config.datacenter)?;
     Ok(())
 }
 
 pub fn leader(call: &ConsulRequest<'_>) -> HttpResult {
     check_options(call)?;
-    let leader = call.front.cluster.cluster_status().leader_addr;
+    let leader = call.frontend.cluster.cluster_status().leader_addr;
     let leader = leader.map(|addr| addr.to_string()).unwrap_or_default();
     Ok(response::json(&leader, call.pretty()))
 }
@@ -21,8 +21,8 @@ pub fn leader(call: &ConsulRequest<'_>) -> HttpResult {
 /// Returns the addresses at which agents reach the voters.
 pub fn peers(call: &ConsulRequest<'_>) -> HttpResult {
     check_options(call)?;
-    let state = call.front.cluster.snapshot();
-    let voters = call.front.cluster.cluster_status().voters;
+    let state = call.frontend.cluster.snapshot();
+    let voters = call.frontend.cluster.cluster_status().voters;
     let members = voters.iter().filter_map(|id| state.member(*id));
     let peers: Vec<String> = members.map(|member| member.peer_addr.to_string()).collect();
     Ok(response::json(&peers, call.pretty()))

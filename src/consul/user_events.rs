@@ -52,7 +52,7 @@ impl<'a> EventJson<'a> {
 }
 
 pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    params::same_datacenter(&call.params, &call.front.config.datacenter)?;
+    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
     params::no_namespace(&call.params)?;
     let name = call.required("Missing name")?.into_owned();
     let payload = whole(body, limits::HTTP_BODY).await?;
@@ -68,10 +68,10 @@ pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     check(&event)?;
     // Starts to collect events, so that this one is listed here even if no client has listed any
     // before.
-    let state = call.front.cluster.read(Consistency::Local).await?;
-    call.front.user_events.collect_new(&state, call.front.cluster.name());
+    let state = call.frontend.cluster.read(Consistency::Local).await?;
+    call.frontend.user_events.collect_new(&state, call.frontend.cluster.name());
     let fired = Command::EventFire(event.clone());
-    match call.front.cluster.propose_for(&call.requester, fired).await? {
+    match call.frontend.cluster.propose_for(&call.requester, fired).await? {
         Outcome::Refused(CommandRejected::EventTooLarge { max, .. }) => {
             Err(Failure::internal(format!(
                 "1 error occurred:\n\t* error broadcasting event to segment \"\": user event exceeds \
@@ -101,14 +101,14 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
     let name = call.params.get("name").filter(|name| !name.is_empty());
     let matching_events = |state: &State| {
-        call.front.user_events.collect_new(state, call.front.cluster.name());
-        call.front.user_events.named(name)
+        call.frontend.user_events.collect_new(state, call.frontend.cluster.name());
+        call.frontend.user_events.named(name)
     };
-    let mut state = call.front.cluster.read(Consistency::Local).await?;
+    let mut state = call.frontend.cluster.read(Consistency::Local).await?;
     if options.index != 0 {
         let changed = |state: &State| index(&matching_events(state)) != options.index;
         let topics = || vec![Topic::Events];
-        if let Some(later) = blocking::until(call.front, &options, topics, changed).await? {
+        if let Some(later) = blocking::until(call.frontend, &options, topics, changed).await? {
             state = later;
         }
     }

@@ -20,7 +20,7 @@ async fn change(ctx: &CallContext, command: UserCommand) -> Result<ResponseHeade
 }
 
 async fn read(ctx: &CallContext) -> Result<Arc<State>, Failure> {
-    Ok(ctx.front.cluster.read(Consistency::Linearizable).await?)
+    Ok(ctx.frontend.cluster.read(Consistency::Linearizable).await?)
 }
 
 pub(super) async fn enable(
@@ -47,7 +47,7 @@ pub(super) async fn status(
     ctx.may(&state, RequiredPermission::User)?;
     let accounts = state.accounts();
     Ok(AuthStatusResponse {
-        header: Some(header(&ctx.front, &state)),
+        header: Some(header(&ctx.frontend, &state)),
         enabled: accounts.enabled(),
         auth_revision: accounts.revision(),
     })
@@ -59,8 +59,8 @@ pub(super) async fn authenticate(
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Failure> {
     let password = Zeroizing::new(request.password);
-    let token = ctx.front.cluster.login(&request.name, password).await?;
-    Ok(AuthenticateResponse { header: Some(header_now(&ctx.front)), token })
+    let token = ctx.frontend.cluster.login(&request.name, password).await?;
+    Ok(AuthenticateResponse { header: Some(header_now(&ctx.frontend)), token })
 }
 
 /// Creates a user from its password. A hash in the request is ignored: it is internal to etcd.
@@ -73,7 +73,7 @@ pub(super) async fn add_user(
         true => None,
         false => {
             let password = Zeroizing::new(request.password);
-            Some(ctx.front.cluster.hash_password(password).await?)
+            Some(ctx.frontend.cluster.hash_password(password).await?)
         }
     };
     let command = UserCommand::UserAdd { name: request.name.into(), hash };
@@ -94,7 +94,7 @@ pub(super) async fn change_password(
     request: AuthUserChangePasswordRequest,
 ) -> Result<AuthUserChangePasswordResponse, Failure> {
     let password = Zeroizing::new(request.password);
-    let hash = ctx.front.cluster.hash_password(password).await?;
+    let hash = ctx.frontend.cluster.hash_password(password).await?;
     let command = UserCommand::ChangePassword { name: request.name.into(), hash };
     let header = change(&ctx, command).await?;
     Ok(AuthUserChangePasswordResponse { header: Some(header) })
@@ -128,7 +128,7 @@ pub(super) async fn user(
     let user = state.accounts().user(&request.name);
     let User { roles, .. } = user.ok_or(UserError::NoUser)?.as_ref();
     let roles = roles.iter().map(ToString::to_string).collect();
-    Ok(AuthUserGetResponse { header: Some(header(&ctx.front, &state)), roles })
+    Ok(AuthUserGetResponse { header: Some(header(&ctx.frontend, &state)), roles })
 }
 
 pub(super) async fn users(
@@ -138,7 +138,7 @@ pub(super) async fn users(
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::Root)?;
     let users = state.accounts().users().map(|(name, _)| name.to_string()).collect();
-    Ok(AuthUserListResponse { header: Some(header(&ctx.front, &state)), users })
+    Ok(AuthUserListResponse { header: Some(header(&ctx.frontend, &state)), users })
 }
 
 pub(super) async fn add_role(
@@ -176,7 +176,7 @@ pub(super) async fn role(
         range_end: permission.range.end.clone(),
     });
     let perm = perm.collect();
-    Ok(AuthRoleGetResponse { header: Some(header(&ctx.front, &state)), perm })
+    Ok(AuthRoleGetResponse { header: Some(header(&ctx.frontend, &state)), perm })
 }
 
 pub(super) async fn roles(
@@ -186,7 +186,7 @@ pub(super) async fn roles(
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::Root)?;
     let roles = state.accounts().roles().map(|(name, _)| name.to_string()).collect();
-    Ok(AuthRoleListResponse { header: Some(header(&ctx.front, &state)), roles })
+    Ok(AuthRoleListResponse { header: Some(header(&ctx.frontend, &state)), roles })
 }
 
 pub(super) async fn grant_permission(

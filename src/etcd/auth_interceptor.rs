@@ -42,7 +42,7 @@ pub(super) struct LoopbackUrl(pub Arc<str>);
 /// An authenticated call that has passed authorization.
 #[derive(Clone)]
 pub(super) struct CallContext {
-    pub front: Arc<EtcdContext>,
+    pub frontend: Arc<EtcdContext>,
     pub requester: AuthenticatedCaller,
     pub via: Option<LoopbackUrl>,
     /// The request's line in the audit log.
@@ -53,21 +53,21 @@ impl CallContext {
     /// Authenticates and authorizes a call. Permissions that depend on its message are checked by
     /// its handler.
     pub async fn begin(
-        front: &Arc<EtcdContext>,
+        frontend: &Arc<EtcdContext>,
         call: Call,
         credential: Credential,
         entry: Option<AuditEntry>,
     ) -> Result<CallContext, Failure> {
-        let requester = front.cluster.authenticate(&credential).await?;
-        front.cluster.audit(entry.as_ref(), &requester.caller);
-        let ctx = CallContext { front: front.clone(), requester, via: None, entry };
+        let requester = frontend.cluster.authenticate(&credential).await?;
+        frontend.cluster.audit(entry.as_ref(), &requester.caller);
+        let ctx = CallContext { frontend: frontend.clone(), requester, via: None, entry };
         let need = match call.right() {
             CallPermission::Open | CallPermission::Message => return Ok(ctx),
             CallPermission::User => RequiredPermission::User,
             CallPermission::Root => RequiredPermission::Root,
         };
         // The read fails while the agent has no state yet, because that state may forbid the call.
-        let state = ctx.front.cluster.read(Consistency::Local).await?;
+        let state = ctx.frontend.cluster.read(Consistency::Local).await?;
         match state.authorize(&ctx.requester.caller, need) {
             Ok(()) => Ok(ctx),
             Err(denied) => Err(refused(call, ctx.denied(denied))),

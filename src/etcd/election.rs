@@ -29,7 +29,7 @@ pub(super) async fn campaign(
     let (name, rev) = (request.name, turn.created);
     let leader = LeaderKey { name, key: turn.key, rev, lease: turn.lease.0 };
     // The header has the revision at which the caller joined the queue, however long it has waited.
-    let header = header_at(&ctx.front, &ctx.front.cluster.snapshot(), turn.entered);
+    let header = header_at(&ctx.frontend, &ctx.frontend.cluster.snapshot(), turn.entered);
     Ok(CampaignResponse { header: Some(header), leader: Some(leader) })
 }
 
@@ -61,13 +61,13 @@ pub(super) async fn leader(
     ctx: CallContext,
     request: LeaderRequest,
 ) -> Result<LeaderResponse, Failure> {
-    let state = ctx.front.cluster.read(Consistency::Linearizable).await?;
+    let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     let prefix = queue_prefix(&request.name);
     ctx.may(&state, RequiredPermission::Read(&KeyRange::prefix(&prefix))).map_err(without_code)?;
     let Some((key, row)) = queue_holder(&state, &prefix) else {
         return Err(Failure::new(Code::Unknown, "election: no leader"));
     };
-    let header = Some(header(&ctx.front, &state));
+    let header = Some(header(&ctx.frontend, &state));
     Ok(LeaderResponse { header, kv: Some(key_value(key, row, false)) })
 }
 
@@ -95,18 +95,18 @@ pub(super) fn observe(
     request: LeaderRequest,
 ) -> BoxStream<'static, Result<LeaderResponse, Failure>> {
     let prefix = queue_prefix(&request.name);
-    let watch = ctx.front.cluster.watch([Topic::Prefix(prefix.clone())]);
+    let watch = ctx.frontend.cluster.watch([Topic::Prefix(prefix.clone())]);
     let last_sent: Option<(Key, Revision)> = None;
     let begin = Some((ctx, prefix, watch, last_sent));
     let leaders = stream::unfold(begin, |rest| async move {
         let (ctx, prefix, mut watch, last_sent) = rest?;
         if last_sent.is_none()
-            && let Err(error) = ctx.front.cluster.read(Consistency::Linearizable).await
+            && let Err(error) = ctx.frontend.cluster.read(Consistency::Linearizable).await
         {
             return Some((Err(error.into()), None));
         }
         loop {
-            let state = ctx.front.cluster.snapshot();
+            let state = ctx.frontend.cluster.snapshot();
             // Permissions may be revoked while the stream is open.
             if let Err(denied) =
                 ctx.may(&state, RequiredPermission::Read(&KeyRange::prefix(&prefix)))
@@ -117,7 +117,7 @@ pub(super) fn observe(
                 last_sent.as_ref().is_none_or(|(was, at)| was != *key || *at != row.modified)
             });
             if let Some((key, row)) = leader {
-                let header = Some(header(&ctx.front, &state));
+                let header = Some(header(&ctx.frontend, &state));
                 let kv = Some(key_value(key, row, false));
                 let last_sent = Some((key.clone(), row.modified));
                 let rest = Some((ctx, prefix, watch, last_sent));
@@ -125,7 +125,7 @@ pub(super) fn observe(
             }
             tokio::select! {
                 () = watch.changed() => {}
-                () = ctx.front.context.shutdown.begun() => return None,
+                () = ctx.frontend.context.shutdown.begun() => return None,
             }
         }
     });

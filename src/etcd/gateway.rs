@@ -31,19 +31,19 @@ type Answers<A> = BoxStream<'static, Result<A, Failure>>;
 const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
 pub async fn answer(
-    State(front): State<Arc<EtcdContext>>,
+    State(frontend): State<Arc<EtcdContext>>,
     request: Request<Body>,
 ) -> Response<Body> {
-    let response = match serve(&front, request).await {
+    let response = match serve(&frontend, request).await {
         Ok(response) => response,
         Err(failure) => failure.into_response(),
     };
-    front.requests.count("etcd", response.status());
+    frontend.requests.count("etcd", response.status());
     response
 }
 
 async fn serve(
-    front: &Arc<EtcdContext>,
+    frontend: &Arc<EtcdContext>,
     request: Request<Body>,
 ) -> Result<Response<Body>, Failure> {
     if request.method() == Method::OPTIONS {
@@ -65,7 +65,7 @@ async fn serve(
     let deadline = grpc_timeout::of(request.headers(), Instant::now())?;
     let needs_leader = request.headers().get("grpc-metadata-hasleader");
     if needs_leader.is_some_and(|needs_leader| needs_leader == "true")
-        && front.cluster.cluster_status().leader.is_none()
+        && frontend.cluster.cluster_status().leader.is_none()
     {
         return Err(Failure::no_leader());
     }
@@ -73,11 +73,11 @@ async fn serve(
     let extensions = request.extensions();
     let (via, entry) = (extensions.get().cloned(), extensions.get().cloned());
     // Base64 of the largest message, with room for the field names.
-    let most = front.config.message_limit();
+    let most = frontend.config.message_limit();
     let body = collect(request.into_body(), 2 * most, limits::HTTP_BODY_TIMEOUT).await;
     let body = body.map_err(|error| body_failure(error, most))?;
     let answer = async {
-        match CallContext::begin(front, call, credential, entry).await {
+        match CallContext::begin(frontend, call, credential, entry).await {
             Ok(ctx) => dispatch(CallContext { via, ..ctx }, call, &body).await,
             Err(failure) if is_stream(call) => Ok(failure.into_stream()),
             Err(failure) => Err(failure),
@@ -85,7 +85,7 @@ async fn serve(
     };
     let answer = grpc_timeout::within(deadline, answer).await;
     // A stream is counted when it begins: a later error is only a line of its body.
-    front.counts.handled.ended(call, answer.as_ref().err().map(|failure| failure.code));
+    frontend.counts.handled.ended(call, answer.as_ref().err().map(|failure| failure.code));
     answer
 }
 
@@ -150,7 +150,7 @@ fn call_at(path: &str) -> Option<Call> {
 }
 
 async fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Response<Body>, Failure> {
-    let most = ctx.front.config.message_limit();
+    let most = ctx.frontend.config.message_limit();
     match call {
         Call::Range => unary(ctx, body, kv::range).await,
         // This call has no path in the gateway, as in etcd.
@@ -237,7 +237,7 @@ where
     A: Serialize,
     F: Future<Output = Result<A, Failure>>,
 {
-    let request = json::read(body, ctx.front.config.message_limit())?;
+    let request = json::read(body, ctx.frontend.config.message_limit())?;
     let answer = handler(ctx, request).await?;
     Ok(json_response(Body::from(serde_json::to_vec(&answer).unwrap_or_default())))
 }

@@ -11,11 +11,14 @@ use super::error::{Code, Failure};
 
 /// Reads a range at a past revision, in as many pages as necessary. The result is filtered, sorted
 /// and limited here.
-pub(super) async fn range(front: &EtcdContext, query: &RangeQuery) -> Result<RangeResult, Failure> {
+pub(super) async fn range(
+    frontend: &EtcdContext,
+    query: &RangeQuery,
+) -> Result<RangeResult, Failure> {
     let (mut rows, mut after) = (Vec::new(), None);
     while !query.count_only && query.first().is_none_or(|first| rows.len() < first) {
         let (range, revision) = (query.range.clone(), query.revision);
-        match front.cluster.read_history(&HistoryQuery::Rows { range, revision, after }).await? {
+        match frontend.cluster.read_history(&HistoryQuery::Rows { range, revision, after }).await? {
             HistoryPage::Rows(page, more) => {
                 after = page.last().map(|(key, _)| key.clone());
                 rows.extend(page);
@@ -26,7 +29,7 @@ pub(super) async fn range(front: &EtcdContext, query: &RangeQuery) -> Result<Ran
             other => return Err(unexpected(other)),
         }
     }
-    let (count, result) = (count(front, query).await?, query.select(rows.into_iter()));
+    let (count, result) = (count(frontend, query).await?, query.select(rows.into_iter()));
     let more = !query.count_only && count > result.rows.len() as u64;
     Ok(RangeResult { count, more, ..result })
 }
@@ -55,18 +58,18 @@ pub(super) async fn events(
 }
 
 /// Returns the number of keys at the revision, without their rows.
-async fn count(front: &EtcdContext, query: &RangeQuery) -> Result<u64, Failure> {
+async fn count(frontend: &EtcdContext, query: &RangeQuery) -> Result<u64, Failure> {
     let query = RangeQuery { count_only: true, ..query.clone() };
     let alone = Txn { success: vec![TxnOp::Range(query)], ..Txn::default() };
-    match txn(front, alone).await?.answers.pop() {
+    match txn(frontend, alone).await?.answers.pop() {
         Some(TxnAnswer::Range { result, .. }) => Ok(result.count),
         _ => Err(unexpected_type()),
     }
 }
 
 /// Has a server execute a read-only transaction.
-pub(super) async fn txn(front: &EtcdContext, txn: Txn) -> Result<TxnDone, Failure> {
-    match front.cluster.read_history(&HistoryQuery::Txn(txn)).await? {
+pub(super) async fn txn(frontend: &EtcdContext, txn: Txn) -> Result<TxnDone, Failure> {
+    match frontend.cluster.read_history(&HistoryQuery::Txn(txn)).await? {
         HistoryPage::Txn(done) => Ok(done),
         other => Err(unexpected(other)),
     }

@@ -24,13 +24,17 @@ use super::{EtcdContext, history, members, txn};
 const LOG_OVERHEAD: usize = 18;
 
 /// Returns the header of a response: cluster, member, term, and the store's revision.
-pub(super) fn header(front: &EtcdContext, state: &State) -> ResponseHeader {
-    header_at(front, state, state.revision())
+pub(super) fn header(frontend: &EtcdContext, state: &State) -> ResponseHeader {
+    header_at(frontend, state, state.revision())
 }
 
 /// Returns the header with another revision than the state's.
-pub(super) fn header_at(front: &EtcdContext, state: &State, revision: Revision) -> ResponseHeader {
-    let header_info = front.cluster.header_info();
+pub(super) fn header_at(
+    frontend: &EtcdContext,
+    state: &State,
+    revision: Revision,
+) -> ResponseHeader {
+    let header_info = frontend.cluster.header_info();
     // etcd's ids have 64 bits. Ours are random, so any 64 of their bits will do.
     let cluster_id = state.identity().cluster as u64;
     let (member_id, raft_term) = (members::id_of(state, header_info.id), header_info.term);
@@ -38,8 +42,8 @@ pub(super) fn header_at(front: &EtcdContext, state: &State, revision: Revision) 
 }
 
 /// Returns the header for the current state.
-pub(super) fn header_now(front: &EtcdContext) -> ResponseHeader {
-    header(front, &front.cluster.snapshot())
+pub(super) fn header_now(frontend: &EtcdContext) -> ResponseHeader {
+    header(frontend, &frontend.cluster.snapshot())
 }
 
 /// Returns a key as clients see it.
@@ -122,12 +126,12 @@ pub(super) fn deletion_of(request: &DeleteRangeRequest) -> Result<DeleteRange, F
 }
 
 /// Rejects a request that is too large for the log. `len` is its protobuf size.
-fn fits(front: &EtcdContext, len: usize) -> Result<(), Failure> {
+fn fits(frontend: &EtcdContext, len: usize) -> Result<(), Failure> {
     match len {
-        len if len > front.config.message_limit() => {
-            Err(too_long(len as u64, front.config.message_limit()))
+        len if len > frontend.config.message_limit() => {
+            Err(too_long(len as u64, frontend.config.message_limit()))
         }
-        len if len + LOG_OVERHEAD > front.config.request_limit => Err(Failure::too_large()),
+        len if len + LOG_OVERHEAD > frontend.config.request_limit => Err(Failure::too_large()),
         _ => Ok(()),
     }
 }
@@ -146,7 +150,7 @@ async fn read(
     serializable: bool,
     latest: Revision,
 ) -> Result<Arc<State>, Failure> {
-    let cluster = &ctx.front.cluster;
+    let cluster = &ctx.frontend.cluster;
     if serializable {
         let state = cluster.read(Consistency::Local).await?;
         if latest <= state.revision() {
@@ -175,14 +179,14 @@ pub(super) async fn read_range(
     ctx.may(&state, RequiredPermission::Read(&query.range))?;
     if !state.holds_all_keys() {
         let result = held_range(&state, request.serializable, &query)?;
-        return Ok((result, header_at(&ctx.front, &state, state.keys_revision())));
+        return Ok((result, header_at(&ctx.frontend, &state, state.keys_revision())));
     }
     let result = match state.range(&query) {
-        Err(RangeError::NoHistory) => history::range(&ctx.front, &query).await?,
+        Err(RangeError::NoHistory) => history::range(&ctx.frontend, &query).await?,
         result => result?,
     };
-    ctx.front.counts.ranges.inc();
-    Ok((result, header(&ctx.front, &state)))
+    ctx.frontend.counts.ranges.inc();
+    Ok((result, header(&ctx.frontend, &state)))
 }
 
 /// Reads a range on an agent whose policies restrict its keys. The agent answers itself only while
@@ -224,20 +228,22 @@ pub(super) async fn write(
     ctx: &CallContext,
     command: Command,
 ) -> Result<(Outcome, ResponseHeader), Failure> {
-    let cluster = &ctx.front.cluster;
+    let cluster = &ctx.frontend.cluster;
     match cluster.apply_for(&ctx.requester, command).await? {
         (Outcome::Refused(refusal), _) => Err(refusal.into()),
-        (outcome, revision) => Ok((outcome, header_at(&ctx.front, &cluster.snapshot(), revision))),
+        (outcome, revision) => {
+            Ok((outcome, header_at(&ctx.frontend, &cluster.snapshot(), revision)))
+        }
     }
 }
 
 pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResponse, Failure> {
     let put = put_of(&request)?;
     ctx.audit_keys(&put.key, &[]);
-    fits(&ctx.front, request.encoded_len())?;
+    fits(&ctx.frontend, request.encoded_len())?;
     match write(&ctx, Command::Put(put)).await? {
         (Outcome::Put { prev, .. }, header) => {
-            ctx.front.counts.puts.inc();
+            ctx.frontend.counts.puts.inc();
             let prev_kv = prev.map(|row| key_value(&request.key, &row, false));
             Ok(PutResponse { header: Some(header), prev_kv })
         }
@@ -267,7 +273,7 @@ pub(super) async fn delete_range(
         },
         other => return Err(unexpected(&other)),
     };
-    ctx.front.counts.deletes.inc();
+    ctx.frontend.counts.deletes.inc();
     Ok(DeleteRangeResponse {
         header: Some(header),
         deleted: count(deleted),
@@ -278,20 +284,20 @@ pub(super) async fn delete_range(
 /// Executes a transaction. One that writes nothing is read like a range: it may be stale only if
 /// all of its ranges may be.
 pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResponse, Failure> {
-    fits(&ctx.front, request.encoded_len())?;
-    let asked = txn::checked(&request, ctx.front.config.txn_ops)?;
+    fits(&ctx.frontend, request.encoded_len())?;
+    let asked = txn::checked(&request, ctx.frontend.config.txn_ops)?;
     ctx.audit_txn(&asked);
     let (done, header) = if asked.is_read_only() {
         let (serializable, latest) = (txn::is_serializable(&request), txn::latest(&request));
         let state = read(&ctx, serializable, latest).await?;
         state.permits_reading(&ctx.requester.caller, &asked)?;
         let done = match state.read_txn(&asked) {
-            Err(CommandRejected::NoHistory) => history::txn(&ctx.front, asked).await?,
+            Err(CommandRejected::NoHistory) => history::txn(&ctx.frontend, asked).await?,
             done => done.map_err(Failure::from)?,
         };
         // The server that has read the history may be ahead of this agent.
         let revision = done.revision().unwrap_or(0).max(state.revision());
-        (done, header_at(&ctx.front, &state, revision))
+        (done, header_at(&ctx.frontend, &state, revision))
     } else {
         match write(&ctx, Command::EtcdTxn(asked)).await? {
             (Outcome::Txn { done, .. }, header) => (done, header),
@@ -299,7 +305,7 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResp
         }
     };
     let answer = txn::answered(&request, done, header);
-    ctx.front.counts.txn(&answer);
+    ctx.frontend.counts.txn(&answer);
     Ok(answer)
 }
 
@@ -309,7 +315,7 @@ pub(super) async fn compact(
     ctx: CallContext,
     request: CompactionRequest,
 ) -> Result<CompactionResponse, Failure> {
-    let (cluster, wanted) = (&ctx.front.cluster, request.revision);
+    let (cluster, wanted) = (&ctx.frontend.cluster, request.revision);
     // The state must be current to tell whether the revision is in the future. Then nothing is
     // compacted.
     let mut state = cluster.read(Consistency::Linearizable).await?;

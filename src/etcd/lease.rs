@@ -56,7 +56,7 @@ pub(super) async fn grant(
             Err(taken) if draws > 0 && taken == CommandRejected::LeaseExists(id).into() => {}
             Err(failure) => return Err(failure),
             Ok((_, header)) => {
-                ctx.front.counts.granted.inc();
+                ctx.frontend.counts.granted.inc();
                 let (ttl, error, header) = (seconds(ttl), String::new(), Some(header));
                 return Ok(LeaseGrantResponse { header, id: id.0, ttl, error });
             }
@@ -70,7 +70,7 @@ pub(super) async fn revoke(
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Failure> {
     let (_, header) = write(&ctx, Command::LeaseRevoke(LeaseId(request.id))).await?;
-    ctx.front.counts.revoked.inc();
+    ctx.frontend.counts.revoked.inc();
     Ok(LeaseRevokeResponse { header: Some(header) })
 }
 
@@ -82,15 +82,15 @@ async fn keep_alive(
     let id = LeaseId(request.id);
     // Permissions may be revoked while the stream is open. Renewing a lease also keeps its keys, so
     // the caller must be allowed to write them.
-    let state = ctx.front.cluster.read(Consistency::Local).await?;
+    let state = ctx.frontend.cluster.read(Consistency::Local).await?;
     let rights = ctx.authorizer(&state)?;
     rights.may(RequiredPermission::User)?;
     state.permits_lease(&rights, id, KeyRight::Write)?;
     // From before the renewal: the lease may end right after it.
-    let header = Some(header(&ctx.front, &state));
-    let ttl = match ctx.front.cluster.keep_alive(KeepAlive::Lease(id)).await? {
+    let header = Some(header(&ctx.frontend, &state));
+    let ttl = match ctx.frontend.cluster.keep_alive(KeepAlive::Lease(id)).await? {
         TtlStatus::For(ttl) => {
-            ctx.front.counts.renewed.inc();
+            ctx.frontend.counts.renewed.inc();
             seconds(ttl)
         }
         TtlStatus::Gone => 0,
@@ -121,16 +121,16 @@ pub(super) async fn time_to_live(
     ctx: CallContext,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Failure> {
-    let (front, id) = (&ctx.front, LeaseId(request.id));
-    ctx.may(&front.cluster.snapshot(), RequiredPermission::User)?;
-    let left = front.cluster.lease_left(id).await?;
+    let (frontend, id) = (&ctx.frontend, LeaseId(request.id));
+    ctx.may(&frontend.cluster.snapshot(), RequiredPermission::User)?;
+    let left = frontend.cluster.lease_left(id).await?;
     // The leader may know a lease that this agent hasn't received yet.
-    let state = front.cluster.read(Consistency::Linearizable).await?;
+    let state = frontend.cluster.read(Consistency::Linearizable).await?;
     let rights = ctx.authorizer(&state)?;
     if request.keys {
         state.permits_lease(&rights, id, KeyRight::Read)?;
     }
-    let header = Some(header(front, &state));
+    let header = Some(header(frontend, &state));
     let (TtlStatus::For(left), Some(lease)) = (left, state.lease(id)) else {
         let gone = LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..Default::default() };
         return Ok(gone);
@@ -149,7 +149,7 @@ pub(super) async fn leases(
     ctx: CallContext,
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Failure> {
-    let state = ctx.front.cluster.read(Consistency::Local).await?;
+    let state = ctx.frontend.cluster.read(Consistency::Local).await?;
     let rights = ctx.authorizer(&state)?;
     rights.may(RequiredPermission::User)?;
     for lease in state.leases() {
@@ -159,6 +159,6 @@ pub(super) async fn leases(
     let mut leases: Vec<_> = state.leases().collect();
     leases.sort_by_key(|lease| lease.index);
     let leases = leases.iter().map(|lease| LeaseStatus { id: lease.id.0 }).collect();
-    let header = Some(header(&ctx.front, &state));
+    let header = Some(header(&ctx.frontend, &state));
     Ok(LeaseLeasesResponse { header, leases })
 }

@@ -12,7 +12,7 @@ use super::proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 pub(super) async fn lock(ctx: CallContext, request: LockRequest) -> Result<LockResponse, Failure> {
     let turn = queue(&ctx, &request.name, request.lease, &Default::default()).await;
     let turn = turn.map_err(without_code)?;
-    Ok(LockResponse { header: Some(header_now(&ctx.front)), key: turn.key })
+    Ok(LockResponse { header: Some(header_now(&ctx.frontend)), key: turn.key })
 }
 
 /// Releases a lock. Releasing one that isn't held is no error.

@@ -125,7 +125,7 @@ pub(super) async fn queue(
         success: vec![put(&key, value, lease)],
         failure: vec![put(&key, value, lease)],
     };
-    let state = ctx.front.cluster.read(Consistency::Linearizable).await?;
+    let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     let rights = ctx.authorizer(&state)?;
     let (own, queue) = (KeyRange::one(key.clone()), KeyRange::prefix(&queue_prefix(name)));
     for need in [
@@ -154,7 +154,7 @@ pub(super) async fn queue(
         None => match propose(ctx, Command::EtcdTxn(enter)).await? {
             Outcome::Txn { done, revision } if done.succeeded => (revision, revision),
             Outcome::Txn { revision, .. } => {
-                let created = ctx.front.cluster.snapshot().key(&key).map_or(0, |row| row.create);
+                let created = ctx.frontend.cluster.snapshot().key(&key).map_or(0, |row| row.create);
                 (created, revision - 1)
             }
             other => return Err(unexpected(&other)),
@@ -164,7 +164,7 @@ pub(super) async fn queue(
     waiting.leave = Some(leave(&turn.key, created));
     tokio::select! {
         reached = wait_for_turn(ctx, name, &turn, owns_lease) => reached?,
-        () = ctx.front.context.shutdown.begun() => {
+        () = ctx.frontend.context.shutdown.begun() => {
             return Err(Failure::new(Code::Unavailable, "etcdserver: server stopped"));
         }
     }
@@ -179,21 +179,21 @@ async fn wait_for_turn(
     turn: &QueueEntry,
     owns_lease: bool,
 ) -> Result<(), Failure> {
-    let (front, prefix) = (&ctx.front, queue_prefix(name));
+    let (frontend, prefix) = (&ctx.frontend, queue_prefix(name));
     let mut renewal = Instant::now() + LEASE / 3;
     loop {
-        let before = predecessor(&front.cluster.snapshot(), &prefix, turn)?;
+        let before = predecessor(&frontend.cluster.snapshot(), &prefix, turn)?;
         let Some(before) = before else { break };
         let topics = [Topic::Key(before.clone()), Topic::Key(turn.key.clone())];
-        let mut watch = front.cluster.watch(topics);
-        if predecessor(&front.cluster.snapshot(), &prefix, turn)? != Some(before) {
+        let mut watch = frontend.cluster.watch(topics);
+        if predecessor(&frontend.cluster.snapshot(), &prefix, turn)? != Some(before) {
             continue;
         }
         tokio::select! {
             () = watch.changed() => {}
             () = sleep_until(renewal), if owns_lease => {
                 renewal = Instant::now() + LEASE / 3;
-                let ttl_status = front.cluster.keep_alive(KeepAlive::Lease(turn.lease)).await?;
+                let ttl_status = frontend.cluster.keep_alive(KeepAlive::Lease(turn.lease)).await?;
                 if ttl_status == TtlStatus::Gone {
                     return Err(expired());
                 }
@@ -201,7 +201,7 @@ async fn wait_for_turn(
         }
     }
     // This agent's state may be stale: the lease may have ended during the wait.
-    let now = front.cluster.read(Consistency::Linearizable).await?;
+    let now = frontend.cluster.read(Consistency::Linearizable).await?;
     ctx.may(&now, RequiredPermission::Read(&KeyRange::prefix(&prefix)))?;
     predecessor(&now, &prefix, turn).map(|_| ())
 }
@@ -235,7 +235,7 @@ impl Drop for WaiterGuard {
                 tracing::debug!(%error, "cannot delete the key of a lock request: it ends with its lease");
             }
         };
-        self.ctx.front.context.tasks.spawn("leave a queue", gone);
+        self.ctx.frontend.context.tasks.spawn("leave a queue", gone);
     }
 }
 

@@ -40,10 +40,10 @@ pub(super) async fn list(
     ctx: CallContext,
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Failure> {
-    let front = &ctx.front;
+    let frontend = &ctx.frontend;
     let how = if request.linearizable { Consistency::Linearizable } else { Consistency::Local };
-    let state = front.cluster.read(how).await?;
-    let (header, mut members) = member_list(front, &state);
+    let state = frontend.cluster.read(how).await?;
+    let (header, mut members) = member_list(frontend, &state);
     if let Some(urls) = edge_urls(&ctx, &state) {
         members.iter_mut().for_each(|member| member.client_ur_ls.clone_from(&urls));
     }
@@ -53,7 +53,7 @@ pub(super) async fn list(
 /// Returns the URLs under which the client of an edge reaches every server: those of the edge. The
 /// servers may be behind a firewall, or have certificates that the client doesn't trust.
 fn edge_urls(ctx: &CallContext, state: &State) -> Option<Vec<String>> {
-    let own = state.member(ctx.front.cluster.header_info().id);
+    let own = state.member(ctx.frontend.cluster.header_info().id);
     let own = own.filter(|member| member.role.follows())?;
     let urls = match &ctx.via {
         Some(LoopbackUrl(url)) => vec![url.to_string()],
@@ -63,8 +63,8 @@ fn edge_urls(ctx: &CallContext, state: &State) -> Option<Vec<String>> {
 }
 
 /// Returns the servers as members. Servers that don't vote are learners.
-fn member_list(front: &EtcdContext, state: &State) -> (Option<ResponseHeader>, Vec<Member>) {
-    let voters = front.cluster.cluster_status().voters;
+fn member_list(frontend: &EtcdContext, state: &State) -> (Option<ResponseHeader>, Vec<Member>) {
+    let voters = frontend.cluster.cluster_status().voters;
     let members = state.servers().map(|member| Member {
         id: id_of(state, member.id),
         name: member.name.to_string(),
@@ -72,7 +72,7 @@ fn member_list(front: &EtcdContext, state: &State) -> (Option<ResponseHeader>, V
         client_ur_ls: member.client_urls.clone(),
         is_learner: !voters.contains(&member.id),
     });
-    (Some(header_at(front, state, 0)), members.collect())
+    (Some(header_at(frontend, state, 0)), members.collect())
 }
 
 fn failed_precondition(text: impl Into<String>) -> Failure {
@@ -84,8 +84,8 @@ fn not_found() -> Failure {
 }
 
 /// Returns the server with that member id. An edge isn't a member in etcd's sense.
-async fn server(front: &EtcdContext, id: u64) -> Result<NodeId, Failure> {
-    let state = front.cluster.read(Consistency::Linearizable).await?;
+async fn server(frontend: &EtcdContext, id: u64) -> Result<NodeId, Failure> {
+    let state = frontend.cluster.read(Consistency::Linearizable).await?;
     let member = state.member(member_of(&state, id)).filter(|member| member.role == Role::Server);
     member.map(|member| member.id).ok_or_else(not_found)
 }
@@ -107,7 +107,7 @@ pub(super) async fn add(
     let addresses = addresses.filter(|addresses| !addresses.is_empty());
     let addresses =
         addresses.ok_or_else(|| Failure::invalid("etcdserver: given member URLs are invalid"))?;
-    let state = ctx.front.cluster.read(Consistency::Linearizable).await?;
+    let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     if state.servers().any(|server| addresses.contains(&server.peer_addr.to_string().as_str())) {
         return Err(failed_precondition("etcdserver: Peer URLs already exists"));
     }
@@ -122,24 +122,24 @@ pub(super) async fn remove(
     ctx: CallContext,
     request: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Failure> {
-    let front = &ctx.front;
-    let id = server(front, request.id).await?;
-    admin_request(front, AdminRequest::RemoveServer(id), || {
+    let frontend = &ctx.frontend;
+    let id = server(frontend, request.id).await?;
+    admin_request(frontend, AdminRequest::RemoveServer(id), || {
         // etcd returns this error without a code.
         let text = "etcdserver: re-configuration failed due to not enough started members";
         Failure::new(Code::Unknown, text)
     })
     .await?;
-    let (header, members) = member_list(front, &front.cluster.snapshot());
+    let (header, members) = member_list(frontend, &frontend.cluster.snapshot());
     Ok(MemberRemoveResponse { header, members })
 }
 
 async fn admin_request(
-    front: &EtcdContext,
+    frontend: &EtcdContext,
     operation: AdminRequest,
     refusal: impl FnOnce() -> Failure,
 ) -> Result<(), Failure> {
-    let done = front.cluster.admin_request(operation).await;
+    let done = frontend.cluster.admin_request(operation).await;
     done.map_err(|error| match error {
         AdminError::NotServer(_) => needs_server(error),
         AdminError::NoAgent(_) => not_found(),
@@ -160,9 +160,9 @@ pub(super) async fn update(
     ctx: CallContext,
     request: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Failure> {
-    let front = &ctx.front;
-    server(front, request.id).await?;
-    let (header, members) = member_list(front, &front.cluster.snapshot());
+    let frontend = &ctx.frontend;
+    server(frontend, request.id).await?;
+    let (header, members) = member_list(frontend, &frontend.cluster.snapshot());
     let member = members.iter().find(|member| member.id == request.id).ok_or_else(not_found)?;
     let known = |url: &String| {
         let known = member.peer_ur_ls.iter().any(|known| address(known) == address(url));
@@ -182,17 +182,17 @@ pub(super) async fn promote(
     ctx: CallContext,
     request: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, Failure> {
-    let front = &ctx.front;
-    let id = server(front, request.id).await?;
-    if front.cluster.cluster_status().voters.contains(&id) {
+    let frontend = &ctx.frontend;
+    let id = server(frontend, request.id).await?;
+    if frontend.cluster.cluster_status().voters.contains(&id) {
         return Err(failed_precondition("etcdserver: can only promote a learner member"));
     }
-    admin_request(front, AdminRequest::Promote(id), || {
+    admin_request(frontend, AdminRequest::Promote(id), || {
         let text = "etcdserver: can only promote a learner member which is in sync with leader";
         failed_precondition(text)
     })
     .await?;
-    let (header, members) = member_list(front, &front.cluster.snapshot());
+    let (header, members) = member_list(frontend, &frontend.cluster.snapshot());
     Ok(MemberPromoteResponse { header, members })
 }
 

@@ -114,7 +114,7 @@ pub fn routers(
     context: TaskContext,
 ) -> (Router, Rpc) {
     let counts = server_metrics::register(metrics, cluster.clone());
-    let front = EtcdContext::new(config, cluster, requests, counts, context);
+    let frontend = EtcdContext::new(config, cluster, requests, counts, context);
     let mut router = Router::new()
         .route("/v3", any(gateway::answer))
         .route("/v3/", any(gateway::answer))
@@ -128,5 +128,5 @@ pub fn routers(
     for service in rpc::SERVICES {
         router = router.route(&format!("/{service}/{{*call}}"), any(version_health::not_found));
     }
-    (router.with_state(front.clone()), Rpc::new(front))
+    (router.with_state(frontend.clone()), Rpc::new(frontend))
 }

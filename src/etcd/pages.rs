@@ -99,8 +99,8 @@ mod tests {
         let requests = HttpMetrics::new(&Metrics::default());
         let (config, counts, context) =
             (Config::default(), EtcdMetrics::default(), TaskContext::default());
-        let front = EtcdContext::new(config, cluster, requests, counts, context);
-        CallContext { front, requester: AuthenticatedCaller::nobody(), via: None, entry: None }
+        let frontend = EtcdContext::new(config, cluster, requests, counts, context);
+        CallContext { frontend, requester: AuthenticatedCaller::nobody(), via: None, entry: None }
     }
 
     fn all() -> RangeRequest {

@@ -13,7 +13,7 @@ use super::error::Failure;
 use super::{ETCD_VERSION, EtcdContext};
 
 pub async fn version(
-    State(front): State<Arc<EtcdContext>>,
+    State(frontend): State<Arc<EtcdContext>>,
     request: Request<Body>,
 ) -> Response<Body> {
     let response = match method_error(request.method()) {
@@ -25,38 +25,38 @@ pub async fn version(
             with(StatusCode::OK, "application/json", body)
         }
     };
-    front.requests.count("etcd", response.status());
+    frontend.requests.count("etcd", response.status());
     response
 }
 
 /// Reports whether this agent is healthy: it has no alarm and can read through a leader, or with
 /// `serializable` it has a state.
 pub async fn health(
-    State(front): State<Arc<EtcdContext>>,
+    State(frontend): State<Arc<EtcdContext>>,
     request: Request<Body>,
 ) -> Response<Body> {
     let response = match method_error(request.method()) {
         Some(response) => response,
-        None => health_of(problem(&front, request.uri().query().unwrap_or_default()).await),
+        None => health_of(problem(&frontend, request.uri().query().unwrap_or_default()).await),
     };
-    front.requests.count("etcd", response.status());
+    frontend.requests.count("etcd", response.status());
     response
 }
 
 /// Returns the first problem that the query doesn't exclude.
-async fn problem(front: &EtcdContext, query: &str) -> Option<String> {
+async fn problem(frontend: &EtcdContext, query: &str) -> Option<String> {
     let pairs = || query.split('&').filter_map(|pair| pair.split_once('='));
-    let state = front.cluster.snapshot();
+    let state = frontend.cluster.snapshot();
     let mut raised = state.alarms().map(|alarm| alarm.kind.as_str());
     if let Some(kind) = raised.find(|kind| !pairs().any(|pair| pair == ("exclude", *kind))) {
         return Some(format!("ALARM {kind}"));
     }
     let local = pairs().any(|pair| pair == ("serializable", "true"));
-    if !local && front.cluster.cluster_status().leader.is_none() {
+    if !local && frontend.cluster.cluster_status().leader.is_none() {
         return Some("RAFT NO LEADER".to_owned());
     }
     let how = if local { Consistency::Local } else { Consistency::Linearizable };
-    let failure = front.cluster.read(how).await.err().map(Failure::from)?;
+    let failure = frontend.cluster.read(how).await.err().map(Failure::from)?;
     Some(format!("RANGE ERROR:{failure}"))
 }
 
@@ -88,8 +88,8 @@ fn method_error(method: &Method) -> Option<Response<Body>> {
 }
 
 /// Responds with 404, as etcd does for its old v2 API.
-pub async fn not_found(State(front): State<Arc<EtcdContext>>) -> Response<Body> {
-    front.requests.count("etcd", StatusCode::NOT_FOUND);
+pub async fn not_found(State(frontend): State<Arc<EtcdContext>>) -> Response<Body> {
+    frontend.requests.count("etcd", StatusCode::NOT_FOUND);
     let plain = "text/plain; charset=utf-8";
     nosniff(with(StatusCode::NOT_FOUND, plain, "404 page not found\n".to_owned()))
 }

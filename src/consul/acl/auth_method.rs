@@ -107,7 +107,7 @@ async fn put(call: &ConsulRequest<'_>, path: &str, body: Body) -> HttpResult {
             return Err(Failure::bad(why));
         }
     };
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let old = state.acl().auth_methods().method(&name);
     let put = requested(&name, fields, old)?;
     let command = AclCommand::AuthMethod(AuthMethodCommand::Put(Box::new(put)));

@@ -97,7 +97,7 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
         return Err(Failure::bad(why));
     }
     let id = id_of(path, &given, KIND)?;
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let known = state.acl().auth_methods();
     // An update without an auth method keeps that of the rule.
     let method = match known.rule(id) {

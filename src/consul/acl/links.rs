@@ -114,7 +114,7 @@ pub(super) fn check_datacenters(
     call: &ConsulRequest<'_>,
     datacenters: &[String],
 ) -> Result<(), Failure> {
-    let ours = &call.front.config.datacenter;
+    let ours = &call.frontend.config.datacenter;
     if datacenters.is_empty() || datacenters.contains(ours) {
         return Ok(());
     }

@@ -29,8 +29,8 @@ pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         let meta = serde_json::to_string(&meta).unwrap_or_default();
         description = format!("{description}: {meta}");
     }
-    let cluster = &call.front.cluster;
-    let login = JwtLogin::new(&method, jwt, description, &call.front.config.datacenter);
+    let cluster = &call.frontend.cluster;
+    let login = JwtLogin::new(&method, jwt, description, &call.frontend.config.datacenter);
     let logged_in = cluster.log_in(login).await.map_err(|error| match error {
         JwtLoginError::NoMethod => Denied::Token.into(),
         JwtLoginError::Denied => Denied::Permission.into(),
@@ -42,7 +42,7 @@ pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 pub(super) async fn logout(call: &ConsulRequest<'_>) -> HttpResult {
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let own = call.authorizer(&state)?.token().filter(|_| call.secret.is_some());
     let own = own.ok_or(Denied::Token)?;
     call.propose(Command::Acl(AclCommand::AuthMethod(AuthMethodCommand::Logout(own)))).await?;

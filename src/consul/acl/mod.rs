@@ -65,7 +65,7 @@ pub enum Path {
 }
 
 pub async fn answer(call: ConsulRequest<'_>, path: Path, body: Body) -> HttpResult {
-    if !call.front.cluster.snapshot().acl().enabled() {
+    if !call.frontend.cluster.snapshot().acl().enabled() {
         return Err(disabled());
     }
     match path {
@@ -187,7 +187,7 @@ fn mark(state: &State) -> QueryIndex {
 async fn read(call: &ConsulRequest<'_>) -> Result<View, Failure> {
     let options = call.options()?;
     let topics = || vec![Topic::Acl];
-    let view = blocking::read(call.front, Class::Keys, &options, topics, mark).await?;
+    let view = blocking::read(call.frontend, Class::Keys, &options, topics, mark).await?;
     if call.route.endpoint != Endpoint::Acl(Path::TokenSelf) {
         admit_again(call, &options).await?;
     }
@@ -217,7 +217,7 @@ fn missing(view: &View) -> HttpResult {
 
 /// Proposes a change and returns the item as it is stored now.
 async fn change(call: &ConsulRequest<'_>, command: AclCommand) -> Result<AclRow, Failure> {
-    let level = call.front.cluster.snapshot().identity().level;
+    let level = call.frontend.cluster.snapshot().identity().level;
     if matches!(command, AclCommand::AuthMethod(_)) && level < AUTH_METHODS {
         let why = "auth methods need every agent of the cluster upgraded to this release";
         return Err(Failure::internal(why));
@@ -273,6 +273,6 @@ async fn agent_token(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     if token.len() > limits::ACCESS_TOKEN {
         return Err(Failure::bad("Request decode failed: Token is too long"));
     }
-    call.front.cluster.set_own_token(kind, &token);
+    call.frontend.cluster.set_own_token(kind, &token);
     Ok(response::empty(StatusCode::OK))
 }

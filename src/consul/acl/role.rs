@@ -65,7 +65,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let given = fields.string(&["ID"]).map_err(wrong)?;
     let name = fields.string(&["Name"]).map_err(wrong)?.into();
     let description = fields.string(&["Description"]).map_err(wrong)?;
-    let links = links::take(&mut fields, call, call.front.cluster.snapshot().acl(), KIND)?;
+    let links = links::take(&mut fields, call, call.frontend.cluster.snapshot().acl(), KIND)?;
     fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
     let id = id_of(path, &given, KIND)?;
@@ -73,6 +73,6 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let AclRow::Role(role) = change(call, AclCommand::RolePut(put)).await? else {
         return Err(Failure::internal(format!("unexpected outcome of writing role {id}")));
     };
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     Ok(response::json(&RoleJson::new(state.acl(), &role), call.pretty()))
 }

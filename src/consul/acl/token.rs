@@ -92,7 +92,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         Method::PUT => put(call, Some(&name), body).await,
         Method::DELETE => {
             let id = id(&name, "token")?;
-            let state = call.front.cluster.snapshot();
+            let state = call.frontend.cluster.snapshot();
             if call.authorizer(&state)?.token() == Some(id) {
                 let why = "Deletion of the request's authorization token is not permitted";
                 return Err(Failure::internal(why));
@@ -113,7 +113,7 @@ async fn get(call: &ConsulRequest<'_>, id: AclId) -> HttpResult {
     if !call.params.has("expanded") {
         return shown(call, &view, &json);
     }
-    let agent = call.front.cluster.name().as_str();
+    let agent = call.frontend.cluster.name().as_str();
     shown(call, &view, &Expanded::new(acl, token, json, agent))
 }
 
@@ -128,7 +128,7 @@ async fn secret(call: &ConsulRequest<'_>, state: &State, id: AclId) -> String {
         return ANONYMOUS_SECRET.to_owned();
     }
     let secret = match may {
-        Ok(()) => call.front.cluster.reveal(&call.requester, id).await,
+        Ok(()) => call.frontend.cluster.reveal(&call.requester, id).await,
         Err(_) => None,
     };
     secret.map_or_else(|| HIDDEN.to_owned(), |secret| secret.to_string())
@@ -136,7 +136,7 @@ async fn secret(call: &ConsulRequest<'_>, state: &State, id: AclId) -> String {
 
 /// Creates or updates a token. `path`: the accessor id in the URL, on an update.
 pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpResult {
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let wanted = wanted(call, &state, fields(body, KIND).await?)?;
     let accessor = match path {
         None if wanted.accessor.is_empty() => draw(),
@@ -170,7 +170,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
 }
 
 async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResult {
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let wanted = wanted(call, &state, fields(body, KIND).await?)?;
     let original = id(original, "token")?;
     let Some(token) = state.acl().token(original) else {
@@ -216,13 +216,13 @@ pub(super) async fn bootstrap(call: &ConsulRequest<'_>, body: Body) -> HttpResul
         created: now(),
         ..AclTokenPut::new(draw(), Some(SecretId::Open(secret.clone())))
     };
-    let token = match call.front.cluster.bootstrap(&call.requester, put).await? {
+    let token = match call.frontend.cluster.bootstrap(&call.requester, put).await? {
         Outcome::Acl(AclRow::Token(token)) => token,
         Outcome::Refused(refusal) => return Err(refusal.into()),
         other => return Err(Failure::internal(format!("unexpected outcome {other:?}"))),
     };
     tracing::warn!("ACL bootstrap: created the first management token");
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let token = TokenJson::new(state.acl(), &token, Some(secret.to_string()));
     Ok(response::json(&Bootstrapped { id: secret.to_string(), token }, call.pretty()))
 }
@@ -235,7 +235,7 @@ async fn respond(
     let AclRow::Token(token) = change(call, command).await? else {
         return Err(Failure::internal("unexpected outcome of writing a token"));
     };
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let shown = match known {
         Some(known) => known.to_string(),
         None => secret(call, &state, token.accessor).await,

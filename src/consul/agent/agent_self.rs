@@ -61,10 +61,10 @@ type Stats = BTreeMap<&'static str, BTreeMap<&'static str, String>>;
 
 pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
-    let cluster = &call.front.cluster;
+    let cluster = &call.frontend.cluster;
     let state = cluster.read(Consistency::Local).await?;
     let cluster_status = cluster.cluster_status();
-    let datacenter = &*call.front.config.datacenter;
+    let datacenter = &*call.frontend.config.datacenter;
     let node = state.node(cluster.name().as_str());
     let (vec, error, adjustment, height) = COORDINATE;
     let itself = AgentSelf {
@@ -77,7 +77,7 @@ pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
             server: cluster_status.role == Role::Server,
             version: CONSUL_VERSION,
             build_date: BUILD_DATE,
-            session_ttl_min: nanoseconds(call.front.config.session_ttl_min),
+            session_ttl_min: nanoseconds(call.frontend.config.session_ttl_min),
         },
         debug_config: debug_config(&call, &state, &cluster_status),
         coord: json!({ "Vec": vec, "Error": error, "Adjustment": adjustment, "Height": height }),
@@ -102,7 +102,7 @@ fn nanoseconds(duration: Duration) -> u64 {
 
 /// Returns those of Consul's many settings that clients read, with this agent's values.
 fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus) -> Value {
-    let config = &call.front.config;
+    let config = &call.frontend.config;
     let agent_settings = &config.agent_settings;
     let port = |addr: Option<&SocketAddr>| addr.map_or(PORT_DISABLED, |addr| addr.port().into());
     let plain: Vec<SocketAddr> =
@@ -135,7 +135,7 @@ fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &Cluste
         "HTTPSAddrs": written(&secure),
         "HTTPSPort": port(secure.first()),
         "KVMaxValueSize": config.kv_value_limit,
-        "NodeName": call.front.cluster.name().as_str(),
+        "NodeName": call.frontend.cluster.name().as_str(),
         "PrimaryDatacenter": config.datacenter,
         "SerfAdvertiseAddrLAN": format!("tcp://{}", agent_settings.peer),
         "ServerMode": cluster_status.role == Role::Server,

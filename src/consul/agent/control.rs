@@ -23,7 +23,7 @@ pub async fn reload(call: ConsulRequest<'_>) -> HttpResult {
 }
 
 async fn ordered(call: &ConsulRequest<'_>, order: ControlRequest) -> HttpResult {
-    match call.front.agent_control.send(order).await {
+    match call.frontend.agent_control.send(order).await {
         Ok(()) => Ok(response::empty(StatusCode::OK)),
         Err(why) => Err(Failure::internal(why)),
     }
@@ -43,7 +43,7 @@ pub async fn join(call: ConsulRequest<'_>) -> HttpResult {
         return Err(unresolved());
     }
     let failed = |why: String| error(format!("Failed to join {host}: {why}"));
-    match call.front.cluster.probe(&format!("{host}:{port}")).await {
+    match call.frontend.cluster.probe(&format!("{host}:{port}")).await {
         ProbeResult::Member => Ok(response::empty(StatusCode::OK)),
         ProbeResult::NoAddress => Err(unresolved()),
         ProbeResult::Unreachable(addr, why) => {
@@ -58,7 +58,7 @@ pub async fn join(call: ConsulRequest<'_>) -> HttpResult {
 pub async fn force_leave(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
     let name = call.name();
-    let cluster = &call.front.cluster;
+    let cluster = &call.frontend.cluster;
     let state = cluster.snapshot();
     let Some(member) = state.member_named(&name).cloned() else {
         return Err(Failure::internal(format!("agent: No node found with name '{name}'")));

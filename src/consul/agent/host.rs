@@ -13,7 +13,7 @@ use crate::lifecycle::run_blocking;
 
 pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let path =
-        call.front.config.agent_settings.data_dir.clone().unwrap_or_else(|| PathBuf::from("/"));
+        call.frontend.config.agent_settings.data_dir.clone().unwrap_or_else(|| PathBuf::from("/"));
     let info =
         run_blocking(move || collect(Path::new("/proc"), Path::new("/etc/os-release"), &path))
             .await;

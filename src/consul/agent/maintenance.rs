@@ -18,8 +18,8 @@ pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {
     if id.is_empty() {
         return Err(Failure::bad("Missing service ID"));
     }
-    let node = call.front.cluster.name().folded();
-    if own(&call.front.cluster.snapshot(), &node, &id).is_none() {
+    let node = call.frontend.cluster.name().folded();
+    if own(&call.frontend.cluster.snapshot(), &node, &id).is_none() {
         return done(Err(RegistrationError::UnknownService(id.to_string())));
     }
     let mut def = check(&format!("{}{id}", CheckDef::SERVICE_MAINTENANCE), "Service", &call);
@@ -31,7 +31,7 @@ pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {
 pub async fn of_node(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
     let enable = enable(&call)?;
-    let node = call.front.cluster.name().folded();
+    let node = call.frontend.cluster.name().folded();
     let def = check(CheckDef::NODE_MAINTENANCE, "Node", &call);
     set(&call, &node, enable, def).await
 }
@@ -63,8 +63,8 @@ fn check(id: &str, subject: &str, call: &ConsulRequest<'_>) -> CheckDef {
 /// while it is off is no error.
 async fn set(call: &ConsulRequest<'_>, node: &Folded, enable: bool, def: CheckDef) -> HttpResult {
     call.may_check(&def)?;
-    let registration = &call.front.registration;
-    let enabled = call.front.cluster.snapshot().check(node, &def.id).is_some();
+    let registration = &call.frontend.registration;
+    let enabled = call.frontend.cluster.snapshot().check(node, &def.id).is_some();
     match (enable, enabled) {
         (true, false) => done(registration.register_check(def).await),
         (false, true) => done(registration.deregister_check(&def.id).await),

@@ -65,14 +65,14 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
         return Err(Failure::internal(text));
     }
     let filter = Filter::of(&call.params, schema::MEMBER)?;
-    let state = call.front.cluster.read(Consistency::Local).await?;
-    let datacenter = &*call.front.config.datacenter;
+    let state = call.frontend.cluster.read(Consistency::Local).await?;
+    let datacenter = &*call.frontend.config.datacenter;
     let wan = call.params.has("wan");
     // Edges do not know the servers of the WAN pool, as in a Consul installation of one datacenter.
-    if wan && call.front.cluster.cluster_status().role != Role::Server {
+    if wan && call.frontend.cluster.cluster_status().role != Role::Server {
         return Ok(response::json(&(), call.pretty()));
     }
-    let silent = call.front.cluster.silent().await;
+    let silent = call.frontend.cluster.silent().await;
     let acl_filter = call.acl_filter(&state)?;
     let rows: Vec<MemberJson<'_>> = state
         .members()

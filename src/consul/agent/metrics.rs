@@ -50,26 +50,27 @@ struct SampleJson<'a> {
 
 pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     if call.params.get("format") == Some("prometheus") {
-        let text = call.front.metrics.encode();
+        let text = call.frontend.metrics.encode();
         let mut response = Response::new(Body::from(prometheus(&text)));
         response::add_vary(response.headers_mut());
         response.headers_mut().insert(CONTENT_TYPE, PROMETHEUS);
         return Ok(response);
     }
-    Ok(with_metrics(call.front, |metrics| response::json(metrics, call.pretty())))
+    Ok(with_metrics(call.frontend, |metrics| response::json(metrics, call.pretty())))
 }
 
 /// Handles `metrics/stream`: sends metrics until the client disconnects or the agent stops.
 pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
-    let front = call.front.clone();
-    let Ok(permit) = front.limits.waiters.clone().try_acquire_owned() else {
+    let frontend = call.frontend.clone();
+    let Ok(permit) = frontend.limits.waiters.clone().try_acquire_owned() else {
         return Err(cached_query::too_many());
     };
-    let lines = stream::unfold((front, permit), |(front, permit)| async move {
-        front.shutdown.or(sleep(INTERVAL)).await?;
-        let line =
-            with_metrics(&front, |metrics| serde_json::to_string(metrics).map(|text| text + "\n"));
-        Some((Ok::<_, Infallible>(Bytes::from(line.ok()?)), (front, permit)))
+    let lines = stream::unfold((frontend, permit), |(frontend, permit)| async move {
+        frontend.shutdown.or(sleep(INTERVAL)).await?;
+        let line = with_metrics(&frontend, |metrics| {
+            serde_json::to_string(metrics).map(|text| text + "\n")
+        });
+        Some((Ok::<_, Infallible>(Bytes::from(line.ok()?)), (frontend, permit)))
     });
     let mut response = Response::new(Body::from_stream(lines));
     response::add_vary(response.headers_mut());
@@ -77,10 +78,10 @@ pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
 }
 
 /// Passes the current metrics to `write`.
-fn with_metrics<T>(front: &ConsulContext, write: impl FnOnce(&Metrics<'_>) -> T) -> T {
+fn with_metrics<T>(frontend: &ConsulContext, write: impl FnOnce(&Metrics<'_>) -> T) -> T {
     let now = SystemTime::now();
-    let up = now.duration_since(front.started).unwrap_or_default();
-    let found = samples(&front.metrics.encode());
+    let up = now.duration_since(frontend.started).unwrap_or_default();
+    let found = samples(&frontend.metrics.encode());
     let gauges = found.iter().filter_map(|sample| match sample.kind {
         Kind::Gauge(value) => {
             Some(json!({ "Name": sample.name, "Value": value, "Labels": sample.labels }))

@@ -80,9 +80,9 @@ pub fn is_registered(source: Source) -> bool {
 pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
     let filter = Filter::of(&call.params, schema::SERVICE)?;
-    let state = call.front.cluster.read(Consistency::Local).await?;
-    let node = call.front.cluster.name().folded();
-    let datacenter = &*call.front.config.datacenter;
+    let state = call.frontend.cluster.read(Consistency::Local).await?;
+    let node = call.frontend.cluster.name().folded();
+    let datacenter = &*call.frontend.config.datacenter;
     let acl_filter = call.acl_filter(&state)?;
     let rows: BTreeMap<&str, AgentServiceJson<'_>> = state
         .instances_on_node(&node)
@@ -96,15 +96,15 @@ pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
 pub async fn checks(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
     let filter = Filter::bare(&call.params, schema::CHECK)?;
-    let state = call.front.cluster.read(Consistency::Local).await?;
-    let node = call.front.cluster.name().folded();
+    let state = call.frontend.cluster.read(Consistency::Local).await?;
+    let node = call.frontend.cluster.name().folded();
     let acl_filter = call.acl_filter(&state)?;
     let rows: BTreeMap<&str, CheckJson<'_>> = state
         .checks_on_node(&node)
         .filter(|row| is_registered(row.source) && filter.keeps(&Check::of(&state, row)))
         .filter(|row| acl_filter.own_check(row))
         .map(|row| {
-            let newest = call.front.registration.newest_output(&row.def.id);
+            let newest = call.frontend.registration.newest_output(&row.def.id);
             (&*row.def.id, CheckJson::own(&state, row, newest))
         })
         .collect();
@@ -116,16 +116,16 @@ pub async fn service(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
     let options = Options::of_agent(&call.params)?;
     let id = call.name().into_owned();
-    let node = call.front.cluster.name().folded();
-    let datacenter = call.front.config.datacenter.clone();
-    let mut state = call.front.cluster.read(Consistency::Local).await?;
+    let node = call.frontend.cluster.name().folded();
+    let datacenter = call.frontend.config.datacenter.clone();
+    let mut state = call.frontend.cluster.read(Consistency::Local).await?;
     if let Some(asked) = call.params.get("hash").filter(|hash| !hash.is_empty()) {
         let changed = |state: &State| {
             let row = own(state, &node, &id);
             row.is_none_or(|row| content_hash(row, &datacenter) != asked)
         };
         let topics = || vec![Topic::NodeCatalog(node.clone())];
-        if let Some(later) = blocking::until(call.front, &options, topics, changed).await? {
+        if let Some(later) = blocking::until(call.frontend, &options, topics, changed).await? {
             state = later;
         }
     }
@@ -163,7 +163,7 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     // The ids are needed for authorization: a check may currently belong to another service.
     let checks = name_checks(&def, checks);
     call.may_run(&def, &checks)?;
-    done(call.front.registration.register(def, checks, replace).await)
+    done(call.frontend.registration.register(def, checks, replace).await)
 }
 
 /// Deregisters an instance. This works from any agent: if the id is not on this agent, and never
@@ -175,11 +175,11 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
         return Err(Failure::internal("ServiceID missing"));
     }
     call.may_remove(&id)?;
-    match call.front.registration.deregister(&id).await {
+    match call.frontend.registration.deregister(&id).await {
         Err(RegistrationError::UnknownService(_)) => {}
         outcome => return done(outcome),
     }
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let unknown = || done(Err(RegistrationError::UnknownService(id.to_string())));
     let with_id = state.nodes().filter(|(node, _)| state.instance(node, &id).is_some());
     // An agent that holds only part of the catalog cannot tell whether the id is unique.
@@ -204,7 +204,7 @@ pub async fn register_check(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
     let def = definition::check(&body)?;
     call.may_check(&def)?;
-    match call.front.registration.register_check(def).await {
+    match call.frontend.registration.register_check(def).await {
         Err(RegistrationError::UnknownService(id)) => {
             let text = format!("ServiceID {id:?} does not exist");
             Err(Failure::new(StatusCode::NOT_FOUND, text))
@@ -220,7 +220,7 @@ pub async fn deregister_check(call: ConsulRequest<'_>) -> HttpResult {
         return Err(Failure::internal("CheckID missing"));
     }
     call.may_report(&id)?;
-    done(call.front.registration.deregister_check(&id).await)
+    done(call.frontend.registration.deregister_check(&id).await)
 }
 
 /// Handles `check/pass`, `warn` and `fail`. The note becomes the check's output.
@@ -240,7 +240,7 @@ async fn report_status(call: &ConsulRequest<'_>, status: Health, output: String)
     let id = call.name();
     let reported = async {
         call.may_report(&id)?;
-        done(call.front.registration.report(&id, status, output).await)
+        done(call.frontend.registration.report(&id, status, output).await)
     };
     // Apps register again after status 500. Older clients (Spring's) do so after no other status.
     reported.await.map_err(|failure| match failure.status {

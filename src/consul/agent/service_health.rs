@@ -181,10 +181,10 @@ fn report<'a>(
 ) -> (Condition, Report<'a>) {
     let rows = checks(state, row);
     let condition = Condition::of(&rows);
-    let registration = &call.front.registration;
+    let registration = &call.frontend.registration;
     let report = Report {
         aggregated_status: condition.word(),
-        service: Some(AgentServiceJson::new(row, &call.front.config.datacenter)),
+        service: Some(AgentServiceJson::new(row, &call.frontend.config.datacenter)),
         checks: Some(Checks { rows, state, registration }),
     };
     (condition, report)
@@ -196,7 +196,7 @@ pub async fn by_id(call: ConsulRequest<'_>) -> HttpResult {
     if id.is_empty() {
         return Err(Failure::internal("Bad request: Missing serviceID"));
     }
-    let state = call.front.cluster.read(Consistency::Local).await?;
+    let state = call.frontend.cluster.read(Consistency::Local).await?;
     let Some(row) = own(&state, &call.node(), &id) else {
         let nothing = Report { aggregated_status: "critical", service: None, checks: None };
         let reason = format!("ServiceId {id} not found");
@@ -213,7 +213,7 @@ pub async fn by_name(call: ConsulRequest<'_>) -> HttpResult {
     if name.is_empty() {
         return Err(Failure::internal("Bad request: Missing service Name"));
     }
-    let state = call.front.cluster.read(Consistency::Local).await?;
+    let state = call.frontend.cluster.read(Consistency::Local).await?;
     let node = call.node();
     let rows = state.instances_on_node(&node);
     let rows = rows.filter(|row| is_registered(row.source) && *row.def.name == *name);

@@ -66,42 +66,45 @@ pub async fn read(
     key: CacheKey,
     make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, Failure>,
 ) -> Result<CachedResponse, Failure> {
-    let front = call.front;
-    let entry = front.cache.entry(key, make)?;
+    let frontend = call.frontend;
+    let entry = frontend.cache.entry(key, make)?;
     let mut cache_hit = call.params.has("cached") && entry.is_cache_hit();
-    let (state, mut known_leader) = super::fresh(&front.cluster, class, options).await?;
-    let mut evaluated = front.cache.current(&entry, &state)?;
+    let (state, mut known_leader) = super::fresh(&frontend.cluster, class, options).await?;
+    let mut evaluated = frontend.cache.current(&entry, &state)?;
     drop(state);
     if options.index > 0 && evaluated.mark.index <= options.index {
         let seen = evaluated.version();
         drop(evaluated);
-        wait(front, &entry, seen, options.index, End::new(class, options)).await?;
+        wait(frontend, &entry, seen, options.index, End::new(class, options)).await?;
         cache_hit = false;
-        evaluated = front.cache.newest(&entry)?;
-        known_leader = front.cluster.cluster_status().leader.is_some();
+        evaluated = frontend.cache.newest(&entry)?;
+        known_leader = frontend.cluster.cluster_status().leader.is_some();
     }
     call.hide(evaluated.hidden);
-    let freshness = super::freshness(front, class, options, evaluated.mark.index, known_leader);
+    let freshness = super::freshness(frontend, class, options, evaluated.mark.index, known_leader);
     Ok(CachedResponse { evaluated, freshness, cache_hit })
 }
 
 /// Waits until the response differs from `seen` and its index is above the requested one, the time
 /// runs out, or the agent stops. A change that does not affect the rows does not end the wait.
 pub async fn wait(
-    front: &ConsulContext,
+    frontend: &ConsulContext,
     entry: &Arc<CacheEntry>,
     seen: ResponseVersion,
     asked: Index,
     end: End,
 ) -> Result<(), Failure> {
-    let Ok(_permit) = front.limits.waiters.try_acquire() else { return Err(too_many()) };
-    let Some(seen) = catch_up(front, entry, seen, asked, end).await? else { return Ok(()) };
+    let Ok(_permit) = frontend.limits.waiters.try_acquire() else { return Err(too_many()) };
+    let Some(seen) = catch_up(frontend, entry, seen, asked, end).await? else { return Ok(()) };
     // Subscribes before reading again, so that no change in between is missed.
-    let mut waiting = front.cache.join(entry);
+    let mut waiting = frontend.cache.join(entry);
     let mut condition = WaitCondition { asked, seen };
-    let mut now = front.cache.newest(entry)?.version();
+    let mut now = frontend.cache.newest(entry)?.version();
     while !condition.ends(now) {
-        if !matches!(wait_for_change(front, end, waiting.versions.changed()).await?, Some(Ok(()))) {
+        if !matches!(
+            wait_for_change(frontend, end, waiting.versions.changed()).await?,
+            Some(Ok(()))
+        ) {
             break;
         }
         now = *waiting.versions.borrow_and_update();
@@ -113,7 +116,7 @@ pub async fn wait(
 /// is ahead. At exactly that index, returns the response that the client has. Past it, returns
 /// `None`, because any response may be new to the client.
 async fn catch_up(
-    front: &ConsulContext,
+    frontend: &ConsulContext,
     entry: &CacheEntry,
     seen: ResponseVersion,
     asked: Index,
@@ -123,13 +126,13 @@ async fn catch_up(
     if seen.mark.index.max(1) >= asked {
         return Ok(Some(seen));
     }
-    let mut watch = front.cluster.watch(entry.topics());
+    let mut watch = frontend.cluster.watch(entry.topics());
     loop {
-        let now = front.cache.newest(entry)?.version();
+        let now = frontend.cache.newest(entry)?.version();
         if now.mark.index >= asked || now.lineage != seen.lineage {
             return Ok((now.mark.index == asked).then_some(now));
         }
-        if wait_for_change(front, end, watch.changed()).await?.is_none() {
+        if wait_for_change(frontend, end, watch.changed()).await?.is_none() {
             return Ok(None);
         }
     }

@@ -80,26 +80,26 @@ pub struct View {
 /// Reads the state. With `options.index`, then waits until the query's index rises above it, the
 /// time runs out, or the agent stops. `topics` are all topics that can raise that index.
 pub async fn read(
-    front: &ConsulContext,
+    frontend: &ConsulContext,
     class: Class,
     options: &Options,
     topics: impl FnOnce() -> Vec<Topic>,
     mark: impl Fn(&State) -> QueryIndex,
 ) -> Result<View, Failure> {
     if options.index == 0 {
-        let (state, known_leader) = fresh(&front.cluster, class, options).await?;
+        let (state, known_leader) = fresh(&frontend.cluster, class, options).await?;
         let mark = mark(&state);
-        return Ok(view(front, class, options, state, mark, known_leader));
+        return Ok(view(frontend, class, options, state, mark, known_leader));
     }
     // Subscribes before reading, so that no change in between is missed.
-    let mut watch = front.cluster.watch(topics());
-    let (state, known_leader) = fresh(&front.cluster, class, options).await?;
+    let mut watch = frontend.cluster.watch(topics());
+    let (state, known_leader) = fresh(&frontend.cluster, class, options).await?;
     let first = mark(&state);
     if first.index > options.index {
-        return Ok(view(front, class, options, state, first, known_leader));
+        return Ok(view(frontend, class, options, state, first, known_leader));
     }
     drop(state);
-    let lineage = front.cluster.snapshot().identity().lineage;
+    let lineage = frontend.cluster.snapshot().identity().lineage;
     let (mut asked, mut found) = (options.index, first.found);
     let done = |state: &State| {
         let now = mark(state);
@@ -111,25 +111,25 @@ pub async fn read(
         }
         state.identity().lineage != lineage || (now.index > asked && !still_missing)
     };
-    let state = wait(front, &mut watch, End::new(class, options), done).await?;
+    let state = wait(frontend, &mut watch, End::new(class, options), done).await?;
     let mark = mark(&state);
-    let known_leader = front.cluster.cluster_status().leader.is_some();
-    Ok(view(front, class, options, state, mark, known_leader))
+    let known_leader = frontend.cluster.cluster_status().leader.is_some();
+    Ok(view(frontend, class, options, state, mark, known_leader))
 }
 
 /// Waits until `done` holds, the time runs out, or the agent stops. Returns `None` if it held from
 /// the start.
 pub async fn until(
-    front: &ConsulContext,
+    frontend: &ConsulContext,
     options: &Options,
     topics: impl FnOnce() -> Vec<Topic>,
     done: impl Fn(&State) -> bool,
 ) -> Result<Option<Arc<State>>, Failure> {
-    let mut watch = front.cluster.watch(topics());
-    if done(&front.cluster.snapshot()) {
+    let mut watch = frontend.cluster.watch(topics());
+    if done(&frontend.cluster.snapshot()) {
         return Ok(None);
     }
-    wait(front, &mut watch, End::after(options.wait), done).await.map(Some)
+    wait(frontend, &mut watch, End::after(options.wait), done).await.map(Some)
 }
 
 /// Adds up to a sixteenth, so that queries that began together do not end together. `fraction` is
@@ -139,17 +139,17 @@ pub fn jittered(wait: Duration, fraction: f64) -> Duration {
 }
 
 async fn wait(
-    front: &ConsulContext,
+    frontend: &ConsulContext,
     watch: &mut Watch,
     end: End,
     mut done: impl FnMut(&State) -> bool,
 ) -> Result<Arc<State>, Failure> {
-    let Ok(_permit) = front.limits.waiters.try_acquire() else {
+    let Ok(_permit) = frontend.limits.waiters.try_acquire() else {
         return Err(cached_query::too_many());
     };
     loop {
-        let woken = wait_for_change(front, end, watch.changed()).await?.is_some();
-        let state = front.cluster.snapshot();
+        let woken = wait_for_change(frontend, end, watch.changed()).await?.is_some();
+        let state = frontend.cluster.snapshot();
         if !woken || done(&state) {
             return Ok(state);
         }
@@ -160,34 +160,34 @@ async fn wait(
 /// the leader is lost: then the agent cannot tell whether the change has happened, and a client
 /// that holds a lock has to know that.
 pub async fn wait_for_change<T>(
-    front: &ConsulContext,
+    frontend: &ConsulContext,
     end: End,
     change: impl Future<Output = T>,
 ) -> Result<Option<T>, Failure> {
     tokio::select! {
         happened = timeout_at(end.deadline, change) => Ok(happened.ok()),
-        () = front.shutdown.begun() => Ok(None),
-        () = front.limits.leader_loss.notified(), if end.leaderless => {
+        () = frontend.shutdown.begun() => Ok(None),
+        () = frontend.limits.leader_loss.notified(), if end.leaderless => {
             Err(ReadError::NoLeader.into())
         }
     }
 }
 
 fn view(
-    front: &ConsulContext,
+    frontend: &ConsulContext,
     class: Class,
     options: &Options,
     state: Arc<State>,
     mark: QueryIndex,
     known_leader: bool,
 ) -> View {
-    let freshness = freshness(front, class, options, mark.index, known_leader);
+    let freshness = freshness(frontend, class, options, mark.index, known_leader);
     View { state, freshness }
 }
 
 /// Returns the freshness of a response for its headers.
 pub fn freshness(
-    front: &ConsulContext,
+    frontend: &ConsulContext,
     class: Class,
     options: &Options,
     index: Index,
@@ -202,7 +202,7 @@ pub fn freshness(
     let last_contact = match (known_leader, options.mode) {
         // A read index has just been confirmed.
         (true, Mode::Default | Mode::Consistent) => Duration::ZERO,
-        _ => front.cluster.cluster_status().last_contact,
+        _ => frontend.cluster.cluster_status().last_contact,
     };
     QueryMeta { index, known_leader, last_contact, effective }
 }
@@ -215,11 +215,11 @@ pub fn respond<T: Serialize>(call: &ConsulRequest<'_>, view: &View, rows: &T) ->
 }
 
 /// Checks that there is a leader, unless the client accepts stale data.
-pub async fn led(front: &ConsulContext, options: &Options) -> Result<(), Failure> {
+pub async fn led(frontend: &ConsulContext, options: &Options) -> Result<(), Failure> {
     match options.mode {
-        Mode::Stale => drop(front.cluster.read(Consistency::Local).await?),
+        Mode::Stale => drop(frontend.cluster.read(Consistency::Local).await?),
         Mode::Default | Mode::Consistent => {
-            drop(front.cluster.read(Consistency::Linearizable).await?)
+            drop(frontend.cluster.read(Consistency::Linearizable).await?)
         }
     }
     Ok(())

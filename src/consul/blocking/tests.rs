@@ -221,7 +221,7 @@ fn of_web(api: &Api) -> Arc<CacheEntry> {
     let key = CacheKey::new("", b"web", "", &Params::default(), &Caller::Nobody);
     let wanted = ServiceSelector::all("web".to_owned(), "dc1".to_owned());
     let query = ServiceHealthQuery { wanted, passing: false, filter: Filter::default() };
-    api.front.cache.entry(key, || Ok(Box::new(query))).expect("an entry")
+    api.frontend.cache.entry(key, || Ok(Box::new(query))).expect("an entry")
 }
 
 /// Starts a client that has the response `seen` and waits for an index above `index`.
@@ -231,11 +231,11 @@ fn wait_above(
     seen: ResponseVersion,
     index: u64,
 ) -> JoinHandle<bool> {
-    let (front, entry) = (api.front.clone(), entry.clone());
+    let (frontend, entry) = (api.frontend.clone(), entry.clone());
     let wait_for = Duration::from_secs(60);
     let options = Options { mode: Mode::Stale, max_stale: None, index, wait: wait_for };
     let end = End::new(Class::Catalog, &options);
-    tokio::spawn(async move { wait(&front, &entry, seen, index, end).await.is_ok() })
+    tokio::spawn(async move { wait(&frontend, &entry, seen, index, end).await.is_ok() })
 }
 
 /// Adds or removes another instance of web.
@@ -253,7 +253,7 @@ async fn a_change_between_the_response_and_the_wait_is_returned_at_once() {
     let api = Api::new();
     put(&api, "a", "web", 80, "passing", "").await;
     let entry = of_web(&api);
-    let seen = api.front.cache.newest(&entry).expect("an answer").version();
+    let seen = api.frontend.cache.newest(&entry).expect("an answer").version();
     change(&api, true);
     let waiting = wait_above(&api, &entry, seen, seen.mark.index);
     run_until_idle().await;
@@ -266,7 +266,7 @@ async fn an_index_from_an_agent_that_is_ahead_waits_for_later_changes() {
     put(&api, "a", "web", 80, "passing", "").await;
     let entry = of_web(&api);
     for at_once in [false, true] {
-        let seen = api.front.cache.newest(&entry).expect("an answer").version();
+        let seen = api.frontend.cache.newest(&entry).expect("an answer").version();
         // The agent that the client has its index from knows the second instance already.
         let waiting = wait_above(&api, &entry, seen, seen.mark.index + 1);
         run_until_idle().await;

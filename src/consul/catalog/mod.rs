@@ -28,7 +28,7 @@ use service_query::{ServiceSelector, matches_meta, near};
 /// Returns the only datacenter.
 pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
     params::consistency(&call.params)?;
-    Ok(response::json(&[&call.front.config.datacenter], call.pretty()))
+    Ok(response::json(&[&call.frontend.config.datacenter], call.pretty()))
 }
 
 pub async fn nodes(call: &ConsulRequest<'_>) -> HttpResult {
@@ -37,7 +37,7 @@ pub async fn nodes(call: &ConsulRequest<'_>) -> HttpResult {
             filter: Filter::of(&call.params, schema::NODE)?,
             meta: params::node_meta(&call.params),
             near: near(call),
-            datacenter: call.front.config.datacenter.clone(),
+            datacenter: call.frontend.config.datacenter.clone(),
             pretty: call.pretty(),
         }))
     })
@@ -87,7 +87,7 @@ pub async fn services(call: &ConsulRequest<'_>) -> HttpResult {
         Ok(Box::new(Services {
             filter: Filter::of(&call.params, schema::SERVICE_NODE)?,
             meta: params::node_meta(&call.params),
-            datacenter: call.front.config.datacenter.clone(),
+            datacenter: call.frontend.config.datacenter.clone(),
             pretty: call.pretty(),
         }))
     })
@@ -224,7 +224,8 @@ pub async fn node_services(call: &ConsulRequest<'_>) -> HttpResult {
 async fn of_node(call: &ConsulRequest<'_>, listed: bool) -> HttpResult {
     let asked = call.name().into_owned();
     // A node that is requested by its id is still watched by its name.
-    let known = look_up(&call.front.cluster.snapshot(), &asked).map(|(folded, _)| folded.clone());
+    let known =
+        look_up(&call.frontend.cluster.snapshot(), &asked).map(|(folded, _)| folded.clone());
     let folded = known.unwrap_or_else(|| Folded::new(&asked));
     cached_query::of_catalog(call, folded.clone().as_str(), || {
         call.required("Missing node name")?;
@@ -233,7 +234,7 @@ async fn of_node(call: &ConsulRequest<'_>, listed: bool) -> HttpResult {
             folded,
             listed,
             filter: Filter::of(&call.params, schema::SERVICE)?,
-            datacenter: call.front.config.datacenter.clone(),
+            datacenter: call.frontend.config.datacenter.clone(),
             pretty: call.pretty(),
         }))
     })
@@ -312,8 +313,11 @@ fn look_up<'a>(state: &'a State, asked: &str) -> Option<(&'a Folded, &'a Arc<Nod
 
 pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
-    let ops =
-        register::register(&body, &call.front.config.datacenter, &call.front.cluster.snapshot())?;
+    let ops = register::register(
+        &body,
+        &call.frontend.config.datacenter,
+        &call.frontend.cluster.snapshot(),
+    )?;
     params::no_namespace(&call.params)?;
     call.propose(Command::Catalog(ops)).await?;
     Ok(response::json(&true, call.pretty()))
@@ -321,7 +325,7 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 
 pub async fn deregister(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
-    let op = register::deregister(&body, &call.front.config.datacenter)?;
+    let op = register::deregister(&body, &call.frontend.config.datacenter)?;
     params::no_namespace(&call.params)?;
     call.propose(Command::Catalog(vec![op])).await?;
     Ok(response::json(&true, call.pretty()))

@@ -25,7 +25,7 @@ impl ServiceSelector {
         Ok(ServiceSelector {
             folded: Folded::new(&name),
             name,
-            datacenter: call.front.config.datacenter.clone(),
+            datacenter: call.frontend.config.datacenter.clone(),
             tags: call.params.all("tag").map(str::to_owned).collect(),
             meta: params::node_meta(&call.params),
             near: near(call),
@@ -69,7 +69,7 @@ impl ServiceSelector {
 
 /// Returns the node whose instances come first in the response.
 pub fn near(call: &ConsulRequest<'_>) -> Option<Folded> {
-    state::near(call.params.get("near").unwrap_or_default(), call.front.cluster.name())
+    state::near(call.params.get("near").unwrap_or_default(), call.frontend.cluster.name())
 }
 
 pub fn matches_meta(node: &NodeRow, meta: &[(String, String)]) -> bool {

@@ -38,7 +38,7 @@ pub struct RequestAuth {
 /// Authenticates the caller by the token of the request, or by the agent's default token if the
 /// request has none.
 pub async fn authenticate(
-    front: &ConsulContext,
+    frontend: &ConsulContext,
     permission: RoutePermission,
     params: &Params<'_>,
     headers: &HeaderMap,
@@ -52,11 +52,15 @@ pub async fn authenticate(
     }
     let credential = request_token(params, headers);
     let has_token = credential.is_some();
-    let own = || front.cluster.own_token(OwnToken::Default);
+    let own = || frontend.cluster.own_token(OwnToken::Default);
     let credential: Option<Arc<str>> = credential.map(Into::into).or_else(own);
     let secret = credential.as_deref().map(str::to_owned);
     let credential = credential.map_or(Credential::Nothing, Credential::Token);
-    Ok(RequestAuth { requester: front.cluster.authenticate(&credential).await?, secret, has_token })
+    Ok(RequestAuth {
+        requester: frontend.cluster.authenticate(&credential).await?,
+        secret,
+        has_token,
+    })
 }
 
 /// Returns the token of a request. The parameter takes precedence over headers.
@@ -75,20 +79,20 @@ impl RequestAuth {
 }
 
 /// Adds the default policy, which every response has. It is `allow` while ACLs are disabled.
-pub fn note_default(front: &ConsulContext, response: &mut Response<Body>) {
-    let switch = front.cluster.snapshot().acl().switch();
+pub fn note_default(frontend: &ConsulContext, response: &mut Response<Body>) {
+    let switch = frontend.cluster.snapshot().acl().switch();
     let word = if switch.enabled { switch.default.word() } else { "allow" };
     response.headers_mut().insert(DEFAULT_POLICY, HeaderValue::from_static(word));
 }
 
 /// Extends the error for an unknown token if ACLs are not bootstrapped yet. Clients look for this
 /// text.
-pub fn explained(front: &ConsulContext, failure: Failure) -> Failure {
+pub fn explained(frontend: &ConsulContext, failure: Failure) -> Failure {
     let unknown = Failure::from(Denied::Token);
     if failure.status != unknown.status || failure.text != unknown.text {
         return failure;
     }
-    let switch = front.cluster.snapshot().acl().switch();
+    let switch = frontend.cluster.snapshot().acl().switch();
     if !switch.enabled || switch.bootstrapped != 0 {
         return failure;
     }
@@ -107,7 +111,7 @@ impl ConsulRequest<'_> {
             return Ok(());
         }
         // A change that this agent has not received yet may forbid the request.
-        let state = self.front.cluster.synced().await?;
+        let state = self.frontend.cluster.synced().await?;
         // Disabled ACLs are reported before the caller's token is checked.
         if matches!(permission, RoutePermission::Requires(Resource::Acl, ..))
             && !state.acl().enabled()
@@ -131,7 +135,7 @@ impl ConsulRequest<'_> {
             RoutePermission::Requires(resource, level, NameSource::Agent) => {
                 authorizer.may(RequiredPermission::Rule(
                     resource,
-                    self.front.cluster.name().as_str(),
+                    self.frontend.cluster.name().as_str(),
                     level,
                 ))?;
             }
@@ -171,7 +175,7 @@ impl ConsulRequest<'_> {
 
     /// Checks that the caller may have this agent make these changes to its part of the catalog.
     pub fn may_change(&self, ops: &[CatalogOp]) -> Result<(), Failure> {
-        let state = self.front.cluster.snapshot();
+        let state = self.frontend.cluster.snapshot();
         Ok(state.permits_catalog(&self.authorizer(&state)?, ops)?)
     }
 
@@ -198,7 +202,7 @@ impl ConsulRequest<'_> {
     /// Checks that the caller may report the status of a check of this agent. A check that the
     /// catalog does not have is unknown, except to callers that may do everything.
     pub fn may_report(&self, id: &str) -> Result<(), Failure> {
-        let state = self.front.cluster.snapshot();
+        let state = self.frontend.cluster.snapshot();
         let authorizer = self.authorizer(&state)?;
         let key = CheckKey::new(&self.node(), id);
         match state.check(&key.node, id) {
@@ -212,14 +216,14 @@ impl ConsulRequest<'_> {
     /// permission is required.
     pub fn may_remove(&self, id: &str) -> Result<(), Failure> {
         let node = self.node();
-        match self.front.cluster.snapshot().instance(&node, id) {
+        match self.frontend.cluster.snapshot().instance(&node, id) {
             None => Ok(()),
             Some(_) => self.may_change(&[CatalogOp::RemoveInstance { node, id: id.into() }]),
         }
     }
 
     pub fn node(&self) -> Folded {
-        self.front.cluster.name().folded()
+        self.frontend.cluster.name().folded()
     }
 }
 

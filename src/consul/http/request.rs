@@ -37,7 +37,7 @@ pub type HttpResult = Result<Response<Body>, Failure>;
 
 /// A request whose endpoint has been found.
 pub struct ConsulRequest<'a> {
-    pub front: &'a Arc<ConsulContext>,
+    pub frontend: &'a Arc<ConsulContext>,
     pub method: &'a Method,
     pub route: &'static Route,
     /// The decoded part of the path that follows the endpoint's own.
@@ -56,7 +56,7 @@ pub struct ConsulRequest<'a> {
 
 impl ConsulRequest<'_> {
     pub fn options(&self) -> Result<Options, Failure> {
-        let datacenter = &self.front.config.datacenter;
+        let datacenter = &self.frontend.config.datacenter;
         let options = Options::parse(&self.params, self.cache_control(), datacenter)?;
         params::no_namespace(&self.params)?;
         Ok(options)
@@ -93,7 +93,7 @@ impl ConsulRequest<'_> {
 
     /// Proposes a command on behalf of the caller.
     pub async fn propose(&self, command: Command) -> Result<Outcome, Failure> {
-        match self.front.cluster.propose_for(&self.requester, command).await? {
+        match self.frontend.cluster.propose_for(&self.requester, command).await? {
             Outcome::Refused(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),
         }
@@ -107,7 +107,7 @@ pub async fn whole(body: Body, max: usize) -> Result<Bytes, BodyError> {
 
 /// Handles every path that no other frontend claims.
 pub fn answer(
-    State(front): State<Arc<ConsulContext>>,
+    State(frontend): State<Arc<ConsulContext>>,
     request: Request<Body>,
 ) -> impl Future<Output = Response<Body>> {
     // Done before the future begins, so that the request is not kept in memory beside its parts.
@@ -119,22 +119,22 @@ pub fn answer(
             Ok(located) => located,
             Err(response) => {
                 let response = *response;
-                front.requests.count("unknown", response.status());
+                frontend.requests.count("unknown", response.status());
                 return response;
             }
         };
         set_route(parts.method.as_str(), || route.path.to_owned());
-        let mut response = match enter(&front, route, &parts, rest, body).await {
+        let mut response = match enter(&frontend, route, &parts, rest, body).await {
             Ok(response) => response,
-            Err(failure) => auth::explained(&front, failure).into_response(),
+            Err(failure) => auth::explained(&frontend, failure).into_response(),
         };
-        auth::note_default(&front, &mut response);
+        auth::note_default(&frontend, &mut response);
         if gzip::is_accepted(&parts.headers) {
             response = gzip::compressed(response).await;
         }
-        front.requests.count(route.class, response.status());
+        frontend.requests.count(route.class, response.status());
         if !may_wait(parts.uri.query()) {
-            front.requests.time(route.class, begun);
+            frontend.requests.time(route.class, begun);
         }
         response
     }
@@ -147,13 +147,13 @@ fn may_wait(query: Option<&str>) -> bool {
 }
 
 async fn enter(
-    front: &Arc<ConsulContext>,
+    frontend: &Arc<ConsulContext>,
     route: &'static Route,
     parts: &http::request::Parts,
     rest: Cow<'_, [u8]>,
     body: Body,
 ) -> HttpResult {
-    if is_blocked(&front.config.blocked, parts.uri.path()) {
+    if is_blocked(&frontend.config.blocked, parts.uri.path()) {
         let text = "Endpoint is blocked by agent configuration";
         return Err(Failure::new(StatusCode::FORBIDDEN, text));
     }
@@ -185,13 +185,13 @@ async fn enter(
     let waits = *method == Method::GET && route.supports_blocking();
     let failed = |failure: Failure| if waits { failure.of_denied_read() } else { failure };
     let request_auth =
-        auth::authenticate(front, permission, &params, &parts.headers).await.map_err(failed)?;
-    front.cluster.audit(parts.extensions.get(), &request_auth.requester.caller);
+        auth::authenticate(frontend, permission, &params, &parts.headers).await.map_err(failed)?;
+    frontend.cluster.audit(parts.extensions.get(), &request_auth.requester.caller);
     let (requester, hidden) = (request_auth.requester.clone(), Arc::<AtomicBool>::default());
     let (noted, secret) = (hidden.clone(), request_auth.secret.clone());
     let headers = &parts.headers;
     let call = ConsulRequest {
-        front,
+        frontend,
         method,
         route,
         rest,

@@ -35,7 +35,7 @@ struct Configuration<'a> {
 }
 
 pub(super) fn configuration(call: &ConsulRequest<'_>) -> HttpResult {
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let row = state.autopilot();
     let settings = &row.settings;
     // Settings that were never changed have index 1.
@@ -66,7 +66,7 @@ pub(super) async fn configure(call: &ConsulRequest<'_>, body: Body) -> HttpResul
         .number("cas")
         .map_err(|failure| bad(format!("Error parsing cas value: {}", failure.text)))?;
     // Settings that were never changed are shown with index 1 and stored with index 0.
-    let untouched = call.front.cluster.snapshot().autopilot().modified == 0;
+    let untouched = call.frontend.cluster.snapshot().autopilot().modified == 0;
     let cas = match cas {
         Some(0) if untouched => return Ok(response::json(&false, call.pretty())),
         Some(1) if untouched => Some(0),
@@ -172,8 +172,8 @@ struct ServerHealth<'a> {
 
 pub(super) async fn health(call: &ConsulRequest<'_>) -> HttpResult {
     let (state, cluster_status) =
-        (call.front.cluster.snapshot(), call.front.cluster.cluster_status());
-    let servers = all(&call.front.cluster, &state, &cluster_status).await;
+        (call.frontend.cluster.snapshot(), call.frontend.cluster.cluster_status());
+    let servers = all(&call.frontend.cluster, &state, &cluster_status).await;
     let (healthy, tolerance) = verdict(&servers, &cluster_status);
     let rows: Vec<ServerHealth<'_>> = servers
         .iter()
@@ -226,8 +226,8 @@ struct ServerState<'a> {
 
 pub(super) async fn state(call: &ConsulRequest<'_>) -> HttpResult {
     let (state, cluster_status) =
-        (call.front.cluster.snapshot(), call.front.cluster.cluster_status());
-    let servers = all(&call.front.cluster, &state, &cluster_status).await;
+        (call.frontend.cluster.snapshot(), call.frontend.cluster.cluster_status());
+    let servers = all(&call.frontend.cluster, &state, &cluster_status).await;
     let (healthy, tolerance) = verdict(&servers, &cluster_status);
     let row = |server: &Server<'_>| {
         let (status, node_type) = match (server.leader, server.voter) {

@@ -27,7 +27,7 @@ pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             }
         }
     }
-    let (node, datacenter) = (call.front.cluster.name(), &call.front.config.datacenter);
+    let (node, datacenter) = (call.frontend.cluster.name(), &call.frontend.config.datacenter);
     if *call.method == Method::GET {
         let local = call.params.get("local-only").is_some_and(|value| value != "false");
         let why = "Keyring is empty (encryption not enabled)";

@@ -38,7 +38,7 @@ pub async fn answer(call: ConsulRequest<'_>, operator: Operator, body: Body) -> 
         operator,
         Operator::RaftConfiguration | Operator::AutopilotHealth | Operator::AutopilotState
     ) {
-        blocking::led(call.front, &options).await?;
+        blocking::led(call.frontend, &options).await?;
     }
     match operator {
         Operator::RaftConfiguration => configuration(&call),
@@ -79,7 +79,7 @@ struct RaftServer<'a> {
 
 fn configuration(call: &ConsulRequest<'_>) -> HttpResult {
     let (state, cluster_status) =
-        (call.front.cluster.snapshot(), call.front.cluster.cluster_status());
+        (call.frontend.cluster.snapshot(), call.frontend.cluster.cluster_status());
     let rows = servers(&state).map(|member| RaftServer {
         id: id(&state, member),
         node: member.name.as_str(),
@@ -107,7 +107,7 @@ fn by_id(state: &State, asked: &str) -> Option<NodeId> {
 
 async fn remove(call: &ConsulRequest<'_>) -> HttpResult {
     let given = |name| call.params.get(name).filter(|text| !text.is_empty());
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let bad = |why: &str| Failure::bad(format!("Bad request: {why}"));
     let found = match (given("id"), given("address")) {
         (None, None) => {
@@ -126,18 +126,22 @@ async fn remove(call: &ConsulRequest<'_>) -> HttpResult {
     let server = found.map_err(|(what, asked)| {
         Failure::internal(format!("{what} {asked:?} was not found in the Raft configuration"))
     })?;
-    call.front.cluster.admin_request(AdminRequest::RemoveServer(server)).await.map_err(failed)?;
+    call.frontend
+        .cluster
+        .admin_request(AdminRequest::RemoveServer(server))
+        .await
+        .map_err(failed)?;
     Ok(response::empty(StatusCode::OK))
 }
 
 async fn transfer(call: &ConsulRequest<'_>) -> HttpResult {
     let to = match call.params.get("id").filter(|id| !id.is_empty()) {
         None => None,
-        Some(asked) => Some(by_id(&call.front.cluster.snapshot(), asked).ok_or_else(|| {
+        Some(asked) => Some(by_id(&call.frontend.cluster.snapshot(), asked).ok_or_else(|| {
             Failure::internal(format!("id {asked:?} was not found in the Raft configuration"))
         })?),
     };
-    call.front.cluster.admin_request(AdminRequest::TransferLeader(to)).await.map_err(failed)?;
+    call.frontend.cluster.admin_request(AdminRequest::TransferLeader(to)).await.map_err(failed)?;
     Ok(response::json(&json!({ "Success": true }), call.pretty()))
 }
 
@@ -152,7 +156,7 @@ pub fn failed(error: AdminError) -> Failure {
 }
 
 fn usage(call: &ConsulRequest<'_>) -> HttpResult {
-    let state = call.front.cluster.snapshot();
+    let state = call.frontend.cluster.snapshot();
     let services = state.service_names().count();
     let instances: usize = state.service_names().map(|s| state.instances(s.as_str()).count()).sum();
     let consul = state.instances("consul").count();
@@ -163,7 +167,7 @@ fn usage(call: &ConsulRequest<'_>) -> HttpResult {
         "ConnectServiceInstances": {},
         "BillableServiceInstances": instances.saturating_sub(consul),
     });
-    let datacenter = call.front.config.datacenter.clone();
+    let datacenter = call.frontend.config.datacenter.clone();
     let of = serde_json::Map::from_iter([(datacenter, usage)]);
     Ok(response::json(&json!({ "Usage": of }), call.pretty()))
 }

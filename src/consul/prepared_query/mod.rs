@@ -64,7 +64,7 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     for _ in 0..ID_ATTEMPTS {
         def.id = QueryId(Builder::from_random_bytes(Rng.random()).into_uuid().as_u128());
         let command = Command::QueryPut { def: def.clone(), new: true };
-        match call.front.cluster.propose_for(&call.requester, command).await? {
+        match call.frontend.cluster.propose_for(&call.requester, command).await? {
             Outcome::Refused(CommandRejected::Query(QueryRejected::Exists(_))) => {}
             Outcome::Refused(refusal) => return Err(refusal.into()),
             _ => return Ok(response::json(&Created { id: def.id.to_string() }, call.pretty())),
@@ -179,7 +179,7 @@ fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<(), Failure> {
 }
 
 fn check_write(call: &ConsulRequest<'_>) -> Result<(), Failure> {
-    params::same_datacenter(&call.params, &call.front.config.datacenter)?;
+    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
     params::no_namespace(&call.params)
 }
 
@@ -189,7 +189,7 @@ async fn read_state(call: &ConsulRequest<'_>) -> Result<View, Failure> {
     let mut options = call.options().map_err(Failure::with_index)?;
     options.index = 0;
     let mark = |_: &State| QueryIndex { index: 1, found: true };
-    blocking::read(call.front, Class::Catalog, &options, Vec::new, mark)
+    blocking::read(call.frontend, Class::Catalog, &options, Vec::new, mark)
         .await
         .map_err(Failure::with_index)
 }
@@ -242,7 +242,7 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
         instances.sort_by_key(|view| view.instance.node != near);
     }
     instances.truncate(most);
-    let datacenter = &*call.front.config.datacenter;
+    let datacenter = &*call.frontend.config.datacenter;
     let executed = ExecuteResponse {
         service: &target.service,
         nodes: instances.into_iter().map(|view| HealthJson { view, datacenter }).collect(),
@@ -267,7 +267,7 @@ fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
 /// Returns the node to sort by. The request takes precedence over the query.
 fn near(call: &ConsulRequest<'_>, wanted: &str) -> Option<Folded> {
     let asked = call.params.get("near").filter(|near| !near.is_empty());
-    state::near(asked.unwrap_or(wanted), call.front.cluster.name())
+    state::near(asked.unwrap_or(wanted), call.frontend.cluster.name())
 }
 
 /// Parses the limit. A number that is not above zero means no limit.

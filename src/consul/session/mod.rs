@@ -42,12 +42,12 @@ pub fn id(text: &str) -> Result<SessionId, &'static str> {
 pub async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     check_write(&call)?;
     let body = whole(body, limits::HTTP_BODY).await?;
-    let name = call.front.cluster.name();
-    let mut def = body::decode(&body, name.as_str(), call.front.config.session_ttl_min)?;
+    let name = call.frontend.cluster.name();
+    let mut def = body::decode(&body, name.as_str(), call.frontend.config.session_ttl_min)?;
     for _ in 0..ID_ATTEMPTS {
         def.id = SessionId(Builder::from_random_bytes(Rng.random()).into_uuid().as_u128());
         let command = Command::SessionCreate(def.clone());
-        return match call.front.cluster.propose_for(&call.requester, command).await? {
+        return match call.frontend.cluster.propose_for(&call.requester, command).await? {
             Outcome::Refused(CommandRejected::SessionExists(_)) => continue,
             Outcome::Refused(CommandRejected::NoNode(_)) => {
                 Err(Failure::internal("Missing node registration"))
@@ -76,7 +76,7 @@ pub async fn destroy(call: ConsulRequest<'_>) -> HttpResult {
 /// Renews a session: its TTL starts again.
 pub async fn renew(call: ConsulRequest<'_>) -> HttpResult {
     check_write(&call)?;
-    let (id, cluster) = (named(&call)?, &call.front.cluster);
+    let (id, cluster) = (named(&call)?, &call.frontend.cluster);
     let state = cluster.read(Consistency::Linearizable).await?;
     state.permits_session(&call.authorizer(&state)?, id)?;
     let gone = || {
@@ -113,7 +113,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
 const MISSING: &str = "Missing session";
 
 fn check_write(call: &ConsulRequest<'_>) -> Result<(), Failure> {
-    params::same_datacenter(&call.params, &call.front.config.datacenter)?;
+    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
     params::no_namespace(&call.params)
 }
 

@@ -45,7 +45,7 @@ const STREAM: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub struct Api {
     pub router: Router,
-    pub(super) front: Arc<ConsulContext>,
+    pub(super) frontend: Arc<ConsulContext>,
     pub cluster: Cluster,
     context: TaskContext,
     shutdown: Shutdown,
@@ -122,7 +122,7 @@ impl Api {
         let presence = presence.expect("a presence");
         let requests = HttpMetrics::new(&metrics);
         let shutdown = Shutdown::default();
-        let front = super::front(
+        let frontend = super::frontend(
             config,
             Handles {
                 cluster: cluster.clone(),
@@ -135,8 +135,8 @@ impl Api {
                 context: TaskContext { shutdown: shutdown.clone(), ..context.clone() },
             },
         );
-        let router = Router::new().fallback(request::answer).with_state(front.clone());
-        Api { router, front, cluster, context, shutdown, metrics }
+        let router = Router::new().fallback(request::answer).with_state(frontend.clone());
+        Api { router, frontend, cluster, context, shutdown, metrics }
     }
 
     pub async fn send(&self, method: &str, path: &str, body: impl Into<Body>) -> TestResponse {

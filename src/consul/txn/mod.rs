@@ -21,7 +21,7 @@ use body::DecodedOp;
 
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let options = call.options()?;
-    let config = &call.front.config;
+    let config = &call.frontend.config;
     let limit = config.txn_body_limit.max(config.kv_value_limit);
     let body =
         whole(body, limit).await.map_err(|error| Failure::of_body(error, "txn_max_req_len"))?;
@@ -34,7 +34,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let Some(ops) = ops else {
         // The transaction fails in any case. It is still evaluated, so that the response has all
         // errors.
-        let state = call.front.cluster.read(Consistency::Linearizable).await?;
+        let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
         let done = dry_run(&call, &state, &wanted)?;
         return Ok(respond(&call, &state, done, None));
     };
@@ -42,14 +42,14 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         Outcome::Sequence(done) => done.map_err(|failures| op_errors(&wanted, failures)),
         other => return Err(Failure::internal(format!("unexpected outcome {other:?}"))),
     };
-    Ok(respond(&call, &call.front.cluster.snapshot(), done, None))
+    Ok(respond(&call, &call.frontend.cluster.snapshot(), done, None))
 }
 
 /// Evaluates a transaction that only reads, without the log. It never waits for an index.
 async fn read(call: &ConsulRequest<'_>, options: Options, wanted: &[DecodedOp]) -> HttpResult {
     let options = Options { index: 0, ..options };
     let mark = |_: &State| QueryIndex { index: 0, found: true };
-    let view = blocking::read(call.front, Class::Keys, &options, Vec::new, mark).await?;
+    let view = blocking::read(call.frontend, Class::Keys, &options, Vec::new, mark).await?;
     let done = dry_run(call, &view.state, wanted)?;
     let mut response = respond(call, &view.state, done, Some(&view.freshness));
     response::add_contact(response.headers_mut(), &view.freshness);
@@ -181,7 +181,7 @@ fn row_of<'a>(
         ConsulTxnRow::Key(key, row) => {
             Row::Key(KeyJson { key: std::str::from_utf8(key).ok()?, row })
         }
-        ConsulTxnRow::Node(row) => Row::Node(NodeJson::new(row, &call.front.config.datacenter)),
+        ConsulTxnRow::Node(row) => Row::Node(NodeJson::new(row, &call.frontend.config.datacenter)),
         ConsulTxnRow::Instance(row) => Row::Service(ServiceJson(row)),
         ConsulTxnRow::Check(row) => Row::Check(CheckJson::of(state, row)),
     })

@@ -28,7 +28,7 @@ const HEARTBEAT: &[u8] = b":\n\n";
 
 /// The state of one client's stream of server-sent events.
 pub struct EventStream {
-    front: Arc<ConsulContext>,
+    frontend: Arc<ConsulContext>,
     subscriptions: Vec<Subscription>,
     watch: Watch,
     /// The position up to which all events were sent.
@@ -64,23 +64,23 @@ impl Drop for OpenStreamGuard {
 
 impl EventStream {
     pub fn new(
-        front: Arc<ConsulContext>,
+        frontend: Arc<ConsulContext>,
         subscriptions: Vec<Subscription>,
         watch: Watch,
         sent: Cursor,
         until: Option<Instant>,
         permit: OwnedSemaphorePermit,
     ) -> EventStream {
-        front.limits.streams.inc();
-        let counted = OpenStreamGuard(front.limits.streams.clone());
+        frontend.limits.streams.inc();
+        let counted = OpenStreamGuard(frontend.limits.streams.clone());
         let round = Round {
-            position: Cursor::of(&front.cluster.snapshot()),
+            position: Cursor::of(&frontend.cluster.snapshot()),
             keys: true,
             next: 0,
             held: None,
         };
         EventStream {
-            front,
+            frontend,
             subscriptions,
             watch,
             sent,
@@ -134,11 +134,11 @@ impl EventStream {
             };
             let at = round.next;
             round.next += 1;
-            let state = self.front.cluster.snapshot();
+            let state = self.frontend.cluster.snapshot();
             if !subscription.is_due(&state, round.keys) {
                 continue;
             }
-            let evaluated = self.front.cache.current(&subscription.entry, &state)?;
+            let evaluated = self.frontend.cache.current(&subscription.entry, &state)?;
             if !subscription.is_new(&evaluated, &state) {
                 continue;
             }
@@ -183,7 +183,7 @@ impl EventStream {
         };
         tokio::select! {
             biased;
-            () = self.front.shutdown.begun() => self.ended = true,
+            () = self.frontend.shutdown.begun() => self.ended = true,
             () = ends => self.ended = true,
             () = self.watch.changed() => self.begin_round(),
             () = sleep(limits::STREAM_HEARTBEAT) => self.send_heartbeat(),
@@ -191,7 +191,7 @@ impl EventStream {
     }
 
     fn begin_round(&mut self) {
-        let state = self.front.cluster.snapshot();
+        let state = self.frontend.cluster.snapshot();
         if !self.sent.is_valid_in(&state) {
             self.subscriptions.iter_mut().for_each(Subscription::reset);
         }
@@ -202,7 +202,7 @@ impl EventStream {
 
     /// Sends a heartbeat, or ends the stream if the client has lost its permission.
     fn send_heartbeat(&mut self) {
-        let state = self.front.cluster.snapshot();
+        let state = self.frontend.cluster.snapshot();
         let refused = self
             .subscriptions
             .iter()

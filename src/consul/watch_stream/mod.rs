@@ -26,27 +26,27 @@ const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let (mode, max_stale) = params::consistency(&call.params)?;
-    params::same_datacenter(&call.params, &call.front.config.datacenter)?;
+    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
     params::no_namespace(&call.params)?;
     let until = until(&call)?;
     let resume_from = resume_position(&call)?;
     let mut subscriptions = subscription::all(&call)?;
     let permits = u32::try_from(subscriptions.len()).unwrap_or(u32::MAX);
-    let Ok(permit) = call.front.limits.waiters.clone().try_acquire_many_owned(permits) else {
+    let Ok(permit) = call.frontend.limits.waiters.clone().try_acquire_many_owned(permits) else {
         return Err(cached_query::too_many());
     };
     // Subscribes before reading, so that no change in between is missed.
     let topics = subscriptions.iter().flat_map(|subscription| subscription.entry.topics());
-    let watch = call.front.cluster.watch(topics);
+    let watch = call.frontend.cluster.watch(topics);
     let options = Options { mode, max_stale, index: 0, wait: Default::default() };
-    let (state, _) = blocking::fresh(&call.front.cluster, Class::Catalog, &options).await?;
+    let (state, _) = blocking::fresh(&call.frontend.cluster, Class::Catalog, &options).await?;
     for subscription in &mut subscriptions {
         subscription.entry.admit(&state)?;
         subscription.resume(resume_from, &state);
     }
-    let front = call.front.clone();
+    let frontend = call.frontend.clone();
     let resume_from = resume_from.unwrap_or(Cursor::BEGINNING);
-    let events = EventStream::new(front, subscriptions, watch, resume_from, until, permit);
+    let events = EventStream::new(frontend, subscriptions, watch, resume_from, until, permit);
     let mut response = Response::new(Body::from_stream(events.stream()));
     let headers = response.headers_mut();
     response::add_vary(headers);

@@ -89,7 +89,7 @@ fn subscribe(
     kind: SubscriptionKind,
     name: &str,
 ) -> Result<Subscription, Failure> {
-    let entry = call.front.cache.entry(key(kind, name, &call.requester.caller), || {
+    let entry = call.frontend.cache.entry(key(kind, name, &call.requester.caller), || {
         Ok(query(call, kind, name.to_owned()))
     })?;
     Ok(Subscription { kind, name: name.to_owned(), entry, seen: None, sent_digest: None })
@@ -114,7 +114,7 @@ fn query(
     let bytes = Bytes::from(name.clone());
     match kind {
         SubscriptionKind::Service => {
-            let wanted = ServiceSelector::all(name, call.front.config.datacenter.clone());
+            let wanted = ServiceSelector::all(name, call.frontend.config.datacenter.clone());
             Box::new(health::ServiceHealthQuery {
                 wanted,
                 passing: false,

@@ -45,15 +45,15 @@ pub(super) async fn alarm(
     ctx: CallContext,
     request: AlarmRequest,
 ) -> Result<AlarmResponse, Failure> {
-    let front = &ctx.front;
+    let frontend = &ctx.frontend;
     let kind = kind(request.alarm)?;
     let on = match AlarmAction::try_from(request.action) {
         Ok(AlarmAction::Get) => {
-            let state = front.cluster.read(Consistency::Linearizable).await?;
+            let state = frontend.cluster.read(Consistency::Linearizable).await?;
             ctx.may(&state, RequiredPermission::User)?;
             let raised = state.alarms().filter(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
             let alarms = raised.map(|alarm| alarm_member(&state, alarm)).collect();
-            return Ok(AlarmResponse { header: Some(header(front, &state)), alarms });
+            return Ok(AlarmResponse { header: Some(header(frontend, &state)), alarms });
         }
         Ok(AlarmAction::Activate) => true,
         Ok(AlarmAction::Deactivate) => false,
@@ -62,10 +62,10 @@ pub(super) async fn alarm(
             return Err(Failure::invalid(text));
         }
     };
-    let state = front.cluster.snapshot();
+    let state = frontend.cluster.snapshot();
     ctx.may(&state, RequiredPermission::Root)?;
     let Some(kind) = kind else {
-        return Ok(AlarmResponse { header: Some(header_now(front)), alarms: Vec::new() });
+        return Ok(AlarmResponse { header: Some(header_now(frontend)), alarms: Vec::new() });
     };
     let alarm = Alarm { kind, member: member_of(&state, request.member_id) };
     let (outcome, header) = write(&ctx, Command::Alarm { alarm, on }).await?;
@@ -85,13 +85,13 @@ pub(super) fn needs_server(error: AdminError) -> Failure {
 
 /// Returns the status of this agent only, also on an edge.
 pub(super) async fn status(ctx: CallContext, _: StatusRequest) -> Result<StatusResponse, Failure> {
-    let front = &ctx.front;
-    let state = front.cluster.read(Consistency::Local).await?;
-    Ok(status_response(front, &state, &front.cluster.cluster_status()))
+    let frontend = &ctx.frontend;
+    let state = frontend.cluster.read(Consistency::Local).await?;
+    Ok(status_response(frontend, &state, &frontend.cluster.cluster_status()))
 }
 
 fn status_response(
-    front: &EtcdContext,
+    frontend: &EtcdContext,
     state: &State,
     cluster_status: &ClusterStatus,
 ) -> StatusResponse {
@@ -106,7 +106,7 @@ fn status_response(
     // All allocated space is in use.
     let size = count(state.size());
     StatusResponse {
-        header: Some(header(front, state)),
+        header: Some(header(frontend, state)),
         version: ETCD_VERSION.to_owned(),
         db_size: size,
         leader: cluster_status.leader.map_or(0, |leader| id_of(state, leader)),
@@ -127,18 +127,18 @@ pub(super) async fn defragment(
     ctx: CallContext,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Failure> {
-    ctx.front.cluster.read(Consistency::Local).await?;
+    ctx.frontend.cluster.read(Consistency::Local).await?;
     Ok(DefragmentResponse { header: None })
 }
 
 /// Returns the checksum of this agent's whole state at its applied index.
 pub(super) async fn hash(ctx: CallContext, _: HashRequest) -> Result<HashResponse, Failure> {
-    let front = &ctx.front;
-    let state = front.cluster.read(Consistency::Local).await?;
+    let frontend = &ctx.frontend;
+    let state = frontend.cluster.read(Consistency::Local).await?;
     let part =
         if state.history().is_some() { SnapshotScope::Server } else { SnapshotScope::Shared };
-    let hash = front.cluster.scan(state.clone(), move |state| state.checksum(part)).await?;
-    Ok(HashResponse { header: Some(header(front, &state)), hash })
+    let hash = frontend.cluster.scan(state.clone(), move |state| state.checksum(part)).await?;
+    Ok(HashResponse { header: Some(header(frontend, &state)), hash })
 }
 
 /// Returns the checksum of the keys at a revision, which is the same on all servers.
@@ -146,14 +146,14 @@ pub(super) async fn hash_kv(
     ctx: CallContext,
     request: HashKvRequest,
 ) -> Result<HashKvResponse, Failure> {
-    let front = &ctx.front;
-    let hash = front.cluster.key_hash(&ctx.requester, request.revision).await?;
-    let state = front.cluster.snapshot();
+    let frontend = &ctx.frontend;
+    let hash = frontend.cluster.key_hash(&ctx.requester, request.revision).await?;
+    let state = frontend.cluster.snapshot();
     // The newest revision at the time, which tools use to compare servers. The checksum may come
     // from a server that is ahead of this agent.
     let newest = if request.revision > 0 { state.revision() } else { hash.revision };
     Ok(HashKvResponse {
-        header: Some(header_at(front, &state, newest.max(hash.revision))),
+        header: Some(header_at(frontend, &state, newest.max(hash.revision))),
         hash: hash.hash,
         compact_revision: if hash.compacted > 0 { hash.compacted } else { -1 },
         hash_revision: hash.revision,
@@ -166,7 +166,7 @@ pub(super) async fn move_leader(
     request: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Failure> {
     let failed_precondition = |text| Failure::new(Code::FailedPrecondition, text);
-    let cluster = &ctx.front.cluster;
+    let cluster = &ctx.frontend.cluster;
     let to = member_of(&cluster.snapshot(), request.target_id);
     let cluster_status = cluster.cluster_status();
     if cluster_status.leader != Some(cluster_status.id) {

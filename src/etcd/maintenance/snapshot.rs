@@ -17,7 +17,7 @@ pub(in crate::etcd) fn snapshot(ctx: CallContext, _: SnapshotRequest) -> Answers
 }
 
 async fn begin(ctx: CallContext) -> Result<Answers, Failure> {
-    let Backup { len, pieces } = ctx.front.cluster.back_up(&ctx.requester).await?;
+    let Backup { len, pieces } = ctx.frontend.cluster.back_up(&ctx.requester).await?;
     let (zeros, mut left) = (padding(len), len);
     // The padding has no message of its own, as in etcd.
     let padded = pieces.map(move |piece| {

@@ -22,11 +22,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the status: an agent that has a state is serving. Only the status of the whole server is
 /// known, as in etcd.
-async fn serving(front: &EtcdContext, service: &str) -> ServingStatus {
+async fn serving(frontend: &EtcdContext, service: &str) -> ServingStatus {
     if !service.is_empty() {
         return ServingStatus::ServiceUnknown;
     }
-    match front.cluster.read(Consistency::Local).await {
+    match frontend.cluster.read(Consistency::Local).await {
         Ok(_) => ServingStatus::Serving,
         Err(_) => ServingStatus::NotServing,
     }
@@ -65,7 +65,7 @@ impl Health for Services {
 
 fn check(services: Services, service: String) -> Reply<HealthCheckResponse> {
     async move {
-        services.answered(match serving(&services.front, &service).await {
+        services.answered(match serving(&services.frontend, &service).await {
             ServingStatus::ServiceUnknown => Err(Failure::new(Code::NotFound, "unknown service")),
             status => Ok(response(status)),
         })
@@ -75,28 +75,28 @@ fn check(services: Services, service: String) -> Reply<HealthCheckResponse> {
 
 /// Streams the current status and then every change.
 fn watch(services: Services, service: String) -> Reply<Answers<HealthCheckResponse>> {
-    let front = services.front.clone();
-    let changes = stream::unfold((front, service, None), async |(front, service, last)| {
-        let status = changed(&front, &service, last).await?;
-        Some((Ok(response(status)), (front, service, Some(status))))
+    let frontend = services.frontend.clone();
+    let changes = stream::unfold((frontend, service, None), async |(frontend, service, last)| {
+        let status = changed(&frontend, &service, last).await?;
+        Some((Ok(response(status)), (frontend, service, Some(status))))
     });
     future::ready(services.answered(Ok(answers(changes.boxed())))).boxed()
 }
 
 /// Returns the status once it differs from the last one; none at shutdown.
 async fn changed(
-    front: &Arc<EtcdContext>,
+    frontend: &Arc<EtcdContext>,
     service: &str,
     last: Option<ServingStatus>,
 ) -> Option<ServingStatus> {
     loop {
-        let status = serving(front, service).await;
+        let status = serving(frontend, service).await;
         if Some(status) != last {
             return Some(status);
         }
         tokio::select! {
             () = sleep(CHECK_INTERVAL) => {}
-            () = front.context.shutdown.begun() => return None,
+            () = frontend.context.shutdown.begun() => return None,
         }
     }
 }

@@ -39,7 +39,7 @@ fn answers<A: Send + 'static>(answers: HandlerStream<A>) -> Answers<A> {
 /// The implementation of all services, which tonic distinguishes by their traits.
 #[derive(Clone)]
 pub(super) struct Services {
-    front: Arc<EtcdContext>,
+    frontend: Arc<EtcdContext>,
 }
 
 impl Services {
@@ -62,10 +62,10 @@ impl Services {
             };
             // These wait for another client.
             if !matches!(call, Call::Lock | Call::Campaign) {
-                services.front.requests.time("grpc", begun);
+                services.frontend.requests.time("grpc", begun);
             }
             let code = answer.as_ref().err().map(|failure| failure.code);
-            services.front.counts.handled.ended(call, code);
+            services.frontend.counts.handled.ended(call, code);
             services.answered(answer)
         }
         .boxed()
@@ -109,13 +109,13 @@ impl Services {
         needs_leader: bool,
         begun: Result<HandlerStream<A>, Failure>,
     ) -> Result<Response<Answers<A>>, Status> {
-        let handled = &self.front.counts.handled;
+        let handled = &self.frontend.counts.handled;
         if let Err(failure) = &begun {
             handled.ended(call, Some(failure.code));
         }
         self.answered(begun.map(|responses| {
             let kept =
-                require_leader::until_leader_lost(self.front.clone(), needs_leader, responses);
+                require_leader::until_leader_lost(self.frontend.clone(), needs_leader, responses);
             answers(handled.count_stream(call, kept))
         }))
     }
@@ -126,18 +126,21 @@ impl Services {
         request: &Request<Q>,
     ) -> Result<CallContext, Failure> {
         if require_leader::is_requested(request) {
-            require_leader::check_leader(&self.front)?;
+            require_leader::check_leader(&self.frontend)?;
         }
         let credential = credential_of_rpc(request.metadata().as_ref(), request.extensions());
         let extensions = request.extensions();
         let (via, entry) = (extensions.get().cloned(), extensions.get().cloned());
-        Ok(CallContext { via, ..CallContext::begin(&self.front, call, credential, entry).await? })
+        Ok(CallContext {
+            via,
+            ..CallContext::begin(&self.frontend, call, credential, entry).await?
+        })
     }
 
     fn answered<T>(&self, answer: Result<T, Failure>) -> Result<Response<T>, Status> {
         let answer = answer.map(Response::new).map_err(Status::from);
         let status = answer.as_ref().map_or_else(|status| status.code(), |_| RpcCode::Ok);
-        self.front.requests.count("grpc", http_of(status));
+        self.frontend.requests.count("grpc", http_of(status));
         answer
     }
 }

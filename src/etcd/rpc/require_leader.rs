@@ -20,21 +20,21 @@ pub(super) fn is_requested<Q>(request: &Request<Q>) -> bool {
     value.is_some_and(|value| value.as_bytes() == b"true")
 }
 
-pub(super) fn check_leader(front: &EtcdContext) -> Result<(), Failure> {
-    front.cluster.cluster_status().leader.map(drop).ok_or_else(Failure::no_leader)
+pub(super) fn check_leader(frontend: &EtcdContext) -> Result<(), Failure> {
+    frontend.cluster.cluster_status().leader.map(drop).ok_or_else(Failure::no_leader)
 }
 
 /// Returns the same stream. If the client requires a leader, it ends once there has been none for a
 /// while.
 pub(super) fn until_leader_lost<A: Send + 'static>(
-    front: Arc<EtcdContext>,
+    frontend: Arc<EtcdContext>,
     wanted: bool,
     answers: BoxStream<'static, Result<A, Failure>>,
 ) -> BoxStream<'static, Result<A, Failure>> {
     if !wanted {
         return answers;
     }
-    let lost = lost(move || check_leader(&front).is_ok());
+    let lost = lost(move || check_leader(&frontend).is_ok());
     until(answers, lost).boxed()
 }
 

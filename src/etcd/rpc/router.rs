@@ -44,7 +44,7 @@ macro_rules! services {
             service: &str,
             request: Request<Body>,
         ) -> Option<tonic::codegen::BoxFuture<Response<tonic::body::Body>, Infallible>> {
-            let most = services.front.config.message_limit();
+            let most = services.frontend.config.message_limit();
             Some(match service {
                 $($name => $server::from_arc(services)
                     .max_decoding_message_size(most)
@@ -74,8 +74,8 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    pub(in crate::etcd) fn new(front: Arc<EtcdContext>) -> Rpc {
-        Rpc { services: Arc::new(Services { front }) }
+    pub(in crate::etcd) fn new(frontend: Arc<EtcdContext>) -> Rpc {
+        Rpc { services: Arc::new(Services { frontend }) }
     }
 
     /// Returns a router that handles gRPC requests, and passes all others to `rest`.
@@ -104,14 +104,14 @@ impl Rpc {
             // gRPC itself reports this as an internal error.
             Err(failure) => return status_response(Status::internal(failure.message)),
         };
-        let most = self.services.front.config.message_limit();
+        let most = self.services.frontend.config.message_limit();
         let Some(call) = call(self.services.clone(), service, request) else {
             return status_response(Status::unimplemented(format!("unknown service {service}")));
         };
         let Some(answer) = in_time(deadline, call).await else {
             let deadline_exceeded = grpc_timeout::deadline_exceeded();
             if let Some(call) = grpc_metrics::call_of(service, method) {
-                self.services.front.counts.handled.ended(call, Some(deadline_exceeded.code));
+                self.services.frontend.counts.handled.ended(call, Some(deadline_exceeded.code));
             }
             return status_response(deadline_exceeded.into());
         };
@@ -213,14 +213,14 @@ mod tests {
     fn switch() -> GrpcRouter {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let requests = HttpMetrics::new(&Metrics::default());
-        let front = EtcdContext::new(
+        let frontend = EtcdContext::new(
             Config::default(),
             cluster,
             requests,
             EtcdMetrics::default(),
             TaskContext::default(),
         );
-        Rpc::new(front).before(Router::new().route("/b/c", get(async || "the rest")))
+        Rpc::new(frontend).before(Router::new().route("/b/c", get(async || "the rest")))
     }
 
     async fn call(path: &str, timeout: Option<&str>, message: Body) -> (String, String) {

@@ -58,8 +58,8 @@ pub(super) type Answers = BoxStream<'static, Result<WatchResponse, Failure>>;
 pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
     let (out, answers) = mpsc::channel(RESPONSE_BUFFER);
     let work = async move {
-        let ending = ctx.front.context.shutdown.clone();
-        let counts = ctx.front.counts.clone();
+        let ending = ctx.frontend.context.shutdown.clone();
+        let counts = ctx.frontend.counts.clone();
         let _stream = GaugeGuard::new(&counts.streams, 1);
         let mut watch_stream = WatchStream::new(ctx, out.clone());
         tokio::select! {
@@ -142,7 +142,7 @@ async fn fetch_history(cluster: Cluster, id: i64, serial: u64, query: EventsQuer
 
 impl WatchStream {
     fn new(ctx: CallContext, out: mpsc::Sender<Result<WatchResponse, Failure>>) -> WatchStream {
-        let counted = GaugeGuard::new(&ctx.front.counts.watchers, 0);
+        let counted = GaugeGuard::new(&ctx.frontend.counts.watchers, 0);
         WatchStream {
             ctx,
             out,
@@ -167,7 +167,7 @@ impl WatchStream {
                     None => receiving = false,
                 },
                 Some((id, wake)) = self.wakes.next() => self.wake(id, wake).await?,
-                () = reached(&self.ctx.front.cluster, self.awaited_revision) => {
+                () = reached(&self.ctx.frontend.cluster, self.awaited_revision) => {
                     self.progress().await?;
                 }
                 () = sleep_until(notify) => {
@@ -235,7 +235,7 @@ impl WatchStream {
     async fn create(&mut self, request: &WatchCreateRequest) -> Result<(), End> {
         // An agent without the cluster's state doesn't know what has been compacted. One that has
         // just started will have the state soon.
-        let state = self.ctx.front.cluster.synced().await;
+        let state = self.ctx.frontend.cluster.synced().await;
         let state = state.map_err(|error| End::Failed(error.into()))?;
         let range = Watcher::range_of(request);
         self.ctx.audit_keys(&range.key, &range.end);
@@ -263,9 +263,9 @@ impl WatchStream {
             }
         };
         let id = watcher.id;
-        let header = Some(header(&self.ctx.front, &state));
+        let header = Some(header(&self.ctx.frontend, &state));
         let created = WatchResponse { header, created: true, ..self.now(id) };
-        let watch = self.ctx.front.cluster.watch([watcher.topic()]);
+        let watch = self.ctx.frontend.cluster.watch([watcher.topic()]);
         self.watchers.insert(id, OpenWatch { watcher, watch });
         self.send(created).await?;
         self.send_pending(id).await?;
@@ -301,13 +301,13 @@ impl WatchStream {
                 return Ok(());
             }
             watcher.skip(watch.untouched());
-            let state = self.ctx.front.cluster.snapshot();
+            let state = self.ctx.frontend.cluster.snapshot();
             match watcher.next(&state) {
                 Next::Nothing => return Ok(()),
                 Next::NeedsServer => {
                     watcher.fetching_history = true;
                     let query = watcher.query();
-                    let cluster = self.ctx.front.cluster.clone();
+                    let cluster = self.ctx.frontend.cluster.clone();
                     self.wakes.push(Box::pin(fetch_history(cluster, id, watcher.serial, query)));
                     return Ok(());
                 }
@@ -324,7 +324,7 @@ impl WatchStream {
                 Ok(())
             }
             Next::Events(events, revision) => {
-                let state = self.ctx.front.cluster.snapshot();
+                let state = self.ctx.frontend.cluster.snapshot();
                 let Some(OpenWatch { watcher, .. }) = self.watchers.get(&id) else { return Ok(()) };
                 let fragment = watcher.fragment;
                 // Permissions may be revoked while the watch is open.
@@ -335,8 +335,8 @@ impl WatchStream {
                     let canceled = WatchResponse { canceled: true, cancel_reason, ..now };
                     return self.send(canceled).await;
                 }
-                let header = Some(header_at(&self.ctx.front, &state, revision));
-                let known = &self.ctx.front.events;
+                let header = Some(header_at(&self.ctx.frontend, &state, revision));
+                let known = &self.ctx.frontend.events;
                 let events = events.iter().map(|past| known.of(past)).collect();
                 let response = WatchResponse { header, watch_id: id, ..WatchResponse::default() };
                 self.send_events(response, events, fragment).await
@@ -344,8 +344,8 @@ impl WatchStream {
             Next::Compacted(compact_revision) => {
                 self.watchers.remove(&id);
                 // The header has no revision, as in etcd.
-                let front = &self.ctx.front;
-                let header = header_at(front, &front.cluster.snapshot(), 0);
+                let frontend = &self.ctx.frontend;
+                let header = header_at(frontend, &frontend.cluster.snapshot(), 0);
                 let canceled = WatchResponse {
                     header: Some(header),
                     watch_id: id,
@@ -365,7 +365,7 @@ impl WatchStream {
         events: Vec<Event>,
         fragment: bool,
     ) -> Result<(), End> {
-        let most = self.ctx.front.config.message_limit();
+        let most = self.ctx.frontend.config.message_limit();
         let mut pieces = vec![events];
         if fragment {
             pieces = fragments(pieces.pop().unwrap_or_default(), most);
@@ -401,7 +401,7 @@ impl WatchStream {
             return Ok(());
         }
         self.progress = false;
-        let header = Some(header(&self.ctx.front, &state));
+        let header = Some(header(&self.ctx.frontend, &state));
         self.send(WatchResponse { header, ..self.now(NO_WATCH) }).await
     }
 
@@ -412,7 +412,7 @@ impl WatchStream {
         for OpenWatch { watcher, watch } in self.watchers.values_mut() {
             watcher.skip(watch.untouched());
         }
-        let state = self.ctx.front.cluster.snapshot();
+        let state = self.ctx.frontend.cluster.snapshot();
         let behind =
             |(id, open): (&i64, &mut OpenWatch)| open.watcher.is_behind(&state).then_some(*id);
         let behind = self.watchers.iter_mut().filter_map(behind).collect();
@@ -424,11 +424,11 @@ impl WatchStream {
         let notified = watchers.filter(|watcher| watcher.progress_notify);
         let ids: Vec<i64> = notified.map(|watcher| watcher.id).collect();
         for id in ids {
-            let state = self.ctx.front.cluster.snapshot();
+            let state = self.ctx.frontend.cluster.snapshot();
             self.send_pending(id).await?;
             let Some(OpenWatch { watcher, .. }) = self.watchers.get_mut(&id) else { continue };
             if !std::mem::take(&mut watcher.has_sent_events) && watcher.may_send_progress(&state) {
-                let header = Some(header(&self.ctx.front, &state));
+                let header = Some(header(&self.ctx.frontend, &state));
                 self.send(WatchResponse { header, ..self.now(id) }).await?;
             }
         }
@@ -437,8 +437,8 @@ impl WatchStream {
 
     /// Returns a response without events, with the current revision.
     fn now(&self, watch_id: i64) -> WatchResponse {
-        let state: Arc<State> = self.ctx.front.cluster.snapshot();
-        let header = Some(header(&self.ctx.front, &state));
+        let state: Arc<State> = self.ctx.frontend.cluster.snapshot();
+        let header = Some(header(&self.ctx.frontend, &state));
         WatchResponse { header, watch_id, ..WatchResponse::default() }
     }
 
@@ -449,7 +449,7 @@ impl WatchStream {
             Err(TrySendError::Full(())) => {
                 // None of the watches gets events until the client reads the responses before.
                 self.counted.set(self.watchers.len());
-                let _slow = GaugeGuard::new(&self.ctx.front.counts.slow, self.watchers.len());
+                let _slow = GaugeGuard::new(&self.ctx.frontend.counts.slow, self.watchers.len());
                 self.out.reserve().await.map_err(|_| End::Gone)?
             }
         };

@@ -47,13 +47,18 @@ impl Client {
         let (config, requests) = (Config::default(), HttpMetrics::new(&Metrics::default()));
         let (counts, context) = (EtcdMetrics::default(), TaskContext::default());
         let shutdown = context.shutdown.clone();
-        let front = EtcdContext::new(config, cluster.clone(), requests, counts.clone(), context);
+        let frontend = EtcdContext::new(config, cluster.clone(), requests, counts.clone(), context);
         let (requests, asked) = mpsc::unbounded_channel();
         let asked = stream::unfold(asked, |mut asked| async {
             asked.recv().await.map(|request| (Ok::<_, Failure>(request), asked))
         });
         let answers = answers(
-            CallContext { front, requester: AuthenticatedCaller::nobody(), via: None, entry: None },
+            CallContext {
+                frontend,
+                requester: AuthenticatedCaller::nobody(),
+                via: None,
+                entry: None,
+            },
             asked.boxed(),
         );
         Client { cluster, counts, shutdown, requests: Some(requests), answers }
@@ -407,10 +412,10 @@ async fn a_watch_that_is_cancelled_holds_no_progress_up() {
     let requests = HttpMetrics::new(&Metrics::default());
     let (config, counts, context) =
         (Config::default(), EtcdMetrics::default(), TaskContext::default());
-    let front = EtcdContext::new(config, cluster.clone(), requests, counts, context);
+    let frontend = EtcdContext::new(config, cluster.clone(), requests, counts, context);
     let (out, mut answers) = mpsc::channel(8);
     let mut watch_stream = WatchStream::new(
-        CallContext { front, requester: AuthenticatedCaller::nobody(), via: None, entry: None },
+        CallContext { frontend, requester: AuthenticatedCaller::nobody(), via: None, entry: None },
         out,
     );
     let request = |union| WatchRequest { request_union: Some(union) };

@@ -38,7 +38,7 @@ pub(super) const SILENCE: Duration = Duration::from_secs(4);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Hello = 1,
-    Welcome = 2,
+    HelloAck = 2,
     Request = 3,
     Answer = 4,
     /// The request with this id was not handled; the body says why.
@@ -51,8 +51,8 @@ pub(super) enum Kind {
 
 impl Kind {
     fn of(code: u8) -> Option<Kind> {
-        use Kind::{Answer, Hello, Leave, Ping, Push, Refused, Request, Welcome};
-        [Hello, Welcome, Request, Answer, Refused, Ping, Push, Leave]
+        use Kind::{Answer, Hello, HelloAck, Leave, Ping, Push, Refused, Request};
+        [Hello, HelloAck, Request, Answer, Refused, Ping, Push, Leave]
             .into_iter()
             .find(|kind| *kind as u8 == code)
     }
@@ -242,7 +242,7 @@ pub(super) async fn connect(
         hello.put_u8(channel.code());
         writer.send(&Frame::new(Kind::Hello, 0, hello.freeze())).await?;
         match reader.next().await? {
-            Some(frame) if frame.kind == Kind::Welcome => {
+            Some(frame) if frame.kind == Kind::HelloAck => {
                 peer_tls.succeeded(channel);
                 Ok(OpenConnection { caller, channel, guard: secured.guard, reader, writer })
             }
@@ -284,7 +284,7 @@ pub(super) async fn accept(
             writer.send(&Frame::new(Kind::Refused, 0, why.clone().into())).await?;
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        writer.send(&Frame::new(Kind::Welcome, 0, Bytes::new())).await?;
+        writer.send(&Frame::new(Kind::HelloAck, 0, Bytes::new())).await?;
         reader.most = match secured.peer {
             Some(_) => limits::PEER_FRAME,
             None => limits::PEER_UNAUTHENTICATED_FRAME,

@@ -47,8 +47,8 @@ impl<B> UnreadBody<B> {
 }
 
 /// Drains a body that the handler did not read: at most `limits::HTTP_BODY` bytes, for at most
-/// `limits::REJECTED_BODY_DRAIN`. A client that sends more, or never ends the body, gets its response as
-/// well.
+/// `limits::REJECTED_BODY_DRAIN`. A client that sends more, or never ends the body, gets its
+/// response as well.
 pub async fn drain_body<B>(mut body: B)
 where
     B: Body<Data = Bytes> + Unpin,

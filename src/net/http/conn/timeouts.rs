@@ -157,8 +157,9 @@ impl TimedStream {
     }
 
     /// Reports the end of the stream. While a request is in flight, the end is delayed by up to
-    /// `limits::HTTP_HALF_CLOSE_TIMEOUT`: hyper takes it for a disconnect and drops the response, although
-    /// `nc -N` and others have only finished sending. Only a write could tell the two apart.
+    /// `limits::HTTP_HALF_CLOSE_TIMEOUT`: hyper takes it for a disconnect and drops the response,
+    /// although `nc -N` and others have only finished sending. Only a write could tell the two
+    /// apart.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.timer.poll_answered(cx).is_ready() {
             return Poll::Ready(Ok(()));
