@@ -277,6 +277,29 @@ fn names_are_the_words_of_the_glossary() {
     complain(&complaints);
 }
 
+/// An editor shows a doc comment without its neighbours, so the comment has to name its subject.
+#[test]
+fn doc_comments_begin_with_a_noun_or_a_verb() {
+    const VAGUE: [&str; 4] = ["What ", "Who ", "Whether ", "The same "];
+    let mut complaints = Vec::new();
+    for source in sources() {
+        let mut is_first = true;
+        for (i, line) in source.text.lines().map(str::trim_start).enumerate() {
+            let doc = line.strip_prefix("///").or_else(|| line.strip_prefix("//!"));
+            let begins = |word: &&str| doc.is_some_and(|doc| doc.trim_start().starts_with(word));
+            if let Some(word) = VAGUE.into_iter().find(begins).filter(|_| is_first) {
+                complaints.push(format!(
+                    "{}:{}: begins with {word:?}",
+                    source.path.display(),
+                    i + 1
+                ));
+            }
+            is_first = doc.is_none();
+        }
+    }
+    complain(&complaints);
+}
+
 #[test]
 fn libraries_stay_in_their_homes() {
     let mut complaints = Vec::new();
