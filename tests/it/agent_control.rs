@@ -94,7 +94,9 @@ fn a_reload_applies_changed_services() {
     assert_eq!(b[0]["ServicePort"], 2);
     assert!(client.get("/v1/agent/checks").unwrap().text().contains("service:c"));
     // SIGHUP reloads the config, too. The status names changes that need a restart.
-    rewrite("{ name: c }]\nexec_checks: true\nmeta: { a: b }\nlocality: { zone: z }\nupstreams: [");
+    rewrite(
+        "{ name: c }]\nexec_checks: true\nmeta: { a: b }\nlocality: { region: r }\nupstreams: [",
+    );
     agent.signal("-HUP");
     eventually("the second change", TIMEOUT, || {
         let now = services(&agent);

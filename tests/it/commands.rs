@@ -63,7 +63,7 @@ fn list_commands_report_a_missing_or_unknown_token() {
     ];
     for list in lists {
         let (code, why) = fails(&server, &format!("remora {list}"));
-        assert!(code == Some(1) && why.contains("none was given"), "{list}: {why}");
+        assert!(code == Some(1) && why.contains("no token was given"), "{list}: {why}");
         let unknown = "REMORA_TOKEN=11111111-1111-1111-1111-111111111111";
         let (code, why) = fails(&server, &format!("{unknown} remora {list}"));
         assert!(code == Some(1) && why.contains("knows no such token"), "{list}: {why}");

@@ -1,5 +1,6 @@
 //! An edge that has no state yet, as the clients of both APIs see it.
 
+use remora::lifecycle::rng;
 use remora::model::limits::LEADER_TIMEOUT;
 use tokio::time::Instant;
 
@@ -9,6 +10,8 @@ use super::harness::Harness;
 /// up.
 #[tokio::test(start_paused = true)]
 async fn a_request_waits_for_the_first_state_once() {
+    // Keeps the log's writes on this thread: the paused clock would not wait for another one.
+    rng::seed(1);
     let mut harness = Harness::start().await;
     harness.replace_edge_by_unsynced().await;
     harness.ask_edge(true);
