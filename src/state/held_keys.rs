@@ -62,10 +62,10 @@ impl HeldKeys {
         self.grants.is_empty()
     }
 
-    /// Returns whether a range that was held before is not held any more.
-    pub fn lacks_range_of(&self, before: &HeldKeys) -> bool {
-        let mut held = before.grants.iter().filter(|(_, grant)| **grant == KeyGrant::Held);
-        held.any(|(range, grant)| self.grants.get(range) != Some(grant))
+    /// Returns the ranges whose keys are held.
+    pub fn ranges(&self) -> BTreeSet<KeyRange> {
+        let held = self.grants.iter().filter(|(_, grant)| **grant == KeyGrant::Held);
+        held.map(|(range, _)| range.clone()).collect()
     }
 
     /// Returns a checksum, by which a server detects that an edge already has these keys.

@@ -18,6 +18,8 @@ use crate::net::rpc::NotHandled;
 use crate::replica::{Replica, Topic};
 use crate::state::HeldKeys;
 
+use super::exposed_ranges::ExposedRanges;
+
 /// How long a server waits for a change before it answers that there was none.
 const LONG_POLL: Duration = Duration::from_secs(10);
 /// How long a server may take to catch up with the edge. The edge then asks another server.
@@ -73,16 +75,19 @@ impl KeyFollower {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         let mut seen = 0;
         let own_pool = || self.edge.pool.with_network(self.edge.pool.network().clone());
-        let mut pool = own_pool();
+        let (mut pool, mut exposed) = (own_pool(), ExposedRanges::default());
         loop {
             let Some(mut held) = self.replica.snapshot().held_keys() else {
                 // A new state wakes all subscribers.
                 members.changed().await;
                 continue;
             };
+            if exposed.exceed(&held.ranges()) {
+                (pool, exposed) = (own_pool(), ExposedRanges::default());
+            }
             let mut subscriptions = self.replica.key_subscriptions();
             let asked = self.replica.subscribed_keys();
-            if asked.is_empty() && held.is_empty() {
+            if asked.is_empty() && held.is_empty() && !exposed.is_uncertain() {
                 tokio::select! {
                     () = members.changed() => {}
                     _ = subscriptions.changed() => {}
@@ -90,22 +95,31 @@ impl KeyFollower {
                 continue;
             }
             seen = self.replica.snapshot().applied().index.max(seen);
-            let request = PeerRequest::FollowKeys { asked, held: held.checksum(), seen };
+            // No set of keys has the checksum 0, so the server answers at once.
+            let checksum = if exposed.is_uncertain() { 0 } else { held.checksum() };
+            let request = PeerRequest::FollowKeys { asked: asked.clone(), held: checksum, seen };
+            // A reader that subscribes to the same keys again does not cancel the request.
+            let wants_others = async {
+                while subscriptions.changed().await.is_ok()
+                    && self.replica.subscribed_keys() == asked
+                {}
+            };
             let answer = tokio::select! {
                 answer = self.edge.ask_server_on(&pool, &request, REQUEST_TIMEOUT) => answer,
-                _ = subscriptions.changed() => continue,
+                () = wants_others => {
+                    exposed.abandoned(asked);
+                    continue;
+                }
             };
             let Some(PeerResponse::Keys(index, keys)) = answer else {
+                exposed.abandoned(asked);
                 sleep(backoff.next_delay()).await;
                 continue;
             };
             seen = index;
             let keys = match keys {
                 FollowedKeys::Changed(keys) => {
-                    if keys.lacks_range_of(&held) {
-                        // The buffers of the connection still have the keys that came over it.
-                        pool = own_pool();
-                    }
+                    exposed.received(keys.ranges());
                     keys
                 }
                 FollowedKeys::Unchanged(revision) => {

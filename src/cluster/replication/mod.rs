@@ -3,6 +3,7 @@
 mod apply_stream;
 mod checksum;
 mod downstream;
+mod exposed_ranges;
 mod followed_keys;
 mod heartbeat_interval;
 mod local_node;
