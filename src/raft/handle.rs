@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
-    ChangeMembershipError, ClientWriteError, InitializeError, LinearizableReadError, RaftError,
+    ChangeMembershipError, ClientWriteError, Fatal, InitializeError, LinearizableReadError,
+    RaftError,
 };
 use openraft::{ChangeMembers, EmptyNode, ReadPolicy};
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -201,12 +202,13 @@ impl RaftHandle {
     /// Starts an election at once if this server is the only voter. There is no other leader to
     /// wait for.
     async fn lead_if_alone(&self) -> Result<(), OpenError> {
-        let membership =
-            self.inner.core.server_metrics().borrow_watched().membership_config.clone();
-        let alone = membership.voter_ids().eq([self.inner.config.id.0]);
-        if alone {
-            let elected = self.inner.core.trigger().elect(false).await;
-            elected.map_err(|error| OpenError::Raft(error.to_string()))?;
+        let (core, id) = (&self.inner.core, self.inner.config.id.0);
+        let failed = |error: Fatal<_>| OpenError::Raft(error.to_string());
+        // openraft's metrics would not do: they have no voters until its task has run.
+        let alone =
+            core.with_raft_state(move |it| it.membership_state.effective().voter_ids().eq([id]));
+        if alone.await.map_err(failed)? {
+            core.trigger().elect(false).await.map_err(failed)?;
         }
         Ok(())
     }

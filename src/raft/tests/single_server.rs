@@ -1,8 +1,10 @@
 //! One server: acknowledged writes survive every restart.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tempfile::TempDir;
+use tokio::time::timeout;
 
 use crate::model::{NodeId, limits};
 use crate::raft::{Config, LogMark, Marker, OpenError, ProposeError, RaftHandle, Role};
@@ -49,6 +51,19 @@ async fn a_restart_recovers_everything() {
     assert_eq!((status.role, status.voters.clone()), (Role::Leader, vec![NodeId(1)]));
     let (_, at) = raft.propose(put("more", "v")).await.unwrap();
     assert!(at.index > index && at.term > 1);
+    raft.shutdown().await;
+}
+
+/// With one thread, openraft has not published its first metrics when `open` looks for the voters.
+#[tokio::test]
+async fn the_only_voter_leads_without_waiting_for_an_election_timeout() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let dir = closed(1).await;
+    let config = Config { election_min: HOUR, election_max: 2 * HOUR, ..config(1, &dir) };
+    let (writer, _replica) = replica::new(SnapshotScope::Server);
+    let raft =
+        RaftHandle::open(config, writer, Arc::new(NoTransport), &Metrics::default()).await.unwrap();
+    timeout(Duration::from_secs(20), leads(&raft)).await.expect("the server leads");
     raft.shutdown().await;
 }
 
