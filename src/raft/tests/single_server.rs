@@ -97,7 +97,7 @@ async fn a_restart_begins_with_the_snapshot_where_the_log_is_purged() {
     }
     raft.snapshot_now().await.unwrap();
     while raft.first_entry() < 90 {
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
     raft.propose(put("last", "v")).await.unwrap();
     raft.shutdown().await;
@@ -129,10 +129,10 @@ async fn a_snapshot_is_taken_when_the_log_has_grown() {
 }
 
 async fn until_purged(raft: &RaftHandle) {
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     while raft.first_entry() == 0 {
         assert!(tokio::time::Instant::now() < deadline, "nothing was purged");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -175,7 +175,7 @@ async fn closed(keys: u64) -> TempDir {
     if keys > 20 {
         raft.snapshot_now().await.unwrap();
         while raft.first_entry() == 0 {
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
     raft.shutdown().await;
