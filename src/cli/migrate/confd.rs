@@ -1,8 +1,8 @@
 //! Translates the settings of confd.
 
-use super::consul_template::{mode, reload, shell};
+use super::consul_template::{mode, reload};
 use super::output::{Map, Migrated, Yaml};
-use super::settings::Block;
+use super::settings::{Block, shell};
 
 /// Settings of `confd.toml` without a counterpart, each with the reason. An empty reason means that
 /// nothing is lost.

@@ -4,7 +4,7 @@ use crate::access::hcl::Value;
 
 use super::exec::Exec;
 use super::output::{Map, Migrated, Yaml};
-use super::settings::{Block, texts};
+use super::settings::{Block, argv};
 
 /// Settings without a counterpart, each with the reason. An empty reason means that nothing is
 /// lost.
@@ -155,29 +155,6 @@ pub(super) fn reload(command: Vec<String>, timeout: Option<String>) -> Yaml {
         Some(timeout) => Yaml::Map(vec![("command", command), ("timeout", Yaml::Text(timeout))]),
         None => command,
     }
-}
-
-/// Returns the program and arguments of a command. A single string is a shell command line.
-pub(super) fn argv(command: Value) -> Option<Vec<String>> {
-    let mut command = texts(command);
-    match command.len() {
-        0 => None,
-        1 => shell(&command.remove(0)),
-        _ => Some(command),
-    }
-}
-
-/// Converts a shell command line into a program and arguments. Uses `sh -c` only if necessary.
-pub(super) fn shell(line: &str) -> Option<Vec<String>> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || " /._-:@%+,{}".contains(c);
-    let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    let first = words.first()?;
-    // Shell builtins and keywords.
-    let is_builtin = ["cd", "exec", "export", "if", "kill", "source", ".", "test", "true"];
-    if line.chars().all(is_plain) && !is_builtin.contains(&first.as_str()) {
-        return Some(words);
-    }
-    Some(["sh", "-c", line].map(str::to_owned).to_vec())
 }
 
 /// Normalizes a file mode to the form `0644`. Accepts a string, or a number from HCL (octal) or

@@ -1,8 +1,7 @@
 //! Translates the `exec` blocks of consul-template and envconsul into the section `run`.
 
-use super::consul_template::argv;
 use super::output::{Map, Yaml};
-use super::settings::{Block, Note, texts};
+use super::settings::{Block, Note, argv, texts};
 
 /// The program to run. Several blocks may describe it, and a later setting replaces an earlier one.
 #[derive(Default)]

@@ -117,6 +117,29 @@ pub(super) fn texts(value: Value) -> Vec<String> {
     }
 }
 
+/// Returns the program and arguments of a command. A single string is a shell command line.
+pub(super) fn argv(command: Value) -> Option<Vec<String>> {
+    let mut command = texts(command);
+    match command.len() {
+        0 => None,
+        1 => shell(&command.remove(0)),
+        _ => Some(command),
+    }
+}
+
+/// Converts a shell command line into a program and arguments. Uses `sh -c` only if necessary.
+pub(super) fn shell(line: &str) -> Option<Vec<String>> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || " /._-:@%+,{}".contains(c);
+    let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+    let first = words.first()?;
+    // Shell builtins and keywords.
+    let is_builtin = ["cd", "exec", "export", "if", "kill", "source", ".", "test", "true"];
+    if line.chars().all(is_plain) && !is_builtin.contains(&first.as_str()) {
+        return Some(words);
+    }
+    Some(["sh", "-c", line].map(str::to_owned).to_vec())
+}
+
 fn convert_table(table: toml::Table, text: &str) -> Vec<Item> {
     let item = |(name, value): (String, toml::Value)| {
         let sets = |line: &str| line.trim_start().strip_prefix(&name).is_some_and(is_assignment);
