@@ -57,6 +57,10 @@ pub(super) struct HeldRanges {
 }
 
 impl HeldKeys {
+    /// Sent in place of a checksum, so that a server answers without waiting for a change. Keys
+    /// that have this checksum by chance only delay the answer.
+    pub const NO_CHECKSUM: u32 = 0;
+
     /// Returns true if no range was asked for.
     pub fn is_empty(&self) -> bool {
         self.grants.is_empty()

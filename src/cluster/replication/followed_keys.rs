@@ -95,8 +95,8 @@ impl KeyFollower {
                 continue;
             }
             seen = self.replica.snapshot().applied().index.max(seen);
-            // No set of keys has the checksum 0, so the server answers at once.
-            let checksum = if exposed.is_uncertain() { 0 } else { held.checksum() };
+            let checksum =
+                if exposed.is_uncertain() { HeldKeys::NO_CHECKSUM } else { held.checksum() };
             let request = PeerRequest::FollowKeys { asked: asked.clone(), held: checksum, seen };
             // A reader that subscribes to the same keys again does not cancel the request.
             let wants_others = async {

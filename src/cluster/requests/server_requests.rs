@@ -14,6 +14,7 @@ use crate::cluster::replication::Upstream;
 use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
 use crate::lifecycle::Backoff;
 use crate::net::rpc::{BareConnection, ConnectionPool, RpcChannel};
+use crate::state::HeldKeys;
 
 /// How often an agent checks that the server in use is up to date.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -122,9 +123,10 @@ impl Edge {
 
     /// Returns whether a server does not have the changes that this agent has.
     async fn is_behind(&self, addr: SocketAddr) -> bool {
-        // No set of keys has the checksum 0, so the server answers as soon as it has the entry.
+        // Without a checksum, the server answers as soon as it has the entry.
         let seen = self.replica.snapshot().applied().index;
-        let request = PeerRequest::FollowKeys { asked: BTreeSet::new(), held: 0, seen };
+        let request =
+            PeerRequest::FollowKeys { asked: BTreeSet::new(), held: HeldKeys::NO_CHECKSUM, seen };
         let request = messages::encode(&request);
         self.pool.call(addr, RpcChannel::Control, request, CATCH_UP_TIMEOUT).await.is_err()
     }
