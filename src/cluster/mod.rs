@@ -6,6 +6,8 @@ mod config;
 mod edge;
 mod error;
 mod event_log;
+#[cfg(debug_assertions)]
+pub mod fuzzing;
 mod leader;
 mod liveness;
 mod membership;

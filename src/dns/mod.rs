@@ -10,6 +10,8 @@ mod config;
 mod forward;
 mod forward_cache;
 mod forward_response;
+#[cfg(debug_assertions)]
+pub mod fuzzing;
 mod lookup;
 mod message;
 mod metrics;

@@ -20,6 +20,8 @@ mod endpoint_watch;
 mod error;
 mod exchange;
 mod failure;
+#[cfg(debug_assertions)]
+pub mod fuzzing;
 mod hash_key;
 mod head;
 mod http1;

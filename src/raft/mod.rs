@@ -11,6 +11,8 @@ mod election_turns;
 mod error;
 mod feature_level;
 mod force_recovery;
+#[cfg(debug_assertions)]
+pub mod fuzzing;
 mod handle;
 mod maintenance;
 mod metrics;

@@ -458,6 +458,7 @@ fn the_top_level_holds_the_product_only() {
         "charts",
         "tests",
         "benches",
+        "fuzz",
         "docs",
         "Dockerfile",
         "README.md",

@@ -5,6 +5,8 @@ mod checksum;
 mod downstream;
 mod exposed_ranges;
 mod followed_keys;
+#[cfg(debug_assertions)]
+pub(super) mod fuzzing;
 mod heartbeat_interval;
 mod local_node;
 mod messages;

@@ -4,6 +4,8 @@ mod audit_log;
 mod blocking_body;
 mod body;
 mod conn;
+#[cfg(debug_assertions)]
+pub mod fuzzing;
 mod grpc_status;
 mod listener;
 mod metrics;

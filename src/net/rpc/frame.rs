@@ -296,7 +296,7 @@ pub(super) async fn accept(
     })
 }
 
-fn read_hello(frame: Frame) -> io::Result<RpcChannel> {
+pub(super) fn read_hello(frame: Frame) -> io::Result<RpcChannel> {
     let mut body = frame.body;
     if frame.kind != Kind::Hello || body.len() + HEAD != HELLO || !body.starts_with(MAGIC) {
         return Err(invalid_data("the first frame is not the hello of an agent"));

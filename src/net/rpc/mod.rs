@@ -9,6 +9,8 @@ mod auth;
 mod connection;
 mod dedicated;
 mod frame;
+#[cfg(debug_assertions)]
+pub mod fuzzing;
 pub mod network;
 mod pool;
 mod server;

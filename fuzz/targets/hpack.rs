@@ -1,0 +1,88 @@
+//! HTTP/2 frames and HPACK, in which invalid authorities are rewritten. A request that h2 accepts
+//! must not change.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use remora::net::http::fuzzing::rewrite_authorities;
+use tokio::io::AsyncWriteExt;
+
+use super::{SEPARATOR, Target, piece_size, split_parts};
+
+pub const HPACK: Target = Target {
+    name: "hpack",
+    run: rewrite,
+    seeds,
+    words: ":authority http:// #initially=[ \x01\x04 \x01\x0c \x01\x24 \x09\x04 \x41 \x40 \x3f",
+};
+
+/// The client's preface, and an empty SETTINGS frame.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const HEADERS: u8 = 1;
+
+fn rewrite(input: &[u8]) -> Option<()> {
+    check_pieces(&[PREFACE, input].concat());
+    let connection = frame_parts(input);
+    let rewritten = check_pieces(&connection);
+    let requests = accept_requests(&rewritten);
+    if rewritten != connection {
+        for (stream, original) in accept_requests(&connection) {
+            // A rewritten request can open a stream on which a later frame is an error.
+            assert!(requests.get(&stream).is_none_or(|request| *request == original));
+        }
+    }
+    (!requests.is_empty()).then_some(())
+}
+
+/// Rewrites a connection's bytes, at once and in pieces.
+fn check_pieces(connection: &[u8]) -> Vec<u8> {
+    let rewritten = rewrite_authorities(connection, connection.len());
+    assert_eq!(rewritten.len(), connection.len());
+    assert_eq!(rewrite_authorities(connection, piece_size(connection)), rewritten);
+    rewritten
+}
+
+/// Turns each part (type, flags, payload) into a frame with a valid length and stream id.
+fn frame_parts(input: &[u8]) -> Vec<u8> {
+    let mut connection = PREFACE.to_vec();
+    let mut requests = 0_u32;
+    for part in split_parts(input) {
+        let [kind, flags, payload @ ..] = part else { continue };
+        requests += u32::from(*kind == HEADERS);
+        connection.extend(&u32::try_from(payload.len()).unwrap().to_be_bytes()[1..]);
+        connection.extend([*kind, *flags]);
+        connection.extend((requests * 2).saturating_sub(1).to_be_bytes());
+        connection.extend(payload);
+    }
+    connection
+}
+
+/// Returns the heads of the requests that h2 accepts, by stream.
+fn accept_requests(bytes: &[u8]) -> BTreeMap<u32, String> {
+    let (mut client, server) = tokio::io::duplex(bytes.len() + 1024);
+    client.write_all(bytes).now_or_never().unwrap().unwrap();
+    let handshake = h2::server::Builder::new().handshake::<_, Bytes>(server);
+    let mut connection = handshake.now_or_never().unwrap().unwrap();
+    let mut requests = BTreeMap::new();
+    while let Some(Some(Ok((request, response)))) = connection.accept().now_or_never() {
+        requests.insert(response.stream_id().as_u32(), format!("{:?}", request.into_parts().0));
+    }
+    requests
+}
+
+fn seeds() -> Vec<Vec<u8>> {
+    let frames: [&[u8]; 6] = [
+        // RFC 7541, appendix C.3.1 and C.4.1.
+        b"\x01\x05\x82\x86\x84\x41\x0fwww.example.com",
+        b"\x01\x05\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff",
+        // Authorities that are URLs.
+        b"\x01\x05\x82\x86\x84\x41\x15http://127.0.0.1:2379",
+        b"\x01\x05\x82\x86\x84\x41\x91\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3",
+        // A table size update and a literal name; padding and priority.
+        b"\x01\x05\x3f\xe1\x1f\x82\x86\x84\x40\x0a:authority\x04#a=b",
+        b"\x01\x2d\x02\0\0\0\0\x10\x82\x86\x84\x41\x03a/b\0\0",
+    ];
+    let by_index: &[u8] = b"\x01\x05\x82\x86\x84\xbe";
+    frames.into_iter().map(|frame| [frame, by_index].join(SEPARATOR)).collect()
+}
