@@ -26,8 +26,8 @@ const tokenHeader = (path) => (path.startsWith("/v3/") ? "Grpc-Metadata-Token" :
 
 export async function request(method, path, body, signal) {
   const headers = token ? { [tokenHeader(path)]: token } : {};
-  const text = body == null || typeof body === "string" ? body : JSON.stringify(body);
-  const response = await fetch(path, { method, headers, body: text, signal, cache: "no-store" });
+  const isEncoded = body == null || typeof body === "string" || body instanceof Uint8Array;
+  const response = await fetch(path, { method, headers, body: isEncoded ? body : JSON.stringify(body), signal, cache: "no-store" });
   if (response.ok) return response;
   const error = new Error((await response.text()).trim() || `HTTP status ${response.status}`);
   throw Object.assign(error, { status: response.status });

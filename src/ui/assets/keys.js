@@ -84,10 +84,15 @@ export const newKey = (label, name) =>
     },
   }));
 
+/** Parses JSON. Flags have 64 bits, so those that a number would round keep their digits. */
+const parseKeys = (source) =>
+  JSON.parse(source, (name, value, context) =>
+    /^flags$/i.test(name) && value > Number.MAX_SAFE_INTEGER ? JSON.rawJSON(context.source) : value);
+
 /** Saves the keys below a prefix as a file, in the form of `remora kv export`. */
 async function save(prefix) {
   try {
-    const rows = await json("GET", `${path(prefix)}?recurse`);
+    const rows = parseKeys(await (await request("GET", `${path(prefix)}?recurse`)).text());
     const entries = rows.map(({ Key, Flags, Value }) => ({ key: Key, flags: Flags, value: Value ?? "" }));
     const url = URL.createObjectURL(new Blob([JSON.stringify(entries, null, 2)], { type: "application/json" }));
     h("a", { href: url, download: `${prefix.replaceAll("/", "-") || "keys-"}export.json` }).click();
@@ -98,13 +103,27 @@ async function save(prefix) {
   }
 }
 
-async function restore(file) {
-  const entries = JSON.parse(await file.text());
-  const known = (entry) => typeof entry?.key === "string" && typeof (entry.value ?? "") === "string";
-  if (!Array.isArray(entries) || !entries.every(known)) throw new Error("This is no export of keys");
-  for (const { key, flags = 0, value } of entries) {
-    await request("PUT", `${path(key)}?flags=${flags}`, decode(value));
+/** The URL and the body of the request that imports an entry. */
+function importRequest(entry, index) {
+  try {
+    const { key, flags = 0, value, namespace, partition, ...others } = entry;
+    const [unknown] = Object.keys(others);
+    if (unknown) throw new Error(`the field ${unknown} is not supported`);
+    if ([namespace, partition].some((name) => name && name !== "default")) throw new Error("only the default namespace exists");
+    if (!key || typeof key !== "string" || typeof (value ?? "") !== "string") throw new Error("key and value must be strings");
+    const digits = JSON.stringify(flags);
+    if (!/^\d+$/.test(digits) || BigInt(digits) >> 64n) throw new Error("flags must be an unsigned 64-bit integer");
+    return [`${path(key)}?flags=${digits}`, decode(value)];
+  } catch (error) {
+    throw new Error(`Nothing was imported. Entry ${index + 1}: ${error.name === "InvalidCharacterError" ? "value is not base64" : error.message}`);
   }
+}
+
+async function restore(file) {
+  const entries = parseKeys(await file.text());
+  if (!Array.isArray(entries)) throw new Error("The file is not an export of keys");
+  // All entries are validated before the first one is written.
+  for (const [url, value] of entries.map(importRequest)) await request("PUT", url, value);
   notify(`${plural(entries.length, "key")} imported`);
   return h("p", null, `${plural(entries.length, "key")} imported.`);
 }

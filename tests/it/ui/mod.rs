@@ -61,6 +61,11 @@ fn an_operator_sees_problems_and_fixes_them() {
 }
 
 #[test]
+fn import_writes_values_and_flags_unchanged_or_nothing() {
+    play("import_keys", &[&Agent::start(AgentSpec::server("import"))]);
+}
+
+#[test]
 fn a_sidecar_without_its_cluster_says_how_old_its_view_is() {
     let server = server_with_sample_data("lost");
     let edge = Agent::start(AgentSpec::edge("sidecar", vec![server.spec.loopback.peer()]));

@@ -1,5 +1,6 @@
 """What an operator does on the page. usage: page.py TEST ADDRESS..."""
 
+import base64
 import json
 import os
 import sys
@@ -134,6 +135,33 @@ def mend(browser, address):
     shows(browser, "next in", ".node.dc1.remora.")
 
     assert browser.run("document.title").endswith("· Remora")
+
+
+def import_keys(browser, address):
+    def choose(entries):
+        browser.open(f"http://{address}/ui/#/keys")
+        press(browser, "Import")
+        browser.run(f"""{{ const files = new DataTransfer();
+            files.items.add(new File([{text(json.dumps(entries))}], "keys.json"));
+            document.querySelector("dialog input").files = files.files; }}""")
+        press(browser, "Import", "dialog")
+
+    def stored():
+        rows = json.loads(api(address, "GET", "/v1/kv/in/?recurse"))
+        return [{"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""} for row in rows]
+
+    values = {"binary": bytes(range(256)), "empty": b"", "lines ?#%": b"a\r\nb\n", "text": "bl\u00e5".encode()}
+    entries = [{"key": f"in/{name}", "flags": 2**64 - 1 - index, "value": base64.b64encode(value).decode()}
+               for index, (name, value) in enumerate(values.items())]
+    choose(entries)
+    browser.until("/4 keys imported/.test(document.querySelector('dialog').innerText)")
+    assert stored() == entries, stored()
+
+    for invalid in ({"value": "not base64!"}, {"Value": "eA=="}, {"flags": -1}, {"key": "in/../x"}):
+        browser.run("document.querySelector('dialog').close()")
+        choose([{"key": "in/text", "value": "eA=="}, {"key": "in/other", **invalid}])
+        browser.until("/Nothing was imported. Entry 2/.test(document.querySelector('dialog').innerText)")
+        assert stored() == entries, invalid
 
 
 def cut_off(browser, address):
