@@ -3,6 +3,7 @@
 
 pub mod auth_method;
 pub mod cluster;
+pub mod forward;
 pub mod health;
 pub mod identity;
 pub mod lifecycle;

@@ -5,12 +5,11 @@ pub mod agent;
 pub mod cli;
 pub mod dns;
 pub mod files;
-pub mod forward;
 pub mod proxy;
 pub mod ui;
 
 pub use remora_backend::{
-    auth_method, cluster, health, identity, lifecycle, net, raft, registration, replica, telemetry,
+    auth_method, cluster, forward, health, identity, lifecycle, net, raft, registration, replica, telemetry,
 };
 pub use remora_consul::consul;
 pub use remora_etcd::etcd;

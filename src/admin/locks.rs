@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Query, State};
-use http::{HeaderMap, Response};
+use http::request::Parts;
+use http::{Request, Response, StatusCode};
 use serde::Serialize;
 
 use crate::access::{Caller, Level, RequiredPermission, Resource};
+use crate::forward::{Lifetime, Subject};
 use crate::model::{KeyRange, Revision, lease_of_lock_key};
 use crate::state::{self, Key, KeyRow};
 
 use super::credentials::TokenParam;
-use super::{AdminParts, json};
+use super::{AdminParts, TEXT, build_response, json};
 
 /// A lock of a session, or the queue of an etcd lock or election.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -36,13 +38,23 @@ struct LockSummary {
     waiting: Option<usize>,
 }
 
-/// Responds from the agent's own state, with the keys that the caller may read.
+/// Responds with the locks whose keys the caller may read.
 pub async fn list(
     State(parts): State<Arc<AdminParts>>,
     Query(token_param): Query<TokenParam>,
-    headers: HeaderMap,
+    head: Parts,
 ) -> Response<Body> {
-    let caller = parts.caller(&token_param.credential(&headers)).await;
+    let caller = parts.caller(&token_param.credential(&head.headers)).await;
+    let unavailable = |why: String| build_response(&parts, StatusCode::SERVICE_UNAVAILABLE, TEXT, why);
+    match parts.forwarder.is_needed(&Subject::Keys).await {
+        Ok(false) => {}
+        Ok(true) => {
+            let request = || Request::from_parts(head.clone(), Body::empty());
+            let response = parts.forwarder.read(request, Lifetime::Short).await;
+            return response.unwrap_or_else(|error| unavailable(error.to_string()));
+        }
+        Err(error) => return unavailable(error.to_string()),
+    }
     let state = parts.cluster.snapshot();
     let mut locks = of_sessions(&state, &caller);
     locks.extend(of_leases(&state, &caller));

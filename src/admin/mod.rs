@@ -17,7 +17,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Request, State};
+use axum::middleware::map_request;
 use axum::routing::{any, get};
 use http::header::{ACCEPT, LOCATION};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 
 use crate::access::Caller;
 use crate::cluster::{Cluster, Credential};
+use crate::forward::{Forwarder, FromEdge, NOT_FORWARDED};
 use crate::lifecycle::TaskContext;
 use crate::net::http::HttpMetrics;
 use crate::telemetry::{Format, Metrics, prometheus};
@@ -40,6 +42,7 @@ pub const CLUSTER: &str = "cluster";
 pub struct AdminParts {
     pub datacenter: String,
     pub cluster: Cluster,
+    pub forwarder: Forwarder,
     pub context: TaskContext,
     pub metrics: Metrics,
     pub requests: HttpMetrics,
@@ -87,11 +90,21 @@ pub fn router(parts: AdminParts) -> Router {
         .route("/metrics", any(metrics))
         .route("/status", get(status::show))
         .route("/status/stream", get(status_stream::stream))
-        .route("/status/locks", get(locks::list))
         .merge(agent::routes(&parts))
         .merge(health::routes(&parts))
         .merge(cluster::routes(&parts))
+        .route_layer(map_request(reject_forwarded))
+        // The routes from here on depend on keys, so edges with policies forward them.
+        .route("/status/locks", get(locks::list))
         .with_state(parts)
+}
+
+/// Rejects a request that an edge has forwarded, because the route concerns this agent.
+async fn reject_forwarded(request: Request) -> Result<Request, (StatusCode, &'static str)> {
+    match request.extensions().get::<FromEdge>() {
+        Some(FromEdge) => Err((StatusCode::FORBIDDEN, NOT_FORWARDED)),
+        None => Ok(request),
+    }
 }
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");

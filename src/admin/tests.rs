@@ -37,6 +37,7 @@ pub(super) fn pages_with(cluster: Cluster, frontends: Recorder) -> (Router, Task
     let listener = super::ListenerInfo::new("http", "127.0.0.1:8500".to_owned(), false);
     let parts = super::AdminParts {
         datacenter: "dc1".to_owned(),
+        forwarder: crate::forward::Forwarder::new(&cluster, &context),
         cluster,
         context: context.clone(),
         requests: HttpMetrics::new(&metrics),

@@ -6,8 +6,8 @@ use anyhow::{Result, anyhow};
 
 use crate::admin::ListenerInfo;
 use crate::cluster::Cluster;
-use crate::etcd::{self, GrpcRouter};
-use crate::forward::{self, Forwarder};
+use crate::etcd::GrpcRouter;
+use crate::forward;
 use crate::lifecycle::{Gate, TaskContext};
 use crate::net;
 use crate::net::http::{
@@ -87,7 +87,6 @@ impl Listeners {
     ) {
         let for_edges = Traced::new(tracer.clone(), "https", router.clone());
         forward::serve_edges(cluster, for_edges, self.audit.clone(), context);
-        let forwarder = Forwarder::new(cluster, context, etcd::is_serializable);
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));
         }
@@ -101,7 +100,7 @@ impl Listeners {
             }
             let is_secure = matches!(socket, HttpListener::Secure(..));
             let scheme = if is_secure { "https" } else { "http" };
-            let router = Traced::new(tracer.clone(), scheme, forwarder.before(router));
+            let router = Traced::new(tracer.clone(), scheme, router);
             let (limits, audit) = (Limits::default(), self.audit.clone());
             let serving = serve(socket, router, rules, limits, audit, context.clone());
             context.tasks.spawn("http", serving);

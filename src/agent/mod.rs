@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use crate::admin::ListenerInfo;
 use crate::cluster::{self, Cluster};
 use crate::files::{self, Files};
+use crate::forward::Forwarder;
 use crate::lifecycle::{
     AgentControl, Gate, PendingRequest, TaskContext, orphans, process, run_blocking,
 };
@@ -145,7 +146,9 @@ impl Agent {
         let listeners = ListenerStatus::new(peer, &http, &dns.addrs, exposed, &upstreams);
 
         let requests = HttpMetrics::new(&metrics);
+        let forwarder = Forwarder::new(&cluster, &frontends);
         let pages = admin::AdminParts {
+            forwarder: forwarder.clone(),
             datacenter: resolved.consul.datacenter.clone(),
             cluster: cluster.clone(),
             context: frontends.clone(),
@@ -158,6 +161,7 @@ impl Agent {
         let (keys, rpc) = etcd::routers(
             resolved.etcd,
             cluster.clone(),
+            forwarder.clone(),
             requests.clone(),
             &metrics,
             frontends.clone(),
@@ -166,6 +170,7 @@ impl Agent {
         let consul = with_addresses(resolved.consul, &http, &dns);
         let handles = consul::Handles {
             cluster: cluster.clone(),
+            forwarder,
             registration: registration.clone(),
             requests,
             metrics,

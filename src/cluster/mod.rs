@@ -43,6 +43,7 @@ use requests::backend_slot::BackendSlot;
 use rpc::messages::Heartbeat;
 use server_stability::ServerStability;
 
+pub use requests::client_forwarding::ServerConnection;
 pub use auth::acl_bootstrap::AclReset;
 pub use auth::agent_tokens::{OwnToken, OwnTokens};
 pub use auth::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};

@@ -33,17 +33,20 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 
 async fn get(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
-    let lists = call.params.has("keys");
-    let recurses = call.params.has("recurse");
-    if call.rest.is_empty() && !lists && !recurses {
+    if call.rest.is_empty() && !is_listing(&call) {
         return Err(Failure::bad("Missing key name"));
     }
     let key = Bytes::from(call.rest.to_vec());
-    if lists || recurses {
-        prefix(&call, &options, key, lists).await
+    if is_listing(&call) {
+        prefix(&call, &options, key, call.params.has("keys")).await
     } else {
         one(&call, &options, key).await
     }
+}
+
+/// Returns whether a read is for all keys with a prefix.
+pub fn is_listing(call: &ConsulRequest<'_>) -> bool {
+    call.params.has("keys") || call.params.has("recurse")
 }
 
 async fn one(call: &ConsulRequest<'_>, options: &Options, key: Key) -> HttpResult {
@@ -138,7 +141,7 @@ fn nothing(call: &ConsulRequest<'_>, options: &Options, key: &[u8]) -> Response<
     if options.index == 0 {
         let whole = [routes::KV.as_bytes(), key].concat();
         if let Some(cleaned) = url::clean(&whole) {
-            return moved(&cleaned, call.query, call.method);
+            return moved(&cleaned, call.uri.query(), call.method);
         }
     }
     response::empty(StatusCode::NOT_FOUND)

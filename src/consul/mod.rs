@@ -13,6 +13,7 @@ mod go_base64;
 mod http;
 mod kv;
 mod operator;
+mod placement;
 mod prepared_query;
 mod routes;
 mod service_mesh;
@@ -34,6 +35,7 @@ use axum::Router;
 use tokio::sync::Semaphore;
 
 use crate::cluster::Cluster;
+use crate::forward::Forwarder;
 use crate::lifecycle::{AgentControl, Shutdown, TaskContext};
 use crate::model::limits;
 use crate::net::http::HttpMetrics;
@@ -104,6 +106,7 @@ impl Default for Config {
 /// The parts of the agent that the API uses.
 pub struct Handles {
     pub cluster: Cluster,
+    pub forwarder: Forwarder,
     pub registration: Registration,
     pub requests: HttpMetrics,
     pub metrics: Metrics,
@@ -117,16 +120,22 @@ pub struct Handles {
 struct ConsulContext {
     config: Config,
     cluster: Cluster,
+    forwarder: Forwarder,
     registration: Registration,
     requests: HttpMetrics,
-    metrics: Metrics,
-    logs: Logs,
+    telemetry: Telemetry,
     agent_control: AgentControl,
     shutdown: Shutdown,
     limits: RequestLimits,
     user_events: Arc<UserEvents>,
     /// The cache of recent queries and their responses.
     cache: ResponseCache,
+}
+
+/// The sources of `agent/metrics` and `agent/monitor`.
+struct Telemetry {
+    metrics: Metrics,
+    logs: Logs,
     /// The time since which the metrics count.
     started: SystemTime,
 }
@@ -149,8 +158,13 @@ pub fn router(config: Config, handles: Handles) -> Router {
     Router::new().fallback(http::request::answer).with_state(frontend(config, handles))
 }
 
+/// Returns the path of each route, with its methods as in an `Allow` header.
+pub fn route_table() -> impl Iterator<Item = (&'static str, &'static str)> {
+    routes::ROUTES.iter().map(|route| (route.path, route.methods.allow()))
+}
+
 fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
-    let Handles { cluster, registration, requests, metrics, logs, agent_control, context } =
+    let Handles { cluster, forwarder, registration, requests, metrics, logs, agent_control, context } =
         handles;
     let cache = ResponseCache::new(cluster.clone(), &metrics);
     context.tasks.spawn("response cache", {
@@ -180,10 +194,10 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
     Arc::new(ConsulContext {
         config,
         cluster,
+        forwarder,
         registration,
         requests,
-        metrics,
-        logs,
+        telemetry: Telemetry { metrics, logs, started: SystemTime::now() },
         agent_control,
         shutdown: context.shutdown,
         limits: RequestLimits {
@@ -194,6 +208,5 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
         },
         user_events,
         cache,
-        started: SystemTime::now(),
     })
 }

@@ -34,6 +34,19 @@ fn token(headers: &HeaderMap, name: &str) -> Option<Credential> {
     Some(Credential::Token(token.strip_prefix("Bearer ").unwrap_or(&token).into()))
 }
 
+/// Returns the agent's default token if it applies to a call: one without a credential, while ACLs
+/// are enabled.
+pub(super) fn default_token(
+    frontend: &EtcdContext,
+    credential: &Credential,
+    request: &Extensions,
+) -> Option<Arc<str>> {
+    if *credential != Credential::Nothing {
+        return None;
+    }
+    frontend.forwarder.default_token(request).filter(|_| frontend.cluster.snapshot().acl().enabled())
+}
+
 /// The URL of the loopback listener that received a request. Requests for the member list carry it
 /// in their extensions.
 #[derive(Clone)]
@@ -56,11 +69,15 @@ impl CallContext {
         frontend: &Arc<EtcdContext>,
         call: Call,
         credential: Credential,
-        entry: Option<AuditEntry>,
+        request: &Extensions,
     ) -> Result<CallContext, Failure> {
+        let default_token = default_token(frontend, &credential, request);
+        let credential = default_token.map_or(credential, Credential::Token);
+        let entry = request.get().cloned();
+        let via = request.get().cloned();
         let requester = frontend.cluster.authenticate(&credential).await?;
         frontend.cluster.audit(entry.as_ref(), &requester.caller);
-        let ctx = CallContext { frontend: frontend.clone(), requester, via: None, entry };
+        let ctx = CallContext { frontend: frontend.clone(), requester, via, entry };
         let need = match call.right() {
             CallPermission::Open | CallPermission::Message => return Ok(ctx),
             CallPermission::User => RequiredPermission::User,

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::State;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::header::{CONTENT_TYPE, LOCATION};
+use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use prost::Message;
 use serde::Serialize;
@@ -15,12 +17,14 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::access::Call;
+use crate::cluster::Credential;
 use crate::model::limits;
 use crate::net::http::{BodyError, collect};
 use crate::telemetry::set_route;
 
 use super::auth_interceptor::{CallContext, credential_of_gateway};
 use super::error::{Code, Failure};
+use super::forward::{self, ForwardedCall};
 use super::gateway_routes::{GatewayRoute, route_of};
 use super::{
     EtcdContext, auth, election, grpc_timeout, json, kv, lease, lock, maintenance, members, watch,
@@ -69,16 +73,21 @@ async fn serve(
     {
         return Err(Failure::no_leader());
     }
-    let credential = credential_of_gateway(request.headers());
-    let extensions = request.extensions();
-    let (via, entry) = (extensions.get().cloned(), extensions.get().cloned());
+    let (head, body) = request.into_parts();
+    forward::check_origin(Some(call), &head.extensions)?;
+    let credential = credential_of_gateway(&head.headers);
     // Base64 of the largest message, with room for the field names.
     let most = frontend.config.message_limit();
-    let body = collect(request.into_body(), 2 * most, limits::HTTP_BODY_TIMEOUT).await;
+    let body = collect(body, 2 * most, limits::HTTP_BODY_TIMEOUT).await;
     let body = body.map_err(|error| body_failure(error, most))?;
     let answer = async {
-        match CallContext::begin(frontend, call, credential, entry).await {
-            Ok(ctx) => dispatch(CallContext { via, ..ctx }, call, &body).await,
+        if frontend.cluster.may_forward()
+            && let Some(response) = try_forward(frontend, call, &head, &credential, &body).boxed().await?
+        {
+            return Ok(response);
+        }
+        match CallContext::begin(frontend, call, credential, &head.extensions).await {
+            Ok(ctx) => dispatch(ctx, call, &body).await,
             Err(failure) if is_stream(call) => Ok(failure.into_stream()),
             Err(failure) => Err(failure),
         }
@@ -87,6 +96,25 @@ async fn serve(
     // A stream is counted when it begins: a later error is only a line of its body.
     frontend.counts.handled.ended(call, answer.as_ref().err().map(|failure| failure.code));
     answer
+}
+
+/// Returns a server's response, or `None` if this agent serves the call itself.
+async fn try_forward(
+    frontend: &EtcdContext,
+    call: Call,
+    head: &Parts,
+    credential: &Credential,
+    body: &Bytes,
+) -> Result<Option<Response<Body>>, Failure> {
+    let Some(forwarded) = ForwardedCall::of(frontend, call, head, credential).await? else {
+        return Ok(None);
+    };
+    if call == Call::Range
+        && let Ok(request) = json::read(body, frontend.config.message_limit())
+    {
+        return forwarded.send_range(&request, body).await;
+    }
+    forwarded.send(Body::from(body.clone())).await.map(Some)
 }
 
 /// The calls by path, in sorted order. Three calls for leases also have an older path.

@@ -1,6 +1,6 @@
 //! Metrics of gRPC calls, under the names of gRPC's Prometheus middleware.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use futures::stream::{BoxStream, StreamExt as _};
 
@@ -84,11 +84,10 @@ fn labels(call: Call, code: Option<Code>) -> Labels {
 
 /// Returns the call of a service's method.
 pub(super) fn call_of(service: &str, method: &str) -> Option<Call> {
-    let is_it = |call: &Call| {
-        let (of, known) = name(*call);
-        of == service && known == method
-    };
-    Call::ALL.iter().copied().find(is_it)
+    static NAMES: LazyLock<Vec<((&str, String), Call)>> =
+        LazyLock::new(|| Call::ALL.iter().map(|call| (name(*call), *call)).collect());
+    let found = NAMES.iter().find(|((of, known), _)| *of == service && known == method);
+    found.map(|(_, call)| *call)
 }
 
 /// Returns the service and the method of a call.

@@ -6,5 +6,5 @@
 #[path = "mod.rs"]
 pub mod etcd;
 
-use remora_backend::{cluster, identity, lifecycle, net, replica, telemetry};
+use remora_backend::{cluster, forward, identity, lifecycle, net, replica, telemetry};
 use remora_pure::{access, model, state};

@@ -5,6 +5,7 @@ mod auth_interceptor;
 mod election;
 mod error;
 mod event;
+mod forward;
 mod gateway;
 mod gateway_routes;
 mod grpc_metrics;
@@ -20,7 +21,6 @@ mod members;
 mod metrics;
 mod pages;
 mod rpc;
-mod serializable;
 mod server_metrics;
 mod tonic_errors;
 mod txn;
@@ -37,6 +37,7 @@ use axum::Router;
 use axum::routing::any;
 
 use crate::cluster::Cluster;
+use crate::forward::Forwarder;
 use crate::lifecycle::TaskContext;
 use crate::model::limits;
 use crate::net::http::HttpMetrics;
@@ -46,7 +47,6 @@ use event::Events;
 use metrics::EtcdMetrics;
 
 pub use rpc::{GrpcRouter, Rpc};
-pub use serializable::is_serializable;
 
 /// The etcd version whose API is served. Clients use it to detect features.
 const ETCD_VERSION: &str = "3.6.0";
@@ -79,6 +79,7 @@ impl Config {
 struct EtcdContext {
     config: Config,
     cluster: Cluster,
+    forwarder: Forwarder,
     requests: HttpMetrics,
     context: TaskContext,
     events: Events,
@@ -89,6 +90,7 @@ impl EtcdContext {
     fn new(
         config: Config,
         cluster: Cluster,
+        forwarder: Forwarder,
         requests: HttpMetrics,
         counts: EtcdMetrics,
         context: TaskContext,
@@ -96,6 +98,7 @@ impl EtcdContext {
         Arc::new(EtcdContext {
             config,
             cluster,
+            forwarder,
             requests,
             context,
             events: Events::default(),
@@ -104,17 +107,23 @@ impl EtcdContext {
     }
 }
 
+/// Returns the paths of the JSON gateway, below `/v3/`.
+pub fn gateway_paths() -> impl Iterator<Item = &'static str> {
+    gateway::ROUTES.into_iter().map(|(path, _)| path)
+}
+
 /// Returns the HTTP routes, which are everything below `/v3` and etcd's other paths, and the gRPC
 /// services.
 pub fn routers(
     config: Config,
     cluster: Cluster,
+    forwarder: Forwarder,
     requests: HttpMetrics,
     metrics: &Metrics,
     context: TaskContext,
 ) -> (Router, Rpc) {
     let counts = server_metrics::register(metrics, cluster.clone());
-    let frontend = EtcdContext::new(config, cluster, requests, counts, context);
+    let frontend = EtcdContext::new(config, cluster, forwarder, requests, counts, context);
     let mut router = Router::new()
         .route("/v3", any(gateway::answer))
         .route("/v3/", any(gateway::answer))

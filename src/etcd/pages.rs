@@ -99,7 +99,8 @@ mod tests {
         let requests = HttpMetrics::new(&Metrics::default());
         let (config, counts, context) =
             (Config::default(), EtcdMetrics::default(), TaskContext::default());
-        let frontend = EtcdContext::new(config, cluster, requests, counts, context);
+        let forwarder = crate::forward::Forwarder::new(&cluster, &context);
+        let frontend = EtcdContext::new(config, cluster, forwarder, requests, counts, context);
         CallContext { frontend, requester: AuthenticatedCaller::nobody(), via: None, entry: None }
     }
 

@@ -1,71 +1,143 @@
 //! The connection over which requests are forwarded to a server. It is opened on demand.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use tokio::time::{sleep, timeout};
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep};
 
-use crate::cluster::Cluster;
-use crate::lifecycle::TaskContext;
+use crate::cluster::{Cluster, ServerConnection};
+use crate::lifecycle::{Backoff, TaskContext};
+use crate::model::limits;
 use crate::net::http::TunnelSender;
 
-/// Grace period for requests in flight once the connection is abandoned, or the agent stops.
-/// Watches never end by themselves.
-const DRAIN: Duration = Duration::from_millis(500);
+use super::ForwardError;
 
-/// An HTTP/2 connection to a server, shared by all forwarded requests.
+/// Grace period for requests in flight once their server has failed, or the agent stops.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// The connection that new requests use.
+enum Current {
+    Closed,
+    Connecting,
+    Open(TunnelSender<Body>),
+}
+
+/// An HTTP/2 connection to a server, shared by forwarded requests.
 pub struct Tunnel {
     cluster: Cluster,
     context: TaskContext,
-    open: Arc<Mutex<Option<TunnelSender<Body>>>>,
-    /// Held by the request that opens the connection.
-    connect_lock: tokio::sync::Mutex<()>,
+    current: watch::Sender<Current>,
+    /// Permits for open requests. More would queue behind those that never end.
+    requests: Arc<Semaphore>,
+    /// Permits for replaced connections whose requests are still open.
+    draining: Semaphore,
 }
 
 impl Tunnel {
     pub fn new(cluster: Cluster, context: TaskContext) -> Tunnel {
-        let (open, connect_lock) = Default::default();
-        Tunnel { cluster, context, open, connect_lock }
+        Tunnel {
+            cluster,
+            context,
+            current: watch::Sender::new(Current::Closed),
+            requests: Arc::new(Semaphore::new(limits::HTTP2_STREAMS as usize)),
+            draining: Semaphore::new(limits::TUNNELS_DRAINING),
+        }
     }
 
-    fn open_sender(&self) -> Option<TunnelSender<Body>> {
-        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.clone().filter(|sender| !sender.is_closed())
-    }
-
-    /// Returns the sending side. Waits for about `within` if no server can be reached.
-    pub async fn sender(&self, within: Duration) -> io::Result<TunnelSender<Body>> {
-        if self.context.shutdown.has_begun() {
-            return Err(io::ErrorKind::NotConnected.into());
-        }
-        if let Some(sender) = self.open_sender() {
-            return Ok(sender);
-        }
-        let _guard = match self.connect_lock.try_lock() {
-            Ok(guard) => guard,
-            Err(_) => timeout(within, self.connect_lock.lock()).await?,
-        };
-        if let Some(sender) = self.open_sender() {
-            return Ok(sender);
-        }
-        let (stream, abandoned) = self.cluster.connect_to_server(within).await?;
-        let (sender, connection) = TunnelSender::open(stream).await.map_err(io::Error::other)?;
-        *self.open.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender.clone());
-        let (stop, open) = (self.context.shutdown.clone(), self.open.clone());
-        let ended = async move {
-            stop.or(abandoned).await;
-            // Later requests use another connection.
-            open.lock().unwrap_or_else(PoisonError::into_inner).take();
-            sleep(DRAIN).await;
-        };
-        self.context.tasks.spawn("requests to a server", async move {
-            tokio::select! {
-                _ = connection => {}
-                () = ended => {}
+    /// Sends a request once. Tries to connect until `deadline`, and at least one time.
+    pub async fn send(
+        self: &Arc<Self>,
+        mut request: Request<Body>,
+        deadline: Instant,
+    ) -> Result<Response<Body>, ForwardError> {
+        let permit = self.requests.clone().try_acquire_owned().map_err(|_| ForwardError::Busy)?;
+        let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
+        while !self.context.shutdown.has_begun() {
+            if let Some(mut sender) = self.sender().await {
+                request = match sender.send(request).await {
+                    Ok(response) => {
+                        // The body owns the permit, because the request is open until it ends.
+                        let holding = move |error| {
+                            let _ = &permit;
+                            error
+                        };
+                        return Ok(response.map(|body| Body::new(body.map_err(holding))));
+                    }
+                    Err(unsent) => *unsent.ok_or(ForwardError::Lost)?,
+                };
             }
+            if Instant::now() >= deadline {
+                break;
+            }
+            sleep(backoff.next_delay()).await;
+        }
+        Err(ForwardError::Unreachable)
+    }
+
+    /// Returns the sending side, or `None` if connecting fails. Concurrent callers share one attempt.
+    async fn sender(self: &Arc<Self>) -> Option<TunnelSender<Body>> {
+        let must_connect = self.current.send_if_modified(|current| {
+            let is_closed = matches!(current, Current::Closed);
+            if is_closed {
+                *current = Current::Connecting;
+            }
+            is_closed
         });
-        Ok(sender)
+        if must_connect {
+            let tunnel = self.clone();
+            self.context.tasks.spawn("requests to a server", async move {
+                if let Err(error) = tunnel.run_connection().await {
+                    tracing::debug!(%error, "cannot connect to a server to forward requests");
+                    tunnel.current.send_replace(Current::Closed);
+                }
+            });
+        }
+        let mut current = self.current.subscribe();
+        match &*current.wait_for(|current| !matches!(current, Current::Connecting)).await.ok()? {
+            Current::Open(sender) => Some(sender.clone()),
+            Current::Closed | Current::Connecting => None,
+        }
+    }
+
+    /// Opens a connection and drives it to its end. Fails only if it cannot be opened.
+    async fn run_connection(&self) -> io::Result<()> {
+        let shutdown = &self.context.shutdown;
+        let connected = shutdown.or(self.cluster.connect_to_server()).await;
+        let ServerConnection { stream, superseded, failed } =
+            connected.ok_or(io::ErrorKind::Interrupted)??;
+        let (sender, connection) = TunnelSender::open(stream).await.map_err(io::Error::other)?;
+        self.current.send_replace(Current::Open(sender));
+        let mut connection = std::pin::pin!(connection);
+        let mut failed = std::pin::pin!(shutdown.or(failed));
+        let replaceable = async {
+            superseded.await;
+            self.draining.acquire().await
+        };
+        let draining_permit = tokio::select! {
+            () = &mut connection => {
+                self.current.send_replace(Current::Closed);
+                return Ok(());
+            }
+            _ = &mut failed => None,
+            permit = replaceable => permit.ok(),
+        };
+        self.current.send_replace(Current::Closed);
+        // Open requests keep a healthy server: a watch or a waiting lock cannot move to another one.
+        let aborted = async {
+            if draining_permit.is_some() {
+                failed.await;
+            }
+            sleep(GRACE).await;
+        };
+        tokio::select! {
+            () = connection => {}
+            () = aborted => {}
+        }
+        Ok(())
     }
 }

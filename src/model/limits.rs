@@ -74,6 +74,11 @@ pub const HTTP_HEADERS: usize = 64 * 1024;
 /// Maximum concurrent streams on an HTTP/2 connection. Each watch, keep-alive and waiting lock of
 /// an etcd client is one stream, and etcd has no limit.
 pub const HTTP2_STREAMS: u32 = 16 * 1024;
+/// Flow-control window of a request that an edge forwards. The windows of all [`HTTP2_STREAMS`] fit
+/// into that of their connection, so stalled clients cannot use it up.
+pub const TUNNEL_STREAM_WINDOW: u32 = i32::MAX as u32 / HTTP2_STREAMS;
+/// Maximum replaced connections of each kind on which an edge keeps forwarded requests open.
+pub const TUNNELS_DRAINING: usize = 3;
 /// Maximum size of an HTTP/2 frame from a client (the lowest limit that the protocol allows).
 pub const HTTP2_FRAME: usize = 16 * 1024;
 /// Timeout for the response after a client has half-closed its connection. The client may still be

@@ -23,12 +23,12 @@ const TABLE: [&str; 25] = [
     "auth_method",
     "cluster",
     "registration",
+    "forward",
     "dns",
     "consul",
     "etcd",
     "proxy",
     "files",
-    "forward",
     "admin",
     "ui",
     "agent",
@@ -38,7 +38,7 @@ const TOP: &str = "cli";
 
 /// The first files of the packages.
 const ROOTS: [&str; 4] = ["backend", "lib", "main", "pure"];
-const FRONTENDS: [&str; 8] = ["dns", "consul", "etcd", "proxy", "files", "forward", "admin", "ui"];
+const FRONTENDS: [&str; 7] = ["dns", "consul", "etcd", "proxy", "files", "admin", "ui"];
 const PURE: [&str; 5] = ["access", "state", "filter", "balance", "render"];
 
 /// Libraries that only the named modules may use. Any other library may be used anywhere.

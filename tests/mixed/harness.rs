@@ -13,7 +13,7 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use remora::access::{AclCommand, DefaultPolicy, READ_ONLY};
 use remora::cluster::{self, Cluster, Config, ConfiguredRole, Environment};
-use remora::forward::{self, Forwarder, ForwardingRouter};
+use remora::forward::{self, Forwarder};
 use remora::identity::{JoinToken, OfflineTokens};
 use remora::lifecycle::{AgentControl, Gate, TaskContext};
 use remora::model::{NodeName, Role};
@@ -48,7 +48,7 @@ pub struct Harness {
 
 struct Agent {
     /// Answers on the server; passes requests about keys on to it on the edge.
-    router: ForwardingRouter<Router>,
+    router: Router,
     cluster: Cluster,
     context: TaskContext,
 }
@@ -101,7 +101,9 @@ impl Agent {
         let registration =
             registration::start(config, cluster.clone(), context.clone(), &metrics).unwrap();
         let requests = HttpMetrics::new(&metrics);
+        let forwarder = Forwarder::new(&cluster, &context);
         let handles = consul::Handles {
+            forwarder: forwarder.clone(),
             cluster: cluster.clone(),
             registration,
             requests: requests.clone(),
@@ -115,13 +117,13 @@ impl Agent {
         let (etcd, _) = etcd::routers(
             etcd::Config::default(),
             cluster.clone(),
+            forwarder,
             requests,
             &metrics,
             context.clone(),
         );
         let router = consul.merge(etcd);
         forward::serve_edges(&cluster, router.clone(), None, &context);
-        let router = Forwarder::new(&cluster, &context, etcd::is_serializable).before(router);
         Agent { router, cluster, context }
     }
 
@@ -174,7 +176,7 @@ impl Harness {
     pub async fn replace_edge_by_unsynced(&mut self) {
         let edge = Arc::new(OnceLock::<Cluster>::new());
         let known = edge.clone();
-        let has_joined = move || known.get().is_some_and(Cluster::may_forward);
+        let has_joined = move || known.get().is_some_and(|edge| edge.cluster_status().id.0 != 0);
         let mut config = Config::new(NodeName::new("e2").unwrap(), None);
         config.join = vec![SERVER.to_owned()];
         config.token = Some(self.server.edge_token().await);

@@ -38,6 +38,7 @@ pub(super) fn harness() -> Harness {
     let parts = admin::AdminParts {
         datacenter: "dc1".to_owned(),
         cluster: cluster.clone(),
+        forwarder: crate::forward::Forwarder::new(&cluster, &context),
         context,
         requests: HttpMetrics::new(&metrics),
         metrics,

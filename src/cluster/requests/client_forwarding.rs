@@ -1,7 +1,6 @@
 //! Connections on which an edge with policies passes its clients' requests on to a server.
 
 use std::io;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -10,37 +9,55 @@ use crate::cluster::{Backend, Cluster};
 use crate::net::Connection;
 use crate::net::rpc::{BareService, RpcChannel};
 
+/// A connection to a server for clients' requests.
+pub struct ServerConnection {
+    pub stream: Connection,
+    /// Ends once new requests should use another connection.
+    pub superseded: BoxFuture<'static, ()>,
+    /// Ends once the server was removed, is unreachable, or has fallen behind the cluster.
+    pub failed: BoxFuture<'static, ()>,
+}
+
 impl Cluster {
     /// Returns whether some requests may have to go to a server: this agent has policies, or does
     /// not know yet whether it has.
     pub fn may_forward(&self) -> bool {
         match self.backend_slot.backend() {
             Some(Backend::Edge(edge)) => edge.has_policies(),
-            _ => false,
+            backend => backend.is_none(),
         }
     }
 
-    /// Opens a connection to a server. Waits for at most `within` while none can be reached. Also
-    /// returns a future that ends once another connection should be used instead.
-    pub async fn connect_to_server(
-        &self,
-        within: Duration,
-    ) -> io::Result<(Connection, BoxFuture<'static, ()>)> {
+    /// Makes one attempt to connect to a server.
+    pub async fn connect_to_server(&self) -> io::Result<ServerConnection> {
         let Some(Backend::Edge(edge)) = self.backend_slot.backend().cloned() else {
             return Err(io::ErrorKind::Unsupported.into());
         };
-        let (addr, connection) = edge.open_bare(RpcChannel::Client, within).await?;
+        let (addr, connection) = edge.open_bare(RpcChannel::Client).await?;
         let (stream, revoked) = connection.split();
         let permissions_changed = self.permissions_changed();
-        let is_left = async move {
+        let server_changed = edge.clone().server_changed(addr);
+        let superseded = async move {
             tokio::select! {
-                _ = revoked => {}
-                () = edge.server_left(addr) => {}
+                () = server_changed => {}
                 // The buffers of the connection may have what this agent may no longer read.
                 () = permissions_changed => {}
             }
         };
-        Ok((stream, is_left.boxed()))
+        let failed = async move {
+            tokio::select! {
+                _ = revoked => {}
+                () = edge.server_fell_behind(addr) => {}
+            }
+        };
+        Ok(ServerConnection { stream, superseded: superseded.boxed(), failed: failed.boxed() })
+    }
+
+    /// Returns once this agent has no server to forward requests to.
+    pub async fn until_no_server(&self) {
+        if let Some(Backend::Edge(edge)) = self.backend_slot.backend() {
+            edge.until_server(|addr| addr.is_none()).await;
+        }
     }
 
     /// Serves the requests that edges pass on. Called once, when the APIs are there.

@@ -1,7 +1,7 @@
 //! Requests on their way to the leader: retries, batching, reads of past revisions.
 
 pub mod backend_slot;
-mod client_forwarding;
+pub(super) mod client_forwarding;
 pub mod history;
 pub mod propagation;
 pub mod read_batch;

@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::cluster::edge::Edge;
 use crate::cluster::replication::Upstream;
 use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
-use crate::lifecycle::Backoff;
 use crate::net::rpc::{BareConnection, ConnectionPool, RpcChannel};
 use crate::state::HeldKeys;
 
@@ -69,13 +69,11 @@ impl Edge {
         request: &PeerRequest,
         within: Duration,
     ) -> Option<PeerResponse> {
-        let mut upstream = self.upstream.clone();
         let addr = self.server_addr()?;
         let answer = pool.call(addr, RpcChannel::Control, messages::encode(request), within);
-        let is_other = |now: &Option<Upstream>| self.server_behind(now.as_ref()) != Some(addr);
         let answer = tokio::select! {
             answer = answer => answer,
-            _ = upstream.wait_for(is_other) => return None,
+            () = self.until_server(|now| now != Some(addr)) => return None,
         };
         let answer = answer.ok().and_then(|answer| messages::decode(&answer).ok());
         if answer.is_none() {
@@ -85,38 +83,35 @@ impl Edge {
     }
 
     /// Opens a connection without frames to a server, and returns it with the server's address.
-    /// Waits for at most `within` while none can be reached.
-    pub async fn open_bare(
-        &self,
-        channel: RpcChannel,
-        within: Duration,
-    ) -> io::Result<(SocketAddr, BareConnection)> {
-        let deadline = Instant::now() + within;
-        let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
-        loop {
-            let opened = match self.server_addr() {
-                Some(addr) => {
-                    let opened = self.pool.open_bare(addr, channel).await;
-                    opened.map(|open| (addr, open)).inspect_err(|_| self.avoid_server(addr))
-                }
-                None => Err(io::ErrorKind::NotConnected.into()),
-            };
-            if opened.is_ok() || Instant::now() >= deadline {
-                return opened;
+    pub async fn open_bare(&self, channel: RpcChannel) -> io::Result<(SocketAddr, BareConnection)> {
+        let addr = self.server_addr().ok_or(io::ErrorKind::NotConnected)?;
+        let opened = tokio::select! {
+            opened = self.pool.open_bare(addr, channel) => opened,
+            () = self.until_server(|now| now != Some(addr)) => {
+                return Err(io::ErrorKind::NotConnected.into());
             }
-            sleep(backoff.next_delay()).await;
-        }
+        };
+        opened.map(|open| (addr, open)).inspect_err(|_| self.avoid_server(addr))
     }
 
-    /// Returns once this agent should ask another server than the one at `addr`: that one is no
-    /// longer the upstream, or has lost the others.
-    pub async fn server_left(&self, addr: SocketAddr) {
+    /// Waits for an upstream with which the address of the server meets a condition.
+    pub async fn until_server(&self, condition: impl Fn(Option<SocketAddr>) -> bool) {
+        let mut upstream = self.upstream.clone();
+        let _ = upstream.wait_for(|now| condition(self.server_behind(now.as_ref()))).await;
+    }
+
+    /// Returns once this agent asks another server than the one at `addr`.
+    pub async fn server_changed(self: Arc<Self>, addr: SocketAddr) {
+        self.until_server(|now| now.is_some_and(|now| now != addr)).await;
+    }
+
+    /// Returns once the server at `addr` lacks changes that this agent has from another one, or
+    /// does not answer.
+    pub async fn server_fell_behind(&self, addr: SocketAddr) {
         loop {
             sleep(CHECK_INTERVAL).await;
-            match self.server_addr() {
-                Some(now) if now != addr => return,
-                Some(_) if self.is_behind(addr).await => return self.avoid_server(addr),
-                Some(_) | None => {}
+            if self.server_addr().is_some() && self.is_behind(addr).await {
+                return self.avoid_server(addr);
             }
         }
     }

@@ -216,7 +216,7 @@ async fn relays_pass_connections_on_to_servers_and_to_no_other_agent() {
         test_network.block(one, other);
     }
     assert_eq!(edge.cluster.cluster_status().upstream, Some(above));
-    let (mut stream, _) = edge.cluster.connect_to_server(SOON).await.unwrap();
+    let mut stream = edge.cluster.connect_to_server().await.unwrap().stream;
     stream.write_all(b"ping").await.unwrap();
     stream.flush().await.unwrap();
     let mut answer = [0; 4];

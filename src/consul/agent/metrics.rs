@@ -50,7 +50,7 @@ struct SampleJson<'a> {
 
 pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     if call.params.get("format") == Some("prometheus") {
-        let text = call.frontend.metrics.encode();
+        let text = call.frontend.telemetry.metrics.encode();
         let mut response = Response::new(Body::from(prometheus(&text)));
         response::add_vary(response.headers_mut());
         response.headers_mut().insert(CONTENT_TYPE, PROMETHEUS);
@@ -80,8 +80,8 @@ pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
 /// Passes the current metrics to `write`.
 fn with_metrics<T>(frontend: &ConsulContext, write: impl FnOnce(&Metrics<'_>) -> T) -> T {
     let now = SystemTime::now();
-    let up = now.duration_since(frontend.started).unwrap_or_default();
-    let found = samples(&frontend.metrics.encode());
+    let up = now.duration_since(frontend.telemetry.started).unwrap_or_default();
+    let found = samples(&frontend.telemetry.metrics.encode());
     let gauges = found.iter().filter_map(|sample| match sample.kind {
         Kind::Gauge(value) => {
             Some(json!({ "Name": sample.name, "Value": value, "Labels": sample.labels }))

@@ -174,16 +174,20 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
     if id.is_empty() {
         return Err(Failure::internal("ServiceID missing"));
     }
-    call.may_remove(&id)?;
-    match call.frontend.registration.deregister(&id).await {
-        Err(RegistrationError::UnknownService(_)) => {}
-        outcome => return done(outcome),
+    // The edge that has forwarded the request does not have the instance.
+    if !call.is_from_edge {
+        call.may_remove(&id)?;
+        match call.frontend.registration.deregister(&id).await {
+            Err(RegistrationError::UnknownService(_)) => {}
+            outcome => return done(outcome),
+        }
     }
     let state = call.frontend.cluster.snapshot();
+    // An agent that holds only part of the catalog cannot tell whether the id is unique.
+    state.require_catalog()?;
     let unknown = || done(Err(RegistrationError::UnknownService(id.to_string())));
     let with_id = state.nodes().filter(|(node, _)| state.instance(node, &id).is_some());
-    // An agent that holds only part of the catalog cannot tell whether the id is unique.
-    match only(with_id).filter(|_| state.holds_catalog()) {
+    match only(with_id) {
         None => unknown(),
         Some((node, _)) => {
             let (node, id) = (node.clone(), Arc::from(&*id));

@@ -30,7 +30,7 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     let wanted = verbosity(asked)
         .ok_or_else(|| Failure::bad(format!("Bad request: Unknown log level: {asked}")))?;
     let write = if call.params.has("logjson") { LogLine::json } else { LogLine::text };
-    let watch = call.frontend.logs.watch(wanted).ok_or_else(|| {
+    let watch = call.frontend.telemetry.logs.watch(wanted).ok_or_else(|| {
         Failure::new(StatusCode::TOO_MANY_REQUESTS, "Too many clients watch this agent's log")
     })?;
     let shutdown = call.frontend.shutdown.clone();

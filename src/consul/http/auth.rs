@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::body::Body;
+use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 
 use crate::access::{
     Area, Authorizer, Caller, Denied, Level, NameSource, RequiredPermission, Resource,
     RoutePermission,
 };
-use crate::cluster::{AuthenticatedCaller, Credential, OwnToken};
+use crate::cluster::{AuthenticatedCaller, Credential};
 use crate::consul::{ConsulContext, acl};
 use crate::model::{CheckDef, Folded, Health, ServiceDef, Source};
 use crate::net::http::token;
@@ -24,7 +25,7 @@ use super::params::Params;
 use super::request::ConsulRequest;
 
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
-const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
+pub const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
 
 /// The caller of a request, with its token.
 pub struct RequestAuth {
@@ -41,7 +42,7 @@ pub async fn authenticate(
     frontend: &ConsulContext,
     permission: RoutePermission,
     params: &Params<'_>,
-    headers: &HeaderMap,
+    parts: &Parts,
 ) -> Result<RequestAuth, Failure> {
     if permission == RoutePermission::Open {
         return Ok(RequestAuth {
@@ -50,9 +51,9 @@ pub async fn authenticate(
             has_token: false,
         });
     }
-    let credential = request_token(params, headers);
+    let credential = request_token(params, &parts.headers);
     let has_token = credential.is_some();
-    let own = || frontend.cluster.own_token(OwnToken::Default);
+    let own = || frontend.forwarder.default_token(&parts.extensions);
     let credential: Option<Arc<str>> = credential.map(Into::into).or_else(own);
     let secret = credential.as_deref().map(str::to_owned);
     let credential = credential.map_or(Credential::Nothing, Credential::Token);

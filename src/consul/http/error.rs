@@ -9,6 +9,7 @@ use crate::access::{AclError, Denied};
 use crate::cluster::{ProposeError, ReadError};
 use crate::net::http::BodyError;
 use crate::registration::RegistrationError;
+use crate::forward::ForwardError;
 use crate::state::{CommandRejected, NotHeld};
 
 use super::response;
@@ -21,11 +22,13 @@ pub struct Failure {
     pub text: Cow<'static, str>,
     /// True if the response has index headers. Failed reads of the catalog have them, too.
     pub with_index: bool,
+    /// True if this agent's policies keep it from answering, and a server could.
+    pub not_held: bool,
 }
 
 impl Failure {
     pub fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> Failure {
-        Failure { status, text: text.into(), with_index: false }
+        Failure { status, text: text.into(), with_index: false, not_held: false }
     }
 
     pub fn bad(text: impl Into<Cow<'static, str>>) -> Failure {
@@ -90,10 +93,19 @@ pub const NO_LEADER: &str = "No cluster leader";
 /// look for that.
 const NOT_SYNCED: &str = "No cluster leader: this agent has not synced with the cluster yet";
 
-/// Ends a query whose rows have left this agent's view. A server answers the client's next one.
 impl From<NotHeld> for Failure {
     fn from(why: NotHeld) -> Failure {
-        Failure::internal(why.to_string())
+        Failure { not_held: true, ..Failure::internal(why.to_string()) }
+    }
+}
+
+impl From<ForwardError> for Failure {
+    fn from(error: ForwardError) -> Failure {
+        match error {
+            ForwardError::Unreachable => Failure::internal(NO_LEADER),
+            ForwardError::Lost => Failure::internal("rpc error making call: EOF"),
+            ForwardError::Busy => Failure::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
+        }
     }
 }
 

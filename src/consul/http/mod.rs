@@ -3,6 +3,7 @@
 pub mod auth;
 pub mod decode;
 pub mod error;
+pub mod forward;
 pub mod go_duration;
 pub mod go_json;
 pub mod gzip;

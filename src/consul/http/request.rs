@@ -11,18 +11,20 @@ use axum::extract::State;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http::header::{ALLOW, CACHE_CONTROL, LOCATION};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 
 use crate::access::RequiredPermission;
 use crate::cluster::AuthenticatedCaller;
 use crate::consul::agent::{self, maintenance, members};
 use crate::consul::blocking::cached_query::CacheKey;
 use crate::consul::catalog::{self, health};
+use crate::consul::placement::{Placement, placement};
 use crate::consul::routes::{self, Endpoint, Found, Route};
 use crate::consul::{
     ConsulContext, acl, coordinate, kv, operator, prepared_query, service_mesh, session, snapshot,
     status, txn, user_events, watch_stream,
 };
+use crate::forward::{FromEdge, NOT_FORWARDED};
 use crate::model::limits;
 use crate::net::http::{BodyError, collect, url};
 use crate::state::{self, Command, Outcome};
@@ -30,20 +32,21 @@ use crate::telemetry::set_route;
 
 use super::error::{Failure, plain};
 use super::params::{self, Options, Params};
-use super::{auth, gzip, response};
+use super::{auth, forward, gzip, response};
 
 /// The result of a handler.
 pub type HttpResult = Result<Response<Body>, Failure>;
 
 /// A request whose endpoint has been found.
+#[derive(Clone)]
 pub struct ConsulRequest<'a> {
     pub frontend: &'a Arc<ConsulContext>,
     pub method: &'a Method,
     pub route: &'static Route,
     /// The decoded part of the path that follows the endpoint's own.
     pub rest: Cow<'a, [u8]>,
-    /// The query as the client sent it.
-    pub query: Option<&'a str>,
+    /// The path and the query as the client sent them.
+    pub uri: &'a Uri,
     pub params: Params<'a>,
     pub headers: &'a HeaderMap,
     /// The authenticated caller.
@@ -52,6 +55,8 @@ pub struct ConsulRequest<'a> {
     pub secret: Option<String>,
     /// True if ACLs hid something from the caller.
     pub hidden: Arc<AtomicBool>,
+    /// True if an edge has forwarded the request to this server.
+    pub is_from_edge: bool,
 }
 
 impl ConsulRequest<'_> {
@@ -89,6 +94,11 @@ impl ConsulRequest<'_> {
     /// Checks that the caller has a permission in this state.
     pub fn may(&self, state: &state::State, need: RequiredPermission<'_>) -> Result<(), Failure> {
         Ok(state.authorize(&self.requester.caller, need)?)
+    }
+
+    /// Adds the index headers that the errors of a blocking endpoint have.
+    pub fn failed_read(&self, failure: Failure) -> Failure {
+        failed_read(self.route, self.method, failure)
     }
 
     /// Proposes a command on behalf of the caller.
@@ -178,40 +188,45 @@ async fn enter(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(allow));
         return Ok(response);
     }
-    let query = parts.uri.query();
-    let params = Params::parse(query).map_err(|_| Failure::internal(""))?;
-    let (method, permission) = (&parts.method, route.permission(&parts.method));
+    let params = Params::parse(parts.uri.query()).map_err(|_| Failure::internal(""))?;
+    let method = &parts.method;
     let cached = params.has("cached") && route.is_cached(&rest);
-    let waits = *method == Method::GET && route.supports_blocking();
-    let failed = |failure: Failure| if waits { failure.of_denied_read() } else { failure };
-    let request_auth =
-        auth::authenticate(frontend, permission, &params, &parts.headers).await.map_err(failed)?;
+    let request_auth = auth::authenticate(frontend, route.permission(method), &params, parts)
+        .await
+        .map_err(|failure| failed_read(route, method, failure))?;
     frontend.cluster.audit(parts.extensions.get(), &request_auth.requester.caller);
-    let (requester, hidden) = (request_auth.requester.clone(), Arc::<AtomicBool>::default());
-    let (noted, secret) = (hidden.clone(), request_auth.secret.clone());
-    let headers = &parts.headers;
+    let hidden = Arc::<AtomicBool>::default();
     let call = ConsulRequest {
         frontend,
         method,
         route,
         rest,
-        query,
+        uri: &parts.uri,
         params,
-        headers,
-        requester,
-        secret,
-        hidden,
+        headers: &parts.headers,
+        requester: request_auth.requester.clone(),
+        secret: request_auth.secret.clone(),
+        hidden: hidden.clone(),
+        is_from_edge: parts.extensions.get::<FromEdge>().is_some(),
     };
-    // This endpoint returns the caller's own token, or says that it is invalid.
-    if route.endpoint != Endpoint::Acl(acl::Path::TokenSelf) {
-        call.admit(permission).await.map_err(failed)?;
+    if call.is_from_edge && placement(&call) == Placement::Local {
+        return Err(Failure::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
     }
-    let mut response = dispatch(route.endpoint, call, body).await?;
-    request_auth.note(&noted, &mut response);
+    let mut response = if frontend.cluster.may_forward() {
+        forward::serve(call, body).boxed().await?
+    } else {
+        serve_locally(call, body).await?
+    };
+    request_auth.note(&hidden, &mut response);
     if cached {
         response::add_cache_miss(response.headers_mut());
     }
     Ok(response)
+}
+
+fn failed_read(route: &Route, method: &Method, failure: Failure) -> Failure {
+    let may_block = method == Method::GET && route.supports_blocking();
+    if may_block { failure.of_denied_read() } else { failure }
 }
 
 /// Returns whether a path is blocked. The decoded path is compared, because routes are found by it:
@@ -222,10 +237,15 @@ fn is_blocked(blocked: &[String], raw: &str) -> bool {
             .is_ok_and(|path| blocked.iter().any(|closed| path.starts_with(closed.as_bytes())))
 }
 
-/// Calls the handler of an endpoint. Each future has its own box, so that a waiting request does
-/// not take the memory that another endpoint's future would need.
-async fn dispatch(endpoint: Endpoint, call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    match endpoint {
+/// Authorizes a request and calls its handler. Each future has its own box, so that a waiting
+/// request does not take the memory that another endpoint's future would need.
+pub async fn serve_locally(call: ConsulRequest<'_>, body: Body) -> HttpResult {
+    // This endpoint returns the caller's own token, or says that it is invalid.
+    if call.route.endpoint != Endpoint::Acl(acl::Path::TokenSelf) {
+        let admitted = call.admit(call.route.permission(call.method)).await;
+        admitted.map_err(|failure| call.failed_read(failure))?;
+    }
+    match call.route.endpoint {
         Endpoint::Kv => kv::answer(call, body).boxed().await,
         Endpoint::Acl(path) => acl::answer(call, path, body).boxed().await,
         Endpoint::Txn => txn::answer(call, body).boxed().await,

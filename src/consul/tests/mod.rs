@@ -126,6 +126,7 @@ impl Api {
             config,
             Handles {
                 cluster: cluster.clone(),
+                forwarder: crate::forward::Forwarder::new(&cluster, &context),
                 registration: presence,
                 requests,
                 metrics: metrics.clone(),

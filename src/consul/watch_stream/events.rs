@@ -2,7 +2,6 @@
 //! once the client has read the previous one. A slow client therefore gets fewer events.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -94,29 +93,28 @@ impl EventStream {
         }
     }
 
-    pub fn stream(self) -> impl Stream<Item = Result<Bytes, Infallible>> {
+    /// Returns the chunks of the response. If this agent no longer holds a subject, the last item
+    /// is the position from which a server has to continue.
+    pub fn stream(self) -> impl Stream<Item = Result<Bytes, Cursor>> {
         unfold(self, |mut events| async move {
             let chunk = events.next().await?;
-            Some((Ok(chunk), events))
+            Some((chunk, events))
         })
     }
 
-    async fn next(&mut self) -> Option<Bytes> {
+    async fn next(&mut self) -> Option<Result<Bytes, Cursor>> {
         loop {
             if let Some(chunk) = self.chunks.pop_front() {
-                return Some(chunk);
+                return Some(Ok(chunk));
             }
             if self.ended {
                 return None;
             }
-            if self.round.is_some() {
-                if let Err(failure) = self.evaluate_next() {
-                    self.chunks.push_back(refused_event(&failure));
-                    self.ended = true;
-                }
-                continue;
+            let step = if self.round.is_some() { self.evaluate_next() } else { self.wait().await };
+            if let Err(failure) = step {
+                self.ended = true;
+                return Some(if failure.not_held { Err(self.sent) } else { Ok(refused_event(&failure)) });
             }
-            self.wait().await;
         }
     }
 
@@ -174,7 +172,7 @@ impl EventStream {
     }
 
     /// Waits for a change, the end of the stream, or the time of the next heartbeat.
-    async fn wait(&mut self) {
+    async fn wait(&mut self) -> Result<(), Failure> {
         let ends = async {
             match self.until {
                 Some(until) => sleep_until(until).await,
@@ -186,8 +184,10 @@ impl EventStream {
             () = self.frontend.shutdown.begun() => self.ended = true,
             () = ends => self.ended = true,
             () = self.watch.changed() => self.begin_round(),
-            () = sleep(limits::STREAM_HEARTBEAT) => self.send_heartbeat(),
+            () = sleep(limits::STREAM_HEARTBEAT) => self.chunks.push_back(HEARTBEAT.into()),
         }
+        let state = self.frontend.cluster.snapshot();
+        self.subscriptions.iter().try_for_each(|subscription| subscription.entry.admit(&state))
     }
 
     fn begin_round(&mut self) {
@@ -198,19 +198,6 @@ impl EventStream {
         let position = Cursor::of(&state);
         let keys = position.revision != self.sent.revision;
         self.round = Some(Round { position, keys, next: 0, held: None });
-    }
-
-    /// Sends a heartbeat, or ends the stream if the client has lost its permission.
-    fn send_heartbeat(&mut self) {
-        let state = self.frontend.cluster.snapshot();
-        let refused = self
-            .subscriptions
-            .iter()
-            .find_map(|subscription| subscription.entry.admit(&state).err());
-        self.ended = refused.is_some();
-        let heartbeat =
-            refused.map_or(Bytes::from_static(HEARTBEAT), |failure| refused_event(&failure));
-        self.chunks.push_back(heartbeat);
     }
 }
 

@@ -4,7 +4,11 @@ mod cursor;
 mod events;
 mod subscription;
 
-use axum::body::Body;
+use std::future::ready;
+
+use axum::body::{Body, BodyDataStream};
+use futures::stream::once;
+use futures::{FutureExt as _, StreamExt as _};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Response};
 use tokio::time::Instant;
@@ -13,11 +17,14 @@ use crate::model::limits;
 
 use super::blocking::{self, Class, cached_query};
 use super::http::error::Failure;
+use super::http::forward::ForwardedRequest;
 use super::http::params::{self, Options};
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::{go_duration, response};
 use cursor::Cursor;
 use events::EventStream;
+
+pub use subscription::{key_ranges, subject};
 
 /// The id of the last event that a reconnecting client received.
 const LAST_EVENT: HeaderName = HeaderName::from_static("last-event-id");
@@ -47,13 +54,32 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let frontend = call.frontend.clone();
     let resume_from = resume_from.unwrap_or(Cursor::BEGINNING);
     let events = EventStream::new(frontend, subscriptions, watch, resume_from, until, permit);
-    let mut response = Response::new(Body::from_stream(events.stream()));
+    let request = call.frontend.cluster.may_forward().then(|| ForwardedRequest::new(&call));
+    let mut response = Response::new(to_body(events, request));
     let headers = response.headers_mut();
     response::add_vary(headers);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(UNBUFFERED, HeaderValue::from_static("no"));
     Ok(response)
+}
+
+/// Returns the events. If the agent's policies withdraw a subject, a server sends the rest.
+fn to_body(events: EventStream, mut request: Option<ForwardedRequest>) -> Body {
+    Body::from_stream(events.stream().flat_map(move |chunk| match chunk {
+        Ok(chunk) => once(ready(Ok(chunk))).left_stream(),
+        Err(position) => resume_on_server(request.take(), position).flatten_stream().right_stream(),
+    }))
+}
+
+async fn resume_on_server(request: Option<ForwardedRequest>, position: Cursor) -> BodyDataStream {
+    let resumed = async {
+        let mut request = request?;
+        request.headers.insert(LAST_EVENT, HeaderValue::from_str(&position.to_string()).ok()?);
+        request.send(Body::empty()).await.ok().filter(|response| response.status().is_success())
+    };
+    // Otherwise the stream ends, and the client gets the error when it reconnects.
+    resumed.await.map(Response::into_body).unwrap_or_default().into_data_stream()
 }
 
 /// Returns the position to resume from. The header takes precedence, because a reconnecting browser
@@ -69,7 +95,7 @@ fn resume_position(call: &ConsulRequest<'_>) -> Result<Option<Cursor>, Failure> 
 }
 
 /// Returns the time at which the stream ends, or `None` if it lasts until the client disconnects.
-fn until(call: &ConsulRequest<'_>) -> Result<Option<Instant>, Failure> {
+pub fn until(call: &ConsulRequest<'_>) -> Result<Option<Instant>, Failure> {
     let Some(text) = call.params.get("wait").filter(|text| !text.is_empty()) else {
         return Ok(None);
     };

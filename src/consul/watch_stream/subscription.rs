@@ -14,6 +14,7 @@ use crate::consul::http::params::Params;
 use crate::consul::http::request::ConsulRequest;
 use crate::consul::kv::{Keys, OneKey};
 use crate::consul::routes;
+use crate::forward::Subject;
 use crate::model::limits;
 use crate::state::{KeyRange, State};
 
@@ -59,15 +60,39 @@ pub struct Subscription {
     sent_digest: Option<u64>,
 }
 
+fn requested<'a>(params: &'a Params<'_>) -> impl Iterator<Item = (SubscriptionKind, &'a str)> {
+    params.iter().filter_map(|(parameter, name)| Some((SubscriptionKind::of(parameter)?, &**name)))
+}
+
+/// Returns the data that a stream depends on.
+pub fn subject(params: &Params<'_>) -> Subject {
+    if requested(params).any(|(kind, _)| kind != SubscriptionKind::Service) {
+        return Subject::Keys;
+    }
+    Subject::Services(requested(params).map(|(_, name)| name.to_owned()).collect())
+}
+
+/// Returns the keys and prefixes of a stream.
+pub fn key_ranges(params: &Params<'_>) -> Vec<KeyRange> {
+    let ranges = requested(params).filter_map(|(kind, name)| {
+        let key = Bytes::copy_from_slice(name.as_bytes());
+        match kind {
+            SubscriptionKind::Service => None,
+            SubscriptionKind::Key => Some(KeyRange::one(key)),
+            SubscriptionKind::Prefix => Some(KeyRange::prefix(&key)),
+        }
+    });
+    ranges.collect()
+}
+
 /// Returns the subscriptions that a request names.
 pub fn all(call: &ConsulRequest<'_>) -> Result<Vec<Subscription>, Failure> {
     let mut subscriptions: Vec<Subscription> = Vec::new();
-    for (parameter, name) in call.params.iter() {
-        let Some(kind) = SubscriptionKind::of(parameter) else { continue };
+    for (kind, name) in requested(&call.params) {
         if name.is_empty() && kind != SubscriptionKind::Prefix {
             return Err(Failure::bad(format!("Missing {} name", kind.word())));
         }
-        if subscriptions.iter().any(|known| known.kind == kind && known.name == **name) {
+        if subscriptions.iter().any(|known| known.kind == kind && known.name == name) {
             continue;
         }
         if subscriptions.len() == limits::STREAM_SUBJECTS {

@@ -96,7 +96,7 @@ impl Services {
             let (metadata, extensions, asked) = request.into_parts();
             let request = Request::from_parts(metadata, extensions, ());
             let ctx = services.begin(call, &request).await;
-            let needs_leader = require_leader::is_requested(&request);
+            let needs_leader = require_leader::is_requested(request.metadata().as_ref());
             services.streamed(call, needs_leader, ctx.map(|ctx| handler(ctx, asked)))
         }
         .boxed()
@@ -125,16 +125,11 @@ impl Services {
         call: Call,
         request: &Request<Q>,
     ) -> Result<CallContext, Failure> {
-        if require_leader::is_requested(request) {
+        if require_leader::is_requested(request.metadata().as_ref()) {
             require_leader::check_leader(&self.frontend)?;
         }
         let credential = credential_of_rpc(request.metadata().as_ref(), request.extensions());
-        let extensions = request.extensions();
-        let (via, entry) = (extensions.get().cloned(), extensions.get().cloned());
-        Ok(CallContext {
-            via,
-            ..CallContext::begin(&self.frontend, call, credential, entry).await?
-        })
+        CallContext::begin(&self.frontend, call, credential, request.extensions()).await
     }
 
     fn answered<T>(&self, answer: Result<T, Failure>) -> Result<Response<T>, Status> {

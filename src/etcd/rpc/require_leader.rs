@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt as _};
+use http::HeaderMap;
 use tokio::time::sleep;
-use tonic::Request;
 
 use crate::etcd::EtcdContext;
 use crate::etcd::error::Failure;
@@ -15,9 +15,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive checks without a leader after which a stream ends.
 const MAX_MISSED_CHECKS: u32 = 3;
 
-pub(super) fn is_requested<Q>(request: &Request<Q>) -> bool {
-    let value = request.metadata().get("hasleader");
-    value.is_some_and(|value| value.as_bytes() == b"true")
+pub(super) fn is_requested(metadata: &HeaderMap) -> bool {
+    metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
 pub(super) fn check_leader(frontend: &EtcdContext) -> Result<(), Failure> {

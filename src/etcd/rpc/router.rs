@@ -14,10 +14,16 @@ use futures::future::{BoxFuture, Either, FutureExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, Uri, Version};
 use tokio::time::{Instant, timeout_at};
-use tonic::Status;
+use tonic::codec::Codec as _;
+use tonic::{Status, Streaming};
+use tonic_prost::ProstCodec;
 use tower::{BoxError, Service};
 
-use crate::etcd::auth_interceptor::LoopbackUrl;
+use crate::access::Call;
+use crate::etcd::auth_interceptor::{LoopbackUrl, credential_of_rpc};
+use crate::etcd::error::Failure;
+use crate::etcd::forward::{self, ForwardedCall};
+use crate::etcd::proto::RangeRequest;
 use crate::etcd::proto::auth_server::AuthServer;
 use crate::etcd::proto::cluster_server::ClusterServer;
 use crate::etcd::proto::election_server::ElectionServer;
@@ -28,9 +34,12 @@ use crate::etcd::proto::lock_server::LockServer;
 use crate::etcd::proto::maintenance_server::MaintenanceServer;
 use crate::etcd::proto::watch_server::WatchServer;
 use crate::etcd::tonic_errors::reworded;
-use crate::etcd::{EtcdContext, grpc_metrics, grpc_timeout};
+use crate::etcd::{EtcdContext, grpc_metrics, grpc_timeout, kv};
+use crate::forward::FromEdge;
+use crate::model::limits;
+use crate::net::http::{BodyError, collect};
 
-use super::Services;
+use super::{Services, require_leader};
 
 /// Defines all services, each with the server that handles its requests.
 macro_rules! services {
@@ -104,18 +113,66 @@ impl Rpc {
             // gRPC itself reports this as an internal error.
             Err(failure) => return status_response(Status::internal(failure.message)),
         };
+        let frontend = &self.services.frontend;
+        let response = async {
+            let is_from_edge = request.extensions().get::<FromEdge>().is_some();
+            if is_from_edge || frontend.cluster.may_forward() {
+                self.place(service, method, request).boxed().await
+            } else {
+                Ok(self.serve_locally(service, method, request).await)
+            }
+        };
+        let Some(response) = in_time(deadline, response).await else {
+            let deadline_exceeded = grpc_timeout::deadline_exceeded();
+            if let Some(call) = grpc_metrics::call_of(service, method) {
+                frontend.counts.handled.ended(call, Some(deadline_exceeded.code));
+            }
+            return status_response(deadline_exceeded.into());
+        };
+        response.unwrap_or_else(|failure| status_response(failure.into()))
+    }
+
+    /// Serves a call at either end of a tunnel: forwards it, handles it, or rejects it.
+    async fn place(
+        &self,
+        service: &str,
+        method: &str,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Failure> {
+        let frontend = &*self.services.frontend;
+        let call = grpc_metrics::call_of(service, method);
+        let (head, mut body) = request.into_parts();
+        forward::check_origin(call, &head.extensions)?;
+        let credential = credential_of_rpc(&head.headers, &head.extensions);
+        if let Some(call) = call
+            && let Some(forwarded) = ForwardedCall::of(frontend, call, &head, &credential).await?
+        {
+            if require_leader::is_requested(&head.headers) {
+                require_leader::check_leader(frontend)?;
+            }
+            if call != Call::Range {
+                return Ok(forwarded.send(body).await?.map(forward::with_final_status));
+            }
+            let (range, encoded) = read_range_request(frontend, body).await?;
+            if let Some(response) = forwarded.send_range(&range, &encoded).await? {
+                return Ok(response.map(forward::with_final_status));
+            }
+            body = Body::from(encoded);
+        }
+        Ok(self.serve_locally(service, method, Request::from_parts(head, body)).await)
+    }
+
+    async fn serve_locally(
+        &self,
+        service: &str,
+        method: &str,
+        request: Request<Body>,
+    ) -> Response<Body> {
         let most = self.services.frontend.config.message_limit();
         let Some(call) = call(self.services.clone(), service, request) else {
             return status_response(Status::unimplemented(format!("unknown service {service}")));
         };
-        let Some(answer) = in_time(deadline, call).await else {
-            let deadline_exceeded = grpc_timeout::deadline_exceeded();
-            if let Some(call) = grpc_metrics::call_of(service, method) {
-                self.services.frontend.counts.handled.ended(call, Some(deadline_exceeded.code));
-            }
-            return status_response(deadline_exceeded.into());
-        };
-        let answer = answer.unwrap_or_else(|never| match never {});
+        let answer = call.await.unwrap_or_else(|never| match never {});
         let headers = answer.headers();
         let code = headers.get(Status::GRPC_STATUS).map(|code| code.as_bytes());
         if code == Some(b"12") && !headers.contains_key(Status::GRPC_MESSAGE) {
@@ -124,6 +181,22 @@ impl Rpc {
         }
         reworded(answer.map(Body::new), most)
     }
+}
+
+/// Reads the body of a range call, and decodes it as the service does. An invalid message counts as
+/// an empty one, so that a server reports the error.
+async fn read_range_request(
+    frontend: &EtcdContext,
+    body: Body,
+) -> Result<(RangeRequest, Bytes), Failure> {
+    let max = frontend.config.message_limit();
+    let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await.map_err(|error| match error {
+        BodyError::TooLarge { len, .. } => kv::too_long(len, max),
+        other => Failure::cut(&other.to_string()),
+    })?;
+    let decoder = ProstCodec::<RangeRequest, RangeRequest>::default().decoder();
+    let mut messages = Streaming::new_request(decoder, Body::from(encoded.clone()), None, Some(max));
+    Ok((messages.message().await.ok().flatten().unwrap_or_default(), encoded))
 }
 
 /// Returns the service and the method.
@@ -213,9 +286,11 @@ mod tests {
     fn switch() -> GrpcRouter {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let requests = HttpMetrics::new(&Metrics::default());
+        let forwarder = crate::forward::Forwarder::new(&cluster, &TaskContext::default());
         let frontend = EtcdContext::new(
             Config::default(),
             cluster,
+            forwarder,
             requests,
             EtcdMetrics::default(),
             TaskContext::default(),

@@ -31,8 +31,9 @@ fn api_of(cluster: Cluster) -> GrpcRouter {
 fn api_with_context(cluster: Cluster, context: TaskContext) -> GrpcRouter {
     let metrics = Metrics::default();
     let requests = HttpMetrics::new(&metrics);
+    let forwarder = crate::forward::Forwarder::new(&cluster, &context);
     let (router, rpc) =
-        super::routers(super::Config::default(), cluster, requests, &metrics, context);
+        super::routers(super::Config::default(), cluster, forwarder, requests, &metrics, context);
     rpc.before(router)
 }
 

@@ -47,7 +47,8 @@ impl Client {
         let (config, requests) = (Config::default(), HttpMetrics::new(&Metrics::default()));
         let (counts, context) = (EtcdMetrics::default(), TaskContext::default());
         let shutdown = context.shutdown.clone();
-        let frontend = EtcdContext::new(config, cluster.clone(), requests, counts.clone(), context);
+        let forwarder = crate::forward::Forwarder::new(&cluster, &context);
+        let frontend = EtcdContext::new(config, cluster.clone(), forwarder, requests, counts.clone(), context);
         let (requests, asked) = mpsc::unbounded_channel();
         let asked = stream::unfold(asked, |mut asked| async {
             asked.recv().await.map(|request| (Ok::<_, Failure>(request), asked))
@@ -412,7 +413,8 @@ async fn a_watch_that_is_cancelled_holds_no_progress_up() {
     let requests = HttpMetrics::new(&Metrics::default());
     let (config, counts, context) =
         (Config::default(), EtcdMetrics::default(), TaskContext::default());
-    let frontend = EtcdContext::new(config, cluster.clone(), requests, counts, context);
+    let forwarder = crate::forward::Forwarder::new(&cluster, &context);
+    let frontend = EtcdContext::new(config, cluster.clone(), forwarder, requests, counts, context);
     let (out, mut answers) = mpsc::channel(8);
     let mut watch_stream = WatchStream::new(
         CallContext { frontend, requester: AuthenticatedCaller::nobody(), via: None, entry: None },

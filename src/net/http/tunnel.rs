@@ -10,9 +10,12 @@ use futures::TryFutureExt as _;
 use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
+use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt as _};
 
 use crate::lifecycle::Shutdown;
@@ -23,6 +26,24 @@ use crate::net::http::AuditLog;
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(3);
+
+/// Applies the settings of both ends, whose builders share no trait. Many clients use one tunnel, so
+/// nothing that one of them does may stall or close it.
+macro_rules! configure {
+    ($builder:ident) => {
+        $builder
+            .timer(TokioTimer::new())
+            .keep_alive_interval(PING)
+            .keep_alive_timeout(SILENCE)
+            .initial_stream_window_size(limits::TUNNEL_STREAM_WINDOW)
+            .initial_connection_window_size(limits::TUNNEL_STREAM_WINDOW * limits::HTTP2_STREAMS)
+            // HTTP/2 counts more bytes for the same head, and the edge adds a token.
+            .max_header_list_size(2 * limits::HTTP_HEADERS as u32)
+            // Every client that hangs up resets a stream. h2 would take many resets for an attack.
+            .max_pending_accept_reset_streams(limits::HTTP2_STREAMS as usize)
+            .max_local_error_reset_streams(None)
+    };
+}
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -39,29 +60,53 @@ impl<B> TunnelSender<B>
 where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
 {
-    /// Returns the sending side of a tunnel, and the future that drives it until it ends.
+    /// Returns the sending side of a tunnel, and the future that drives it. That ends when the
+    /// connection breaks, or when no sender and no request is left. Dropping it aborts all requests.
     pub async fn open(
         stream: Connection,
-    ) -> hyper::Result<(TunnelSender<B>, impl Future<Output = hyper::Result<()>> + Send)> {
-        let mut http2 = client::conn::http2::Builder::new(TokioExecutor::new());
-        http2
-            .timer(TokioTimer::new())
-            .max_header_list_size(u32::try_from(limits::HTTP_HEADERS).unwrap_or(u32::MAX))
-            .keep_alive_interval(PING)
-            .keep_alive_timeout(SILENCE)
-            .keep_alive_while_idle(true);
+    ) -> hyper::Result<(TunnelSender<B>, impl Future<Output = ()> + Send)> {
+        let executor = ScopedExecutor::default();
+        let mut http2 = client::conn::http2::Builder::new(executor.clone());
+        configure!(http2)
+            .keep_alive_while_idle(true)
+            .initial_max_send_streams(limits::HTTP2_STREAMS as usize);
         let (sender, connection) = http2.handshake(TokioIo::new(stream)).await?;
-        Ok((TunnelSender(sender), connection))
+        let abort_on_drop = executor.aborted.clone().drop_guard();
+        let driver = async move {
+            let _abort_on_drop = abort_on_drop;
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "tunnel to a server broke");
+            }
+            executor.tasks.close();
+            executor.tasks.wait().await;
+        };
+        Ok((TunnelSender(sender), driver))
     }
 
-    pub fn is_closed(&self) -> bool {
-        self.0.is_closed()
+    /// Sends a request. Its URI needs a scheme and an authority. An error has the request if
+    /// nothing of it was sent.
+    pub async fn send(
+        &mut self,
+        request: Request<B>,
+    ) -> Result<Response<Incoming>, Option<Box<Request<B>>>> {
+        self.0.try_send_request(request).await.map_err(|mut error| {
+            tracing::debug!(error = %error.error(), "the server has not answered a request");
+            error.take_message().map(Box::new)
+        })
     }
+}
 
-    /// Sends a request. Its URI needs a scheme and an authority.
-    pub async fn send(&mut self, request: Request<B>) -> hyper::Result<Response<Incoming>> {
-        self.0.ready().await?;
-        self.0.send_request(request).await
+/// Runs the tasks of one connection, so that they can be awaited and aborted together. With tokio's
+/// executor, open streams would outlive the future of their connection.
+#[derive(Clone, Default)]
+struct ScopedExecutor {
+    tasks: TaskTracker,
+    aborted: CancellationToken,
+}
+
+impl<F: Future<Output: Send> + Send + 'static> Executor<F> for ScopedExecutor {
+    fn execute(&self, task: F) {
+        self.tasks.spawn(self.aborted.clone().run_until_cancelled_owned(task));
     }
 }
 
@@ -80,12 +125,7 @@ pub async fn serve_tunnel<S, B>(
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let mut http2 = server::conn::http2::Builder::new(TokioExecutor::new());
-    http2
-        .timer(TokioTimer::new())
-        .max_header_list_size(u32::try_from(limits::HTTP_HEADERS).unwrap_or(u32::MAX))
-        .keep_alive_interval(PING)
-        .keep_alive_timeout(SILENCE)
-        .max_concurrent_streams(limits::HTTP2_STREAMS);
+    configure!(http2).max_concurrent_streams(limits::HTTP2_STREAMS);
     let answer = service_fn(move |mut request| {
         let entry = audit.as_ref().map(|log| log.entry(&from, &mut request));
         service.clone().oneshot(request).inspect_ok(move |response| {

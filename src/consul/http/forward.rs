@@ -1,0 +1,171 @@
+//! Serves a request on an edge that may have policies: locally, or by a server.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
+use tokio::time::Instant;
+
+use crate::consul::placement::{Placement, key_ranges, placement};
+use crate::consul::routes::Endpoint;
+use crate::consul::{prepared_query, watch_stream};
+use crate::forward::{Forwarder, Lifetime};
+use crate::state::is_near_agent;
+
+use super::auth::{FILTERED, request_token};
+use super::error::Failure;
+use super::params::{self, Mode, Options};
+use super::request::{ConsulRequest, HttpResult, serve_locally};
+
+const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+
+pub async fn serve(call: ConsulRequest<'_>, body: Body) -> HttpResult {
+    let is_needed = match placement(&call) {
+        Placement::Local => return serve_locally(call, body).await,
+        Placement::LocalFirst => false,
+        Placement::Holder(subject) => {
+            let is_needed = call.frontend.forwarder.is_needed(&subject).await;
+            is_needed.map_err(|error| call.failed_read(error.into()))?
+        }
+    };
+    let request = ForwardedRequest::new(&call);
+    if !is_needed {
+        return match serve_locally(call.clone(), body).await {
+            // The policies may change while a query waits. Requests that fail so have no body.
+            Err(failure) if failure.not_held => forward(call, &request, Body::empty()).await,
+            result => result,
+        };
+    }
+    let accepts_stale = matches!(params::consistency(&call.params), Ok((Mode::Stale, _)));
+    let Some(ranges) = key_ranges(&call).filter(|_| accepts_stale) else {
+        return forward(call, &request, body).await;
+    };
+    let build = || request.build(Body::empty());
+    match request.forwarder.read_stale(build, request.lifetime(), &ranges).await {
+        Some(response) => Ok(request.finish(response)),
+        None => serve_locally(call, body).await,
+    }
+}
+
+async fn forward(call: ConsulRequest<'_>, request: &ForwardedRequest, body: Body) -> HttpResult {
+    request.send(body).await.map_err(|failure| call.failed_read(failure))
+}
+
+/// A client's request, with everything resolved that a server would take to mean itself.
+pub struct ForwardedRequest {
+    forwarder: Forwarder,
+    method: Method,
+    uri: Uri,
+    pub headers: HeaderMap,
+    has_own_token: bool,
+    /// This agent's node, if the results are sorted by their distance from the agent.
+    near: Option<String>,
+    /// The end of a blocking query's wait, or of a stream.
+    deadline: Option<Instant>,
+    is_stream: bool,
+}
+
+impl ForwardedRequest {
+    pub fn new(call: &ConsulRequest<'_>) -> ForwardedRequest {
+        let mut headers = call.headers.clone();
+        let has_own_token = request_token(&call.params, call.headers).is_some();
+        let default_token = call.secret.as_deref().filter(|_| !has_own_token);
+        if let Some(token) = default_token.and_then(|token| HeaderValue::from_str(token).ok()) {
+            headers.insert(TOKEN, token);
+        }
+        let is_stream = call.route.endpoint == Endpoint::Watch;
+        let deadline = if is_stream {
+            watch_stream::until(call).ok().flatten()
+        } else {
+            let blocking = Options::of_agent(&call.params).ok().filter(|options| options.index > 0);
+            blocking.map(|options| Instant::now() + options.wait)
+        };
+        ForwardedRequest {
+            forwarder: call.frontend.forwarder.clone(),
+            method: call.method.clone(),
+            uri: call.uri.clone(),
+            headers,
+            has_own_token,
+            near: is_near_agent(&near(call)).then(|| call.frontend.cluster.name().to_string()),
+            deadline,
+            is_stream,
+        }
+    }
+
+    /// Sends the request to a server. A GET has no body.
+    pub async fn send(&self, body: Body) -> Result<Response<Body>, Failure> {
+        let response = if self.method == Method::GET {
+            self.forwarder.read(|| self.build(Body::empty()), self.lifetime()).await
+        } else {
+            self.forwarder.send(self.build(body), Lifetime::Short).await
+        };
+        Ok(self.finish(response?))
+    }
+
+    fn lifetime(&self) -> Lifetime {
+        if self.is_stream || self.deadline.is_some() { Lifetime::Long } else { Lifetime::Short }
+    }
+
+    fn build(&self, body: Body) -> Request<Body> {
+        let remaining = self.deadline.map(|end| end.saturating_duration_since(Instant::now()));
+        let mut request = Request::new(body);
+        *request.method_mut() = self.method.clone();
+        *request.uri_mut() = with_overrides(&self.uri, self.near.as_deref(), remaining);
+        *request.headers_mut() = self.headers.clone();
+        if self.method == Method::GET {
+            request.headers_mut().remove(http::header::CONTENT_LENGTH);
+        }
+        request
+    }
+
+    fn finish(&self, mut response: Response<Body>) -> Response<Body> {
+        // The server has taken the default token for the client's.
+        if !self.has_own_token {
+            response.headers_mut().remove(FILTERED);
+        }
+        response
+    }
+}
+
+/// Returns the `near` option in effect: that of the request, or else that of its prepared query.
+fn near(call: &ConsulRequest<'_>) -> String {
+    let of_query = || {
+        let name = call.name();
+        let name = name.strip_suffix(prepared_query::EXECUTE)?;
+        let row = call.frontend.cluster.snapshot().find_query(name)?;
+        (call.route.endpoint == Endpoint::Query).then(|| row.def.target.near.clone())
+    };
+    let of_request = call.params.get("near").filter(|near| !near.is_empty());
+    of_request.map(str::to_owned).or_else(of_query).unwrap_or_default()
+}
+
+/// Puts parameters in front of the query. The first value of a parameter is the one that counts.
+fn with_overrides(uri: &Uri, near: Option<&str>, wait: Option<Duration>) -> Uri {
+    if near.is_none() && wait.is_none() {
+        return uri.clone();
+    }
+    let near = near.map(|node| format!("near={node}&")).unwrap_or_default();
+    // A wait of zero would mean the default.
+    let wait = wait.map(|wait| format!("wait={}ms&", wait.as_millis() + 1)).unwrap_or_default();
+    let target = format!("{}?{near}{wait}{}", uri.path(), uri.query().unwrap_or_default());
+    target.parse::<PathAndQuery>().map_or_else(|_| uri.clone(), Uri::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consul::http::params::Params;
+
+    #[test]
+    fn overrides_take_precedence_however_the_client_wrote_its_parameters() {
+        let uri: Uri = "/v1/a?n%65ar=_agent&index=7&wait=5m&tag=a%20b".parse().unwrap();
+        assert_eq!(with_overrides(&uri, None, None), uri);
+        for (remaining, expected) in [(0, 1), (2_500, 2_501)] {
+            let target = with_overrides(&uri, Some("e1"), Some(Duration::from_millis(remaining)));
+            let params = Params::parse(target.query()).unwrap();
+            assert_eq!((params.get("near"), params.get("tag")), (Some("e1"), Some("a b")));
+            assert_eq!(Options::of_agent(&params).unwrap().wait, Duration::from_millis(expected));
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! States where each call is served on an edge with policies, and forwards calls to a server.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
+use http_body::Frame;
+use http_body_util::{BodyStream, StreamBody};
+use tonic::Status;
+
+use crate::access::Call;
+use crate::cluster::{Credential, ReadError};
+use crate::forward::{ForwardError, FromEdge, Lifetime, NOT_FORWARDED, Subject};
+
+use super::auth_interceptor::default_token;
+use super::error::{Code, Failure};
+use super::proto::RangeRequest;
+use super::{EtcdContext, kv};
+
+/// Returns how long a call that depends on keys stays open, or `None` if every agent serves the
+/// call itself. The match has no wildcard, so a new call does not compile until it is listed here.
+fn placement(call: Call) -> Option<Lifetime> {
+    use Call as C;
+    match call {
+        C::Range | C::RangeStream | C::Put | C::DeleteRange | C::Txn | C::Compact => {
+            Some(Lifetime::Short)
+        }
+        C::LeaseGrant | C::LeaseRevoke | C::LeaseTimeToLive | C::LeaseLeases => {
+            Some(Lifetime::Short)
+        }
+        // A stream, but leases must survive any number of watches.
+        C::LeaseKeepAlive => Some(Lifetime::Short),
+        C::Unlock | C::Proclaim | C::Leader | C::Resign => Some(Lifetime::Short),
+        C::Watch | C::Lock | C::Campaign | C::Observe => Some(Lifetime::Long),
+        C::MemberAdd | C::MemberRemove | C::MemberUpdate | C::MemberList | C::MemberPromote => None,
+        C::Alarm | C::Status | C::Defragment | C::MoveLeader | C::Downgrade => None,
+        // The cluster streams these from a server to every kind of edge.
+        C::Hash | C::HashKv | C::Snapshot => None,
+        C::AuthEnable | C::AuthDisable | C::AuthStatus | C::Authenticate => None,
+        C::UserAdd | C::UserGet | C::UserList | C::UserDelete | C::UserChangePassword => None,
+        C::UserGrantRole | C::UserRevokeRole => None,
+        C::RoleAdd | C::RoleGet | C::RoleList | C::RoleDelete => None,
+        C::RoleGrantPermission | C::RoleRevokePermission => None,
+    }
+}
+
+/// Rejects a call that an edge has forwarded although it should have served it itself.
+pub(super) fn check_origin(call: Option<Call>, extensions: &Extensions) -> Result<(), Failure> {
+    if extensions.get::<FromEdge>().is_some() && call.and_then(placement).is_none() {
+        return Err(Failure::new(Code::PermissionDenied, NOT_FORWARDED));
+    }
+    Ok(())
+}
+
+/// A call that a server has to answer.
+pub(super) struct ForwardedCall<'a> {
+    frontend: &'a EtcdContext,
+    call: Call,
+    lifetime: Lifetime,
+    head: Parts,
+}
+
+impl<'a> ForwardedCall<'a> {
+    /// Returns `None` if this agent serves the call itself.
+    pub async fn of(
+        frontend: &'a EtcdContext,
+        call: Call,
+        head: &Parts,
+        credential: &Credential,
+    ) -> Result<Option<ForwardedCall<'a>>, Failure> {
+        let Some(lifetime) = placement(call) else { return Ok(None) };
+        if !frontend.forwarder.is_needed(&Subject::Keys).await? {
+            return Ok(None);
+        }
+        let mut head = head.clone();
+        let default_token = default_token(frontend, credential, &head.extensions);
+        if let Some(token) = default_token.as_deref().and_then(|it| HeaderValue::from_str(it).ok()) {
+            head.headers.insert(AUTHORIZATION, token);
+        }
+        if let Some(entry) = head.extensions.get() {
+            let credential = default_token.map_or_else(|| credential.clone(), Credential::Token);
+            let requester = frontend.cluster.authenticate(&credential).await?;
+            frontend.cluster.audit(Some(entry), &requester.caller);
+        }
+        Ok(Some(ForwardedCall { frontend, call, lifetime, head }))
+    }
+
+    pub async fn send(self, body: Body) -> Result<Response<Body>, Failure> {
+        let request = Request::from_parts(self.head, body);
+        let response = self.frontend.forwarder.send(request, self.lifetime).await;
+        response.map_err(|error| failure(self.call, error))
+    }
+
+    /// Forwards a range request with its encoded `body`. Returns `None` if no server answers, and
+    /// the client accepts the keys that this agent holds.
+    pub async fn send_range(
+        self,
+        request: &RangeRequest,
+        body: &Bytes,
+    ) -> Result<Option<Response<Body>>, Failure> {
+        let forwarder = &self.frontend.forwarder;
+        let build = || Request::from_parts(self.head.clone(), Body::from(body.clone()));
+        match kv::query(request) {
+            Ok(query) if request.serializable && query.revision <= 0 => {
+                Ok(forwarder.read_stale(build, self.lifetime, &[query.range]).await)
+            }
+            _ => {
+                let response = forwarder.read(build, self.lifetime).await;
+                response.map(Some).map_err(|error| failure(self.call, error))
+            }
+        }
+    }
+}
+
+fn failure(call: Call, error: ForwardError) -> Failure {
+    match error {
+        // etcd's Go client gives up a watch that fails with "no leader".
+        ForwardError::Unreachable if call == Call::Watch => ReadError::NoLeader.into(),
+        ForwardError::Unreachable => Failure::no_leader(),
+        ForwardError::Lost => connection_lost(),
+        ForwardError::Busy => Failure::new(Code::ResourceExhausted, "etcdserver: too many requests"),
+    }
+}
+
+/// Returns etcd's error for a request whose outcome is unknown.
+fn connection_lost() -> Failure {
+    Failure::cut("etcdserver: request timed out, possibly due to connection lost")
+}
+
+/// Ends a forwarded gRPC response that breaks off with a status that makes clients retry.
+pub(super) fn with_final_status(body: Body) -> Body {
+    let frames = BodyStream::new(body).map(|frame| {
+        Ok::<_, Infallible>(frame.unwrap_or_else(|_| {
+            let mut trailers = HeaderMap::new();
+            // A fixed ASCII message always fits into a header.
+            let _ = Status::from(connection_lost()).add_header(&mut trailers);
+            Frame::trailers(trailers)
+        }))
+    });
+    Body::new(StreamBody::new(frames))
+}

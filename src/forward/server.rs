@@ -1,0 +1,42 @@
+//! The server's side of forwarding: serves the requests that edges forward.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::Body;
+use futures::FutureExt as _;
+use http::{Request, Response};
+use tower::{Service, ServiceExt as _};
+
+use crate::cluster::Cluster;
+use crate::lifecycle::TaskContext;
+use crate::net::http::{AuditLog, serve_tunnel};
+
+/// The extension of a request that an edge has forwarded. Frontends do not apply this server's
+/// default token to it, and reject it if the edge should have served the route itself.
+#[derive(Debug, Clone, Copy)]
+pub struct FromEdge;
+
+/// The error for a forwarded request that concerns the agent which handles it.
+pub const NOT_FORWARDED: &str =
+    "an agent forwards only requests about keys, sessions and the catalog";
+
+/// Serves forwarded requests with the router for this agent's own clients. The requests go into
+/// this agent's audit log too, because a compromised edge would keep no log.
+pub fn serve_edges<S>(cluster: &Cluster, router: S, audit: Option<AuditLog>, context: &TaskContext)
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S: Clone + Send + Sync + 'static,
+    S::Future: Send,
+{
+    let shutdown = context.shutdown.clone();
+    cluster.serve_edges(Arc::new(move |caller, stream| {
+        let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
+        let from = format!("agent {edge} at {}", caller.addr).into();
+        let service = router.clone().map_request(|mut request: Request<_>| {
+            request.extensions_mut().insert(FromEdge);
+            request.map(Body::new)
+        });
+        serve_tunnel(stream, from, service, audit.clone(), shutdown.clone()).boxed()
+    }));
+}
