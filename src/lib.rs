@@ -9,7 +9,8 @@ pub mod proxy;
 pub mod ui;
 
 pub use remora_backend::{
-    auth_method, cluster, forward, health, identity, lifecycle, net, raft, registration, replica, telemetry,
+    auth_method, cluster, forward, health, identity, lifecycle, net, raft, registration, replica,
+    telemetry,
 };
 pub use remora_consul::consul;
 pub use remora_etcd::etcd;

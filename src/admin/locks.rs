@@ -45,7 +45,8 @@ pub async fn list(
     head: Parts,
 ) -> Response<Body> {
     let caller = parts.caller(&token_param.credential(&head.headers)).await;
-    let unavailable = |why: String| build_response(&parts, StatusCode::SERVICE_UNAVAILABLE, TEXT, why);
+    let unavailable =
+        |why: String| build_response(&parts, StatusCode::SERVICE_UNAVAILABLE, TEXT, why);
     match parts.forwarder.is_needed(&Subject::Keys).await {
         Ok(false) => {}
         Ok(true) => {

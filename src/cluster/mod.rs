@@ -43,7 +43,6 @@ use requests::backend_slot::BackendSlot;
 use rpc::messages::Heartbeat;
 use server_stability::ServerStability;
 
-pub use requests::client_forwarding::ServerConnection;
 pub use auth::acl_bootstrap::AclReset;
 pub use auth::agent_tokens::{OwnToken, OwnTokens};
 pub use auth::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};
@@ -57,6 +56,7 @@ pub use error::{ClusterError, ProposeError, ReadError};
 pub use leader::admin::{AdminError, AdminRequest};
 pub use membership::probe::ProbeResult;
 pub use membership::startup::start;
+pub use requests::client_forwarding::ServerConnection;
 pub use settings_drift::ConfiguredSettings;
 pub use status::{ClusterStatus, HeaderInfo, RaftRole};
 

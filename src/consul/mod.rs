@@ -164,8 +164,16 @@ pub fn route_table() -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
-    let Handles { cluster, forwarder, registration, requests, metrics, logs, agent_control, context } =
-        handles;
+    let Handles {
+        cluster,
+        forwarder,
+        registration,
+        requests,
+        metrics,
+        logs,
+        agent_control,
+        context,
+    } = handles;
     let cache = ResponseCache::new(cluster.clone(), &metrics);
     context.tasks.spawn("response cache", {
         let (cache, stop) = (cache.clone(), context.shutdown.clone());

@@ -44,7 +44,10 @@ pub(super) fn default_token(
     if *credential != Credential::Nothing {
         return None;
     }
-    frontend.forwarder.default_token(request).filter(|_| frontend.cluster.snapshot().acl().enabled())
+    frontend
+        .forwarder
+        .default_token(request)
+        .filter(|_| frontend.cluster.snapshot().acl().enabled())
 }
 
 /// The URL of the loopback listener that received a request. Requests for the member list carry it

@@ -78,7 +78,8 @@ impl<'a> ForwardedCall<'a> {
         }
         let mut head = head.clone();
         let default_token = default_token(frontend, credential, &head.extensions);
-        if let Some(token) = default_token.as_deref().and_then(|it| HeaderValue::from_str(it).ok()) {
+        if let Some(token) = default_token.as_deref().and_then(|it| HeaderValue::from_str(it).ok())
+        {
             head.headers.insert(AUTHORIZATION, token);
         }
         if let Some(entry) = head.extensions.get() {
@@ -122,7 +123,9 @@ fn failure(call: Call, error: ForwardError) -> Failure {
         ForwardError::Unreachable if call == Call::Watch => ReadError::NoLeader.into(),
         ForwardError::Unreachable => Failure::no_leader(),
         ForwardError::Lost => connection_lost(),
-        ForwardError::Busy => Failure::new(Code::ResourceExhausted, "etcdserver: too many requests"),
+        ForwardError::Busy => {
+            Failure::new(Code::ResourceExhausted, "etcdserver: too many requests")
+        }
     }
 }
 

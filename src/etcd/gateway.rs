@@ -82,7 +82,8 @@ async fn serve(
     let body = body.map_err(|error| body_failure(error, most))?;
     let answer = async {
         if frontend.cluster.may_forward()
-            && let Some(response) = try_forward(frontend, call, &head, &credential, &body).boxed().await?
+            && let Some(response) =
+                try_forward(frontend, call, &head, &credential, &body).boxed().await?
         {
             return Ok(response);
         }

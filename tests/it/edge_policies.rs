@@ -19,7 +19,7 @@ pub struct RestrictedCluster {
     pub server: Agent,
     pub edge: Agent,
     /// Tokens of a manager and of the app.
-    manager: String,
+    pub manager: String,
     pub app: String,
 }
 
@@ -69,12 +69,12 @@ impl RestrictedCluster {
         RestrictedCluster { server, edge, manager, app }
     }
 
-    fn manager(&self) -> Client {
+    pub fn manager(&self) -> Client {
         self.server.client().with_token(&self.manager)
     }
 
     /// Replaces the rules of the edge's policy.
-    fn set_rules(&self, rules: &str) {
+    pub fn set_rules(&self, rules: &str) {
         let id = self.manager().get("/v1/acl/policy/name/web").unwrap().json()["ID"].clone();
         let path = format!("/v1/acl/policy/{}", id.as_str().unwrap());
         let policy = json!({ "Name": "web", "Rules": rules }).to_string();
@@ -82,7 +82,7 @@ impl RestrictedCluster {
     }
 
     /// Registers an instance with a tag, on the node `host-SERVICE`.
-    fn register(&self, service: &str, tag: &str) {
+    pub fn register(&self, service: &str, tag: &str) {
         let node = format!("host-{service}");
         let service = json!({ "Service": service, "Port": 1, "Tags": [tag] });
         let entry = json!({ "Node": node, "Address": "127.0.0.9", "Service": service }).to_string();

@@ -17,6 +17,7 @@ mod dns;
 mod docs;
 mod durability;
 mod edge_policies;
+mod edge_routes;
 mod etcd_auth;
 mod etcd_maintenance;
 mod examples;

@@ -7,9 +7,9 @@ use http::{HeaderValue, Response, StatusCode};
 
 use crate::access::{AclError, Denied};
 use crate::cluster::{ProposeError, ReadError};
+use crate::forward::ForwardError;
 use crate::net::http::BodyError;
 use crate::registration::RegistrationError;
-use crate::forward::ForwardError;
 use crate::state::{CommandRejected, NotHeld};
 
 use super::response;

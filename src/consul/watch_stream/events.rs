@@ -113,7 +113,11 @@ impl EventStream {
             let step = if self.round.is_some() { self.evaluate_next() } else { self.wait().await };
             if let Err(failure) = step {
                 self.ended = true;
-                return Some(if failure.not_held { Err(self.sent) } else { Ok(refused_event(&failure)) });
+                return Some(if failure.not_held {
+                    Err(self.sent)
+                } else {
+                    Ok(refused_event(&failure))
+                });
             }
         }
     }

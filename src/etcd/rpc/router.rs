@@ -190,12 +190,14 @@ async fn read_range_request(
     body: Body,
 ) -> Result<(RangeRequest, Bytes), Failure> {
     let max = frontend.config.message_limit();
-    let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await.map_err(|error| match error {
-        BodyError::TooLarge { len, .. } => kv::too_long(len, max),
-        other => Failure::cut(&other.to_string()),
-    })?;
+    let encoded =
+        collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await.map_err(|error| match error {
+            BodyError::TooLarge { len, .. } => kv::too_long(len, max),
+            other => Failure::cut(&other.to_string()),
+        })?;
     let decoder = ProstCodec::<RangeRequest, RangeRequest>::default().decoder();
-    let mut messages = Streaming::new_request(decoder, Body::from(encoded.clone()), None, Some(max));
+    let mut messages =
+        Streaming::new_request(decoder, Body::from(encoded.clone()), None, Some(max));
     Ok((messages.message().await.ok().flatten().unwrap_or_default(), encoded))
 }
 

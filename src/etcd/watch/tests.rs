@@ -48,7 +48,8 @@ impl Client {
         let (counts, context) = (EtcdMetrics::default(), TaskContext::default());
         let shutdown = context.shutdown.clone();
         let forwarder = crate::forward::Forwarder::new(&cluster, &context);
-        let frontend = EtcdContext::new(config, cluster.clone(), forwarder, requests, counts.clone(), context);
+        let frontend =
+            EtcdContext::new(config, cluster.clone(), forwarder, requests, counts.clone(), context);
         let (requests, asked) = mpsc::unbounded_channel();
         let asked = stream::unfold(asked, |mut asked| async {
             asked.recv().await.map(|request| (Ok::<_, Failure>(request), asked))

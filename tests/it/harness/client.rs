@@ -71,11 +71,11 @@ impl Client {
         self.request("DELETE", path, None)
     }
 
-    fn request(&self, method: &str, path: &str, body: Option<&[u8]>) -> Result<Answer, String> {
+    pub fn request(&self, method: &str, path: &str, body: Option<&[u8]>) -> Result<Answer, String> {
         let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\n", self.authority);
         head.push_str("Accept: */*\r\nConnection: close\r\n");
         if let Some(token) = &self.token {
-            let name = if path.starts_with("/v3/") { "Authorization" } else { "X-Consul-Token" };
+            let name = if path.starts_with("/v3") { "Authorization" } else { "X-Consul-Token" };
             head.push_str(&format!("{name}: {token}\r\n"));
         }
         if let Some(body) = body {
