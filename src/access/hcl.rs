@@ -58,11 +58,14 @@ struct Parser<'a> {
     at: usize,
     depth: usize,
     grammar: Grammar,
+    /// The start and the line of the last item, from which the next line is counted.
+    item_at: usize,
+    item_line: usize,
 }
 
 impl<'a> Parser<'a> {
     fn new(text: &'a str, grammar: Grammar) -> Parser<'a> {
-        Parser { text, at: 0, depth: 0, grammar }
+        Parser { text, at: 0, depth: 0, grammar, item_at: 0, item_line: 1 }
     }
 
     fn rest(&self) -> &'a str {
@@ -82,7 +85,8 @@ impl<'a> Parser<'a> {
     }
 
     fn line(&self) -> usize {
-        self.text.get(..self.at).unwrap_or(self.text).matches('\n').count() + 1
+        let since = self.text.get(self.item_at..self.at).unwrap_or_default();
+        self.item_line + since.matches('\n').count()
     }
 
     /// Returns a syntax error. Its text is `what`, Consul's own, for policies; for other files it
@@ -169,6 +173,8 @@ impl<'a> Parser<'a> {
     fn item(&mut self) -> Result<Item, SyntaxError> {
         let mut names = Vec::new();
         let line = self.line();
+        self.item_at = self.at;
+        self.item_line = line;
         loop {
             self.skip()?;
             match self.peek() {
@@ -390,6 +396,13 @@ mod tests {
                 item(&["f"], other("null"), 8),
             ]
         );
+    }
+
+    /// Counting each item's line from the start would not finish within the time limit of the tests.
+    #[test]
+    fn lines_of_many_items_are_counted_once() {
+        let text = format!("{}{}", "\n".repeat(1_000_000), "a = 1\n".repeat(20_000));
+        assert_eq!(document(&text).unwrap().last().unwrap().line, 1_020_000);
     }
 
     #[test]

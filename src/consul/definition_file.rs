@@ -19,6 +19,11 @@ pub enum Definition {
 
 /// The keys that define services and checks. All other keys configure Consul's agent.
 const KEYS: [&str; 4] = ["service", "services", "check", "checks"];
+/// Maximum labels of a block. Each becomes a nested object, which the parser's depth limit does not
+/// count.
+const MAX_LABELS: usize = 16;
+/// Maximum length of a key with the keys around it. Every value below it stores a copy.
+const MAX_PATH: usize = 1024;
 
 /// Returns the definitions in a text, services first. A file that only configures Consul's agent
 /// has none.
@@ -93,6 +98,10 @@ fn object(
     let mut members = Map::new();
     for Item { names, value, line } in items {
         let Some((name, labels)) = names.split_first() else { continue };
+        if labels.len() > MAX_LABELS {
+            let text = format!("{name}: a block has at most {MAX_LABELS} labels");
+            return Err(DecodeError { text, line: Some(*line) });
+        }
         let known =
             members.get(name).map_or(0, |known: &Value| known.as_array().map_or(1, Vec::len));
         let mut place = item_path(&member_path(path, name), known);
@@ -120,6 +129,10 @@ fn value(
     line: usize,
     lines: &mut Lines,
 ) -> Result<Value, DecodeError> {
+    if path.len() > MAX_PATH {
+        let text = format!("a key with the keys around it is longer than {MAX_PATH} bytes");
+        return Err(DecodeError { text, line: Some(line) });
+    }
     Ok(match value {
         hcl::Value::Text(text) => text.clone().into(),
         hcl::Value::Object(items) => Value::Object(object(items, path, lines)?),
@@ -211,6 +224,14 @@ mod tests {
         assert_eq!(Locality::of(&def.meta).unwrap().zone, "a");
         assert_eq!(def.socket_path(), "/run/web.sock");
         assert!(matches!(checks[0].kind, CheckKind::Probe { .. }));
+    }
+
+    #[test]
+    fn labels_and_keys_are_bounded() {
+        let labels = format!("a {}{{}}", "\"\" ".repeat(MAX_LABELS + 1));
+        assert_eq!(definitions(&labels).unwrap_err().text, "a: a block has at most 16 labels");
+        let key = format!("{} = [1, 2]", "a".repeat(MAX_PATH + 1));
+        assert!(definitions(&key).unwrap_err().text.ends_with("longer than 1024 bytes"));
     }
 
     #[test]
