@@ -10,6 +10,7 @@ use regex::{Regex, RegexBuilder};
 use crate::model::limits;
 
 use super::digests;
+use super::replace::replace_matches;
 
 pub(super) fn install(engine: &mut Environment<'static>) {
     engine.add_filter("b64encode", b64encode);
@@ -55,7 +56,8 @@ fn python_method(
 
 /// Replaces every match. `$1` in the replacement is the first group.
 fn regex_replace(text: &str, pattern: &str, with: &str) -> Result<String, Error> {
-    Ok(regex(pattern)?.replace_all(text, with).into_owned())
+    // A failed write is reported as a text that is too large.
+    replace_matches(&regex(pattern)?, text, with).ok_or_else(|| ErrorKind::WriteFailure.into())
 }
 
 /// `text is matching("^web-")`

@@ -19,6 +19,7 @@ mod include;
 mod names;
 mod objects;
 mod output;
+mod replace;
 mod scan;
 mod syntax;
 mod template;

@@ -111,7 +111,7 @@ impl<'t> Machine<'t> {
     fn field(&mut self, receiver: &Value, name: &str, arguments: &[Value]) -> Result<Value, Stop> {
         let kind = || receiver.type_name();
         if let Some(result) = self.method(receiver, name, arguments) {
-            return result.map_err(|stop| match stop {
+            return self.call(|_| result).map_err(|stop| match stop {
                 Stop::Failed(what) => format!("{name}: {what}").into(),
                 other => other,
             });
@@ -201,11 +201,9 @@ impl<'t> Machine<'t> {
         let taken: usize = values.iter().filter_map(Value::as_text).map(|text| text.len()).sum();
         self.spend(taken)?;
         self.enter()?;
-        let result = (function.run)(self, &Arguments(values));
+        let arguments = Arguments(values);
+        let result = self.call(|machine| (function.run)(machine, &arguments));
         self.leave();
-        if let Ok(Value::Text(text)) = &result {
-            self.spend(text.len())?;
-        }
         match result {
             Err(Stop::Failed(what)) if !what.starts_with(&format!("{}: ", function.name)) => {
                 Err(format!("{}: {what}", function.name).into())

@@ -13,7 +13,11 @@ pub(super) fn format(value: f64, verb: char, precision: Option<usize>) -> String
         ('f', None) => format!("{value}"),
         ('f', Some(precision)) => format!("{value:.precision$}"),
         ('e', None) => with_exponent(&format!("{value:e}")),
-        ('e', Some(precision)) => with_exponent(&format!("{value:.precision$e}")),
+        ('e', Some(precision)) => {
+            // Rust's formatting panics if the digit before the point makes more than 65,535.
+            let precision = precision.min(65_534);
+            with_exponent(&format!("{value:.precision$e}"))
+        }
         _ => general(value, precision),
     }
 }

@@ -61,6 +61,13 @@ enum Flow {
 
 /// Bytes that one unit of fuel pays for.
 const BYTES_PER_FUEL: usize = 64;
+/// Bytes that an item of a new list or map is charged as.
+const BYTES_PER_ITEM: usize = 16;
+
+/// Checks the length of a text. No function builds one that is longer than a file may be.
+pub(super) fn check_text_len(len: usize) -> Result<(), Stop> {
+    if len > limits::RENDERED_FILE { Err(Stop::TooLarge) } else { Ok(()) }
+}
 
 impl<'t> Machine<'t> {
     pub(super) fn new(tree: &'t Tree, session: &'t Session, prefix: &'t str) -> Machine<'t> {
@@ -120,6 +127,35 @@ impl<'t> Machine<'t> {
         Ok(())
     }
 
+    /// Pays for a text before it is built.
+    pub(super) fn reserve_text(&mut self, len: usize) -> Result<(), Stop> {
+        self.spend(len)?;
+        check_text_len(len)
+    }
+
+    /// Runs a function or method, and charges for the value that it has built.
+    pub(super) fn call(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> Result<Value, Stop>,
+    ) -> Result<Value, Stop> {
+        let fuel = self.fuel;
+        let value = run(self)?;
+        let items = match &value {
+            Value::Text(text) => {
+                self.reserve_text(text.len())?;
+                0
+            }
+            // A list or map with another owner is not new.
+            Value::List(list) if Rc::strong_count(list) == 1 => list.items.len(),
+            Value::Map(map) if Rc::strong_count(map) == 1 => map.entries.borrow().len(),
+            _ => 0,
+        };
+        // Most functions have paid for their items already.
+        let cost = (items * BYTES_PER_ITEM / BYTES_PER_FUEL) as u64;
+        self.fuel = self.fuel.min(fuel.checked_sub(cost).ok_or(Stop::OutOfFuel)?);
+        Ok(value)
+    }
+
     pub(super) fn enter(&mut self) -> Result<(), Stop> {
         self.depth += 1;
         if self.depth > limits::TEMPLATE_DEPTH {
@@ -150,9 +186,7 @@ impl<'t> Machine<'t> {
     }
 
     fn write(&mut self, text: &str) -> Result<(), Stop> {
-        if self.out.len() + text.len() > limits::RENDERED_FILE {
-            return Err(Stop::TooLarge);
-        }
+        check_text_len(self.out.len() + text.len())?;
         self.out.push_str(text);
         Ok(())
     }

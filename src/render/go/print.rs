@@ -283,8 +283,12 @@ fn write_text(out: &mut String, value: &Value, text: &str, verb: &Verb) {
             (true, true) => "0X",
         };
         let byte = |b: u8| if upper { format!("{b:02X}") } else { format!("{b:02x}") };
-        let bytes: Vec<String> = cut.bytes().map(byte).collect();
-        format!("{prefix}{}", bytes.join(between))
+        let mut digits = prefix.to_owned();
+        for (at, b) in cut.bytes().enumerate() {
+            digits.push_str(if at > 0 { between } else { "" });
+            digits.push_str(&byte(b));
+        }
+        digits
     };
     match verb.verb {
         'v' if verb.sharp => pad(out, &quoted(text, '"'), verb),

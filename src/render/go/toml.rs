@@ -1,7 +1,7 @@
 //! Writes values as TOML, in the layout of consul-template.
 
 use super::float;
-use super::machine::Stop;
+use super::machine::{Stop, check_text_len};
 use super::print::NESTING;
 use super::time::RFC3339_NANO;
 use super::value::{Key, Value};
@@ -58,6 +58,7 @@ fn write_table(out: &mut String, path: &[String], entries: Entries) -> Result<()
     if path.len() > NESTING {
         return Err(format!("more than {NESTING} nested tables").into());
     }
+    check_text_len(out.len())?;
     let indent = "  ".repeat(path.len());
     let (tables, plain): (Entries, Entries) =
         entries.into_iter().partition(|(_, value)| is_table(value));
@@ -92,9 +93,7 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) -> Result<(), Sto
     if depth > NESTING {
         return Err(format!("more than {NESTING} nested lists and maps").into());
     }
-    if out.len() > crate::model::limits::RENDERED_FILE {
-        return Err(Stop::TooLarge);
-    }
+    check_text_len(out.len())?;
     match value {
         Value::Nil => return Err("TOML has no lists with items without a value".into()),
         Value::Bool(yes) => out.push_str(&yes.to_string()),

@@ -1,5 +1,6 @@
 //! Tests of rendering, on states built by commands.
 
+mod bounds;
 mod doc_examples;
 mod failures;
 mod formats;

@@ -22,20 +22,12 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("byTag", &[ANY], by_tag),
     function("byPort", &[ANY], by_port),
     function("byMeta", &[TEXT, INSTANCES], by_meta),
-    function("in", &[ANY, ANY], |_, a| Ok(Value::Bool(contains(a.get(0), a.get(1))))),
-    function("contains", &[ANY, ANY], |_, a| Ok(Value::Bool(contains(a.get(1), a.get(0))))),
-    function("containsAll", &[LIST, ANY], |_, a| {
-        Ok(Value::Bool(a.items(0).iter().all(|item| contains(a.get(1), item))))
-    }),
-    function("containsAny", &[LIST, ANY], |_, a| {
-        Ok(Value::Bool(a.items(0).iter().any(|item| contains(a.get(1), item))))
-    }),
-    function("containsNone", &[LIST, ANY], |_, a| {
-        Ok(Value::Bool(!a.items(0).iter().any(|item| contains(a.get(1), item))))
-    }),
-    function("containsNotAll", &[LIST, ANY], |_, a| {
-        Ok(Value::Bool(!a.items(0).iter().all(|item| contains(a.get(1), item))))
-    }),
+    function("in", &[ANY, ANY], |m, a| Ok(Value::Bool(contains(m, a.get(0), a.get(1))?))),
+    function("contains", &[ANY, ANY], |m, a| Ok(Value::Bool(contains(m, a.get(1), a.get(0))?))),
+    function("containsAll", &[LIST, ANY], |m, a| Ok(Value::Bool(!has_item(m, a, false)?))),
+    function("containsAny", &[LIST, ANY], |m, a| Ok(Value::Bool(has_item(m, a, true)?))),
+    function("containsNone", &[LIST, ANY], |m, a| Ok(Value::Bool(!has_item(m, a, true)?))),
+    function("containsNotAll", &[LIST, ANY], |m, a| Ok(Value::Bool(has_item(m, a, false)?))),
     function("explode", &[PAIRS], |m, a| {
         let entry = |pair: &Value| match pair {
             Value::Record(pair) => (pair.field(KEY), pair.field(VALUE)),
@@ -63,10 +55,12 @@ pub(super) static FUNCTIONS: &[Function] = &[
 /// Positions among the fields of a pair.
 const KEY: usize = 1;
 const VALUE: usize = 2;
+/// The memory of a map with one entry.
+const BYTES_PER_MAP: usize = 640;
 
 pub(super) fn join(m: &mut Machine<'_>, between: &str, items: &[Value]) -> Result<Value, Stop> {
     let texts: Vec<&str> = items.iter().map(|item| item.as_text().map_or("", |t| t)).collect();
-    m.spend(texts.iter().map(|text| text.len() + between.len()).sum())?;
+    m.reserve_text(texts.iter().map(|text| text.len() + between.len()).sum())?;
     Ok(Value::text(texts.join(between)))
 }
 
@@ -161,7 +155,7 @@ fn by_port(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 fn by_meta(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let mut groups: BTreeMap<Key, Vec<Value>> = BTreeMap::new();
     for row in a.items(1) {
-        m.spend(0)?;
+        m.spend(a.text(0).len())?;
         let Value::Map(meta) = field(row, "ServiceMeta") else { continue };
         let mut parts = Vec::new();
         for wanted in a.text(0).split(',') {
@@ -189,9 +183,20 @@ fn by_meta(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     Ok(grouped(Type::Map(&Type::Text, &INSTANCES), groups, INSTANCES))
 }
 
+/// Returns whether the first argument has an item that the second contains, or one that it lacks.
+fn has_item(m: &mut Machine<'_>, a: &Arguments, is_contained: bool) -> Result<bool, Stop> {
+    for item in a.items(0) {
+        if contains(m, a.get(1), item)? == is_contained {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns whether a list has an item, or a text has a part.
-fn contains(place: &Value, wanted: &Value) -> bool {
-    match (place, wanted) {
+fn contains(m: &mut Machine<'_>, place: &Value, wanted: &Value) -> Result<bool, Stop> {
+    m.spend(place.len().unwrap_or_default())?;
+    Ok(match (place, wanted) {
         (Value::Text(text), Value::Text(part)) => text.contains(&**part),
         (Value::List(list), _) => {
             let is_it = |item: &Value| match (item, wanted) {
@@ -202,7 +207,7 @@ fn contains(place: &Value, wanted: &Value) -> bool {
             list.items.iter().any(is_it)
         }
         _ => false,
-    }
+    })
 }
 
 /// Builds nested maps from names with slashes.
@@ -221,6 +226,7 @@ fn explode(
             let Value::Map(map) = place else { break };
             place = match map.get(top) {
                 None => {
+                    m.spend(BYTES_PER_MAP)?;
                     let inner = Value::dict(BTreeMap::new());
                     map.entries.borrow_mut().insert(Key::text(top), inner.clone());
                     inner

@@ -18,7 +18,7 @@ use crate::render::go::value::{Key, Value};
 use super::host::{now, variable};
 use super::records::PlainRecord;
 
-use super::text::{decoded, line, parts};
+use super::text::{decoded, line, parts, replace_text};
 use super::{Arguments, Function, collections, convert, function, keys, paths};
 
 const INT: Type = Type::Int;
@@ -75,13 +75,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("toLower", ONE, |_, a| Ok(Value::text(lower(a.text(0))))),
     function("contains", TWO, |_, a| Ok(Value::Bool(a.text(0).contains(a.text(1))))),
     function("replace", &[TEXT, TEXT, TEXT, INT], |m, a| {
-        let (text, old, new) = (a.text(0), a.text(1), a.text(2));
-        let text = match usize::try_from(a.int(3)) {
-            Ok(count) => text.replacen(old, new, count),
-            Err(_) => text.replace(old, new),
-        };
-        m.spend(text.len())?;
-        Ok(Value::text(text))
+        replace_text(m, a.text(0), a.text(1), a.text(2), usize::try_from(a.int(3)).ok())
     }),
     function("trimSuffix", TWO, |_, a| {
         Ok(Value::text(a.text(0).strip_suffix(a.text(1)).unwrap_or(a.text(0))))

@@ -1,15 +1,16 @@
 //! Functions for text: splitting, trimming, replacing, hashes, encodings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 
 use crate::render::digests;
 use crate::render::go::letters::{lower, single, upper};
-use crate::render::go::machine::Stop;
+use crate::render::go::machine::{Machine, Stop};
 use crate::render::go::types::{TEXT_MAP, Type};
 use crate::render::go::value::{Key, Value};
+use crate::render::replace::replace_matches;
 use crate::state::GoRegex;
 
 use super::{Function, function};
@@ -40,7 +41,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     function("indent", &[Type::Int, TEXT], |m, a| {
         let spaces = usize::try_from(a.int(0)).map_err(|_| "a number from 0 is needed")?;
-        m.spend(a.text(1).lines().count().saturating_mul(spaces))?;
+        m.reserve_text(a.text(1).lines().count().max(1).saturating_mul(spaces))?;
         Ok(Value::text(indented(a.text(1), &" ".repeat(spaces))))
     }),
     function("trim", TWO, |_, a| Ok(Value::text(a.text(1).trim_matches(any_of(a.text(0)))))),
@@ -51,17 +52,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         Ok(Value::text(a.text(1).strip_suffix(a.text(0)).unwrap_or(a.text(1))))
     }),
     function("trimSpace", ONE, |_, a| Ok(Value::text(a.text(0).trim()))),
-    function("replaceAll", THREE, |m, a| {
-        let text = a.text(2).replace(a.text(0), a.text(1));
-        m.spend(text.len())?;
-        Ok(Value::text(text))
-    }),
-    function("regexReplaceAll", THREE, |m, a| {
-        let pattern = GoRegex::new(a.text(0))?;
-        let text = pattern.regex().replace_all(a.text(2), a.text(1));
-        m.spend(text.len())?;
-        Ok(Value::text(text))
-    }),
+    function("replaceAll", THREE, |m, a| replace_text(m, a.text(2), a.text(0), a.text(1), None)),
+    function("regexReplaceAll", THREE, |_, a| replace_pattern(a.text(0), a.text(2), a.text(1))),
     function("regexMatch", TWO, |_, a| {
         Ok(Value::Bool(GoRegex::new(a.text(0))?.matches(a.text(1))))
     }),
@@ -75,6 +67,24 @@ pub(super) static FUNCTIONS: &[Function] = &[
         Ok(Value::text(digests::hmac_sha256(a.text(0), a.text(1))))
     }),
 ];
+
+/// Replaces `old` at most `max` times.
+pub(super) fn replace_text(
+    m: &mut Machine<'_>,
+    text: &str,
+    old: &str,
+    new: &str,
+    max: Option<usize>,
+) -> Result<Value, Stop> {
+    let count = text.matches(old).take(max.unwrap_or(usize::MAX)).count();
+    m.reserve_text(count.saturating_mul(new.len()))?;
+    Ok(Value::text(text.replacen(old, new, count)))
+}
+
+pub(super) fn replace_pattern(pattern: &str, text: &str, new: &str) -> Result<Value, Stop> {
+    let pattern = GoRegex::new(pattern)?;
+    Ok(Value::text(replace_matches(pattern.regex(), text, new).ok_or(Stop::TooLarge)?))
+}
 
 /// Takes out line breaks, which Go's decoders skip.
 pub(super) fn line(text: &str) -> String {
@@ -95,8 +105,9 @@ pub(super) fn parts<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
 }
 
 /// Returns a pattern for any character of `set`.
-pub(super) fn any_of(set: &str) -> impl Fn(char) -> bool + Copy + '_ {
-    move |c| set.contains(c)
+pub(super) fn any_of(set: &str) -> impl Fn(char) -> bool {
+    let set: BTreeSet<char> = set.chars().collect();
+    move |c| set.contains(&c)
 }
 
 /// Puts `indent` before each line that is not empty.

@@ -36,8 +36,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     function("unixEpoch", &[TIME], |m, a| Ok(Value::text(time(m, a.get(0)).seconds.to_string()))),
     function("ago", &[ANY], |m, a| {
-        let nanos = now(m).since(time(m, a.get(0)));
-        Ok(Value::text(duration((nanos + SECOND / 2).div_euclid(SECOND).saturating_mul(SECOND))))
+        let nanos = now(m).since(time(m, a.get(0))).saturating_add(SECOND / 2);
+        Ok(Value::text(duration(nanos.div_euclid(SECOND).saturating_mul(SECOND))))
     }),
     function("duration", &[ANY], |_, a| {
         let seconds = match a.get(0) {

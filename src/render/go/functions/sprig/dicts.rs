@@ -15,12 +15,14 @@ const ANY: Type = Type::Any;
 const TEXT: Type = Type::Text;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    function("dict", &[], |_, a| {
+    function("dict", &[], |m, a| {
         let mut entries = BTreeMap::new();
         for pair in a.from(0).chunks(2) {
             let [key, value @ ..] = pair else { continue };
             let value = value.first().cloned().unwrap_or_else(|| Value::text(""));
-            entries.insert(Key::text(&text_of(key)?), value);
+            let key = text_of(key)?;
+            m.spend(key.len())?;
+            entries.insert(Key::text(&key), value);
         }
         Ok(Value::dict(entries))
     })

@@ -3,10 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::render::go::functions::text::{any_of, decoded, line, parts};
+use crate::render::go::functions::text::{
+    any_of, decoded, line, parts, replace_pattern, replace_text,
+};
 use crate::render::go::functions::{Arguments, Function, function};
 use crate::render::go::letters::{lower, upper};
-use crate::render::go::machine::{Machine, Stop};
+use crate::render::go::machine::{Machine, Stop, check_text_len};
 use crate::render::go::quote::quoted;
 use crate::render::go::types::{TEXT_MAP, Type};
 use crate::render::go::value::{Key, Value};
@@ -36,7 +38,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("nospace", ONE, |_, a| Ok(Value::text(a.text(0).replace(char::is_whitespace, "")))),
     function("repeat", &[INT, TEXT], |m, a| {
         let count = usize::try_from(a.int(0)).map_err(|_| "a number from 0 is needed")?;
-        m.spend(a.text(1).len().saturating_mul(count))?;
+        m.reserve_text(a.text(1).len().saturating_mul(count))?;
         Ok(Value::text(a.text(1).repeat(count)))
     }),
     function("substr", &[INT, INT, TEXT], |_, a| {
@@ -83,11 +85,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("cat", &[], |_, a| each(a, |text| text)).and(ANY),
     function("indent", &[INT, TEXT], |m, a| Ok(Value::text(indented(m, a)?))),
     function("nindent", &[INT, TEXT], |m, a| Ok(Value::text(format!("\n{}", indented(m, a)?)))),
-    function("replace", THREE, |m, a| {
-        let text = a.text(2).replace(a.text(0), a.text(1));
-        m.spend(text.len())?;
-        Ok(Value::text(text))
-    }),
+    function("replace", THREE, |m, a| replace_text(m, a.text(2), a.text(0), a.text(1), None)),
     function("plural", &[TEXT, TEXT, INT], |_, a| {
         Ok(a.get(if a.int(2) == 1 { 0 } else { 1 }).clone())
     }),
@@ -142,13 +140,18 @@ pub(super) fn cut(text: &str, from: i64, to: i64) -> Result<Value, Stop> {
 /// Joins all arguments that have a value.
 fn each(a: &Arguments, written: fn(String) -> String) -> Result<Value, Stop> {
     let given = a.from(0).iter().filter(|value| !matches!(value, Value::Nil));
-    let texts: Result<Vec<String>, Stop> = given.map(|value| text_of(value).map(written)).collect();
-    Ok(Value::text(texts?.join(" ")))
+    let mut out = String::new();
+    for (at, value) in given.enumerate() {
+        out.push_str(if at > 0 { " " } else { "" });
+        out.push_str(&written(text_of(value)?));
+        check_text_len(out.len())?;
+    }
+    Ok(Value::text(out))
 }
 
 fn indented(m: &mut Machine<'_>, a: &Arguments) -> Result<String, Stop> {
     let spaces = usize::try_from(a.int(0)).map_err(|_| "a number from 0 is needed")?;
-    m.spend(a.text(1).split('\n').count().saturating_mul(spaces))?;
+    m.reserve_text(a.text(1).split('\n').count().saturating_mul(spaces))?;
     let indent = " ".repeat(spaces);
     Ok(format!("{indent}{}", a.text(1).replace('\n', &format!("\n{indent}"))))
 }
@@ -172,12 +175,8 @@ fn find_all(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 }
 
 fn replace(a: &Arguments, is_literal: bool) -> Result<Value, Stop> {
-    let pattern = GoRegex::new(a.text(0))?;
-    let pattern = pattern.regex();
-    Ok(Value::text(match is_literal {
-        true => pattern.replace_all(a.text(1), regex::NoExpand(a.text(2))),
-        false => pattern.replace_all(a.text(1), a.text(2)),
-    }))
+    let new: &str = if is_literal { &a.text(2).replace('$', "$$") } else { a.text(2) };
+    replace_pattern(a.text(0), a.text(1), new)
 }
 
 fn split(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {

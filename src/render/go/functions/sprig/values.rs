@@ -5,6 +5,7 @@ use crate::render::go::decode;
 use crate::render::go::functions::convert::to_json;
 use crate::render::go::functions::host::variable;
 use crate::render::go::functions::{Function, function};
+use crate::render::go::machine::check_text_len;
 use crate::render::go::types::Type;
 use crate::render::go::value::Value;
 
@@ -65,6 +66,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
                 }
             };
             out.push_str(&variable(m, name).unwrap_or_default());
+            check_text_len(out.len())?;
             rest = behind;
         }
         Ok(Value::text(out + rest))

@@ -1,7 +1,7 @@
 //! Changes the case of words, shortens text and breaks its lines.
 
 use crate::render::go::letters::single;
-use crate::render::go::machine::Stop;
+use crate::render::go::machine::{Stop, check_text_len};
 use crate::render::go::value::Value;
 
 use super::strings::cut;
@@ -184,6 +184,7 @@ pub(super) fn wrapped(
         let line = rest.get(..end).ok_or("a line would end within a character")?;
         out.push_str(line);
         out.push_str(between);
+        check_text_len(out.len())?;
         rest = rest.get(end + skipped..).unwrap_or_default();
     }
     Ok(out + rest)
