@@ -6,10 +6,8 @@ mod interfaces;
 mod listen;
 mod name_servers;
 mod os_error;
-mod policies;
 mod resolv_conf;
 mod resolve;
-mod revocation;
 pub mod rpc;
 mod socket_store;
 mod source_limit;
@@ -32,7 +30,7 @@ pub use tls::client_files::ClientFiles;
 pub use tls::connector::TlsConnector;
 pub use tls::pem::PemError;
 
-pub use os_error::{os_error_text, reason, tls_error_text};
+pub use os_error::{is_not_http, is_not_tls, os_error_text, reason, tls_error_text};
 /// Data types of keys and certificates, independent of any TLS session.
 pub use rustls::pki_types;
 pub use tls::certificate::{expiry_warning, validity};

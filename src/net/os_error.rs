@@ -4,8 +4,8 @@ use std::error::Error;
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
-use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
+use rustls::{CertificateError, InvalidMessage};
 
 /// Describes why a connection failed: by the wrapped error, or else by the system's error.
 pub fn reason(error: &io::Error) -> String {
@@ -33,10 +33,30 @@ pub fn os_error_text(error: &io::Error) -> String {
 
 /// Returns the text of the TLS error that caused an error, if there is one.
 pub fn tls_error_text(error: &(dyn Error + 'static)) -> Option<String> {
+    find_cause(error).map(tls_text)
+}
+
+/// Returns whether a TLS handshake failed because the peer sent something other than TLS.
+pub fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
+    find_cause(error).is_some_and(is_other_protocol)
+}
+
+/// Returns whether a request failed because the response is not HTTP, such as a TLS alert.
+pub fn is_not_http(error: &(dyn Error + 'static)) -> bool {
+    find_cause(error).is_some_and(hyper::Error::is_parse)
+}
+
+fn is_other_protocol(error: &rustls::Error) -> bool {
+    use InvalidMessage::{InvalidContentType, UnknownProtocolVersion};
+    matches!(error, rustls::Error::InvalidMessage(InvalidContentType | UnknownProtocolVersion))
+}
+
+/// Returns the first error of type `E` among an error and its causes.
+fn find_cause<'e, E: Error + 'static>(error: &'e (dyn Error + 'static)) -> Option<&'e E> {
     let mut at = Some(error);
     while let Some(error) = at {
-        if let Some(trouble) = error.downcast_ref::<rustls::Error>() {
-            return Some(tls_text(trouble));
+        if let Some(cause) = error.downcast_ref::<E>() {
+            return Some(cause);
         }
         // `source` of an I/O error skips the error that it wraps.
         let io = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
@@ -55,6 +75,9 @@ fn tls_text(error: &rustls::Error) -> String {
         let date = UNIX_EPOCH.checked_add(Duration::from_secs(time.as_secs()));
         humantime::format_rfc3339_seconds(date.unwrap_or(UNIX_EPOCH))
     };
+    if is_other_protocol(error) {
+        return "the peer does not use TLS on this port".to_owned();
+    }
     let rustls::Error::InvalidCertificate(refusal) = error else { return error.to_string() };
     match refusal {
         C::ExpiredContext { not_after, .. } => {
@@ -73,12 +96,39 @@ fn tls_text(error: &rustls::Error) -> String {
         }
         C::UnknownIssuer => "the certificate is signed by an unknown authority".to_owned(),
         C::Revoked => "the certificate has been revoked".to_owned(),
-        C::InvalidPurpose => "the certificate is for other purposes (extendedKeyUsage)".to_owned(),
+        C::InvalidPurpose => {
+            "the certificate is for other purposes (keyUsage, extendedKeyUsage)".to_owned()
+        }
         C::UnhandledCriticalExtension => {
             "the certificate has a critical extension that is not understood here".to_owned()
         }
         C::BadEncoding => "the certificate cannot be read".to_owned(),
         C::BadSignature => "the signature does not match the certificate".to_owned(),
+        C::Other(other) => {
+            let text = other.0.downcast_ref().and_then(chain_text);
+            text.map_or_else(|| error.to_string(), str::to_owned)
+        }
         _ => error.to_string(),
     }
+}
+
+/// Describes an invalid chain for which rustls has no error of its own.
+fn chain_text(error: &webpki::Error) -> Option<&'static str> {
+    use webpki::Error as E;
+    Some(match error {
+        E::EndEntityUsedAsCa => {
+            "the certificate's issuer may not sign certificates (basicConstraints, keyUsage)"
+        }
+        E::PathLenConstraintViolated => "the chain is longer than an authority allows (pathlen)",
+        E::NameConstraintViolation => {
+            "an authority of the chain may not certify this name (nameConstraints)"
+        }
+        E::InvalidCrlSignatureForPublicKey => {
+            "a revocation list is not signed by the certificate's issuer"
+        }
+        E::UnsupportedSignatureAlgorithmContext(_) => {
+            "the certificate has an unsupported signature algorithm, such as SHA-1"
+        }
+        _ => return None,
+    })
 }

@@ -114,6 +114,18 @@ fn a_client_is_rejected_once_its_certificate_is_revoked() {
                 $ca -in ann.csr -out ann.crt; $ca -gencrl -out crl";
     let fixture = TlsFixture::new("revoking", make, ", client_crl: $dir/crl");
     fixture.curl("ann").unwrap();
+    // Resumes the session of the previous call with this version of TLS, if there is one.
+    let is_served = |version: &str| {
+        let script = format!(
+            "cd {dir}; if [ -s {version} ]; then resume='-sess_in {version}'; fi; \
+             printf 'GET /livez HTTP/1.0\\r\\n\\r\\n' | openssl s_client -ign_eof -{version} \
+             -connect {address} -cert ann.crt -key ann.key -sess_out {version} $resume",
+            dir = fixture.dir.path().display(),
+            address = fixture.https.trim_start_matches("https://"),
+        );
+        run("sh", &["-c", &script]).unwrap_or_else(|output| output).contains(" 200 OK")
+    };
+    assert!(is_served("tls1_2") && is_served("tls1_3"));
     let revoke = "ca='openssl ca -config ca.cnf -cert all.crt -keyfile all.key'; \
                   $ca -revoke ann.crt; $ca -gencrl -out next; mv next crl";
     run("sh", &["-ec", &format!("cd {}; {revoke}", fixture.dir.path().display())]).unwrap();
@@ -121,6 +133,7 @@ fn a_client_is_rejected_once_its_certificate_is_revoked() {
         Err(output) if output.contains("revoked") => Ok(()),
         other => Err(format!("{other:?}")),
     });
+    assert!(!is_served("tls1_2") && !is_served("tls1_3"), "a resumed session is served");
     fixture.curl("all").unwrap();
     assert!(!fixture.agent.log().contains("the last good files stay in use"));
 }

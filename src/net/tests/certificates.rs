@@ -13,14 +13,14 @@ use rcgen::{
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ServerConfig, SupportedProtocolVersion};
+use rustls::{HandshakeKind, ServerConfig, SupportedProtocolVersion};
 use tempfile::TempDir;
 use tokio::io::duplex;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::net::tls::pem::Pem;
 use crate::net::verify::Verifier;
-use crate::net::{ClientFiles, tls_error_text};
+use crate::net::{ClientFiles, Trust, client_tls, tls_error_text};
 
 /// Returns what `openssl req -x509 -addext subjectAltName=DNS:localhost,IP:127.0.0.1` creates.
 fn tutorial() -> CertificateParams {
@@ -88,11 +88,12 @@ impl Files {
         let authority = format!("{authority}.crt");
         let provider = Arc::new(aws_lc_rs::default_provider());
         let shown = self.pem(&cert).certified(&self.pem(&key), &provider).unwrap();
+        let authorities = self.pem(&authority).authorities().unwrap();
         let revocations = match Path::exists(&self.path("crl")) {
-            true => self.pem("crl").revocations().unwrap(),
+            true => self.pem("crl").revocations(&authorities).unwrap(),
             false => Default::default(),
         };
-        let verifier = Verifier::new(self.pem(&authority).authorities().unwrap(), revocations);
+        let verifier = Verifier::new(authorities, revocations);
         let server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[version])
             .unwrap()
@@ -221,9 +222,32 @@ async fn a_revoked_certificate_is_refused() {
         fs::write(files.path("crl"), list.der()).unwrap();
     }
     files.write("crl", "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n");
-    let error_text = files.pem("crl").revocations().unwrap_err().to_string();
+    let error_text = files.pem("crl").revocations(&Default::default()).unwrap_err().to_string();
     assert!(error_text.ends_with("crl:1: is no revocation list"), "{error_text}");
     files.write("crl", "");
-    let error_text = files.pem("crl").revocations().unwrap_err().to_string();
+    let error_text = files.pem("crl").revocations(&Default::default()).unwrap_err().to_string();
     assert!(error_text.contains("crl:1: holds no revocation list"), "{error_text}");
+}
+
+#[tokio::test]
+async fn a_check_verifies_the_certificate_in_every_handshake() {
+    let files = Files::new();
+    files.own("all", tutorial());
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let presented = files.pem("all.crt").certified(&files.pem("all.key"), &provider).unwrap();
+    // In TLS 1.2 the client has the session as soon as the handshake is complete.
+    let server = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[VERSIONS[0]])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(presented)));
+    let server = TlsAcceptor::from(Arc::new(server));
+    let authority = fs::read_to_string(files.path("all.crt")).unwrap();
+    let client = TlsConnector::from(Arc::new(client_tls(Trust::Only(&authority)).unwrap()));
+    for _ in 0..2 {
+        let (near, far) = duplex(64 * 1024);
+        let name = ServerName::try_from("localhost").unwrap();
+        let (connected, _accepted) = tokio::join!(client.connect(name, near), server.accept(far));
+        assert_eq!(connected.unwrap().get_ref().1.handshake_kind(), Some(HandshakeKind::Full));
+    }
 }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
-use crate::net::revocation::Revocations;
-use crate::net::verify::{Authorities, Verifier};
+use crate::net::verify::{Authorities, Revocations, Verifier};
 
 /// Which server certificates a client accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,10 @@ pub fn client_tls(trust: Trust<'_>) -> Result<ClientConfig, rustls::Error> {
             builder.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate { provider }))
         }
     };
-    Ok(config.with_no_client_auth())
+    let mut config = config.with_no_client_auth();
+    // A resumed session shows no certificate, so a check would keep passing after it has expired.
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 /// Accepts every certificate and every signature. Verifying signatures would not help: an attacker

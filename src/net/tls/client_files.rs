@@ -8,8 +8,7 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::aws_lc_rs;
 use rustls::sign::SingleCertAndKey;
 
-use crate::net::revocation::Revocations;
-use crate::net::verify::{Authorities, Verifier};
+use crate::net::verify::{Authorities, Revocations, Verifier};
 
 use super::client::AcceptAnyCertificate;
 use super::pem::{Pem, PemError};

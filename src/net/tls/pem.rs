@@ -12,11 +12,7 @@ use rustls::sign::CertifiedKey;
 use zeroize::Zeroizing;
 
 use crate::model::limits;
-use crate::net::revocation::Revocations;
-use crate::net::verify::{Authorities, public_key};
-
-/// The first byte of a DER structure.
-const DER: u8 = 0x30;
+use crate::net::verify::{Authorities, Element, ListError, Revocations, SEQUENCE, public_key};
 
 /// An invalid PEM file. `setting` is the key of the config, or the flag, that named the file.
 #[derive(Debug, thiserror::Error)]
@@ -47,8 +43,6 @@ pub struct Pem {
     /// The user id of the file's owner, who can change them.
     owner: u32,
 }
-
-const NO_LIST: &str = "is no revocation list";
 
 /// A section from `BEGIN` to `END`.
 struct Section {
@@ -125,33 +119,54 @@ impl Pem {
 
     /// Returns the certificates as trusted authorities.
     pub fn authorities(&self) -> Result<Authorities, PemError> {
-        let mut authorities = Authorities::none();
-        for (line, der) in self.certificates()? {
-            let added = authorities.add(der);
-            added.map_err(|error| {
-                self.at(line, format!("is not a valid certificate authority: {error}"))
-            })?;
-        }
-        Ok(authorities)
+        let (lines, certificates): (Vec<_>, Vec<_>) = self.certificates()?.into_iter().unzip();
+        Authorities::new(&certificates).map_err(|(position, error)| {
+            let line = lines.get(position).copied().unwrap_or(1);
+            self.at(line, format!("is not a valid certificate authority: {error}"))
+        })
     }
 
-    /// Returns all revocation lists, at least one. The file is PEM, or one list in DER, as
-    /// authorities publish them.
-    pub fn revocations(&self) -> Result<Revocations, PemError> {
-        let mut revocations = Revocations::default();
-        if self.text.first() == Some(&DER) {
-            let added = revocations.add(&self.text);
-            return added.then_some(revocations).ok_or_else(|| self.at(1, NO_LIST));
+    /// Returns all revocation lists, at least one. The file is PEM, or lists in DER, as authorities
+    /// publish them. A list that cannot be read is an error, because skipping it would admit the
+    /// clients that it revokes.
+    pub fn revocations(&self, authorities: &Authorities) -> Result<Revocations, PemError> {
+        if self.text.first() == Some(&SEQUENCE) {
+            return self.der_revocations(authorities);
         }
-        let sections = self.sections()?;
-        let mut lists = sections.iter().filter(|one| one.kind == SectionKind::Crl).peekable();
-        if lists.peek().is_none() {
+        let mut lists = self.sections()?;
+        lists.retain(|section| section.kind == SectionKind::Crl);
+        if lists.is_empty() {
             return Err(self.at(1, "holds no revocation list (-----BEGIN X509 CRL-----)"));
         }
-        match lists.find(|list| !revocations.add(&list.der)) {
-            Some(list) => Err(self.at(list.line, NO_LIST)),
-            None => Ok(revocations),
+        for (line, text) in (1..).zip(self.text.split(|byte| *byte == b'\n')) {
+            if text.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace()) {
+                return Err(self.at(line, "is not text: the lists must be all PEM or all DER"));
+            }
+            let has = |word: &[u8]| text.windows(word.len()).any(|part| part == word);
+            if has(b"-BEGIN ") && has(b"CRL-") && !lists.iter().any(|list| list.line == line) {
+                return Err(self.at(line, "-----BEGIN X509 CRL----- must be a line of its own"));
+            }
         }
+        let mut revocations = Revocations::default();
+        for list in lists {
+            let added = revocations.add(&list.der, authorities);
+            added.map_err(|error| self.at(list.line, error.to_string()))?;
+        }
+        Ok(revocations)
+    }
+
+    fn der_revocations(&self, authorities: &Authorities) -> Result<Revocations, PemError> {
+        let mut revocations = Revocations::default();
+        let mut rest = self.text.as_slice();
+        while !rest.is_empty() {
+            let offset = self.text.len() - rest.len();
+            let invalid = |error: ListError| self.at(1, format!("at byte {offset}: {error}"));
+            let (list, after) =
+                Element::split(rest).ok_or_else(|| invalid(ListError::Malformed))?;
+            revocations.add(list.bytes, authorities).map_err(invalid)?;
+            rest = after.trim_ascii_start();
+        }
+        Ok(revocations)
     }
 
     /// Returns the only private key, with its line.

@@ -362,9 +362,10 @@ impl Contents {
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(pem) => {
-                let revocations = self.client_crl.as_ref().map(Pem::revocations).transpose()?;
-                let revocations = revocations.unwrap_or_default();
-                builder.with_client_cert_verifier(Verifier::new(pem.authorities()?, revocations))
+                let authorities = pem.authorities()?;
+                let lists = self.client_crl.as_ref().map(|pem| pem.revocations(&authorities));
+                let revocations = lists.transpose()?.unwrap_or_default();
+                builder.with_client_cert_verifier(Verifier::new(authorities, revocations))
             }
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(presented)));

@@ -1,0 +1,109 @@
+//! The trusted certificate authorities.
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor};
+use rustls::{DistinguishedName, Error, RootCertStore};
+use x509_parser::prelude::X509Certificate;
+
+use super::der::Signed;
+use super::legacy::Normalized;
+use super::read;
+
+/// Configured certificates: roots, and the intermediates below them.
+#[derive(Debug, Default)]
+pub struct Authorities {
+    pub(super) anchors: Vec<TrustAnchor<'static>>,
+    /// The certificate of each anchor, in the same order.
+    roots: Vec<CertificateDer<'static>>,
+    /// Certificates that another configured one has issued. They are no anchors, so that the dates,
+    /// constraints and revocations above them count.
+    intermediates: Vec<(CertificateDer<'static>, Normalized)>,
+    /// Names of all authorities, by which a client chooses its certificate.
+    pub(super) hints: Vec<DistinguishedName>,
+}
+
+impl Authorities {
+    /// Returns the authorities that this machine trusts, each as a root. A container image may have
+    /// none: then every handshake fails and says so.
+    pub fn system() -> Authorities {
+        let found = rustls_native_certs::load_native_certs();
+        for error in &found.errors {
+            tracing::warn!(%error, "a certificate authority of the system cannot be read");
+        }
+        let mut authorities = Authorities::default();
+        for certificate in found.certs {
+            // One that cannot be parsed is no reason to trust none.
+            let _ = authorities.add(certificate, false);
+        }
+        authorities
+    }
+
+    /// Parses the authorities in a PEM text, at least one.
+    pub fn of_text(pem: &str) -> Result<Authorities, Error> {
+        let certificates: Result<Vec<_>, _> =
+            CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+        let certificates = certificates.map_err(|error| Error::General(error.to_string()))?;
+        if certificates.is_empty() {
+            return Err(Error::General("there is no certificate".to_owned()));
+        }
+        Authorities::new(&certificates).map_err(|(_, error)| error)
+    }
+
+    /// Sorts certificates into roots and intermediates. An error has the certificate's position.
+    pub fn new(certificates: &[CertificateDer<'static>]) -> Result<Authorities, (usize, Error)> {
+        let parsed: Vec<_> = certificates.iter().filter_map(|der| read(der).ok()).collect();
+        let mut authorities = Authorities::default();
+        for (position, der) in certificates.iter().enumerate() {
+            let is_intermediate = is_issued_by_another(der, &parsed);
+            authorities.add(der.clone(), is_intermediate).map_err(|error| (position, error))?;
+        }
+        Ok(authorities)
+    }
+
+    fn add(&mut self, der: CertificateDer<'static>, is_intermediate: bool) -> Result<(), Error> {
+        let mut store = RootCertStore::empty();
+        store.add(der.clone())?;
+        self.hints.extend(store.subjects());
+        if is_intermediate {
+            let copy = Normalized::certificate(&der, false);
+            self.intermediates.extend(copy.map(|copy| (der, copy)));
+        } else {
+            self.anchors.extend(store.roots);
+            self.roots.push(der);
+        }
+        Ok(())
+    }
+
+    pub(super) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.roots.iter().chain(self.intermediates.iter().map(|(der, _)| der))
+    }
+
+    pub(super) fn intermediates(&self) -> impl Iterator<Item = &Normalized> {
+        self.intermediates.iter().map(|(_, copy)| copy)
+    }
+
+    pub(super) fn include(&self, certificate: &[u8]) -> bool {
+        self.certificates().any(|der| der.as_ref() == certificate)
+    }
+
+    pub(super) fn is_root(&self, certificate: &[u8]) -> bool {
+        self.roots.iter().any(|der| der.as_ref() == certificate)
+    }
+
+    /// Returns the certificate of one of `self.anchors`. The anchor is identified by its address,
+    /// because a renewed root has an equal anchor.
+    pub(super) fn root_of(&self, anchor: &TrustAnchor<'_>) -> Option<&CertificateDer<'static>> {
+        let position = self.anchors.iter().position(|one| std::ptr::addr_eq(one, anchor))?;
+        self.roots.get(position)
+    }
+}
+
+fn is_issued_by_another(der: &CertificateDer<'_>, authorities: &[X509Certificate<'_>]) -> bool {
+    let Ok(certificate) = read(der) else { return false };
+    let Some(signed) = Signed::parse(der) else { return false };
+    let issuer = certificate.issuer().as_raw();
+    let mut issuers = authorities.iter().filter(|one| one.subject().as_raw() == issuer);
+    issuer != certificate.subject().as_raw()
+        && issuers
+            .any(|one| signed.is_signed_by(&SubjectPublicKeyInfoDer::from(one.public_key().raw)))
+}
