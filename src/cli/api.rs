@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::de::DeserializeOwned;
 
 use crate::model::{bare, decode_text, limits};
-use crate::net::{ClientFiles, tls_error_text};
+use crate::net::{ClientFiles, is_not_http, is_not_tls, tls_error_text};
 
 use super::progress::Progress;
 use super::signals::{Signals, interrupted};
@@ -386,6 +386,18 @@ fn transport_failure(base: &str, error: &reqwest::Error) -> Failure {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;
+    }
+    if is_not_tls(error) {
+        let address = base.replacen("https://", "http://", 1);
+        return anyhow!("the agent at {base} does not use TLS on this port: try {address}").into();
+    }
+    if is_not_http(error) {
+        let address = base.replacen("http://", "https://", 1);
+        return anyhow!(
+            "the response of {base} is not HTTP: if the port uses TLS, try {address}; the port of \
+             `cluster.bind` is for agents only"
+        )
+        .into();
     }
     if let Some(tls_error) = tls_error_text(error) {
         return anyhow!(
