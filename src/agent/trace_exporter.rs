@@ -1,44 +1,67 @@
 //! Exports this agent's spans to an OpenTelemetry collector.
 
-use std::error::Error;
+mod collector;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod variables;
+
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use futures::future::{BoxFuture, FutureExt as _};
+use http::Uri;
+use http::uri::Scheme;
 use opentelemetry::trace::TracerProvider as _;
-use opentelemetry::{Context, KeyValue};
-use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as _};
+use opentelemetry::{Context, KeyValue, Value};
+use opentelemetry_otlp::{
+    Compression, Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _,
+};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{
-    BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracerProvider, Span, SpanData,
+    BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider, Span, SpanData,
     SpanExporter as Exporter, SpanProcessor,
 };
-use tokio::runtime::Handle;
 
 use crate::lifecycle::run_blocking;
-use crate::model::limits;
-use crate::net::{ClientFiles, tls_error_text};
+use crate::net::ClientFiles;
 use crate::telemetry::{Counter, Metrics, Tracer};
 
-/// How long one request to the collector may take.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for flushing the remaining spans at shutdown.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+use collector::Collector;
+use settings::Settings;
+use variables::Variables;
 
-/// The config of the trace export.
+/// The standard path for traces in OTLP over HTTP.
+pub(super) const TRACES_PATH: &str = "/v1/traces";
+/// Timeout for flushing the remaining spans at shutdown, whatever the timeout of an export is.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The config of the trace export. The environment supplies what it does not set.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TracesConfig {
     /// The URL to which spans are sent, with its path.
-    pub endpoint: String,
+    pub endpoint: Option<String>,
     /// The fraction of the traces that begin on this agent and are sampled, from 0 to 1.
-    pub sample_ratio: f64,
+    pub sample_ratio: Option<f64>,
     /// The name of this agent.
     pub node: String,
+}
+
+/// Parses the URL of a collector. The error is the rest of a sentence about the URL.
+pub(super) fn parse_collector_url(text: &str) -> Result<Uri, &'static str> {
+    let url = text
+        .parse::<Uri>()
+        .ok()
+        .filter(|url| [Some(&Scheme::HTTP), Some(&Scheme::HTTPS)].contains(&url.scheme()))
+        .ok_or("is no URL of a collector: write it like http://127.0.0.1:4318")?;
+    // The log shows the URL.
+    if url.authority().is_some_and(|host| host.as_str().contains('@')) {
+        return Err("has a password: send one by OTEL_EXPORTER_OTLP_HEADERS in the environment");
+    }
+    Ok(url)
 }
 
 /// Exporter of the spans that the agent's tracer records. Empty if tracing is off.
@@ -47,37 +70,60 @@ pub(super) struct TraceExporter(Option<SdkTracerProvider>);
 impl TraceExporter {
     /// Returns the exporter, and the tracer whose spans it sends.
     pub(super) fn start(
-        config: Option<TracesConfig>,
+        config: TracesConfig,
         metrics: &Metrics,
     ) -> Result<(TraceExporter, Tracer)> {
-        let Some(config) = config else { return Ok((TraceExporter(None), Tracer::default())) };
-        let help = "Spans dropped because their export failed or the queue was full";
+        let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+        let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+        let (settings, warnings) = settings::resolve(&config, Variables::new(environment));
+        for warning in warnings {
+            tracing::warn!("traces: {warning}");
+        }
+        let off = || (TraceExporter(None), Tracer::default());
+        let Some(settings) = settings else { return Ok(off()) };
+        // The variables may be meant for an app beside the agent, whose files it cannot read.
+        if settings.tls != ClientFiles::default()
+            && let Err(error) = settings.tls.config()
+        {
+            tracing::warn!("traces: tracing is off: {error}");
+            return Ok(off());
+        }
+        TraceExporter::with(settings, metrics)
+    }
+
+    fn with(settings: Settings, metrics: &Metrics) -> Result<(TraceExporter, Tracer)> {
+        let help = "Spans dropped because their export failed, the collector rejected them or the \
+                    queue was full";
         let dropped = metrics.register("trace_spans_dropped", help, Counter::default());
-        let exporter = SpanExporter::builder()
+        let mut exporter = SpanExporter::builder()
             .with_http()
-            .with_http_client(Collector::new(&config.endpoint)?)
-            .with_endpoint(config.endpoint)
-            .with_timeout(TIMEOUT)
-            .build()
-            .context("traces")?;
+            .with_http_client(Collector::new(&settings, dropped.clone())?)
+            .with_protocol(Protocol::HttpBinary)
+            .with_endpoint(settings.endpoint)
+            .with_headers(settings.headers)
+            .with_timeout(settings.timeout);
+        if settings.gzip {
+            exporter = exporter.with_compression(Compression::Gzip);
+        }
+        let exporter = exporter.build().context("traces")?;
         let waiting = Arc::new(AtomicUsize::new(0));
         let exporter =
             CountingExporter { exporter, waiting: waiting.clone(), dropped: dropped.clone() };
-        let batches = BatchConfigBuilder::default().with_max_queue_size(limits::SPANS).build();
-        let batches = BatchSpanProcessor::builder(exporter).with_batch_config(batches).build();
-        let resource = Resource::builder_empty()
-            .with_service_name("remora")
-            .with_attributes([
-                KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
-                KeyValue::new("service.instance.id", config.node.clone()),
-                KeyValue::new("host.name", config.node),
-            ])
+        let capacity = settings.batches.queue_size;
+        let batches = BatchConfigBuilder::default()
+            .with_max_queue_size(capacity)
+            .with_max_export_batch_size(settings.batches.size)
+            .with_scheduled_delay(settings.batches.delay)
             .build();
-        let sampler = Sampler::TraceIdRatioBased(config.sample_ratio);
+        let batches = BatchSpanProcessor::builder(exporter).with_batch_config(batches).build();
+        let attributes =
+            settings.resource.into_iter().map(|(key, value)| KeyValue::new(key, value));
+        let max_value_length = settings.max_value_length;
         let provider = SdkTracerProvider::builder()
-            .with_span_processor(Queue { batches, waiting, dropped })
-            .with_sampler(Sampler::ParentBased(Box::new(sampler)))
-            .with_resource(resource)
+            .with_span_processor(Queue { batches, capacity, max_value_length, waiting, dropped })
+            .with_sampler(settings.sampler)
+            .with_max_attributes_per_span(settings.max_attributes)
+            .with_resource(Resource::builder_empty().with_attributes(attributes).build())
             .build();
         let tracer = Tracer::new(provider.tracer("remora"), TraceContextPropagator::new());
         Ok((TraceExporter(Some(provider)), tracer))
@@ -100,6 +146,9 @@ impl TraceExporter {
 #[derive(Debug)]
 struct Queue {
     batches: BatchSpanProcessor,
+    capacity: usize,
+    /// The characters to which attribute values are truncated. The SDK has no such limit.
+    max_value_length: Option<usize>,
     /// Spans that the exporter has not taken yet.
     waiting: Arc<AtomicUsize>,
     dropped: Counter,
@@ -108,8 +157,15 @@ struct Queue {
 impl SpanProcessor for Queue {
     fn on_start(&self, _: &mut Span, _: &Context) {}
 
-    fn on_end(&self, span: SpanData) {
-        if self.waiting.fetch_add(1, Ordering::Relaxed) < limits::SPANS {
+    fn on_end(&self, mut span: SpanData) {
+        if let Some(max) = self.max_value_length {
+            for attribute in &mut span.attributes {
+                if let Value::String(text) = &attribute.value {
+                    attribute.value = text.as_str().chars().take(max).collect::<String>().into();
+                }
+            }
+        }
+        if self.waiting.fetch_add(1, Ordering::Relaxed) < self.capacity {
             self.batches.on_end(span);
         } else {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -155,108 +211,5 @@ impl Exporter for CountingExporter {
 
     fn set_resource(&mut self, resource: &Resource) {
         self.exporter.set_resource(resource);
-    }
-}
-
-/// The HTTP client for the collector. It logs once when exports begin to fail, and once when they
-/// recover.
-#[derive(Debug)]
-struct Collector {
-    endpoint: String,
-    client: reqwest::Client,
-    /// The SDK sends from a thread of its own.
-    runtime: Handle,
-    is_down: AtomicBool,
-}
-
-impl Collector {
-    fn new(endpoint: &str) -> Result<Collector> {
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(ClientFiles::default().config()?)
-            .no_proxy()
-            .timeout(TIMEOUT)
-            .build()
-            .context("cannot set up the HTTP client for traces")?;
-        let endpoint = endpoint.to_owned();
-        Ok(Collector {
-            endpoint,
-            client,
-            runtime: Handle::current(),
-            is_down: AtomicBool::new(false),
-        })
-    }
-
-    async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let client = self.client.clone();
-        let response = self.runtime.spawn(async move { client.send_bytes(request).await }).await?;
-        let problem = match &response {
-            Ok(response) if response.status().is_success() => None,
-            Ok(response) => Some(format!("it answers {}", response.status())),
-            Err(error) => Some(reason(&**error)),
-        };
-        let was_down = self.is_down.swap(problem.is_some(), Ordering::Relaxed);
-        let endpoint = &self.endpoint;
-        match problem {
-            Some(error) if !was_down => {
-                tracing::warn!(%endpoint, %error, "cannot export spans to the collector");
-            }
-            None if was_down => tracing::info!(%endpoint, "the collector accepts spans again"),
-            _ => {}
-        }
-        response
-    }
-}
-
-impl HttpClient for Collector {
-    fn send_bytes<'c, 'f>(
-        &'c self,
-        request: Request<Bytes>,
-    ) -> BoxFuture<'f, Result<Response<Bytes>, HttpError>>
-    where
-        'c: 'f,
-        Self: 'f,
-    {
-        self.send(request).boxed()
-    }
-}
-
-/// Returns the innermost cause: the errors around it only name the steps of a request.
-fn reason(error: &(dyn Error + 'static)) -> String {
-    let mut cause = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    let cause = cause.to_string();
-    let words = || cause.split(" (os error").next().unwrap_or_default().to_owned();
-    tls_error_text(error).unwrap_or_else(words)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::TcpListener;
-
-    use super::*;
-    use crate::telemetry::SpanKind;
-
-    #[tokio::test]
-    async fn the_span_queue_is_bounded_while_the_collector_is_down() {
-        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let config = TracesConfig {
-            endpoint: format!("http://{closed}/v1/traces"),
-            sample_ratio: 1.0,
-            node: "n1".to_owned(),
-        };
-        let metrics = Metrics::default();
-        let (exporter, tracer) = TraceExporter::start(Some(config), &metrics).unwrap();
-        // The exporter takes some of them, and tries for a while to send them.
-        for _ in 0..2 * limits::SPANS {
-            assert!(tracer.begin(SpanKind::Server, None, "GET").is_some());
-        }
-        let text = metrics.encode();
-        let name = "remora_trace_spans_dropped_total ";
-        let dropped = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-        let dropped: usize = dropped.parse().unwrap();
-        assert!((1..=limits::SPANS).contains(&dropped), "{dropped}");
-        exporter.stop().await;
     }
 }

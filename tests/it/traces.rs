@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flate2::read::GzDecoder;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value::Value};
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
@@ -36,6 +37,11 @@ struct Recorder {
 
 impl Recorder {
     fn start(addr: &str) -> Recorder {
+        Recorder::responding(addr, b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+    }
+
+    /// Starts a server with another response. With an empty one, its clients wait forever.
+    fn responding(addr: &str, answer: &'static [u8]) -> Recorder {
         let listener = TcpListener::bind(addr).unwrap();
         let addr = listener.local_addr().unwrap();
         let received = Arc::new(Mutex::new(Vec::new()));
@@ -47,7 +53,6 @@ impl Recorder {
                     let mut reader = BufReader::new(stream);
                     while let Some(request) = read_request(&mut reader) {
                         kept.lock().unwrap().push(request);
-                        let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
                         if reader.get_mut().write_all(answer).is_err() {
                             return;
                         }
@@ -330,4 +335,79 @@ fn an_unreachable_collector_only_loses_spans() {
         if back.spans().is_empty() { Err("none".to_owned()) } else { Ok(()) }
     });
     assert_eq!(count_in_log("the collector accepts spans again"), 1, "{}", agent.log());
+}
+
+impl Recorder {
+    /// Starts an agent whose traces are configured only by the environment.
+    fn agent_with(&self, variables: &str) -> Agent {
+        let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT=http://{}", self.addr);
+        let before = format!("export {endpoint} OTEL_BSP_SCHEDULE_DELAY=50 {variables}");
+        Agent::start(AgentSpec { before, ..AgentSpec::server("one") })
+    }
+
+    /// Sends requests to the agent until the collector has `count` exports. Returns the last one.
+    fn wait_for_exports(&self, agent: &Agent, count: usize) -> ReceivedRequest {
+        eventually("the collector gets spans", TIMEOUT, || {
+            agent.client().get("/v1/catalog/nodes")?;
+            self.received().get(count - 1).cloned().ok_or_else(|| agent.log())
+        })
+    }
+}
+
+fn dropped_spans(agent: &Agent) -> u64 {
+    let metrics = agent.client().get("/metrics").unwrap().text();
+    let name = "remora_trace_spans_dropped_total ";
+    metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap()
+}
+
+#[test]
+fn the_standard_variables_configure_the_export() {
+    let collector = Recorder::start("127.0.0.1:0");
+    let agent = collector.agent_with(
+        "OTEL_SERVICE_NAME=shop OTEL_RESOURCE_ATTRIBUTES=k8s.pod.name=pod%2C7 \
+         OTEL_EXPORTER_OTLP_TRACES_COMPRESSION=gzip OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT=2 \
+         OTEL_EXPORTER_OTLP_HEADERS=authorization=Bearer%20a-secret \
+         OTEL_EXPORTER_OTLP_TRACES_HEADERS= OTEL_METRICS_EXPORTER=otlp",
+    );
+    let ReceivedRequest { head, body } = collector.wait_for_exports(&agent, 1);
+    for part in ["POST /v1/traces ", "authorization: Bearer a-secret", "content-encoding: gzip"] {
+        assert!(head.contains(part), "{part}: {head}");
+    }
+    let mut message = Vec::new();
+    GzDecoder::new(body.as_slice()).read_to_end(&mut message).unwrap();
+    let sent = ExportTraceServiceRequest::decode(&*message).unwrap().resource_spans.remove(0);
+    let resource = texts(&sent.resource.unwrap().attributes);
+    assert_eq!([&*resource["service.name"], &*resource["k8s.pod.name"]], ["shop", "pod,7"]);
+    assert_eq!(texts(&sent.scope_spans[0].spans[0].attributes)["http.request.method"], "GE");
+    eventually("the log names the unsupported variable", TIMEOUT, || {
+        let log = agent.log();
+        if log.contains("not supported: OTEL_METRICS_EXPORTER") { Ok(()) } else { Err(log) }
+    });
+    assert!(!agent.log().contains("a-secret"), "{}", agent.log());
+}
+
+#[test]
+fn spans_that_the_collector_rejects_are_counted_and_logged_once() {
+    // `partial_success { rejected_spans: 1, error_message: "over quota" }`
+    let response = b"HTTP/1.1 200 OK\r\nContent-Length: 16\r\n\r\n\n\x0e\x08\x01\x12\x0aover quota";
+    let collector = Recorder::responding("127.0.0.1:0", response);
+    let mut agent = collector.agent_with("");
+    collector.wait_for_exports(&agent, 3);
+    assert!(dropped_spans(&agent) >= 2);
+    agent.stop();
+    assert_eq!(agent.log().matches("over quota").count(), 1, "{}", agent.log());
+}
+
+/// The export has no timeout, so whatever waited for it would never end.
+#[test]
+fn a_stalled_collector_blocks_neither_requests_nor_the_shutdown() {
+    let collector = Recorder::responding("127.0.0.1:0", b"");
+    let mut agent = collector.agent_with("OTEL_EXPORTER_OTLP_TIMEOUT=0 OTEL_BSP_MAX_QUEUE_SIZE=4");
+    collector.wait_for_exports(&agent, 1);
+    for _ in 0..20 {
+        assert_eq!(agent.client().put("/v1/kv/a", "x").unwrap().status, 200);
+    }
+    assert!(dropped_spans(&agent) >= 10);
+    assert!(agent.stop().success(), "{}", agent.log());
+    assert_eq!(collector.received().len(), 1);
 }

@@ -70,7 +70,7 @@ pub struct Resolved {
     pub proxy: proxy::Config,
     pub files: files::Config,
     /// The trace export. `None` if tracing is off.
-    pub traces: Option<TracesConfig>,
+    pub traces: TracesConfig,
     pub app: Option<AppSpec>,
 }
 
@@ -126,7 +126,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
             datacenter: Some(datacenter.clone()),
             ..file_outputs(file.templates, file.files, file.reloads)?
         },
-        traces: file.traces.map(|traces| traces.config(cluster.name.to_string())),
+        traces: super::traces::traces(file.traces, cluster.name.to_string()),
         cluster,
         http,
     };

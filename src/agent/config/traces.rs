@@ -1,13 +1,8 @@
 //! The `traces` section of the config.
 
-use http::Uri;
-use http::uri::Scheme;
 use serde::{Deserialize, Deserializer, de};
 
-use crate::agent::trace_exporter::TracesConfig;
-
-/// The standard path for traces in OTLP over HTTP.
-const PATH: &str = "/v1/traces";
+use crate::agent::trace_exporter::{TRACES_PATH, TracesConfig, parse_collector_url};
 
 /// The `traces` section.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -17,11 +12,11 @@ pub struct TracesSection {
     sample_ratio: Option<Ratio>,
 }
 
-impl TracesSection {
-    pub(super) fn config(self, node: String) -> TracesConfig {
-        let sample_ratio = self.sample_ratio.map_or(1.0, |ratio| ratio.0);
-        TracesConfig { endpoint: self.endpoint.0, sample_ratio, node }
-    }
+/// Returns the config of the trace export. Without the section, the environment may turn it on.
+pub(super) fn traces(section: Option<TracesSection>, node: String) -> TracesConfig {
+    let sample_ratio = section.as_ref().and_then(|section| section.sample_ratio);
+    let endpoint = section.map(|section| section.endpoint.0);
+    TracesConfig { endpoint, sample_ratio: sample_ratio.map(|ratio| ratio.0), node }
 }
 
 /// The URL of a collector. A URL without a path gets the standard path.
@@ -31,21 +26,16 @@ struct Endpoint(String);
 impl<'de> Deserialize<'de> for Endpoint {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
-        let url = text
-            .parse::<Uri>()
-            .ok()
-            .filter(|url| [Some(&Scheme::HTTP), Some(&Scheme::HTTPS)].contains(&url.scheme()));
-        let Some(url) = url else {
-            let why = "is no URL of a collector: write it like http://127.0.0.1:4318";
-            return Err(de::Error::custom(format!("{text:?} {why}")));
-        };
-        // The log shows the URL.
-        if url.authority().is_some_and(|host| host.as_str().contains('@')) {
-            let why = "has a password: send one by OTEL_EXPORTER_OTLP_HEADERS in the environment";
-            return Err(de::Error::custom(why));
-        }
+        let url = parse_collector_url(&text).map_err(|why| {
+            let may_have_password = text.contains('@');
+            de::Error::custom(if may_have_password {
+                why.to_owned()
+            } else {
+                format!("{text:?} {why}")
+            })
+        })?;
         let root = text.trim_end_matches('/');
-        Ok(Endpoint(if url.path() == "/" { format!("{root}{PATH}") } else { text }))
+        Ok(Endpoint(if url.path() == "/" { format!("{root}{TRACES_PATH}") } else { text }))
     }
 }
 
@@ -69,11 +59,11 @@ mod tests {
 
     use crate::agent::config::parse;
 
-    fn read(traces: &str) -> Result<(String, f64), String> {
+    fn read(traces: &str) -> Result<(String, Option<f64>), String> {
         let text = format!("traces: {{ {traces} }}\n");
         let file = parse(Path::new("c.yaml"), &text).map_err(|error| error.to_string())?;
-        let config = file.traces.unwrap().config(String::new());
-        Ok((config.endpoint, config.sample_ratio))
+        let config = super::traces(file.traces, String::new());
+        Ok((config.endpoint.unwrap(), config.sample_ratio))
     }
 
     #[test]
@@ -83,10 +73,10 @@ mod tests {
             ("https://otel.example.com/", "https://otel.example.com/v1/traces"),
             ("http://[::1]:4318/otlp/traces", "http://[::1]:4318/otlp/traces"),
         ] {
-            assert_eq!(read(&format!("endpoint: '{written}'")), Ok((endpoint.to_owned(), 1.0)));
+            assert_eq!(read(&format!("endpoint: '{written}'")), Ok((endpoint.to_owned(), None)));
         }
         let some = read("endpoint: 'http://otel:4318', sample_ratio: 0.25");
-        assert_eq!(some.unwrap().1, 0.25);
+        assert_eq!(some.unwrap().1, Some(0.25));
     }
 
     #[test]
