@@ -44,6 +44,7 @@ mod run_command;
 mod terminal;
 mod tidy;
 mod tls;
+mod tls_mismatch;
 mod traces;
 mod ui;
 mod upgrade;

@@ -1,4 +1,4 @@
-//! Opens what earlier releases stored: a data directory and a backup of each format.
+//! Opens what earlier releases stored: a data directory and a backup of each release.
 
 use std::fs::File;
 use std::path::Path;
@@ -7,21 +7,42 @@ use std::process::{Command, Stdio};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, AgentSpec, Client, run};
+use crate::harness::{Agent, AgentSpec, Client, run, run_ok};
 
-fn fixture(name: &str) -> String {
-    format!("{}/tests/fixtures/released-1/{name}", env!("CARGO_MANIFEST_DIR"))
+/// A release, and what only its fixtures hold.
+struct Release {
+    /// The directory of its fixtures.
+    directory: &'static str,
+    /// The session that holds `app/lock`.
+    session: &'static str,
+    /// The secret of the management token, if it has stored ACLs. They are turned off.
+    management: Option<&'static str>,
+}
+
+const FIRST: Release = Release {
+    directory: "released-1",
+    session: "e93b56c8-382d-4f90-a46c-4802eae9420f",
+    management: None,
+};
+const SECOND: Release = Release {
+    directory: "released-22fc51b",
+    session: "6637c6d5-f010-4487-916d-64f1e0f9ac90",
+    management: Some("11111111-2222-4333-8444-555555555555"),
+};
+
+fn fixture(release: &Release, name: &str) -> String {
+    format!("{}/tests/fixtures/{}/{name}", env!("CARGO_MANIFEST_DIR"), release.directory)
 }
 
 /// Unpacks the released data directory to `data` in `dir`.
-fn unpack(dir: &Path) {
+fn unpack(release: &Release, dir: &Path) {
     let mut tar = Command::new("tar")
         .args(["-x", "-C"])
         .arg(dir)
         .stdin(Stdio::piped())
         .spawn()
         .expect("tar starts");
-    let packed = File::open(fixture("data.tar.zst")).unwrap();
+    let packed = File::open(fixture(release, "data.tar.zst")).unwrap();
     zstd::stream::copy_decode(packed, tar.stdin.take().unwrap()).unwrap();
     assert!(tar.wait().unwrap().success());
 }
@@ -76,10 +97,31 @@ fn check_common_rows(client: &Client) {
     assert_eq!(etcd(client, "/v3/auth/user/list", &json!({}))["users"], json!(["ann"]));
 }
 
-#[test]
-fn a_data_directory_of_the_first_format_opens_whole() {
+/// Turns ACLs on, checks what the release has stored of them, and turns them off again.
+fn check_acls(agent: &Agent, release: &Release) {
+    let Some(secret) = release.management else { return };
+    run_ok(agent, "remora acl enable");
+    assert_eq!(agent.client().get("/v1/acl/policies").unwrap().status, 403);
+    let client = agent.client().with_token(secret);
+    let column = |path: &str, field: &str| -> Value {
+        get(&client, path).as_array().unwrap().iter().map(|row| row[field].clone()).collect()
+    };
+    let policies = json!(["global-management", "builtin/global-read-only", "web"]);
+    assert_eq!(column("/v1/acl/policies", "Name"), policies);
+    assert_eq!(column("/v1/acl/roles", "Name"), json!(["webs"]));
+    assert_eq!(get(&client, "/v1/acl/role/name/webs")["Policies"][0]["Name"], "web");
+    assert_eq!(column("/v1/acl/auth-methods", "Name"), json!(["jobs"]));
+    assert_eq!(get(&client, "/v1/acl/auth-method/jobs")["Type"], "jwt");
+    assert_eq!(column("/v1/acl/binding-rules", "Selector"), json!(["value.team == ops"]));
+    assert_eq!(column("/v1/acl/binding-rules", "BindName"), json!(["webs"]));
+    assert_eq!(get(&client, "/v1/acl/token/self")["SecretID"], secret);
+    run_ok(agent, &format!("remora acl disable --token {secret}"));
+}
+
+fn check_data_directory(release: &Release) {
     let service = "services: [{ name: from-config, port: 80, tags: [v1] }]";
-    let mut agent = Agent::launch_on(AgentSpec::server("released-1").with(service), unpack);
+    let spec = AgentSpec::server("released-1").with(service);
+    let mut agent = Agent::launch_on(spec, |dir| unpack(release, dir));
     // The second start also reads what this release has appended to the old log.
     for _ in 0..2 {
         agent.wait_ready();
@@ -87,7 +129,7 @@ fn a_data_directory_of_the_first_format_opens_whole() {
         check_numbered_keys(&client, 260);
         check_common_rows(&client);
 
-        let session = "e93b56c8-382d-4f90-a46c-4802eae9420f";
+        let session = release.session;
         assert_eq!(get(&client, "/v1/kv/app/lock")[0]["Session"], session);
         assert_eq!(get(&client, &format!("/v1/session/info/{session}"))[0]["Name"], "holder");
         let services = json!({
@@ -100,16 +142,16 @@ fn a_data_directory_of_the_first_format_opens_whole() {
             assert_eq!(past["kvs"][0]["version"], version, "at revision {revision}");
         }
         assert_eq!(client.put("/v1/kv/written-later", "x").unwrap().text().trim(), "true");
+        check_acls(&agent, release);
         agent.stop();
         agent.launch_again();
     }
 }
 
-#[test]
-fn a_backup_of_the_first_format_is_restored_whole() {
+fn check_backup(release: &Release) {
     let agent = Agent::start(AgentSpec::server("restored"));
     let program = env!("CARGO_BIN_EXE_remora");
-    let (backup, address) = (fixture("backup.snap"), agent.spec.loopback.http());
+    let (backup, address) = (fixture(release, "backup.snap"), agent.spec.loopback.http());
     let inspected = run(program, &["snapshot", "inspect", &backup, "--json"]).unwrap();
     let inspected: Value = serde_json::from_str(&inspected).unwrap();
     assert_eq!((&inspected["keys"], &inspected["checksum"]), (&json!(202), &json!("ok")));
@@ -118,4 +160,25 @@ fn a_backup_of_the_first_format_is_restored_whole() {
     let client = agent.client();
     check_numbered_keys(&client, 200);
     check_common_rows(&client);
+    check_acls(&agent, release);
+}
+
+#[test]
+fn a_data_directory_of_the_first_release_opens_whole() {
+    check_data_directory(&FIRST);
+}
+
+#[test]
+fn a_data_directory_of_the_second_release_opens_whole() {
+    check_data_directory(&SECOND);
+}
+
+#[test]
+fn a_backup_of_the_first_release_is_restored_whole() {
+    check_backup(&FIRST);
+}
+
+#[test]
+fn a_backup_of_the_second_release_is_restored_whole() {
+    check_backup(&SECOND);
 }

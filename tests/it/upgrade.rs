@@ -4,7 +4,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::harness::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
@@ -20,6 +21,42 @@ fn wait_for_writes(load: &Load, when: &str) {
         let acknowledged = load.tally().acknowledged.len() - before;
         if acknowledged >= BETWEEN { Ok(()) } else { Err(format!("{acknowledged} acknowledged")) }
     });
+}
+
+/// The address of the external service `db`, which does not depend on any agent.
+const DB: &str = "192.0.2.7";
+
+/// Lookups of `db` at one agent, by DNS and HTTP. None may fail while other agents are replaced.
+struct Lookups {
+    stop: mpsc::Sender<()>,
+    thread: JoinHandle<()>,
+}
+
+impl Lookups {
+    fn start(agent: &Agent) -> Lookups {
+        let ip = agent.spec.loopback.0;
+        let client = agent.client();
+        let name = agent.spec.name.clone();
+        let (stop, stopped) = mpsc::channel::<()>();
+        let thread = thread::spawn(move || {
+            loop {
+                assert_eq!(dig(ip, "db.service.remora", "A"), [DB], "DNS at {name}");
+                let found = client.get("/v1/health/service/db?passing&stale").unwrap();
+                assert_eq!(found.status, 200, "HTTP at {name}: {}", found.text());
+                assert_eq!(found.json()[0]["Node"]["Address"], DB, "HTTP at {name}");
+                let pause = stopped.recv_timeout(Duration::from_millis(100));
+                if pause == Err(RecvTimeoutError::Disconnected) {
+                    return;
+                }
+            }
+        });
+        Lookups { stop, thread }
+    }
+
+    fn finish(self) {
+        drop(self.stop);
+        self.thread.join().expect("every lookup succeeds");
+    }
 }
 
 /// Locks a key with a new session, which has a TTL of 15 s. The caller must renew it.
@@ -64,21 +101,37 @@ fn agents_are_replaced_one_by_one_under_load() {
         }
     });
 
+    let db = format!(r#"{{"Node":"outside","Address":"{DB}","Service":{{"Service":"db"}}}}"#);
+    assert_eq!(edge.client().put("/v1/catalog/register", db).unwrap().status, 200);
+    let mut lookups = Vec::new();
+    for agent in cluster.servers.iter().chain([&edge]) {
+        eventually("every agent knows the external service", TIMEOUT, || {
+            let found = dig(agent.spec.loopback.0, "db.service.remora", "A");
+            if found == [DB] { Ok(()) } else { Err(format!("{found:?}")) }
+        });
+        lookups.push(Lookups::start(agent));
+    }
+
     let load = Load::start("load/", &agents, 200);
     wait_for_writes(&load, "before the upgrade");
     for at in 0..3 {
         let server = &mut cluster.servers[at];
+        lookups.remove(at).finish();
         assert!(server.stop().success(), "{}", server.log());
         server.spec.program.clone_from(&after);
         server.start_again();
+        lookups.insert(at, Lookups::start(server));
         cluster.wait_voters(3);
         wait_for_writes(&load, &format!("with {} of 3 servers replaced", at + 1));
         assert_eq!(dig(edge_ip, "web.service.remora", "SRV").len(), 1, "the old edge answers");
     }
+    lookups.remove(3).finish();
     edge.stop();
     edge.spec.program.clone_from(&after);
     edge.start_again();
+    lookups.push(Lookups::start(&edge));
     wait_for_writes(&load, "with every agent replaced");
+    lookups.into_iter().for_each(Lookups::finish);
     let acknowledged = load.stop().acknowledged;
     done.store(true, Ordering::Relaxed);
     renewing.join().unwrap();
