@@ -33,7 +33,7 @@ use crate::model::Source;
 use crate::net::http::HttpMetrics;
 use crate::proxy::{self, Listen, Proxy};
 use crate::registration::Registration;
-use crate::telemetry::{Logs, Metrics};
+use crate::telemetry::{Logs, Metrics, register_output_metrics};
 use crate::{admin, consul, dns, etcd, net, registration, ui};
 
 use config::Resolved;
@@ -126,6 +126,7 @@ impl Agent {
         let core = TaskContext::default();
         let frontends = core.child();
         let metrics = Metrics::default();
+        register_output_metrics(&metrics);
         let (traces, tracer) = TraceExporter::start(resolved.traces, &metrics)?;
         resolved.cluster.tracer = tracer.clone();
         let peer = resolved.cluster.advertise;

@@ -1,9 +1,11 @@
 //! `remora dev`: runs one temporary server on loopback, and prints example commands.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use crate::agent::config::{self, File, Flags, HttpListen, Listen};
 use crate::agent::{self, Agent, ConfigSource, Signals};
+use crate::telemetry::Output;
 
 use super::Result;
 use super::agent::{LogArgs, add_flag_hint};
@@ -39,11 +41,12 @@ pub(super) fn run(args: Args) -> Result {
         let flags = Flags { data_dir: Some(temp_data_dir.path().to_owned()), ..flags };
         let resolved = config::resolve(File::default(), &flags)?;
         let source = ConfigSource::new(None, File::default(), Flags::default());
+        let stdout = Output::to_fd("stdout", io::stdout())?;
         let mut signals = Signals::listen()?;
         let Some(mut agent) = Agent::start(resolved, &mut signals).await? else { return Ok(()) };
         let result = match signals.or(agent.ready()).await {
             Some(()) => {
-                print_examples(&agent, &ports, &flags);
+                stdout.push((greeting(&agent, &ports, &flags).join("\n") + "\n").into_bytes());
                 agent.run(&source, &mut signals).await
             }
             None => Ok(()),
@@ -116,21 +119,22 @@ fn examples(http: SocketAddr, dns: SocketAddr) -> [String; 5] {
     ]
 }
 
-fn print_examples(agent: &Agent, ports: &Ports, flags: &Flags) {
-    println!("Remora {} is ready; everything is gone when it stops.", env!("CARGO_PKG_VERSION"));
+/// Returns the lines that are printed once the agent is ready.
+fn greeting(agent: &Agent, ports: &Ports, flags: &Flags) -> Vec<String> {
+    let version = env!("CARGO_PKG_VERSION");
+    let mut lines = vec![format!("Remora {version} is ready; everything is gone when it stops.")];
     for listener in agent.listeners() {
-        println!("  {:<10} {}", listener.name, listener.address);
+        lines.push(format!("  {:<10} {}", listener.name, listener.address));
     }
     for (usual, free) in &ports.moved {
-        println!("Port {usual} is taken by another program: using {free} instead.");
+        lines.push(format!("Port {usual} is taken by another program: using {free} instead."));
     }
     let http = flags.http.iter().find_map(HttpListen::addr);
-    let (Some(http), Some(dns)) = (http, flags.dns.first()) else { return };
-    println!("In a browser: http://{http}/ui/");
-    println!("Try, in another terminal:");
-    for line in examples(http, dns.0) {
-        println!("  {line}");
-    }
+    let (Some(http), Some(dns)) = (http, flags.dns.first()) else { return lines };
+    lines.push(format!("In a browser: http://{http}/ui/"));
+    lines.push("Try, in another terminal:".to_owned());
+    lines.extend(examples(http, dns.0).map(|line| format!("  {line}")));
+    lines
 }
 
 #[cfg(test)]

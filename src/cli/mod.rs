@@ -53,6 +53,7 @@ use std::process::{ExitCode, ExitStatus};
 use clap::{Parser, Subcommand};
 
 use crate::lifecycle::process;
+use crate::telemetry::{flush_outputs, print_error};
 
 /// The exit code: 0 for success, 1 for a failure, 2 for a usage or config error. `Command` holds
 /// any other code, such as that of a child process, or 128 plus the number of an interrupting
@@ -200,8 +201,18 @@ fn exit_result(status: ExitStatus) -> Result {
     Err(Failure { exit: Exit::Command(process::exit_code(status)), error })
 }
 
+/// Writes the queued output when it is dropped, which a panic does too.
+struct FlushGuard;
+
+impl Drop for FlushGuard {
+    fn drop(&mut self) {
+        flush_outputs();
+    }
+}
+
 /// Parses the command line, runs the command, and turns its result into an exit code.
 pub fn main() -> ExitCode {
+    let _flush = FlushGuard;
     let done = match Cli::parse().command {
         Command::Dev(args) => dev::run(args),
         Command::Agent(args) => match agent::run(args) {
@@ -246,7 +257,7 @@ pub fn main() -> ExitCode {
     match done {
         Ok(()) => Exit::Done.into(),
         Err(failure) => {
-            eprintln!("remora: {}", error_message(&failure.error));
+            print_error(&format!("remora: {}", error_message(&failure.error)));
             failure.exit.into()
         }
     }

@@ -21,13 +21,20 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tokio::net::TcpListener;
 
+use crate::telemetry::{Output, OutputMessage, dropped_output};
+
+/// Maximum bytes of notifications queued for the service manager: about a thousand, each of which
+/// may hold a descriptor.
+const NOTIFY_QUEUE: usize = 48 * 1024;
+const NOTIFY_FAILED: &str = "cannot notify the service manager about a socket";
+
 /// The sockets that the service manager has passed to this process. Clones share them.
 #[derive(Clone, Default)]
 pub struct SocketStore {
     inherited: Arc<Mutex<Vec<net::TcpListener>>>,
     /// The addresses of the sockets that the service manager has.
     kept: Arc<Mutex<BTreeSet<SocketAddr>>>,
-    manager: Option<Arc<UnixDatagram>>,
+    manager: Option<Output>,
 }
 
 impl SocketStore {
@@ -46,7 +53,7 @@ impl SocketStore {
         SocketStore {
             inherited: Arc::new(Mutex::new(inherited.collect())),
             kept: Arc::default(),
-            manager: manager.ok().flatten().map(Arc::new),
+            manager: manager.ok().flatten(),
         }
     }
 
@@ -90,21 +97,29 @@ impl SocketStore {
 
     fn tell(&self, message: &str, fd: Option<BorrowedFd<'_>>) {
         let Some(manager) = &self.manager else { return };
-        let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        let fds: Vec<BorrowedFd<'_>> = fd.into_iter().collect();
-        if !fds.is_empty() {
-            control.push(SendAncillaryMessage::ScmRights(&fds));
-        }
-        let text = [IoSlice::new(message.as_bytes())];
-        if let Err(error) = sendmsg(manager, &text, &mut control, SendFlags::NOSIGNAL) {
-            tracing::warn!(%error, "cannot notify the service manager about a socket");
+        match fd.map(|fd| fd.try_clone_to_owned()).transpose() {
+            Ok(fd) => manager.push(OutputMessage { text: message.into(), fd }),
+            Err(error) => tracing::warn!(%error, "{NOTIFY_FAILED}"),
         }
     }
 }
 
+/// Sends a notification. Blocks while the service manager does not read its socket.
+fn notify(manager: &UnixDatagram, message: &OutputMessage) -> io::Result<()> {
+    let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    let fds: Vec<BorrowedFd<'_>> = message.fd.iter().map(|fd| fd.as_fd()).collect();
+    if !fds.is_empty() {
+        control.push(SendAncillaryMessage::ScmRights(&fds));
+    }
+    let text = [IoSlice::new(&message.text)];
+    sendmsg(manager, &text, &mut control, SendFlags::NOSIGNAL)
+        .inspect_err(|error| tracing::warn!(%error, "{NOTIFY_FAILED}"))?;
+    Ok(())
+}
+
 /// Connects to the socket in `NOTIFY_SOCKET`: a path, or `@` and an abstract name.
-fn connect_manager() -> io::Result<Option<UnixDatagram>> {
+fn connect_manager() -> io::Result<Option<Output>> {
     let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Ok(None) };
     let addr = match path.as_bytes().strip_prefix(b"@") {
         Some(name) => UnixAddr::from_abstract_name(name)?,
@@ -112,7 +127,8 @@ fn connect_manager() -> io::Result<Option<UnixDatagram>> {
     };
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&addr)?;
-    Ok(Some(socket))
+    let sink = move |message: &OutputMessage| notify(&socket, message);
+    Output::start("systemd", NOTIFY_QUEUE, dropped_output("systemd"), sink).map(Some)
 }
 
 /// Returns the name of a socket for the service manager, which allows no colons.

@@ -15,6 +15,8 @@ use crate::model::limits;
 
 use super::log_target;
 use super::logging::QUIET;
+use super::metrics::Counter;
+use super::output::dropped_output;
 
 /// The level of a log line; more verbose is greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -188,6 +190,7 @@ impl LogWatch {
 /// The layer that sends events to the subscribers.
 pub(super) struct Tap {
     lines: broadcast::Sender<Arc<LogLine>>,
+    dropped: Counter,
 }
 
 /// Returns the layer, and the log that it writes to.
@@ -196,7 +199,8 @@ pub(super) fn tap() -> (impl Layer<Registry> + Send + Sync + 'static, Logs) {
     let off = EnvFilter::new("off");
     let (filter, handle) = reload::Layer::new(off);
     let shared = Shared { lines: lines.clone(), filter: handle, verbosities: Mutex::default() };
-    (Tap { lines }.with_filter(filter), Logs { shared: Some(Arc::new(shared)) })
+    let tap = Tap { lines, dropped: dropped_output("monitor") };
+    (tap.with_filter(filter), Logs { shared: Some(Arc::new(shared)) })
 }
 
 /// Makes this the log of the process. Only the first call has an effect.
@@ -209,6 +213,10 @@ impl<S: Subscriber> Layer<S> for Tap {
         let mut recorded = EventFields::default();
         event.record(&mut recorded);
         let meta = event.metadata();
+        // The new line then replaces one that the slowest subscriber has not read.
+        if self.lines.len() >= limits::MONITOR_LINES {
+            self.dropped.inc();
+        }
         // There may be no subscribers left.
         let _ = self.lines.send(Arc::new(LogLine {
             verbosity: Verbosity::of(*meta.level()),
@@ -288,6 +296,7 @@ mod tests {
         for n in 0..limits::MONITOR_LINES + 3 {
             tracing::info!("{n} {}", "x".repeat(2 * limits::MONITOR_TEXT));
         }
+        assert!(dropped_output("monitor").get() >= 3);
         let missed = slow.next().await.unwrap();
         assert_eq!(missed.message, "3 log lines were dropped: they came too fast");
         let line = slow.next().await.unwrap();

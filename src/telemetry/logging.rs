@@ -1,12 +1,19 @@
 //! Sets up logging.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
+use std::panic::{self, PanicHookInfo};
+use std::sync::OnceLock;
+use std::thread;
 
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry};
 
+use super::output::Output;
 use super::{log_stream, log_target};
+
+static STDERR: OnceLock<Output> = OnceLock::new();
 
 /// The format of log lines on standard error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -42,8 +49,9 @@ pub fn init_logging(config: &LogConfig) -> Result<(), String> {
     let renamed = RENAMED.iter().fold(wanted.to_owned(), |text, (old, new)| text.replace(old, new));
     let filter = EnvFilter::try_new(format!("{QUIET},{}", log_target::compiled(&renamed)))
         .map_err(|error| format!("log filter {wanted:?}: {error}"))?;
+    let stderr = start_stderr().map_err(|error| format!("cannot start logging: {error}"))?;
     let stderr_layer = tracing_subscriber::fmt::layer()
-        .with_writer(|| StandardError)
+        .with_writer(move || StandardError(stderr.clone()))
         .with_ansi(io::stderr().is_terminal());
     let (tap, logs) = log_stream::tap();
     let watched = Registry::default().with(tap);
@@ -58,19 +66,75 @@ pub fn init_logging(config: &LogConfig) -> Result<(), String> {
     Ok(())
 }
 
+/// Prints a line to standard error. Once logging is set up, it follows the queued log lines.
+pub fn print_error(line: &str) {
+    match STDERR.get() {
+        Some(stderr) => stderr.push(format!("{line}\n").into_bytes()),
+        None => eprintln!("{line}"),
+    }
+}
+
+/// Starts the output to standard error. Panics are reported through it, too: the default hook would
+/// overtake the queued lines, and block a runtime thread while the reader is stalled.
+fn start_stderr() -> io::Result<Output> {
+    if let Some(stderr) = STDERR.get() {
+        return Ok(stderr.clone());
+    }
+    let stderr = Output::to_fd("stderr", io::stderr())?;
+    panic::set_hook(Box::new(report_panic));
+    Ok(STDERR.get_or_init(|| stderr).clone())
+}
+
+fn report_panic(panic: &PanicHookInfo<'_>) {
+    let thread = thread::current();
+    print_error(&format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>")));
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured {
+        print_error(&backtrace.to_string());
+    }
+    // The process aborts if the panic cannot unwind.
+    if let Some(stderr) = STDERR.get() {
+        stderr.flush();
+    }
+}
+
 /// A writer to standard error that rewrites module names. It gets each log line in one call.
-struct StandardError;
+struct StandardError(Output);
 
 impl Write for StandardError {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        match str::from_utf8(line) {
-            Ok(text) => io::stderr().write_all(log_target::display_name(text).as_bytes())?,
-            Err(_) => io::stderr().write_all(line)?,
-        }
+        let text = String::from_utf8_lossy(line);
+        self.0.push(log_target::display_name(&text).into_owned().into_bytes());
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::env;
+    use std::process::{self, Command};
+
+    use super::*;
+
+    const IS_CHILD: &str = "REMORA_TEST_PANIC";
+
+    /// Runs itself as a child process, which exits right after a panic without flushing anything.
+    #[test]
+    fn a_panic_is_written_after_the_queued_lines() {
+        if env::var_os(IS_CHILD).is_some() {
+            init_logging(&LogConfig::default()).unwrap();
+            (0..1000).for_each(|number| tracing::info!(number, "queued"));
+            let _ = panic::catch_unwind(|| panic!("on purpose"));
+            process::exit(1);
+        }
+        let mut child = Command::new(env::current_exe().unwrap());
+        child.arg("a_panic_is_written_after_the_queued_lines").env(IS_CHILD, "1");
+        let stderr = String::from_utf8(child.output().unwrap().stderr).unwrap();
+        let (before, _) = stderr.split_once("on purpose").expect(&stderr);
+        assert_eq!(before.matches("queued number=").count(), 1000);
     }
 }

@@ -5,12 +5,19 @@ mod log_stream;
 mod log_target;
 mod logging;
 mod metrics;
+mod output;
+mod redactor;
 mod tracer;
 
 pub use exposition::{Format, Kind, Sample, prometheus, samples};
 pub use log_stream::{LogLine, LogWatch, Logs, Verbosity};
-pub use logging::{LogConfig, LogFormat, init_logging};
+pub use logging::{LogConfig, LogFormat, init_logging, print_error};
 pub use metrics::{
     Counter, Family, Gauge, Histogram, Labels, Metrics, Reading, Value, latencies, short_times,
 };
+pub use output::{
+    OUTPUT_QUEUE, Output, OutputMessage, dropped_output, flush_outputs, register_output_metrics,
+    write_to_fd,
+};
+pub use redactor::Redactor;
 pub use tracer::{Scope, Span, SpanKind, TRACEPARENT, Tracer, set_route};

@@ -1,0 +1,109 @@
+//! Removes secrets from the paths and keys that traces and the audit log show. A client can put a
+//! secret anywhere, so secrets are recognized by their form and by a lookup, whatever the route.
+
+use std::sync::Arc;
+
+const REDACTED: &str = "REDACTED";
+/// Routes of Consul's legacy ACL API, whose argument is the secret of a token.
+const SECRET_ARGUMENT: [&str; 4] =
+    ["/v1/acl/info/", "/v1/acl/destroy/", "/v1/acl/clone/", "/v1/acl/rules/translate/"];
+/// A token parameter that is part of the path, because the client has not sent a plain `?`.
+const TOKEN_PARAMETER: &str = "token=";
+/// The beginning of each kind of signed token, and the number of dots in it: join tokens, JWTs
+/// (`{"` in base64), and the login tokens of users (version 1 in base64).
+const SIGNED_TOKENS: [(&str, usize); 3] = [("rmr1-", 0), ("eyJ", 2), ("AQAAAA", 1)];
+const UUID_LEN: usize = 36;
+
+/// A filter for text that a client has sent.
+#[derive(Clone)]
+pub struct Redactor {
+    is_secret: Arc<dyn Fn(&str) -> bool + Send + Sync>,
+}
+
+/// Treats every UUID as a secret.
+impl Default for Redactor {
+    fn default() -> Redactor {
+        Redactor::new(|_| true)
+    }
+}
+
+impl Redactor {
+    /// `is_secret` tells the secrets of ACL tokens from other UUIDs, such as accessor ids.
+    pub fn new(is_secret: impl Fn(&str) -> bool + Send + Sync + 'static) -> Redactor {
+        Redactor { is_secret: Arc::new(is_secret) }
+    }
+
+    /// Redacts a path that is decoded and cleaned, as it is for routing.
+    pub fn path(&self, path: &str) -> String {
+        let lowercase = path.to_ascii_lowercase();
+        let markers = SECRET_ARGUMENT.into_iter().chain([TOKEN_PARAMETER]);
+        let end = markers.filter_map(|marker| Some(lowercase.find(marker)? + marker.len())).min();
+        match end.filter(|end| *end < path.len()).and_then(|end| path.get(..end)) {
+            Some(head) => self.text(head) + REDACTED,
+            None => self.text(path),
+        }
+    }
+
+    /// Replaces every token in a text.
+    pub fn text(&self, text: &str) -> String {
+        let mut output = String::with_capacity(text.len());
+        let mut rest = text;
+        while let Some(first) = rest.chars().next() {
+            let secret = self.secret_len(rest);
+            match secret {
+                Some(_) => output.push_str(REDACTED),
+                None => output.push(first),
+            }
+            rest = rest.get(secret.unwrap_or(first.len_utf8())..).unwrap_or_default();
+        }
+        output
+    }
+
+    /// Returns the length of the secret at the beginning of a text.
+    fn secret_len(&self, text: &str) -> Option<usize> {
+        if let Some(uuid) = text.get(..UUID_LEN).filter(|text| is_uuid(text))
+            && ((self.is_secret)(uuid) || (self.is_secret)(&uuid.to_ascii_lowercase()))
+        {
+            return Some(UUID_LEN);
+        }
+        let (_, dots) = SIGNED_TOKENS.into_iter().find(|(start, _)| text.starts_with(start))?;
+        let word = text.bytes().take_while(|b| b.is_ascii_alphanumeric() || b"-_.".contains(b));
+        // A long word is redacted whatever its dots, so that no text is scanned again and again.
+        let len = word.clone().count();
+        (len > 256 || word.filter(|b| *b == b'.').count() >= dots).then_some(len)
+    }
+}
+
+fn is_uuid(text: &str) -> bool {
+    text.bytes().enumerate().all(|(at, byte)| match at {
+        8 | 13 | 18 | 23 => byte == b'-',
+        _ => byte.is_ascii_hexdigit(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECRET: &str = "0000000a-2222-3333-4444-555555555555";
+    const ACCESSOR: &str = "0000000b-2222-3333-4444-555555555555";
+
+    #[test]
+    fn secrets_are_replaced_and_other_text_stays() {
+        let redactor = Redactor::new(|uuid| uuid == SECRET);
+        for (path, expected) in [
+            ("/v1/kv/größe/eyJ", "/v1/kv/größe/eyJ".to_owned()),
+            (&*format!("/v1/acl/token/{ACCESSOR}"), format!("/v1/acl/token/{ACCESSOR}")),
+            (&*format!("/v1/acl/token/{SECRET}/clone"), "/v1/acl/token/REDACTED/clone".to_owned()),
+            (&*format!("/a{}b", SECRET.to_uppercase()), "/aREDACTEDb".to_owned()),
+            ("/v1/acl/info/anything/else", "/v1/acl/info/REDACTED".to_owned()),
+            ("/v1/acl/info/", "/v1/acl/info/".to_owned()),
+            ("/v1/kv/a&Token=anything", "/v1/kv/a&Token=REDACTED".to_owned()),
+            ("/admin/join-tokens/rmr1-edge-1-2-3", "/admin/join-tokens/REDACTED".to_owned()),
+            ("/login/eyJh.eyJz.c2ln/x", "/login/REDACTED/x".to_owned()),
+            ("/v3/AQAAAAAAAAAB.c2ln", "/v3/REDACTED".to_owned()),
+        ] {
+            assert_eq!(redactor.path(path), expected);
+        }
+    }
+}
