@@ -1,27 +1,24 @@
 //! `/admin/snapshot`: downloads and restores backups.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
-use futures::StreamExt as _;
+use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::cluster::{AuthenticatedCaller, Consistency, ProposeError, RestoreError, Restored};
+use crate::cluster::{AuthenticatedCaller, Backup, ProposeError, RestoreError, Restored};
 use crate::model::limits;
-use crate::net::http::{BodyError, pieces, written};
+use crate::net::http::{BodyError, pieces};
 
 use super::{AdminParts, TEXT, build_response};
 
-/// Limit of snapshots that one agent sends or receives at the same time.
+/// Limit of snapshots that one agent receives at the same time.
 const MAX_CONCURRENT: usize = 2;
-/// Bytes per chunk of the response body.
-const CHUNK_SIZE: usize = 256 * 1024;
 
-/// Returns the semaphore that limits the snapshots in flight.
+/// Returns the semaphore that limits the restores in flight.
 pub fn limiter() -> Extension<Arc<Semaphore>> {
     Extension(Arc::new(Semaphore::new(MAX_CONCURRENT)))
 }
@@ -31,22 +28,20 @@ type Limiter = Extension<Arc<Semaphore>>;
 /// Streams a backup with everything that was acknowledged before the request.
 pub async fn save(
     State(parts): State<Arc<AdminParts>>,
-    Extension(limiter): Limiter,
+    Extension(requester): Extension<AuthenticatedCaller>,
 ) -> Response<Body> {
-    let permit = match admit(&parts, limiter) {
-        Ok(permit) => permit,
-        Err(refused) => return *refused,
-    };
-    let state = match parts.cluster.read(Consistency::Linearizable).await {
-        Ok(state) => state,
+    if let Err(error) = parts.cluster.require_server() {
+        return text_response(&parts, StatusCode::MISDIRECTED_REQUEST, &error);
+    }
+    let Backup { len, pieces } = match parts.cluster.back_up(&requester).await {
+        Ok(backup) => backup,
         Err(error) => return text_response(&parts, StatusCode::SERVICE_UNAVAILABLE, &error),
     };
-    let pieces = written(CHUNK_SIZE, move |out| {
-        let _permit = permit;
-        state.back_up(out)
-    });
     let kind = HeaderValue::from_static("application/octet-stream");
-    build_response(&parts, StatusCode::OK, kind, Body::from_stream(pieces.map(Ok::<_, Infallible>)))
+    let mut response = build_response(&parts, StatusCode::OK, kind, Body::from_stream(pieces));
+    // With the length, a client detects an incomplete download.
+    response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(len));
+    response
 }
 
 /// Restores the backup in the body, either completely or not at all.
@@ -92,7 +87,7 @@ fn text_response(
     build_response(parts, status, TEXT, format!("{what}\n"))
 }
 
-/// Acquires a permit for a snapshot transfer. Fails if too many are in flight, or if this agent is
+/// Acquires a permit for a restore. Fails if too many are in flight, or if this agent is
 /// not a server: only servers have the whole state.
 fn admit(
     parts: &AdminParts,

@@ -18,6 +18,9 @@ use crate::state::{CommandRejected, KeyHash, State};
 
 pub use super::export_server::export_service;
 
+/// Maximum backups that one agent sends at the same time. Each holds a thread and a state.
+const DOWNLOADS: usize = 32;
+
 /// The reason why a checksum or a backup failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {
@@ -79,26 +82,31 @@ pub enum Frame {
 /// Limits how many reads of a whole state run at the same time. All clients of this agent share the
 /// limit.
 #[derive(Clone)]
-pub struct ScanLimiter(Arc<Semaphore>);
+pub struct ScanLimiter {
+    scans: Arc<Semaphore>,
+    /// A download proceeds at the pace of its client, so it does not hold one of the few scans.
+    downloads: Arc<Semaphore>,
+}
 
 impl Default for ScanLimiter {
     fn default() -> ScanLimiter {
-        ScanLimiter(Arc::new(Semaphore::new(limits::SCANS)))
+        ScanLimiter {
+ scans: Arc::new(Semaphore::new(limits::SCANS)), downloads: Arc::new(Semaphore::new(DOWNLOADS)) }
     }
 }
 
-impl ScanLimiter {
-    async fn permit(&self) -> Result<OwnedSemaphorePermit, ReadError> {
-        let permit = self.0.clone().acquire_owned().await;
-        permit.map_err(|closed| ReadError::Stopped(closed.to_string()))
-    }
+async fn acquire(permits: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, ReadError> {
+    let permit = permits.clone().acquire_owned().await;
+    permit.map_err(|closed| ReadError::Stopped(closed.to_string()))
+}
 
+impl ScanLimiter {
     async fn run<T: Send + 'static>(
         &self,
         state: Arc<State>,
         work: impl FnOnce(&State) -> T + Send + 'static,
     ) -> Result<T, ExportError> {
-        let _permit = self.permit().await?;
+        let _permit = acquire(&self.scans).await?;
         Ok(run_blocking(move || work(&state)).await?)
     }
 
@@ -112,10 +120,10 @@ impl ScanLimiter {
     }
 
     pub async fn back_up(&self, state: Arc<State>) -> Result<Backup, ExportError> {
-        let permit = self.permit().await?;
+        let permit = acquire(&self.downloads).await?;
         // The length is sent first, so the backup is written twice. The first time, its bytes are
         // only counted.
-        let (len, state) = run_blocking(move || (measure(&state), state)).await?;
+        let len = self.run(state.clone(), measure).await?;
         let pieces = written(limits::BACKUP_CHUNK, move |out| {
             let _permit = permit;
             state.back_up(out)

@@ -1,16 +1,21 @@
 //! A response body written by blocking code, with backpressure.
 
 use std::io::{self, Write};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, stream};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 /// Chunks that are buffered for a slow client.
 const WAITING: usize = 4;
+/// Time for which the writer waits for a client that takes no chunk.
+const DOWNLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the output of `write` in chunks of `size` bytes, the last one shorter. `write` runs on a
-/// blocking thread. It fails once the client has disconnected; that error is dropped.
+/// blocking thread. It fails once the client has disconnected or stalled. That error is dropped, so
+/// the client has to know the length.
 pub fn written(
     size: usize,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
@@ -38,7 +43,8 @@ impl Pieces {
         if piece.is_empty() {
             return Ok(());
         }
-        self.sender.blocking_send(piece.into()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let sending = self.sender.send_timeout(piece.into(), DOWNLOAD_STALL_TIMEOUT);
+        Handle::current().block_on(sending).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 
@@ -78,6 +84,20 @@ mod tests {
         let sizes: Vec<usize> = pieces.iter().map(Bytes::len).collect();
         assert_eq!(sizes, [[10; 25].as_slice(), &[6]].concat());
         assert_eq!(pieces.concat(), expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_writer_fails_once_the_client_stalls() {
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let _stalled = written(1, move |out| {
+            let _ = sender.send(out.write_all(&[0; WAITING + 1]).is_err());
+            Ok(())
+        });
+        // Paused time does not advance by itself while a blocking task runs.
+        while receiver.is_empty() {
+            tokio::time::advance(DOWNLOAD_STALL_TIMEOUT).await;
+        }
+        assert_eq!(receiver.recv().await, Some(true));
     }
 
     #[tokio::test]
