@@ -85,8 +85,14 @@ impl Listeners {
         tracer: &Tracer,
         context: &TaskContext,
     ) {
-        let for_edges = Traced::new(tracer.clone(), "https", router.clone());
-        forward::serve_edges(cluster, for_edges, self.audit.clone(), context);
+        let audit = self.audit.map(|log| {
+            let cluster = cluster.clone();
+            log.with_tokens(cluster.redactor(), move |entry, token| {
+                cluster.audit_token(entry, token)
+            })
+        });
+        let for_edges = Traced::new(tracer.clone(), cluster.redactor(), "https", router.clone());
+        forward::serve_edges(cluster, for_edges, audit.clone(), context);
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));
         }
@@ -100,9 +106,9 @@ impl Listeners {
             }
             let is_secure = matches!(socket, HttpListener::Secure(..));
             let scheme = if is_secure { "https" } else { "http" };
-            let router = Traced::new(tracer.clone(), scheme, router);
-            let (limits, audit) = (Limits::default(), self.audit.clone());
-            let serving = serve(socket, router, rules, limits, audit, context.clone());
+            let router = Traced::new(tracer.clone(), cluster.redactor(), scheme, router);
+            let serving =
+                serve(socket, router, rules, Limits::default(), audit.clone(), context.clone());
             context.tasks.spawn("http", serving);
         }
         context.readiness_gates.open(Gate::Listening);

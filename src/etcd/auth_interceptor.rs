@@ -7,7 +7,7 @@ use http::{Extensions, HeaderMap};
 use crate::access::{Authorizer, Call, CallPermission, Denied, RequiredPermission};
 use crate::cluster::{AuthenticatedCaller, Consistency, Credential};
 use crate::net::http::{AuditEntry, ClientName};
-use crate::state::{DeleteRange, State, Txn, TxnOp};
+use crate::state::State;
 
 use super::EtcdContext;
 use super::error::{Code, Failure};
@@ -79,7 +79,6 @@ impl CallContext {
         let entry = request.get().cloned();
         let via = request.get().cloned();
         let requester = frontend.cluster.authenticate(&credential).await?;
-        frontend.cluster.audit(entry.as_ref(), &requester.caller);
         let ctx = CallContext { frontend: frontend.clone(), requester, via, entry };
         let need = match call.right() {
             CallPermission::Open | CallPermission::Message => return Ok(ctx),
@@ -90,45 +89,28 @@ impl CallContext {
         let state = ctx.frontend.cluster.read(Consistency::Local).await?;
         match state.authorize(&ctx.requester.caller, need) {
             Ok(()) => Ok(ctx),
-            Err(denied) => Err(refused(call, ctx.denied(denied))),
+            Err(denied) => Err(refused(call, denied)),
         }
     }
 
     /// Returns the caller's permissions in the state from which the call is answered.
     pub fn authorizer<'a>(&'a self, state: &'a State) -> Result<Authorizer<'a>, Failure> {
-        Ok(state.authorizer(&self.requester.caller).map_err(|denied| self.denied(denied))?)
+        Ok(state.authorizer(&self.requester.caller)?)
     }
 
     /// Returns an error if the caller lacks the permission.
     pub fn may(&self, state: &State, need: RequiredPermission<'_>) -> Result<(), Failure> {
-        Ok(state.authorize(&self.requester.caller, need).map_err(|denied| self.denied(denied))?)
-    }
-
-    /// Records a denial in the audit log. The status code alone doesn't identify one: etcd also
-    /// uses other codes for denials.
-    fn denied(&self, denied: Denied) -> Denied {
-        if let Some(entry) = &self.entry {
-            entry.deny();
+        if let RequiredPermission::Read(range) | RequiredPermission::Write(range) = need {
+            self.audit(|entry| entry.add_range(range));
         }
-        denied
+        Ok(state.authorize(&self.requester.caller, need)?)
     }
 
-    /// Adds a key, or the range up to `end`, to the request's line in the audit log.
-    pub fn audit_keys(&self, key: &[u8], end: &[u8]) {
+    /// Calls `change` with the request's entry in the audit log, if it has one. The keys of a
+    /// proposed command are recorded without this.
+    pub fn audit(&self, change: impl FnOnce(&AuditEntry)) {
         if let Some(entry) = &self.entry {
-            entry.add_keys(key, end);
-        }
-    }
-
-    /// Adds the keys of a transaction to the request's line in the audit log.
-    pub fn audit_txn(&self, txn: &Txn) {
-        for op in txn.success.iter().chain(&txn.failure) {
-            match op {
-                TxnOp::Range(query) => self.audit_keys(&query.range.key, &query.range.end),
-                TxnOp::Delete(DeleteRange { range, .. }) => self.audit_keys(&range.key, &range.end),
-                TxnOp::Put(put) => self.audit_keys(&put.key, &[]),
-                TxnOp::Txn(inner) => self.audit_txn(inner),
-            }
+            change(entry);
         }
     }
 }

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::access::{Denied, UserError};
 use crate::cluster::{ExportError, LoginError, ProposeError, ReadError};
+use crate::net::http::AuditEntry;
 use crate::state::{CommandRejected, RangeError};
 
 /// gRPC status codes, as far as etcd uses them here.
@@ -235,8 +236,11 @@ impl From<CommandRejected> for Failure {
     }
 }
 
+/// Also records the denial in the audit log. Every denial passes through here, and its code does
+/// not identify it later: etcd uses `InvalidArgument` and `Unknown` for some.
 impl From<Denied> for Failure {
     fn from(denied: Denied) -> Failure {
+        AuditEntry::record(AuditEntry::deny);
         match denied {
             Denied::Nobody => Failure::invalid("etcdserver: user name is empty"),
             Denied::Token => Failure::new(Code::Unauthenticated, "etcdserver: invalid auth token"),
@@ -250,7 +254,7 @@ impl From<Denied> for Failure {
 impl From<UserError> for Failure {
     fn from(error: UserError) -> Failure {
         let text = match error {
-            UserError::UserEmpty => return Denied::Nobody.into(),
+            UserError::UserEmpty => return Failure::invalid("etcdserver: user name is empty"),
             UserError::RoleEmpty => return Failure::invalid("etcdserver: role name is empty"),
             UserError::Invalid => {
                 return Failure::invalid("etcdserver: invalid auth management");

@@ -15,6 +15,7 @@ use tonic::Status;
 use crate::access::Call;
 use crate::cluster::{Credential, ReadError};
 use crate::forward::{ForwardError, FromEdge, Lifetime, NOT_FORWARDED, Subject};
+use crate::net::http::AuditEntry;
 
 use super::auth_interceptor::default_token;
 use super::error::{Code, Failure};
@@ -82,10 +83,10 @@ impl<'a> ForwardedCall<'a> {
         {
             head.headers.insert(AUTHORIZATION, token);
         }
-        if let Some(entry) = head.extensions.get() {
+        // Authentication names the caller in the audit log.
+        if head.extensions.get::<AuditEntry>().is_some() {
             let credential = default_token.map_or_else(|| credential.clone(), Credential::Token);
-            let requester = frontend.cluster.authenticate(&credential).await?;
-            frontend.cluster.audit(Some(entry), &requester.caller);
+            frontend.cluster.authenticate(&credential).await?;
         }
         Ok(Some(ForwardedCall { frontend, call, lifetime, head }))
     }

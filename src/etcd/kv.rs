@@ -174,7 +174,7 @@ pub(super) async fn read_range(
     request: &RangeRequest,
 ) -> Result<(RangeResult, ResponseHeader), Failure> {
     let query = query(request)?;
-    ctx.audit_keys(&query.range.key, &query.range.end);
+    ctx.audit(|entry| entry.add_range(&query.range));
     let state = read(ctx, request.serializable, query.revision).await?;
     ctx.may(&state, RequiredPermission::Read(&query.range))?;
     if !state.holds_all_keys() {
@@ -239,7 +239,7 @@ pub(super) async fn write(
 
 pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResponse, Failure> {
     let put = put_of(&request)?;
-    ctx.audit_keys(&put.key, &[]);
+    ctx.audit(|entry| entry.add_key(&put.key));
     fits(&ctx.frontend, request.encoded_len())?;
     match write(&ctx, Command::Put(put)).await? {
         (Outcome::Put { prev, .. }, header) => {
@@ -256,7 +256,6 @@ pub(super) async fn delete_range(
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Failure> {
     let deletion = deletion_of(&request)?;
-    ctx.audit_keys(&deletion.range.key, &deletion.range.end);
     // The response of a transaction is bounded. If the deleted rows exceed the limit, none is
     // deleted.
     let command = if deletion.prev_kv {
@@ -286,7 +285,7 @@ pub(super) async fn delete_range(
 pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResponse, Failure> {
     fits(&ctx.frontend, request.encoded_len())?;
     let asked = txn::checked(&request, ctx.frontend.config.txn_ops)?;
-    ctx.audit_txn(&asked);
+    ctx.audit(|entry| entry.add_etcd_txn(&asked));
     let (done, header) = if asked.is_read_only() {
         let (serializable, latest) = (txn::is_serializable(&request), txn::latest(&request));
         let state = read(&ctx, serializable, latest).await?;

@@ -80,6 +80,7 @@ async fn keep_alive(
     request: LeaseKeepAliveRequest,
 ) -> Result<LeaseKeepAliveResponse, Failure> {
     let id = LeaseId(request.id);
+    ctx.audit(|entry| entry.add_lease(id));
     // Permissions may be revoked while the stream is open. Renewing a lease also keeps its keys, so
     // the caller must be allowed to write them.
     let state = ctx.frontend.cluster.read(Consistency::Local).await?;
@@ -122,6 +123,7 @@ pub(super) async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Failure> {
     let (frontend, id) = (&ctx.frontend, LeaseId(request.id));
+    ctx.audit(|entry| entry.add_lease(id));
     ctx.may(&frontend.cluster.snapshot(), RequiredPermission::User)?;
     let left = frontend.cluster.lease_left(id).await?;
     // The leader may know a lease that this agent hasn't received yet.

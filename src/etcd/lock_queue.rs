@@ -115,6 +115,7 @@ pub(super) async fn queue(
     lease: i64,
     value: &Bytes,
 ) -> Result<QueueEntry, Failure> {
+    ctx.audit(|entry| entry.add_range(&KeyRange::prefix(&queue_prefix(name))));
     let (lease, owns_lease) = match lease {
         0 => (grant_lease(ctx).await?, true),
         lease => (LeaseId(lease), false),

@@ -9,9 +9,11 @@ use serde_json::{Value, json};
 use crate::edge_policies::RestrictedCluster;
 use crate::harness::{Agent, AgentSpec, eventually};
 
-fn lines(log: &Path) -> Vec<Value> {
+pub fn lines(log: &Path) -> Vec<Value> {
     let text = fs::read_to_string(log).unwrap();
-    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    // The last line may be incomplete.
+    let complete = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+    complete.map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// Returns the last line about a path, without what differs from run to run.
@@ -40,19 +42,19 @@ fn each_request_is_logged_without_secrets() {
 
     client.put(&format!("/v1/kv/app/db?token={management}"), "a password").unwrap();
     let written = json!({"token": first["AccessorID"], "method": "PUT", "path": "/v1/kv/app/db",
-        "status": 200, "allowed": true});
+        "keys": ["app/db"], "status": 200, "allowed": true});
     assert_eq!(last(&log, "/v1/kv/app/db"), written);
 
     assert_eq!(server.client().with_token(secret).get("/v1/kv/app/db").unwrap().status, 403);
     let denied = json!({"token": token["AccessorID"], "method": "GET", "path": "/v1/kv/app/db",
-        "status": 403, "allowed": false});
+        "keys": ["app/db"], "status": 403, "allowed": false});
     assert_eq!(last(&log, "/v1/kv/app/db"), denied);
 
     // etcd's status for a call without credentials says that the request is wrong.
     let range = json!({"key": "YXBwLw==", "range_end": "YXBwMA=="}).to_string();
     let status = server.client().post("/v3/kv/range", range).unwrap().status;
     let nobody = json!({"method": "POST", "path": "/v3/kv/range", "keys": ["app/..app0"],
-        "status": status, "allowed": false});
+        "range": true, "status": status, "allowed": false});
     assert_eq!(last(&log, "/v3/kv/range"), nobody);
 
     let text = fs::read_to_string(&log).unwrap();

@@ -5,6 +5,7 @@
 mod acl;
 mod agent_control;
 mod audit;
+mod audit_routes;
 mod bad_input;
 mod balancer;
 mod certificates;
@@ -41,6 +42,7 @@ mod reference;
 mod release;
 mod released;
 mod run_command;
+mod stalled_consumers;
 mod terminal;
 mod tidy;
 mod tls;

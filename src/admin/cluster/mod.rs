@@ -27,8 +27,6 @@ use crate::cluster::{
     AdminError, AuthenticatedCaller, Consistency, Credential, ProposeError, ReadError,
 };
 
-use crate::net::http::AuditEntry;
-
 use super::credentials::TokenParam;
 use super::{AdminParts, TEXT, build_response, snapshot};
 
@@ -63,9 +61,8 @@ async fn authorize_request(
     mut request: Request<Body>,
     next: Next,
 ) -> Response<Body> {
-    let entry = request.extensions().get();
     let credential = token_param.credential(request.headers());
-    let mut response = match authenticate(&parts, &credential, entry).await {
+    let mut response = match authenticate(&parts, &credential).await {
         Ok(requester) => {
             request.extensions_mut().insert(requester);
             next.run(request).await
@@ -80,12 +77,10 @@ async fn authorize_request(
 async fn authenticate(
     parts: &AdminParts,
     credential: &Credential,
-    entry: Option<&AuditEntry>,
 ) -> Result<AuthenticatedCaller, ApiError> {
     // Fails until the state is synced: rules that have not arrived yet may forbid the request.
     let state = parts.cluster.read(Consistency::Local).await?;
     let requester = parts.cluster.authenticate(credential).await?;
-    parts.cluster.audit(entry, &requester.caller);
     state.authorize(&requester.caller, RequiredPermission::Root)?;
     Ok(requester)
 }

@@ -1,5 +1,7 @@
 //! Authenticates callers. A server verifies credentials itself; an edge asks a server.
 
+mod audit;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use crate::cluster::{Backend, Cluster, ProposeError, ReadError};
 use crate::lifecycle::Backoff;
 use crate::model::{AclId, Revision, limits};
 use crate::net::http::AuditEntry;
-use crate::state::{Command, Outcome};
+use crate::state::{Command, CommandRejected, Outcome};
 
 use super::login::{self, AuthenticatedCaller, Credential, LoginError};
 
@@ -33,6 +35,12 @@ impl Cluster {
         &self,
         credential: &Credential,
     ) -> Result<AuthenticatedCaller, ReadError> {
+        let requester = self.resolve(credential).await?;
+        AuditEntry::record(|entry| self.audit_caller(entry, &requester.caller));
+        Ok(requester)
+    }
+
+    async fn resolve(&self, credential: &Credential) -> Result<AuthenticatedCaller, ReadError> {
         let is_open = || self.is_synced() && !self.snapshot().requires_authentication();
         if *credential == Credential::Nothing || is_open() {
             return Ok(AuthenticatedCaller::nobody());
@@ -82,28 +90,13 @@ impl Cluster {
         Ok(token_info.caller)
     }
 
-    /// Adds the caller to the request's line in the audit log.
-    pub fn audit(&self, entry: Option<&AuditEntry>, caller: &Caller) {
-        let Some(entry) = entry else { return };
-        match caller {
-            Caller::User { name, .. } => entry.set_user(name.clone()),
-            Caller::TokenHash(digest) => {
-                let state = self.snapshot();
-                if let Some(token) = state.acl().held(digest, state.stamp()) {
-                    entry.set_token(token.accessor.to_string());
-                }
-            }
-            Caller::Nobody | Caller::UnresolvedToken(_) | Caller::InvalidToken => {}
-        }
-    }
-
     /// Proposes a command for a caller. Permissions are checked when the command is applied.
     pub async fn propose_for(
         &self,
         requester: &AuthenticatedCaller,
         command: Command,
     ) -> Result<Outcome, ProposeError> {
-        self.propose(requester.on_behalf(command)).await
+        Ok(self.apply_for(requester, command).await?.0)
     }
 
     /// Like [`Cluster::propose_for`], but also returns the key space's revision right after the
@@ -113,11 +106,39 @@ impl Cluster {
         requester: &AuthenticatedCaller,
         command: Command,
     ) -> Result<(Outcome, Revision), ProposeError> {
-        self.apply(requester.on_behalf(command)).await
+        self.audit_command(&command);
+        AuditEntry::record(AuditEntry::set_proposed);
+        let applied = self.apply(requester.on_behalf(command)).await?;
+        if matches!(applied.0, Outcome::Refused(CommandRejected::Denied(_))) {
+            AuditEntry::record(AuditEntry::deny);
+        }
+        Ok(applied)
     }
 
     /// Checks a user's password and returns a login token.
     pub async fn login(
+        &self,
+        name: &str,
+        password: Zeroizing<String>,
+    ) -> Result<String, LoginError> {
+        let result = self.check_password(name, password).await;
+        AuditEntry::record(|entry| {
+            let is_user = self.snapshot().accounts().user(name).is_some();
+            // An unknown name may be a password that was typed into the wrong field.
+            if is_user || name == TOKEN {
+                entry.set_login(name);
+            }
+            match &result {
+                Ok(secret) if name == TOKEN && !is_user => self.audit_token(entry, secret),
+                Ok(_) => entry.set_caller(Some(name.into()), None),
+                Err(LoginError::Wrong | LoginError::NoPassword) => entry.deny(),
+                Err(_) => {}
+            }
+        });
+        result
+    }
+
+    async fn check_password(
         &self,
         name: &str,
         password: Zeroizing<String>,

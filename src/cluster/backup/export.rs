@@ -91,7 +91,9 @@ pub struct ScanLimiter {
 impl Default for ScanLimiter {
     fn default() -> ScanLimiter {
         ScanLimiter {
- scans: Arc::new(Semaphore::new(limits::SCANS)), downloads: Arc::new(Semaphore::new(DOWNLOADS)) }
+            scans: Arc::new(Semaphore::new(limits::SCANS)),
+            downloads: Arc::new(Semaphore::new(DOWNLOADS)),
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use crate::consul::http::error::Failure;
 use crate::consul::http::request::{ConsulRequest, HttpResult, whole};
 use crate::consul::http::response;
 use crate::model::limits;
+use crate::net::http::AuditEntry;
 use crate::state::Command;
 
 use super::json::TokenJson;
@@ -31,7 +32,13 @@ pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     }
     let cluster = &call.frontend.cluster;
     let login = JwtLogin::new(&method, jwt, description, &call.frontend.config.datacenter);
-    let logged_in = cluster.log_in(login).await.map_err(|error| match error {
+    let result = cluster.log_in(login).await;
+    AuditEntry::record(|entry| match &result {
+        Ok(logged_in) => entry.set_new_token(logged_in.token.accessor.to_string()),
+        Err(JwtLoginError::NoLeader) => {}
+        Err(_) => entry.deny(),
+    });
+    let logged_in = result.map_err(|error| match error {
         JwtLoginError::NoMethod => Denied::Token.into(),
         JwtLoginError::Denied => Denied::Permission.into(),
         other => Failure::new(StatusCode::INTERNAL_SERVER_ERROR, other.to_string()),

@@ -4,23 +4,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::body::Body;
+use bytes::Bytes;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 
 use crate::access::{
     Area, Authorizer, Caller, Denied, Level, NameSource, RequiredPermission, Resource,
     RoutePermission,
 };
 use crate::cluster::{AuthenticatedCaller, Credential};
+use crate::consul::placement::key_ranges;
+use crate::consul::routes::Endpoint;
 use crate::consul::{ConsulContext, acl};
 use crate::model::{CheckDef, Folded, Health, ServiceDef, Source};
-use crate::net::http::token;
+use crate::net::http::{AuditEntry, token};
 use crate::registration::RegistrationError;
 use crate::state::{
     CatalogOp, CheckKey, CheckRow, InstanceRow, Key, KeyRange, KeyRow, SessionRow, State,
 };
 
-use super::error::Failure;
+use super::error::{Failure, UNKNOWN_TOKEN};
 use super::params::Params;
 use super::request::ConsulRequest;
 
@@ -89,8 +92,7 @@ pub fn note_default(frontend: &ConsulContext, response: &mut Response<Body>) {
 /// Extends the error for an unknown token if ACLs are not bootstrapped yet. Clients look for this
 /// text.
 pub fn explained(frontend: &ConsulContext, failure: Failure) -> Failure {
-    let unknown = Failure::from(Denied::Token);
-    if failure.status != unknown.status || failure.text != unknown.text {
+    if failure.status != StatusCode::FORBIDDEN || failure.text != UNKNOWN_TOKEN {
         return failure;
     }
     let switch = frontend.cluster.snapshot().acl().switch();
@@ -99,7 +101,7 @@ pub fn explained(frontend: &ConsulContext, failure: Failure) -> Failure {
     }
     let why = format!(
         "ACL system must be bootstrapped before making any requests that require authorization: {}",
-        unknown.text
+        failure.text
     );
     Failure { text: why.into(), ..failure }
 }
@@ -143,7 +145,10 @@ impl ConsulRequest<'_> {
             RoutePermission::Requires(Resource::Keyring, level, NameSource::Path) => {
                 let denied = |denied| match denied {
                     Denied::Token => Failure::from(denied),
-                    _ => Failure::internal("Reading keyring denied by ACLs"),
+                    _ => {
+                        AuditEntry::record(AuditEntry::deny);
+                        Failure::internal("Reading keyring denied by ACLs")
+                    }
                 };
                 authorizer
                     .may(RequiredPermission::Rule(Resource::Keyring, "", level))
@@ -156,6 +161,17 @@ impl ConsulRequest<'_> {
             RoutePermission::Management => authorizer.may(RequiredPermission::Root)?,
         }
         Ok(())
+    }
+
+    /// Adds the keys that the URL names to the request's line in the audit log.
+    pub fn audit_keys(&self, entry: &AuditEntry) {
+        if self.route.endpoint != Endpoint::Kv || self.method == Method::GET {
+            key_ranges(self).iter().flatten().for_each(|range| entry.add_range(range));
+        } else if self.method == Method::DELETE && self.params.has("recurse") {
+            entry.add_range(&KeyRange::prefix(&Bytes::copy_from_slice(&self.rest)));
+        } else {
+            entry.add_key(&self.rest);
+        }
     }
 
     /// Returns the caller's permissions in this state.

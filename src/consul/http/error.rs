@@ -8,7 +8,7 @@ use http::{HeaderValue, Response, StatusCode};
 use crate::access::{AclError, Denied};
 use crate::cluster::{ProposeError, ReadError};
 use crate::forward::ForwardError;
-use crate::net::http::BodyError;
+use crate::net::http::{AuditEntry, BodyError};
 use crate::registration::RegistrationError;
 use crate::state::{CommandRejected, NotHeld};
 
@@ -87,6 +87,8 @@ impl Failure {
     }
 }
 
+/// The error text for a token that does not exist.
+pub const UNKNOWN_TOKEN: &str = "ACL not found";
 /// The error text that every client knows.
 pub const NO_LEADER: &str = "No cluster leader";
 /// The error text of an agent that never had a state. It begins with [`NO_LEADER`], because clients
@@ -165,11 +167,13 @@ impl From<CommandRejected> for Failure {
     }
 }
 
+/// Also records the denial in the audit log: in a stream, no status code shows it.
 impl From<Denied> for Failure {
     fn from(denied: Denied) -> Failure {
+        AuditEntry::record(AuditEntry::deny);
         let text: Cow<'static, str> = match denied {
             Denied::Nobody | Denied::Permission => "Permission denied".into(),
-            Denied::Token => "ACL not found".into(),
+            Denied::Token => UNKNOWN_TOKEN.into(),
             Denied::MissingPermission(lack) => format!("Permission denied: {lack}").into(),
         };
         Failure::new(StatusCode::FORBIDDEN, text)

@@ -26,7 +26,7 @@ use crate::consul::{
 };
 use crate::forward::{FromEdge, NOT_FORWARDED};
 use crate::model::limits;
-use crate::net::http::{BodyError, collect, url};
+use crate::net::http::{AuditEntry, BodyError, collect, url};
 use crate::state::{self, Command, Outcome};
 use crate::telemetry::set_route;
 
@@ -194,7 +194,6 @@ async fn enter(
     let request_auth = auth::authenticate(frontend, route.permission(method), &params, parts)
         .await
         .map_err(|failure| failed_read(route, method, failure))?;
-    frontend.cluster.audit(parts.extensions.get(), &request_auth.requester.caller);
     let hidden = Arc::<AtomicBool>::default();
     let call = ConsulRequest {
         frontend,
@@ -209,6 +208,7 @@ async fn enter(
         hidden: hidden.clone(),
         is_from_edge: parts.extensions.get::<FromEdge>().is_some(),
     };
+    AuditEntry::record(|entry| call.audit_keys(entry));
     if call.is_from_edge && placement(&call) == Placement::Local {
         return Err(Failure::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
     }

@@ -9,7 +9,8 @@ use serde::Serialize;
 
 use crate::access::Denied;
 use crate::cluster::Consistency;
-use crate::state::{Command, ConsulTxnOp, ConsulTxnRow, OpFailure, Outcome, State};
+use crate::net::http::AuditEntry;
+use crate::state::{Command, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State};
 
 use super::blocking::{self, Class, QueryIndex};
 use super::catalog::json::{CheckJson, KeyJson, NodeJson, ServiceJson};
@@ -26,6 +27,9 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body =
         whole(body, limit).await.map_err(|error| Failure::of_body(error, "txn_max_req_len"))?;
     let wanted = body::decode(&body, config.txn_ops, config.kv_value_limit)?;
+    AuditEntry::record(|entry| {
+        wanted.iter().flat_map(|wanted| &wanted.op).for_each(|op| entry.add_consul_op(op));
+    });
     if wanted.iter().all(DecodedOp::is_read) {
         return read(&call, options, &wanted).await;
     }
@@ -69,6 +73,9 @@ struct TxnError {
 }
 
 fn op_errors(wanted: &[DecodedOp], failures: Vec<OpFailure>) -> Vec<TxnError> {
+    if failures.iter().any(|failure| matches!(failure.why, OpError::Denied(_))) {
+        AuditEntry::record(AuditEntry::deny);
+    }
     let error = |OpFailure { op, early, why }| {
         let what = wanted.get(op).map(|wanted| error_text::of(wanted, &why)).unwrap_or_default();
         TxnError { op_index: op, what, early }

@@ -26,7 +26,7 @@ use crate::lifecycle::Backoff;
 use crate::lifecycle::rng::Rng;
 use crate::model::Revision;
 use crate::replica::{Topic, Watch};
-use crate::state::{CommandRejected, EventsQuery, HistoryPage, State};
+use crate::state::{CommandRejected, EventsQuery, HistoryPage, KeyRange, State};
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, Failure};
@@ -238,8 +238,8 @@ impl WatchStream {
         let state = self.ctx.frontend.cluster.synced().await;
         let state = state.map_err(|error| End::Failed(error.into()))?;
         let range = Watcher::range_of(request);
-        self.ctx.audit_keys(&range.key, &range.end);
         let allowed = state.authorize(&self.ctx.requester.caller, RequiredPermission::Read(&range));
+        self.audit(&range, allowed.is_ok());
         self.serial += 1;
         let serial = self.serial;
         let watcher = allowed.map_err(WatchRejected::Denied);
@@ -271,6 +271,17 @@ impl WatchStream {
         self.send_pending(id).await?;
         self.wait(id);
         Ok(())
+    }
+
+    /// Records a decision on one watch in the audit log.
+    fn audit(&self, range: &KeyRange, is_allowed: bool) {
+        self.ctx.audit(|entry| {
+            entry.add_range(range);
+            if !is_allowed {
+                entry.deny();
+            }
+            entry.end_operation();
+        });
     }
 
     /// Wakes the watch when its range has changed, or when it is gone.
@@ -329,6 +340,7 @@ impl WatchStream {
                 let fragment = watcher.fragment;
                 // Permissions may be revoked while the watch is open.
                 if let Err(refused) = watcher.check_permission(&self.ctx.requester.caller, &state) {
+                    self.audit(&watcher.query().range, false);
                     self.watchers.remove(&id);
                     let cancel_reason = refused.reason().to_owned();
                     let now = self.now(id);

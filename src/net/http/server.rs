@@ -25,7 +25,7 @@ use crate::model::limits;
 use crate::net::Connection;
 use crate::net::tls::client_name::ClientName;
 
-use super::audit_log::AuditLog;
+use super::audit_log::{AuditEntry, AuditLog, AuditedClient};
 use super::conn::detect_version::{DetectedVersion, Rewind, detect_version};
 use super::conn::drain_body::{DrainableBody, drain_body, drainable, not_drainable};
 use super::conn::h2_authority::is_placeholder;
@@ -138,7 +138,8 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let audit = server.audit.clone().map(|log| (log, incoming.client().into()));
+    let from = server.audit.as_ref().map(|_| incoming.client().into()).unwrap_or_default();
+    let audit = AuditedClient { log: server.audit.clone(), from, is_edge: false };
     // Boxed, so that its memory is freed before the connection is served.
     match server.context.shutdown.or(incoming.handshake().boxed()).await {
         Some(Ok((stream, name))) => handle_connection(stream, name, audit, service, server).await,
@@ -151,7 +152,7 @@ where
 async fn handle_connection<S, B>(
     stream: Connection,
     name: Option<ClientName>,
-    audit: Option<(AuditLog, Arc<str>)>,
+    audit: AuditedClient,
     service: S,
     server: Arc<ServerContext>,
 ) where
@@ -173,13 +174,9 @@ async fn handle_connection<S, B>(
                 request.extensions_mut().insert(name.clone());
             }
             let guarded = |body| GuardedBody { body, _guard: guard };
-            let entry = audit.as_ref().map(|(log, client)| log.entry(client, &mut request));
-            answer(service.clone(), &server, request).map_ok(|answered| {
-                if let Some(entry) = entry {
-                    entry.write(&answered);
-                }
-                answered.map(guarded)
-            })
+            let answering =
+                audit.serve(request, |request| answer(service.clone(), &server, request));
+            answering.map_ok(|answered| answered.map(guarded))
         })
     };
     let stream = TokioIo::new(stream);
@@ -269,6 +266,8 @@ fn http1(limits: &Limits) -> http1::Builder {
         // apart.
         .header_read_timeout(None)
         .max_buf_size(limits.header_bytes)
+        // The size of the buffer is only approximate.
+        .max_header_size(limits.header_bytes)
         // Some clients expect `X-Consul-Index` with Consul's capitalization.
         .title_case_headers(true);
     builder
@@ -346,6 +345,7 @@ fn rejection<B: From<&'static str>>(verdict: Origin) -> Option<Response<B>> {
             (StatusCode::FORBIDDEN, "writes from pages of another origin are refused")
         }
     };
+    AuditEntry::record(AuditEntry::deny);
     let mut response = Response::new(B::from(text));
     *response.status_mut() = status;
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");

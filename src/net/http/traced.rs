@@ -8,14 +8,12 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response};
 use tower::Service;
 
-use crate::telemetry::{Span, SpanKind, TRACEPARENT, Tracer};
+use crate::telemetry::{Redactor, Span, SpanKind, TRACEPARENT, Tracer};
 
 use super::{grpc_status, url};
 
 /// First path segments of health probes and metric scrapes. These are frequent, and not traced.
 const PROBES: [&str; 5] = ["livez", "readyz", "health", "metrics", "grpc.health.v1.Health"];
-/// Path prefixes after which the secret of a token may follow.
-const TOKENS: [&str; 2] = ["/v1/acl/", "/admin/join-tokens/"];
 /// The codes that are no fault of the client.
 const GRPC_FAULTS: [&str; 6] =
     ["UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"];
@@ -24,14 +22,15 @@ const GRPC_FAULTS: [&str; 6] =
 #[derive(Clone)]
 pub struct Traced<S> {
     tracer: Tracer,
+    redactor: Redactor,
     /// `http` or `https`.
     scheme: &'static str,
     service: S,
 }
 
 impl<S> Traced<S> {
-    pub fn new(tracer: Tracer, scheme: &'static str, service: S) -> Traced<S> {
-        Traced { tracer, scheme, service }
+    pub fn new(tracer: Tracer, redactor: Redactor, scheme: &'static str, service: S) -> Traced<S> {
+        Traced { tracer, redactor, scheme, service }
     }
 
     /// Begins the span of a request. Returns none if the request is not traced.
@@ -42,8 +41,10 @@ impl<S> Traced<S> {
         }
         let parent = request.headers().get(TRACEPARENT).and_then(|value| value.to_str().ok());
         let method = known_method(request.method().as_str());
+        let path = traced_path(path, &self.redactor);
         let span = match grpc_method(request) {
-            Some(call) => {
+            Some(_) => {
+                let call = path.trim_start_matches('/');
                 let span = self.tracer.begin(SpanKind::Server, parent, call.to_owned())?;
                 span.set("rpc.system.name", "grpc");
                 span.set("rpc.method", call.to_owned());
@@ -53,7 +54,7 @@ impl<S> Traced<S> {
         };
         span.set("http.request.method", method.unwrap_or("_OTHER"));
         span.set("url.scheme", self.scheme);
-        span.set("url.path", redacted(path));
+        span.set("url.path", path);
         Some(span)
     }
 }
@@ -108,7 +109,7 @@ fn record<R>(span: &Span, response: &Response<R>, is_grpc: bool) {
 }
 
 /// Returns the service and the method of a gRPC call.
-fn grpc_method<B>(request: &Request<B>) -> Option<&str> {
+pub(super) fn grpc_method<B>(request: &Request<B>) -> Option<&str> {
     let kind = request.headers().get(CONTENT_TYPE)?;
     let is_grpc = kind.as_bytes().starts_with(b"application/grpc");
     is_grpc.then(|| request.uri().path().strip_prefix('/'))?
@@ -121,13 +122,26 @@ pub fn known_method(method: &str) -> Option<&'static str> {
     METHODS.into_iter().find(|known| *known == method)
 }
 
-/// Returns a path as it is routed, without what may be a secret. The query is never shown.
-fn redacted(path: &str) -> String {
-    let Ok(decoded) = url::decode(path, false) else { return String::new() };
+/// Returns a path as it is routed. Invalid escapes stay as they are.
+fn routed_path(path: &str) -> String {
+    let decoded = url::decode(path, false).unwrap_or(path.as_bytes().into());
     let clean = url::clean(&decoded).unwrap_or_else(|| decoded.into_owned());
-    let path = String::from_utf8_lossy(&clean);
-    let tokens = TOKENS.into_iter().find(|tokens| path.starts_with(tokens));
-    tokens.map_or_else(|| path.into_owned(), str::to_owned)
+    String::from_utf8_lossy(&clean).into_owned()
+}
+
+/// Returns a path as it is routed, without secrets. The query is never shown.
+fn traced_path(path: &str, redactor: &Redactor) -> String {
+    redactor.path(&routed_path(path))
+}
+
+/// Returns a path as the client has sent it, unless it has a secret. Then it returns the same as
+/// traces show.
+pub(super) fn audited_path(path: &str, redactor: &Redactor) -> String {
+    let redacted = traced_path(path, redactor);
+    let decoded = url::decode(path, false).unwrap_or(path.as_bytes().into());
+    let decoded = String::from_utf8_lossy(&decoded);
+    let has_secret = redacted != routed_path(path) || redactor.path(&decoded) != decoded;
+    if has_secret { redacted } else { path.to_owned() }
 }
 
 #[cfg(test)]
@@ -136,14 +150,19 @@ mod tests {
 
     #[test]
     fn no_path_shows_the_secret_of_a_token() {
+        let redactor = Redactor::default();
         for (path, expected) in [
             ("/v1/kv/app/db", "/v1/kv/app/db"),
-            ("/v1/acl/info/secret", "/v1/acl/"),
-            ("//v1/./%61cl/info/secret", "/v1/acl/"),
-            ("/v1/acl/%zz", ""),
-            ("/admin/join-tokens/secret", "/admin/join-tokens/"),
+            ("/v1/acl/info/secret", "/v1/acl/info/REDACTED"),
+            ("//v1/./%61cl/info/secret", "/v1/acl/info/REDACTED"),
+            ("/v1/acl/info/secret/../../tokens", "/v1/acl/tokens"),
+            ("/v1/acl/info/secret%zz", "/v1/acl/info/REDACTED"),
+            ("/v1/kv/a%3Ftoken%3Dsecret", "/v1/kv/a?token=REDACTED"),
+            ("/admin/join-tokens/rmr1-edge-secret", "/admin/join-tokens/REDACTED"),
         ] {
-            assert_eq!(redacted(path), expected, "{path}");
+            assert_eq!(traced_path(path, &redactor), expected, "{path}");
+            assert_eq!(audited_path(path, &redactor), expected, "{path}");
         }
+        assert_eq!(audited_path("/v1/kv//a%20b", &redactor), "/v1/kv//a%20b");
     }
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryFutureExt as _;
 use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
@@ -21,7 +20,7 @@ use tower::{Service, ServiceExt as _};
 use crate::lifecycle::Shutdown;
 use crate::model::limits;
 use crate::net::Connection;
-use crate::net::http::AuditLog;
+use crate::net::http::audit_log::{AuditLog, AuditedClient, request_report, take_report};
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
@@ -87,12 +86,15 @@ where
     /// nothing of it was sent.
     pub async fn send(
         &mut self,
-        request: Request<B>,
+        mut request: Request<B>,
     ) -> Result<Response<Incoming>, Option<Box<Request<B>>>> {
-        self.0.try_send_request(request).await.map_err(|mut error| {
+        request_report(request.headers_mut());
+        let mut response = self.0.try_send_request(request).await.map_err(|mut error| {
             tracing::debug!(error = %error.error(), "the server has not answered a request");
             error.take_message().map(Box::new)
-        })
+        })?;
+        take_report(response.headers_mut());
+        Ok(response)
     }
 }
 
@@ -122,17 +124,13 @@ pub async fn serve_tunnel<S, B>(
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
     S: Clone + Send + 'static,
     S::Future: Send,
-    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + From<&'static str> + Unpin + Send + 'static,
 {
     let mut http2 = server::conn::http2::Builder::new(TokioExecutor::new());
     configure!(http2).max_concurrent_streams(limits::HTTP2_STREAMS);
-    let answer = service_fn(move |mut request| {
-        let entry = audit.as_ref().map(|log| log.entry(&from, &mut request));
-        service.clone().oneshot(request).inspect_ok(move |response| {
-            if let Some(entry) = entry {
-                entry.write(response);
-            }
-        })
+    let audit = AuditedClient { log: audit, from, is_edge: true };
+    let answer = service_fn(move |request: Request<Incoming>| {
+        audit.serve(request, |request| service.clone().oneshot(request))
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));
     let ended = tokio::select! {

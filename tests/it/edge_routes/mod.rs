@@ -1,7 +1,7 @@
 //! Every route of both APIs, compared between a server and an edge with policies.
 
 mod isolation;
-mod requests;
+pub mod requests;
 mod withdrawal;
 
 use std::sync::atomic::{AtomicBool, Ordering};

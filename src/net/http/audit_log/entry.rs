@@ -1,0 +1,282 @@
+//! The audit record of one request, and the lines that are written for it.
+
+use std::collections::HashSet;
+use std::ops::Not;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::{KeyRange, LeaseId};
+use crate::net::http::traced::audited_path;
+
+use super::AuditLog;
+
+/// Maximum bytes of keys in one line. It is above the size of the largest transaction.
+const AUDIT_KEY_BYTES: usize = 2 * 1024 * 1024;
+/// Maximum leases that a stream remembers, so that it logs only the first renewal of each.
+const AUDIT_STREAM_LEASES: usize = 16 * 1024;
+/// The status of a request that has ended without a response, as in nginx's log.
+const NO_RESPONSE: u16 = 499;
+
+tokio::task_local! {
+    pub(super) static CURRENT: AuditEntry;
+}
+
+/// The record of a request under way. The code that authenticates, authorizes and proposes adds to
+/// it through [`AuditEntry::record`], so a handler need not pass it on.
+#[derive(Clone)]
+pub struct AuditEntry(Arc<Mutex<Record>>);
+
+/// The properties of a request that are known when it arrives.
+pub(super) struct RequestHead {
+    pub from: Arc<str>,
+    pub certificate: Option<Arc<str>>,
+    pub method: String,
+    /// Without the query, which may hold a token.
+    pub path: String,
+    pub has_token: bool,
+}
+
+pub(super) struct Record {
+    /// None on a server without a log, which keeps the record only to report it to an edge.
+    log: Option<AuditLog>,
+    head: RequestHead,
+    time: SystemTime,
+    pub facts: Facts,
+    pub progress: Progress,
+    /// The keys of a lease or session. No edge is told them: the caller may not be allowed to.
+    attached_keys: Vec<Arc<str>>,
+    key_bytes: usize,
+    known_keys: HashSet<Arc<str>>,
+    known_leases: HashSet<i64>,
+}
+
+/// The results of handling a request.
+#[derive(Default, Clone, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Facts {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<Arc<str>>,
+    /// The accessor id of the token, which is no secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// The user that the request tries to log in as.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub login: Option<Arc<str>>,
+    /// The accessor id of the token that a login has created.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new_token: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<Arc<str>>,
+    /// True if one of the keys is a range.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub range: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys_omitted: Option<usize>,
+    /// Decimal, as in etcd's JSON API.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub leases: Vec<String>,
+    #[serde(skip)]
+    pub is_denied: bool,
+}
+
+/// The stages that a request has reached.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The request may change the state, so its line must not be dropped.
+    pub may_write: bool,
+    pub has_proposed: bool,
+    pub is_abandoned: bool,
+    pub status: Option<u16>,
+    pub grpc_status: Option<&'static str>,
+    /// The record has changed since its last line, or has none yet.
+    pub is_unlogged: bool,
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    time: String,
+    from: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    certificate: Option<&'a str>,
+    #[serde(skip_serializing_if = "Not::not")]
+    default_token: bool,
+    method: String,
+    path: String,
+    #[serde(flatten)]
+    facts: Facts,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    attached_keys: Vec<Arc<str>>,
+    status: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    grpc_status: Option<&'static str>,
+    #[serde(skip_serializing_if = "Not::not")]
+    abandoned: bool,
+    allowed: bool,
+}
+
+impl AuditEntry {
+    pub(super) fn new(log: Option<AuditLog>, head: RequestHead) -> AuditEntry {
+        AuditEntry(Arc::new(Mutex::new(Record {
+            log,
+            head,
+            time: SystemTime::now(),
+            facts: Facts::default(),
+            progress: Progress { is_unlogged: true, ..Progress::default() },
+            attached_keys: Vec::new(),
+            key_bytes: 0,
+            known_keys: HashSet::new(),
+            known_leases: HashSet::new(),
+        })))
+    }
+
+    /// Calls `change` with the entry of the request that is being handled, if it is audited.
+    pub fn record(change: impl FnOnce(&AuditEntry)) {
+        let _ = CURRENT.try_with(change);
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Record> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the caller: a user's name, the accessor id of a token, or neither.
+    pub fn set_caller(&self, user: Option<Arc<str>>, token: Option<String>) {
+        let mut record = self.lock();
+        record.facts.user = user;
+        record.facts.token = token;
+    }
+
+    pub fn set_login(&self, user: &str) {
+        self.lock().facts.login = Some(user.into());
+    }
+
+    pub fn set_new_token(&self, accessor: String) {
+        self.lock().facts.new_token = Some(accessor);
+    }
+
+    pub fn add_key(&self, key: &[u8]) {
+        self.lock().add_key(String::from_utf8_lossy(key).into());
+    }
+
+    /// Adds a key, or a range as `FIRST..END`.
+    pub fn add_range(&self, range: &KeyRange) {
+        if range.end.is_empty() {
+            return self.add_key(&range.key);
+        }
+        let first = String::from_utf8_lossy(&range.key);
+        let end = String::from_utf8_lossy(&range.end);
+        let mut record = self.lock();
+        record.facts.range = true;
+        record.add_key(format!("{first}..{end}").into());
+    }
+
+    /// Adds a key that is deleted or released with the lease or session that the request ends.
+    pub fn add_attached_key(&self, key: &[u8]) {
+        let mut record = self.lock();
+        if record.reserve(key.len()) {
+            record.attached_keys.push(String::from_utf8_lossy(key).into());
+        }
+    }
+
+    pub fn add_lease(&self, id: LeaseId) {
+        let mut record = self.lock();
+        if record.known_leases.len() >= AUDIT_STREAM_LEASES {
+            record.known_leases.clear();
+        }
+        if !id.is_none() && record.known_leases.insert(id.0) {
+            record.facts.leases.push(id.0.to_string());
+            record.progress.is_unlogged = true;
+        }
+    }
+
+    /// Records that the caller lacks a permission or valid credentials.
+    pub fn deny(&self) {
+        let mut record = self.lock();
+        record.progress.is_unlogged |= !record.facts.is_denied;
+        record.facts.is_denied = true;
+    }
+
+    /// Records that a command is proposed, so it may be applied even if the client disconnects.
+    pub fn set_proposed(&self) {
+        self.lock().progress.has_proposed = true;
+    }
+
+    /// Ends one operation of a stream that has many, such as the creation of a watch. Once the
+    /// response has begun, each gets a line of its own.
+    pub fn end_operation(&self) {
+        let mut record = self.lock();
+        if record.progress.status.is_none() {
+            return;
+        }
+        record.write();
+        let Facts { user, token, .. } = std::mem::take(&mut record.facts);
+        record.facts = Facts { user, token, ..Facts::default() };
+        record.key_bytes = 0;
+        record.known_keys.clear();
+    }
+}
+
+impl Record {
+    pub(super) fn add_key(&mut self, key: Arc<str>) {
+        if !self.known_keys.contains(&key) && self.reserve(key.len()) {
+            self.known_keys.insert(key.clone());
+            self.facts.keys.push(key);
+            self.progress.is_unlogged = true;
+        }
+    }
+
+    /// Returns whether the line has room for a key. If not, the key is counted.
+    fn reserve(&mut self, len: usize) -> bool {
+        if self.key_bytes + len > AUDIT_KEY_BYTES {
+            *self.facts.keys_omitted.get_or_insert(0) += 1;
+            return false;
+        }
+        self.key_bytes += len;
+        true
+    }
+
+    /// Queues a line, unless the last one has everything.
+    pub(super) fn write(&mut self) {
+        if !std::mem::take(&mut self.progress.is_unlogged) {
+            return;
+        }
+        if let Some(log) = &self.log {
+            let mut text = serde_json::to_vec(&self.line(log)).unwrap_or_default();
+            text.push(b'\n');
+            if self.progress.may_write {
+                log.output.push_required(text);
+            } else {
+                log.output.push(text);
+            }
+        }
+        self.facts.leases.clear();
+    }
+
+    /// Sets the time of a stream's next line, which is not the time when the stream began.
+    pub(super) fn set_time(&mut self) {
+        self.time = SystemTime::now();
+    }
+
+    fn line(&self, log: &AuditLog) -> Line<'_> {
+        let redact = |keys: &[Arc<str>]| -> Vec<Arc<str>> {
+            keys.iter().map(|key| log.redactor.text(key).into()).collect()
+        };
+        Line {
+            time: humantime::format_rfc3339_millis(self.time).to_string(),
+            from: &self.head.from,
+            certificate: self.head.certificate.as_deref(),
+            default_token: self.facts.token.is_some()
+                && !self.head.has_token
+                && self.facts.login.is_none(),
+            method: log.redactor.text(&self.head.method),
+            path: audited_path(&self.head.path, &log.redactor),
+            facts: Facts { keys: redact(&self.facts.keys), ..self.facts.clone() },
+            attached_keys: redact(&self.attached_keys),
+            status: self.progress.status.unwrap_or(NO_RESPONSE),
+            grpc_status: self.progress.grpc_status,
+            abandoned: self.progress.is_abandoned || self.progress.status.is_none(),
+            allowed: !self.facts.is_denied,
+        }
+    }
+}
