@@ -125,6 +125,16 @@ impl AuthMethods {
         self.methods.get(name)
     }
 
+    /// Returns the auth method that a client means: as in Consul, case does not matter. Earlier
+    /// releases stored names that differ only in case; those need their exact spelling.
+    pub fn find_method(&self, name: &str) -> Option<&Arc<AuthMethod>> {
+        self.method(name).or_else(|| {
+            let mut similar = self.methods().filter(|known| known.name.eq_ignore_ascii_case(name));
+            let first = similar.next();
+            first.filter(|_| similar.next().is_none())
+        })
+    }
+
     pub fn methods(&self) -> impl Iterator<Item = &Arc<AuthMethod>> {
         self.methods.values()
     }

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use crate::access::{Acl, BindType, BindingRule, Links, NodeIdentity, ServiceIdentity, is_name};
-use crate::filter::{Row, parse, typecheck};
 use crate::model::AclId;
 use crate::state::interpolation::{Piece, fill, pieces};
 
-use super::claims::{Claims, FIELDS};
+use super::claims::Claims;
 use super::config::Config;
+use super::selector;
 
 /// The links and roles that a login's token gets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -22,13 +22,14 @@ pub struct Binding {
 pub fn bind(
     acl: &Acl,
     method: &str,
+    config: &Config,
     claims: &Claims,
     datacenter: &str,
 ) -> Result<Option<Binding>, String> {
     let rules = acl.auth_methods().rules().filter(|rule| *rule.method == *method);
     let mut names = BTreeSet::new();
-    for rule in rules.filter(|rule| fits(&rule.selector, claims)) {
-        names.insert((rule.bind_type.word(), computed(rule, claims)?));
+    for rule in rules.filter(|rule| selector::is_match(&rule.selector, claims, config)) {
+        names.extend(compute_name(rule, claims)?.map(|name| (rule.bind_type.word(), name)));
     }
     let mut binding = Binding::default();
     for (kind, name) in names {
@@ -52,33 +53,30 @@ pub fn bind(
     Ok((binding != Binding::default()).then_some(binding))
 }
 
-/// Returns whether a selector matches the claims. Selectors are validated before they are stored.
-/// If another release accepted one that this release cannot parse, it matches no login.
-fn fits(selector: &str, claims: &dyn Row) -> bool {
-    if selector.is_empty() {
-        return true;
+/// Returns the name that a rule binds to, or `None` if a claim in it is absent or empty: without
+/// the claim, `${value.team}admin` would be another role than the rule means.
+fn compute_name(rule: &BindingRule, claims: &Claims) -> Result<Option<String>, String> {
+    let value = |name: &str| {
+        let value = name.trim().strip_prefix("value.").and_then(|name| claims.value.get(name));
+        Ok(value.map_or("", String::as_str))
+    };
+    let read: Vec<Piece<&str>> = pieces(&rule.bind_name, value)?;
+    if read.contains(&Piece::Variable("")) {
+        return Ok(None);
     }
-    let checked = parse(selector).and_then(|tree| typecheck(&tree, FIELDS));
-    checked.is_ok_and(|question| question.holds(claims))
+    let name = fill(&read, |value| *value);
+    if !is_valid_name(rule.bind_type, &name) {
+        let word = rule.bind_type.word();
+        return Err(format!("computed {word:?} bind name for bind target is invalid: {name:?}"));
+    }
+    Ok(Some(name))
 }
 
-/// Returns the name that a rule binds to. Names of services and nodes are lowercased, those of
-/// roles and policies are not.
-fn computed(rule: &BindingRule, claims: &Claims) -> Result<String, String> {
-    let (kind, word) = (rule.bind_type, rule.bind_type.word());
-    let read = pieces(&rule.bind_name, |name| Ok(name.trim().to_owned()))?;
-    let value = |name: &String| {
-        let name = name.strip_prefix("value.").unwrap_or(name);
-        claims.value.get(name).map_or("", String::as_str)
-    };
-    let mut name = fill(&read, value);
-    if matches!(kind, BindType::Service | BindType::Node) {
-        name.make_ascii_lowercase();
-    }
-    match is_name(&name) {
-        true => Ok(name),
-        false => Err(format!("computed {word:?} bind name for bind target is invalid: {name:?}")),
-    }
+/// Returns whether a rule may bind to the name. Services and nodes ignore case, selectors do not:
+/// the claim `Vault` would pass `value.job != "vault"`, and get the identity of `vault`.
+fn is_valid_name(kind: BindType, name: &str) -> bool {
+    let ignores_case = matches!(kind, BindType::Service | BindType::Node);
+    is_name(name) && !(ignores_case && name.contains(|c: char| c.is_ascii_uppercase()))
 }
 
 /// Returns the error in a rule's selector or bind name, with Consul's text.
@@ -86,11 +84,8 @@ pub fn rule_error(rule: &BindingRule, config: &Config) -> Option<String> {
     if let Err(why) = bind_name(rule, config) {
         return Some(format!("Invalid Binding Rule: invalid BindName{why}"));
     }
-    if rule.selector.is_empty() {
-        return None;
-    }
-    let selected = parse(&rule.selector).and_then(|tree| typecheck(&tree, FIELDS));
-    selected.err().map(|why| format!("invalid Binding Rule: Selector is invalid: {why}"))
+    let checked = selector::check(&rule.selector, config);
+    checked.err().map(|why| format!("invalid Binding Rule: Selector is invalid: {why}"))
 }
 
 /// Checks that the bind name is valid once `a` replaces each claim. The error is the text that
@@ -109,7 +104,5 @@ fn bind_name(rule: &BindingRule, config: &Config) -> Result<(), String> {
     };
     let read: Vec<Piece<()>> = pieces(&rule.bind_name, known).map_err(|why| format!(": {why}"))?;
     let name = fill(&read, |()| "a");
-    let is_lower = !matches!(rule.bind_type, BindType::Service | BindType::Node)
-        || !name.contains(|c: char| c.is_ascii_uppercase());
-    if is_name(&name) && is_lower { Ok(()) } else { Err(String::new()) }
+    if is_valid_name(rule.bind_type, &name) { Ok(()) } else { Err(String::new()) }
 }

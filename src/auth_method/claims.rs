@@ -39,7 +39,10 @@ impl Claims {
                 Some(one) => vec![one],
             };
             let texts = items.into_iter().map(|item| text(item).map(Arc::from));
-            let texts = texts.collect::<Result<_, _>>().map_err(|kind| unreadable(name, kind))?;
+            let texts: Result<Vec<Arc<str>>, _> = texts.collect();
+            let mut texts = texts.map_err(|kind| unreadable(name, kind))?;
+            // As in Consul: `[""]` must not pass `is not empty`.
+            texts.retain(|text| !text.is_empty());
             mapped.list.insert(target.clone(), texts);
         }
         Ok(mapped)

@@ -6,17 +6,19 @@ use std::time::Duration;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
+use url::Url;
 
-use super::jwt::Key;
+use super::key::{Key, is_supported};
 
 /// The `Config` object of an auth method: key sources, bound claims and claim mappings.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Config {
-    #[serde(rename = "JWTSupportedAlgs")]
+    /// Empty: every algorithm that a key supports.
+    #[serde(rename = "JWTSupportedAlgs", deserialize_with = "one_or_many")]
     pub algorithms: Vec<String>,
     /// PEM-encoded.
-    #[serde(rename = "JWTValidationPubKeys")]
+    #[serde(rename = "JWTValidationPubKeys", deserialize_with = "one_or_many")]
     pub public_keys: Vec<String>,
     #[serde(rename = "JWKSURL")]
     pub jwks_url: String,
@@ -32,12 +34,13 @@ pub struct Config {
     /// Maps the name of a claim, or the JSON pointer to it, to the name that rules use.
     pub claim_mappings: BTreeMap<String, String>,
     pub list_claim_mappings: BTreeMap<String, String>,
-    #[serde(deserialize_with = "duration")]
-    pub expiration_leeway: Option<Leeway>,
-    #[serde(deserialize_with = "duration")]
-    pub not_before_leeway: Option<Leeway>,
-    #[serde(deserialize_with = "duration")]
-    pub clock_skew_leeway: Option<Leeway>,
+    /// For all three leeways, `None` stands for the default.
+    #[serde(deserialize_with = "leeway")]
+    pub expiration_leeway: Option<Duration>,
+    #[serde(deserialize_with = "leeway")]
+    pub not_before_leeway: Option<Duration>,
+    #[serde(deserialize_with = "leeway")]
+    pub clock_skew_leeway: Option<Duration>,
 }
 
 const FIELDS: [&str; 13] = [
@@ -56,12 +59,9 @@ const FIELDS: [&str; 13] = [
     "ClockSkewLeeway",
 ];
 
-/// The supported signature algorithms. All are asymmetric: a key that verifies cannot sign.
-const ALGORITHMS: [&str; 9] =
-    ["RS256", "RS384", "RS512", "ES256", "ES384", "PS256", "PS384", "PS512", "EdDSA"];
-
-/// A tolerance in seconds. A negative value counts as 0.
-pub type Leeway = i64;
+/// A bare number below this is a leeway in seconds, as Consul's documentation says. Larger ones are
+/// nanoseconds, as Go's clients send a duration.
+const SECONDS_BELOW: u64 = 1_000_000;
 
 /// Why the configuration of an auth method is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +70,8 @@ pub enum ConfigError {
     Unknown(String),
     #[error("error decoding config: '{0}' has a value of the wrong type")]
     Type(String),
+    #[error("error decoding config: '{0}' is given twice")]
+    Duplicate(&'static str),
     #[error("cannot read the stored config of the auth method")]
     Unreadable,
     #[error(
@@ -85,32 +87,55 @@ pub enum ConfigError {
     Key { at: usize, why: String },
     #[error("error checking {field}: could not parse CA PEM value successfully")]
     Authority { field: &'static str },
+    #[error("'{field}' should not be set unless '{source_field}' is set")]
+    UnusedAuthority { field: &'static str, source_field: &'static str },
+    #[error("error checking {field}: {why}")]
+    Url { field: &'static str, why: &'static str },
+    #[error("'BoundIssuer' must be empty or equal to 'OIDCDiscoveryURL', which is the issuer")]
+    OtherIssuer,
+    #[error("'JWTSupportedAlgs' lists no algorithm of a key in 'JWTValidationPubKeys'")]
+    NoUsableKey,
 }
 
 impl Config {
-    pub fn read(given: &Map<String, Value>) -> Result<Config, ConfigError> {
-        let unknown: Vec<&str> =
-            given.keys().map(String::as_str).filter(|key| !FIELDS.contains(key)).collect();
+    /// Validates the `Config` of a request, and returns the text to store. Consul ignores the case
+    /// of its keys. They are stored in their usual spelling, because earlier releases would skip
+    /// another one, and with it a restriction.
+    pub fn validate(given: Map<String, Value>) -> Result<String, ConfigError> {
+        let mut fields = Map::new();
+        let mut unknown = Vec::new();
+        for (key, value) in given {
+            let Some(field) = FIELDS.into_iter().find(|field| field.eq_ignore_ascii_case(&key))
+            else {
+                unknown.push(key);
+                continue;
+            };
+            if fields.insert(field.to_owned(), value).is_some() {
+                return Err(ConfigError::Duplicate(field));
+            }
+        }
         if !unknown.is_empty() {
             return Err(ConfigError::Unknown(unknown.join(", ")));
         }
-        // Go treats null as unset.
-        let set = given.iter().filter(|(_, value)| !value.is_null());
-        let set: Map<String, Value> =
-            set.map(|(key, value)| (key.clone(), value.clone())).collect();
-        let read = |fields| serde_json::from_value::<Config>(Value::Object(fields)).ok();
-        let config = read(set.clone()).ok_or_else(|| {
-            let mut fields = set.into_iter();
-            let wrong = fields.find(|field| read(Map::from_iter([field.clone()])).is_none());
-            ConfigError::Type(wrong.map(|(name, _)| name).unwrap_or_default())
-        })?;
-        config.check()?;
-        Ok(config)
+        Config::decode(fields.clone())?.check()?;
+        Ok(Value::Object(fields).to_string())
     }
 
-    /// Parses a stored configuration, which was validated before it was stored.
+    /// Parses a stored configuration. It is not validated again: an earlier release may have
+    /// accepted more.
     pub fn kept(text: &str) -> Result<Config, ConfigError> {
-        serde_json::from_str(text).map_err(|_| ConfigError::Unreadable)
+        Config::decode(serde_json::from_str(text).map_err(|_| ConfigError::Unreadable)?)
+    }
+
+    fn decode(mut fields: Map<String, Value>) -> Result<Config, ConfigError> {
+        // Go treats null as unset.
+        fields.retain(|_, value| !value.is_null());
+        let read = |fields| serde_json::from_value::<Config>(Value::Object(fields)).ok();
+        read(fields.clone()).ok_or_else(|| {
+            let mut fields = fields.into_iter();
+            let wrong = fields.find(|field| read(Map::from_iter([field.clone()])).is_none());
+            ConfigError::Type(wrong.map(|(name, _)| name).unwrap_or_default())
+        })
     }
 
     fn check(&self) -> Result<(), ConfigError> {
@@ -119,17 +144,19 @@ impl Config {
         if sources.iter().filter(|empty| !**empty).count() != 1 {
             return Err(ConfigError::Sources);
         }
-        if let Some(other) = self.algorithms.iter().find(|one| !ALGORITHMS.contains(&one.as_str()))
-        {
+        if let Some(other) = self.algorithms.iter().find(|name| !is_supported(name)) {
             return Err(ConfigError::Algorithm(other.clone()));
         }
-        self.keys()?;
-        for (field, text) in
-            [("JWKSCACert", &self.jwks_ca), ("OIDCDiscoveryCACert", &self.discovery_ca)]
-        {
-            if !text.is_empty() && crate::net::client_tls(crate::net::Trust::Only(text)).is_err() {
-                return Err(ConfigError::Authority { field });
-            }
+        self.check_keys()?;
+        check_url("JWKSURL", &self.jwks_url, "JWKSCACert", &self.jwks_ca)?;
+        let url = &self.discovery_url;
+        check_url("OIDCDiscoveryURL", url, "OIDCDiscoveryCACert", &self.discovery_ca)?;
+        if url.contains("/.well-known/openid-configuration") || url.contains(['?', '#']) {
+            let why = "it must be the issuer's base URL, without /.well-known/ or a query";
+            return Err(ConfigError::Url { field: "OIDCDiscoveryURL", why });
+        }
+        if !url.is_empty() && !self.bound_issuer.is_empty() && self.bound_issuer != *url {
+            return Err(ConfigError::OtherIssuer);
         }
         for (mappings, all) in [
             ("ClaimMappings", &self.claim_mappings),
@@ -144,14 +171,40 @@ impl Config {
         Ok(())
     }
 
-    /// Parses the public keys that the configuration itself contains.
-    pub fn keys(&self) -> Result<Vec<Key>, ConfigError> {
-        let keys = self.public_keys.iter().enumerate();
-        let read = keys.map(|(at, pem)| {
-            Key::of_pem(pem).map_err(|error| ConfigError::Key { at, why: error.to_string() })
-        });
-        read.collect()
+    fn check_keys(&self) -> Result<(), ConfigError> {
+        let mut is_usable = self.public_keys.is_empty() || self.algorithms.is_empty();
+        for (at, pem) in self.public_keys.iter().enumerate() {
+            let key = Key::from_pem(pem);
+            let key = key.map_err(|error| ConfigError::Key { at, why: error.to_string() })?;
+            is_usable |= self.algorithms.iter().any(|algorithm| key.supports(algorithm));
+        }
+        if is_usable { Ok(()) } else { Err(ConfigError::NoUsableKey) }
     }
+}
+
+/// Checks a URL that keys are fetched from, and its certificate authorities. Both may be empty.
+fn check_url(
+    url_field: &'static str,
+    url: &str,
+    ca_field: &'static str,
+    ca: &str,
+) -> Result<(), ConfigError> {
+    if !ca.is_empty() && url.is_empty() {
+        return Err(ConfigError::UnusedAuthority { field: ca_field, source_field: url_field });
+    }
+    // Everybody who may read ACLs can read the configuration.
+    if ca.contains("PRIVATE KEY") {
+        return Err(ConfigError::Url { field: ca_field, why: "it contains a private key" });
+    }
+    if !ca.is_empty() && crate::net::client_tls(crate::net::Trust::Only(ca)).is_err() {
+        return Err(ConfigError::Authority { field: ca_field });
+    }
+    let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
+    let is_http = ["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
+    if url.is_empty() || (is_http && Url::parse(url).is_ok()) {
+        return Ok(());
+    }
+    Err(ConfigError::Url { field: url_field, why: "it is not an http:// or https:// URL" })
 }
 
 /// Deserializes a list of texts, or a single text as a list of one.
@@ -168,21 +221,21 @@ fn one_or_many<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<String>, D::Er
     })
 }
 
-/// Deserializes a duration to seconds, from a text such as `30s` or from a number of nanoseconds. 0
-/// counts as unset.
-fn duration<'de, D: Deserializer<'de>>(given: D) -> Result<Option<Leeway>, D::Error> {
-    const SECOND: i64 = 1_000_000_000;
-    let seconds = match Value::deserialize(given)? {
-        Value::Number(number) => number.as_i64().map(|nanoseconds| nanoseconds / SECOND),
-        Value::String(text) => {
-            let (negative, text) =
-                text.strip_prefix('-').map_or((false, &*text), |rest| (true, rest));
-            let parsed = humantime::parse_duration(text).map(|span: Duration| span.as_secs());
-            let seconds = parsed.ok().and_then(|seconds| i64::try_from(seconds).ok());
-            seconds.map(|seconds| if negative { -seconds } else { seconds })
-        }
-        _ => None,
+/// Deserializes a leeway from a duration such as `30s`, or from a number. Zero stands for the
+/// default, and a negative value, usually -1, for no leeway.
+fn leeway<'de, D: Deserializer<'de>>(given: D) -> Result<Option<Duration>, D::Error> {
+    let invalid = || D::Error::custom("invalid duration");
+    let text = match Value::deserialize(given)? {
+        Value::Number(number) => number.to_string(),
+        Value::String(text) => text,
+        _ => return Err(invalid()),
     };
-    let seconds = seconds.ok_or_else(|| D::Error::custom("invalid duration"))?;
-    Ok((seconds != 0).then_some(seconds))
+    let magnitude = text.strip_prefix('-').unwrap_or(&text);
+    let duration = match magnitude.parse::<u64>() {
+        Ok(seconds) if seconds < SECONDS_BELOW => Duration::from_secs(seconds),
+        Ok(nanoseconds) => Duration::from_nanos(nanoseconds),
+        Err(_) => humantime::parse_duration(magnitude).map_err(|_| invalid())?,
+    };
+    let leeway = if text.starts_with('-') { Duration::ZERO } else { duration };
+    Ok((!duration.is_zero()).then_some(leeway))
 }

@@ -1,158 +1,185 @@
-//! Verifies a JWT: signature, times, issuer and audience.
+//! Parses a JWT, and checks its signature, times, issuer and audience.
 
-use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation, decode, decode_header};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::config::{Config, Leeway};
+use super::config::Config;
+use super::key::{Key, is_supported};
 
-/// Default number of seconds from which a missing `exp` or `nbf` is derived.
-const LEEWAY: Leeway = 150;
-/// Default clock skew in seconds that is allowed between the issuer and this machine.
-const SKEW: Leeway = 60;
-
-/// A public key, with the key ID that JWTs refer to it by, if it has one.
-#[derive(Clone)]
-pub struct Key {
-    name: Option<String>,
-    key: DecodingKey,
-}
-
-/// A PEM text contains no supported public key.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("data does not contain any valid RSA, ECDSA, or ED25519 public keys")]
-pub struct KeyError;
-
-impl Key {
-    pub fn of_pem(pem: &str) -> Result<Key, KeyError> {
-        let kinds = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];
-        let key = kinds.into_iter().find_map(|read| read(pem.as_bytes()).ok());
-        key.map(|key| Key { name: None, key }).ok_or(KeyError)
-    }
-
-    /// Converts a key of a key set. Returns `None` if its kind is unsupported, or if it is a shared
-    /// secret, which must never verify a JWT.
-    pub fn of_set(jwk: &Jwk) -> Option<Key> {
-        let key = DecodingKey::from_jwk(jwk).ok()?;
-        let is_public = key.family() != AlgorithmFamily::Hmac;
-        is_public.then(|| Key { name: jwk.common.key_id.clone(), key })
-    }
-}
+/// The maximum length of a JWT in bytes. Those with hundreds of groups have about 16 KiB.
+const MAX_JWT: usize = 256 * 1024;
+/// The default of the time from which a missing `exp` or `nbf` is derived.
+const LEEWAY: Duration = Duration::from_secs(150);
+/// The default of the clock skew that is allowed between the issuer and this machine.
+const SKEW: Duration = Duration::from_secs(60);
 
 /// The reason why a JWT is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JwtRejected {
     #[error("missing jwt")]
     Missing,
+    #[error("error parsing token: it has more than {MAX_JWT} bytes")]
+    TooLong,
     #[error("error parsing token: {0}")]
     Malformed(&'static str),
+    #[error("the token is signed with {0}, which JWTSupportedAlgs does not list")]
+    Algorithm(String),
+    #[error("fetching keys: {0}")]
+    Fetch(String),
     #[error("no known key successfully validated the token signature")]
     Signature,
     #[error("no issue time, notbefore, or expiration time encoded in token")]
     NoTimes,
+    #[error("error validating claims: {claim} must be {expected}")]
+    ClaimType { claim: &'static str, expected: &'static str },
     #[error("error validating claims: {0}")]
     Claims(&'static str),
 }
 
-/// Verifies a JWT against the keys and returns its claims. `now` is in seconds since 1970.
-pub fn verify(
-    token: &str,
-    config: &Config,
-    keys: &[Key],
-    now: i64,
-) -> Result<Map<String, Value>, JwtRejected> {
-    if token.is_empty() {
-        return Err(JwtRejected::Missing);
-    }
-    if token.split('.').count() != 3 {
-        return Err(JwtRejected::Malformed("a JWT has three parts"));
-    }
-    let header = decode_header(token).map_err(|_| {
-        JwtRejected::Malformed("its header cannot be read, or names an unknown algorithm")
-    })?;
-    if !is_allowed(header.alg, config) {
-        return Err(JwtRejected::Signature);
-    }
-    let mut validation = Validation::new(header.alg);
-    validation.required_spec_claims.clear();
-    (validation.validate_exp, validation.validate_aud) = (false, false);
-    let named = |key: &&Key| key.name.is_none() || header.kid.is_none() || key.name == header.kid;
-    let signed = keys.iter().filter(named).find_map(|key| {
-        decode::<Map<String, Value>>(token, &key.key, &validation).ok().map(|data| data.claims)
-    });
-    let claims = signed.ok_or(JwtRejected::Signature)?;
-    check_issuer(&claims, config)?;
-    check_times(&claims, config, now)?;
-    check_audience(&claims, config)?;
-    Ok(claims)
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+    kid: Option<String>,
+    /// The extensions that a recipient must understand (RFC 7515, 4.1.11). None is supported.
+    crit: Option<Value>,
 }
 
-/// Returns whether an algorithm is accepted. By default, any algorithm is accepted for keys from
-/// the configuration, and only RS256 for fetched keys.
-fn is_allowed(algorithm: Algorithm, config: &Config) -> bool {
-    let name = format!("{algorithm:?}");
-    match config.algorithms.is_empty() {
-        true => !config.public_keys.is_empty() || algorithm == Algorithm::RS256,
-        false => config.algorithms.contains(&name),
-    }
+/// A well-formed JWT. Nothing in it is verified yet.
+pub(super) struct Jwt<'a> {
+    header: Header,
+    pub claims: Map<String, Value>,
+    /// The text that the signature covers.
+    message: &'a str,
+    signature: Vec<u8>,
 }
 
-fn check_issuer(claims: &Map<String, Value>, config: &Config) -> Result<(), JwtRejected> {
-    // With OIDC discovery, the provider signs with its discovery URL as the issuer.
-    let bound = [&config.bound_issuer, &config.discovery_url].into_iter().find(|s| !s.is_empty());
-    let issuer = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
-    match bound {
-        Some(bound) if bound != issuer => Err(JwtRejected::Claims("invalid issuer claim (iss)")),
-        _ => Ok(()),
-    }
-}
-
-/// Checks the times by Consul's rules: a missing time is derived from the others.
-fn check_times(claims: &Map<String, Value>, config: &Config, now: i64) -> Result<(), JwtRejected> {
-    let time = |name: &str| {
-        let number = claims.get(name).and_then(Value::as_f64).unwrap_or_default();
-        number as i64
-    };
-    let leeway = |given: Option<Leeway>, usual: Leeway| given.unwrap_or(usual).max(0);
-    let (issued, begins, ends) = (time("iat"), time("nbf"), time("exp"));
-    if (issued, begins, ends) == (0, 0, 0) {
-        return Err(JwtRejected::NoTimes);
-    }
-    let until = match ends {
-        0 => issued.max(begins).saturating_add(leeway(config.expiration_leeway, LEEWAY)),
-        ends => ends,
-    };
-    let from = match (begins, issued) {
-        (0, 0) => until.saturating_sub(leeway(config.not_before_leeway, LEEWAY)),
-        (0, issued) => issued,
-        (begins, _) => begins,
-    };
-    let skew = leeway(config.clock_skew_leeway, SKEW);
-    if now.saturating_add(skew) < from {
-        return Err(JwtRejected::Claims("token not valid yet (nbf)"));
-    }
-    if now.saturating_sub(skew) > until {
-        return Err(JwtRejected::Claims("token is expired (exp)"));
-    }
-    if now.saturating_add(skew) < issued {
-        return Err(JwtRejected::Claims("token issued in the future (iat)"));
-    }
-    Ok(())
-}
-
-fn check_audience(claims: &Map<String, Value>, config: &Config) -> Result<(), JwtRejected> {
-    let named: Vec<&str> = match claims.get("aud") {
-        Some(Value::Array(many)) => many.iter().filter_map(Value::as_str).collect(),
-        Some(Value::String(one)) => vec![one],
-        _ => Vec::new(),
-    };
-    let bound = &config.bound_audiences;
-    match (bound.is_empty(), named.is_empty()) {
-        (true, true) => Ok(()),
-        (true, false) => {
-            Err(JwtRejected::Claims("audience claim found in JWT but no audiences are bound"))
+impl<'a> Jwt<'a> {
+    /// Parses a JWT whose algorithm the auth method allows. White space around it is ignored,
+    /// because a JWT usually comes from a file.
+    pub fn parse(text: &'a str, config: &Config) -> Result<Jwt<'a>, JwtRejected> {
+        use JwtRejected::Malformed;
+        let text = text.trim();
+        if text.is_empty() {
+            return Err(JwtRejected::Missing);
         }
-        _ if named.iter().any(|name| bound.iter().any(|bound| bound == name)) => Ok(()),
-        _ => Err(JwtRejected::Claims("aud claim does not match any bound audience")),
+        if text.len() > MAX_JWT {
+            return Err(JwtRejected::TooLong);
+        }
+        let not_three = || Malformed("a JWT has three parts");
+        let (message, signature) = text.rsplit_once('.').ok_or_else(not_three)?;
+        let parts = message.split_once('.').filter(|(_, claims)| !claims.contains('.'));
+        let (header, claims) = parts.ok_or_else(not_three)?;
+        let header = decode_json::<Header>(header).filter(|header| is_supported(&header.alg));
+        let header =
+            header.ok_or(Malformed("its header cannot be read, or names an unknown algorithm"))?;
+        if header.crit.is_some() {
+            return Err(Malformed("its header has critical extensions (crit)"));
+        }
+        if !config.algorithms.is_empty() && !config.algorithms.contains(&header.alg) {
+            return Err(JwtRejected::Algorithm(header.alg));
+        }
+        let claims = decode_json(claims).ok_or(Malformed("its claims are not a JSON object"))?;
+        let signature = URL_SAFE_NO_PAD.decode(signature).ok().filter(|bytes| !bytes.is_empty());
+        let signature = signature.ok_or(Malformed("its signature is missing or not base64url"))?;
+        Ok(Jwt { header, claims, message, signature })
     }
+
+    pub fn is_signed_by(&self, keys: &[Key]) -> bool {
+        let id = self.header.kid.as_deref().filter(|id| !id.is_empty());
+        keys.iter()
+            .filter(|key| id.is_none() || key.id.is_none() || key.id.as_deref() == id)
+            .any(|key| key.verifies(&self.header.alg, self.message.as_bytes(), &self.signature))
+    }
+
+    /// Checks issuer, times and audience. `now` is the time since 1970.
+    pub fn check_claims(&self, config: &Config, now: Duration) -> Result<(), JwtRejected> {
+        self.check_issuer(config)?;
+        self.check_times(config, now.as_secs_f64())?;
+        self.check_audience(config)
+    }
+
+    fn check_issuer(&self, config: &Config) -> Result<(), JwtRejected> {
+        let issuer = match self.claims.get("iss") {
+            None | Some(Value::Null) => "",
+            Some(Value::String(issuer)) => issuer.as_str(),
+            Some(_) => return Err(JwtRejected::ClaimType { claim: "iss", expected: "a string" }),
+        };
+        // With OIDC discovery, the provider signs with its discovery URL as the issuer.
+        let bound =
+            [&config.bound_issuer, &config.discovery_url].into_iter().find(|s| !s.is_empty());
+        match bound {
+            Some(bound) if bound != issuer => {
+                Err(JwtRejected::Claims("invalid issuer claim (iss)"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns a time claim in seconds since 1970, or `None` if the JWT does not have it.
+    fn time(&self, claim: &'static str) -> Result<Option<f64>, JwtRejected> {
+        let wrong = JwtRejected::ClaimType { claim, expected: "a number" };
+        self.claims.get(claim).map(|value| value.as_f64().ok_or(wrong)).transpose()
+    }
+
+    /// Checks the times by Consul's rules: a missing time is derived from the others.
+    fn check_times(&self, config: &Config, now: f64) -> Result<(), JwtRejected> {
+        let seconds = |given: Option<Duration>, default| given.unwrap_or(default).as_secs_f64();
+        // Consul reads 0 as unset. For `exp`, that would accept a JWT that has expired.
+        let issued = self.time("iat")?.filter(|time| *time != 0.0);
+        let not_before = self.time("nbf")?.filter(|time| *time != 0.0);
+        let is_oidc = !config.discovery_url.is_empty();
+        let start = issued.into_iter().chain(not_before).reduce(f64::max);
+        let expires = match (self.time("exp")?, start) {
+            (Some(expires), _) => expires,
+            (None, None) => return Err(JwtRejected::NoTimes),
+            (None, Some(_)) if is_oidc => {
+                return Err(JwtRejected::Claims("OIDC requires an expiration time (exp)"));
+            }
+            (None, Some(start)) => start + seconds(config.expiration_leeway, LEEWAY),
+        };
+        let derived = (!is_oidc).then_some(expires - seconds(config.not_before_leeway, LEEWAY));
+        let skew = seconds(config.clock_skew_leeway, SKEW);
+        let is_ahead = |time: Option<f64>| time.is_some_and(|time| now + skew < time);
+        if is_ahead(not_before.or(issued).or(derived)) {
+            return Err(JwtRejected::Claims("token not valid yet (nbf)"));
+        }
+        if now - skew > expires {
+            return Err(JwtRejected::Claims("token is expired (exp)"));
+        }
+        if is_ahead(issued) {
+            return Err(JwtRejected::Claims("token issued in the future (iat)"));
+        }
+        Ok(())
+    }
+
+    fn check_audience(&self, config: &Config) -> Result<(), JwtRejected> {
+        let audiences: Option<Vec<&str>> = match self.claims.get("aud") {
+            None => Some(Vec::new()),
+            Some(Value::Array(many)) => many.iter().map(Value::as_str).collect(),
+            Some(one) => one.as_str().map(|one| vec![one]),
+        };
+        let expected = "a string or a list of strings";
+        let audiences = audiences.ok_or(JwtRejected::ClaimType { claim: "aud", expected })?;
+        let bound = &config.bound_audiences;
+        match (bound.is_empty(), audiences.is_empty()) {
+            (true, true) => Ok(()),
+            (true, false) => {
+                Err(JwtRejected::Claims("audience claim found in JWT but no audiences are bound"))
+            }
+            _ if bound.iter().any(|bound| audiences.contains(&bound.as_str())) => Ok(()),
+            _ => Err(JwtRejected::Claims("aud claim does not match any bound audience")),
+        }
+    }
+}
+
+/// Decodes a part of a JWT, which must be a JSON object.
+fn decode_json<T: DeserializeOwned>(part: &str) -> Option<T> {
+    let json = URL_SAFE_NO_PAD.decode(part).ok()?;
+    let object: Map<String, Value> = serde_json::from_slice(&json).ok()?;
+    serde_json::from_value(Value::Object(object)).ok()
 }

@@ -4,13 +4,17 @@
 mod binding;
 mod claims;
 mod config;
+mod issuer;
 mod jwt;
+mod key;
+mod key_cache;
 mod key_sets;
+mod selector;
 #[cfg(test)]
 mod tests;
 
 pub use binding::{Binding, bind, rule_error};
 pub use claims::Claims;
 pub use config::{Config, ConfigError};
-pub use jwt::{JwtRejected, Key, KeyError, verify};
+pub use jwt::JwtRejected;
 pub use key_sets::KeySets;

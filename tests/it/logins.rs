@@ -101,12 +101,7 @@ fn jobs_log_in_by_their_own_identity_through_any_agent() {
     assert_eq!(login(&edge.client(), &new.sign(&task)).status, 500);
     issuer.kill();
     let _issuer = App::start(&new.keys(), loopback, 4646);
-    eventually("the new key is fetched", TIMEOUT, || {
-        match login(&edge.client(), &new.sign(&task)) {
-            answer if answer.status == 200 => Ok(()),
-            answer => Err(answer.text()),
-        }
-    });
+    ok_json(&login(&edge.client(), &new.sign(&task)));
 
     assert_eq!(job.post("/v1/acl/logout", "").unwrap().status, 200);
     eventually("the token has ended", TIMEOUT, || match job.get("/v1/kv/app/b").unwrap().status {

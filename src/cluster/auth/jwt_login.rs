@@ -9,15 +9,17 @@ use tokio::time::{Instant, timeout_at};
 use uuid::Builder;
 use zeroize::Zeroizing;
 
-use crate::access::{AclCommand, AclRow, AclToken, AclTokenPut, AuthMethodCommand, SecretId};
-use crate::auth_method::{Binding, Claims, Config, JwtRejected, bind, verify};
+use crate::access::{
+    AclCommand, AclRow, AclToken, AclTokenPut, AuthMethod, AuthMethodCommand, SecretId,
+};
+use crate::auth_method::{Binding, Claims, Config, JwtRejected, bind};
 use crate::cluster::requests::retry;
 use crate::cluster::rpc::messages::{PeerRequest, PeerResponse, Secret};
 use crate::cluster::server::Server;
 use crate::cluster::{Backend, Cluster};
 use crate::lifecycle::rng;
 use crate::model::{AclId, limits};
-use crate::state::{Command, Outcome, State};
+use crate::state::{Command, Outcome};
 
 /// A request to log in with a JWT.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -99,11 +101,10 @@ impl Server {
     pub async fn log_in(&self, login: &JwtLogin) -> Result<LoggedIn, JwtLoginError> {
         let state = retry::read(self, &self.replica).await;
         let state = state.map_err(|_| JwtLoginError::NoLeader)?;
-        let method = state.acl().auth_methods().method(&login.method);
+        let method = state.acl().auth_methods().find_method(&login.method).cloned();
+        drop(state);
         let method = method.ok_or(JwtLoginError::NoMethod)?;
-        let config = Config::kept(&method.config);
-        let config = config.map_err(|error| JwtLoginError::Wrong(error.to_string()))?;
-        let Binding { links, roles } = self.verify_and_bind(&state, login, &config).await?;
+        let Binding { links, roles } = self.verify_and_bind(&method, login).await?;
         let id = || AclId(Builder::from_random_bytes(rng::random()).into_uuid().as_u128());
         let secret = id().to_string();
         let created = self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -116,7 +117,7 @@ impl Server {
             ttl: method.token_ttl,
             ..AclTokenPut::new(id(), Some(SecretId::Open(secret.as_str().into())))
         };
-        let (method, token) = (login.method.clone(), Box::new(token));
+        let (method, token) = (method.name.clone(), Box::new(token));
         let command = AclCommand::AuthMethod(AuthMethodCommand::Login { method, token });
         let command = self.authenticator.seal(Command::Acl(command));
         let proposed = retry::propose(self, &command).await;
@@ -130,25 +131,25 @@ impl Server {
         }
     }
 
-    /// Verifies the JWT, and returns what the binding rules grant. If no known key has signed the
-    /// JWT, the issuer may have new keys, so they are fetched again.
+    /// Verifies the JWT, and returns what the binding rules grant.
     async fn verify_and_bind(
         &self,
-        state: &State,
+        method: &AuthMethod,
         login: &JwtLogin,
-        config: &Config,
     ) -> Result<Binding, JwtLoginError> {
-        let now = self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let keys = async |refresh| {
-            self.authenticator.key_sets.keys(config, refresh).await.map_err(JwtLoginError::Wrong)
-        };
-        let verified = match verify(&login.jwt.0, config, &keys(false).await?, now) {
-            Err(JwtRejected::Signature) => verify(&login.jwt.0, config, &keys(true).await?, now),
-            verified => verified,
-        };
-        let claims = Claims::mapped(&verified?, config).map_err(JwtLoginError::Wrong)?;
-        let binding = bind(state.acl(), &login.method, &claims, &login.datacenter);
+        let config = Config::kept(&method.config);
+        let config = config.map_err(|error| JwtLoginError::Wrong(error.to_string()))?;
+        let now = || self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let claims = self.authenticator.key_sets.verify(&login.jwt.0, &config, now).await?;
+        let claims = Claims::mapped(&claims, &config).map_err(JwtLoginError::Wrong)?;
+        // Fetching keys may take seconds, in which an operator may have withdrawn a right.
+        let state = self.replica.snapshot();
+        let current = state.acl().auth_methods().method(&method.name);
+        if current.ok_or(JwtLoginError::NoMethod)?.config != method.config {
+            let why = "the auth method changed during the login: try again";
+            return Err(JwtLoginError::Wrong(why.to_owned()));
+        }
+        let binding = bind(state.acl(), &method.name, &config, &claims, &login.datacenter);
         binding.map_err(JwtLoginError::Wrong)?.ok_or(JwtLoginError::Denied)
     }
 }

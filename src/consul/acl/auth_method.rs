@@ -1,6 +1,7 @@
 //! `/v1/acl/auth-method`: creates, reads, updates and deletes auth methods.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use http::{Method, StatusCode};
@@ -10,6 +11,7 @@ use serde_json::{Map, Value};
 
 use crate::access::{AclCommand, AclRow, AuthMethod, AuthMethodCommand, AuthMethodPut};
 use crate::auth_method::Config;
+use crate::cluster::Consistency;
 use crate::consul::blocking::cached_query::CachedBody;
 use crate::consul::http::decode::{DecodeError, Fields};
 use crate::consul::http::error::Failure;
@@ -80,17 +82,25 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     match *call.method {
         Method::PUT => put(call, &name, body).await,
         Method::DELETE => {
-            let command = AuthMethodCommand::Delete(name.as_ref().into());
+            let method = find(call, &name).await?;
+            let name = method.map_or_else(|| Arc::from(&*name), |method| method.name.clone());
+            let command = AuthMethodCommand::Delete(name);
             delete(call, AclCommand::AuthMethod(command)).await
         }
         _ => {
             let view = read(call).await?;
-            match view.state.acl().auth_methods().method(&name) {
+            match view.state.acl().auth_methods().find_method(&name) {
                 Some(method) => shown(call, &view, &AuthMethodJson::new(method)),
                 None => Ok(response::empty(StatusCode::NOT_FOUND)),
             }
         }
     }
+}
+
+/// Returns the auth method that a write is about. This agent's own state may lack a new one.
+async fn find(call: &ConsulRequest<'_>, name: &str) -> Result<Option<Arc<AuthMethod>>, Failure> {
+    let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
+    Ok(state.acl().auth_methods().find_method(name).cloned())
 }
 
 /// Creates or updates an auth method. `path`: the name in the URL, or empty if only the body has
@@ -107,9 +117,8 @@ async fn put(call: &ConsulRequest<'_>, path: &str, body: Body) -> HttpResult {
             return Err(Failure::bad(why));
         }
     };
-    let state = call.frontend.cluster.snapshot();
-    let old = state.acl().auth_methods().method(&name);
-    let put = requested(&name, fields, old)?;
+    let old = find(call, &name).await?;
+    let put = requested(&name, fields, old.as_ref())?;
     let command = AclCommand::AuthMethod(AuthMethodCommand::Put(Box::new(put)));
     match change(call, command).await? {
         AclRow::AuthMethod(method) => {
@@ -128,7 +137,8 @@ fn requested(
     let kind = fields.string(&["Type"]).map_err(wrong)?;
     let display_name = fields.string(&["DisplayName"]).map_err(wrong)?;
     let description = fields.string(&["Description"]).map_err(wrong)?;
-    let token_ttl = fields.duration(&["MaxTokenTTL"]).map_err(wrong)?;
+    let token_ttl = fields.nanoseconds(&["MaxTokenTTL"]).map_err(wrong)?;
+    let name_format = fields.string(&["TokenNameFormat"]).map_err(wrong)?;
     let locality = fields.string(&["TokenLocality"]).map_err(wrong)?;
     let config = match fields.take(&["Config"]) {
         Some(Value::Object(config)) => config,
@@ -148,20 +158,16 @@ fn requested(
     if kind != "jwt" && !(kind.is_empty() && old.is_some()) {
         return Err(invalid("Type should be one of: [jwt]"));
     }
-    let (least, most) = limits::ACL_TTL;
-    if let Some(ttl) = token_ttl.filter(|ttl| !(least..=most).contains(ttl)) {
-        let (word, bound) = if ttl < least { ("less", least) } else { ("more", most) };
-        let (ttl, bound) = (go_duration::format(ttl), go_duration::format(bound));
-        let why = format!("MaxTokenTTL {ttl} cannot be {word} than {bound}");
-        return Err(Failure::internal(why));
+    if !name_format.is_empty() {
+        return Err(invalid("TokenNameFormat is not supported: tokens have no names"));
     }
+    let token_ttl = check_ttl(token_ttl)?;
     if !["", "local", "global"].contains(&locality.as_str()) {
         return Err(invalid("TokenLocality should be one of 'local' or 'global'"));
     }
-    Config::read(&config).map_err(|error| invalid(&error.to_string()))?;
-    let config = Value::Object(config).to_string().into();
+    let config = Config::validate(config).map_err(|error| invalid(&error.to_string()))?.into();
     let (create, modified) = (Index::default(), Index::default());
-    let name = name.into();
+    let name = old.map_or_else(|| name.into(), |old| old.name.clone());
     Ok(AuthMethod {
         name,
         display_name,
@@ -172,4 +178,18 @@ fn requested(
         create,
         modified,
     })
+}
+
+/// Checks `MaxTokenTTL`. Only 0 stands for tokens that never expire, a negative value does not.
+fn check_ttl(nanoseconds: i64) -> Result<Option<Duration>, Failure> {
+    let (min, max) = limits::ACL_TTL;
+    let (word, bound) = match go_duration::positive(nanoseconds) {
+        None if nanoseconds == 0 => return Ok(None),
+        Some(ttl) if ttl > max => ("more", max),
+        Some(ttl) if ttl >= min => return Ok(Some(ttl)),
+        _ => ("less", min),
+    };
+    let ttl = go_duration::format_signed(nanoseconds);
+    let bound = go_duration::format(bound);
+    Err(Failure::internal(format!("MaxTokenTTL {ttl} cannot be {word} than {bound}")))
 }

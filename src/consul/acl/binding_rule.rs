@@ -6,8 +6,9 @@ use serde::Serialize;
 
 use crate::access::{AclCommand, AclRow, AuthMethodCommand, BindType, BindingRule, BindingRulePut};
 use crate::auth_method::{Config, rule_error};
+use crate::cluster::Consistency;
 use crate::consul::blocking::cached_query::CachedBody;
-use crate::consul::http::decode::DecodeError;
+use crate::consul::http::decode::{DecodeError, Fields};
 use crate::consul::http::error::Failure;
 use crate::consul::http::request::{ConsulRequest, HttpResult};
 use crate::consul::http::response;
@@ -51,9 +52,11 @@ pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
     let method = call.params.get("authmethod").filter(|method| !method.is_empty());
     let (method, pretty) = (method.map(str::to_owned), call.pretty());
     listed(call, move |acl| {
-        let rules = acl.auth_methods().rules();
-        let rules =
-            rules.filter(|rule| method.as_ref().is_none_or(|asked| **asked == *rule.method));
+        let known = acl.auth_methods();
+        let found = method.as_ref().map(|name| known.find_method(name));
+        let rules = known.rules().filter(|rule| {
+            found.is_none_or(|found| found.is_some_and(|method| method.name == rule.method))
+        });
         let rows: Vec<_> = rules.map(|rule| BindingRuleJson::new(rule)).collect();
         CachedBody::json(&rows, pretty)
     })
@@ -90,6 +93,7 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
     let selector = fields.string(&["Selector"]).map_err(wrong)?;
     let bind_type = fields.string(&["BindType"]).map_err(wrong)?;
     let bind_name = fields.string(&["BindName"]).map_err(wrong)?;
+    let has_variables = has_bind_vars(&mut fields).map_err(wrong)?;
     fields.skip(&["CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
     if path.is_none() && !given.is_empty() {
@@ -97,12 +101,13 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
         return Err(Failure::bad(why));
     }
     let id = id_of(path, &given, KIND)?;
-    let state = call.frontend.cluster.snapshot();
+    // The rule is checked against its auth method, which this agent's own state may lack.
+    let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
     let known = state.acl().auth_methods();
     // An update without an auth method keeps that of the rule.
     let method = match known.rule(id) {
         Some(old) if method.is_empty() => old.method.clone(),
-        _ => method.into(),
+        _ => known.find_method(&method).map_or_else(|| method.into(), |found| found.name.clone()),
     };
     let invalid = |why: &str| Failure::internal(format!("Invalid Binding Rule: {why}"));
     for (text, field) in
@@ -111,6 +116,12 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
         if text.is_empty() {
             return Err(invalid(&format!("no {field} is set")));
         }
+    }
+    if bind_type == "templated-policy" || has_variables {
+        return Err(invalid(
+            "BindType \"templated-policy\" and BindVars are not supported: use the BindType \
+             \"service\", \"node\", \"role\" or \"policy\"",
+        ));
     }
     let bind_type = BindType::of(&bind_type)
         .ok_or_else(|| invalid(&format!("unknown BindType {bind_type:?}")))?;
@@ -132,4 +143,12 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
         }
         _ => Err(Failure::internal(format!("unexpected outcome of writing binding rule {id}"))),
     }
+}
+
+/// Takes `BindVars`, and returns whether it has a value. Clients send an empty one with every rule.
+fn has_bind_vars(fields: &mut Fields) -> Result<bool, DecodeError> {
+    let variables = fields.object(&["BindVars"], "structs.ACLTemplatedPolicyVariables")?;
+    let Some(mut variables) = variables else { return Ok(false) };
+    let name = variables.string(&["Name"])?;
+    Ok(!name.is_empty() || !variables.is_empty())
 }

@@ -1,0 +1,112 @@
+//! Fetches an issuer's JSON Web Key Set, directly or through OIDC discovery.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::timeout;
+use url::Url;
+
+use crate::health::document;
+use crate::model::limits;
+
+use super::config::Config;
+use super::key::Key;
+
+/// The time for one fetch, discovery included. An edge waits `limits::LEADER_TIMEOUT` for a login.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of keys in a key set. A JWT without `kid` is tried with each of them.
+const MAX_KEYS: usize = 1000;
+
+/// The source of an auth method's keys. Methods share keys only if all of this is equal: keys that
+/// one certificate authority vouches for must not serve a method that trusts another.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Issuer {
+    url: String,
+    /// True if `url` is the base of a discovery document, false if it is that of the key set.
+    discovery: bool,
+    /// PEM. Empty: the system's authorities.
+    ca: String,
+}
+
+#[derive(Deserialize)]
+struct Discovery {
+    issuer: String,
+    jwks_uri: String,
+}
+
+#[derive(Deserialize)]
+struct KeySet {
+    keys: Vec<Value>,
+}
+
+impl Issuer {
+    /// Returns `None` if the configuration itself contains the keys.
+    pub fn of(config: &Config) -> Option<Issuer> {
+        let discovery = config.jwks_url.is_empty();
+        let (url, ca) = if discovery {
+            (&config.discovery_url, &config.discovery_ca)
+        } else {
+            (&config.jwks_url, &config.jwks_ca)
+        };
+        (!url.is_empty()).then(|| Issuer { url: url.clone(), discovery, ca: ca.clone() })
+    }
+
+    /// Fetches the keys. The error is shown to clients that have not authenticated.
+    pub async fn fetch(self) -> Result<Vec<Key>, String> {
+        let fetched = timeout(FETCH_TIMEOUT, self.fetch_keys()).await;
+        let fetched = fetched.unwrap_or_else(|_| {
+            Err(format!("{} did not respond within {FETCH_TIMEOUT:?}", self.url))
+        });
+        fetched.map_err(|why| hide_credentials(&why, &self.url))
+    }
+
+    async fn fetch_keys(&self) -> Result<Vec<Key>, String> {
+        let url = if self.discovery { self.discover().await? } else { self.url.clone() };
+        parse_key_set(&self.get(&url).await?).map_err(|why| format!("{url} {why}"))
+    }
+
+    /// Returns the URL of the key set from the provider's discovery document.
+    async fn discover(&self) -> Result<String, String> {
+        let url = format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'));
+        parse_discovery(&self.get(&url).await?, &self.url).map_err(|why| format!("{url} {why}"))
+    }
+
+    async fn get(&self, url: &str) -> Result<String, String> {
+        let ca = (!self.ca.is_empty()).then_some(self.ca.as_str());
+        document(url, ca, limits::PEM_FILE, FETCH_TIMEOUT).await
+    }
+}
+
+/// Returns the usable keys of a key set. The others are ignored (RFC 7517, 5).
+pub(super) fn parse_key_set(text: &str) -> Result<Vec<Key>, String> {
+    let set: KeySet = serde_json::from_str(text)
+        .map_err(|error| format!("does not return a JSON Web Key Set: {error}"))?;
+    if set.keys.len() > MAX_KEYS {
+        return Err(format!("has more than {MAX_KEYS} keys"));
+    }
+    Ok(set.keys.iter().filter_map(Key::from_jwk).collect())
+}
+
+/// Returns the URL of the key set in the discovery document of `issuer`.
+pub(super) fn parse_discovery(text: &str, issuer: &str) -> Result<String, String> {
+    let found: Discovery = serde_json::from_str(text)
+        .map_err(|error| format!("is not an OIDC discovery document: {error}"))?;
+    if found.issuer != issuer {
+        return Err(format!("names the issuer {} instead of {issuer}", found.issuer));
+    }
+    let is_https = |url: &str| Url::parse(url).is_ok_and(|url| url.scheme() == "https");
+    if is_https(issuer) && !is_https(&found.jwks_uri) {
+        return Err(format!("names a jwks_uri without TLS: {}", found.jwks_uri));
+    }
+    Ok(found.jwks_uri)
+}
+
+/// Removes the user name and password of `url` from a text that may quote it.
+pub(super) fn hide_credentials(text: &str, url: &str) -> String {
+    let authority = url.split('/').nth(2).unwrap_or_default();
+    match authority.rsplit_once('@') {
+        Some((credentials, _)) => text.replace(&format!("{credentials}@"), ""),
+        None => text.to_owned(),
+    }
+}
