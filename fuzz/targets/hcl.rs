@@ -1,6 +1,6 @@
 //! HCL: the syntax, ACL policies, and files of service definitions.
 
-use remora::access::{AclCommand, PolicyPut, When, hcl, misspelt};
+use remora::access::{AclCommand, PolicyPut, When, check_rules, hcl};
 use remora::consul::definitions;
 use remora::model::{AclId, ClusterTime};
 
@@ -16,7 +16,7 @@ pub const HCL: Target = Target {
 
 fn parse(input: &[u8]) -> Option<()> {
     let text = str::from_utf8(input).ok()?;
-    _ = misspelt(text);
+    _ = check_rules(text);
     _ = definitions(text);
     let put = AclCommand::PolicyPut(PolicyPut::made(AclId(1000), "policy", text));
     _ = STATE.acl().decide(&put, When { index: 1, stamp: ClusterTime(1) });

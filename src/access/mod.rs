@@ -13,6 +13,7 @@ mod effective_rules;
 mod etcd_permissions;
 pub mod hcl;
 mod policy;
+mod policy_check;
 mod range_coverage;
 mod route_permission;
 mod rule;
@@ -38,7 +39,8 @@ pub use auth_methods::{
 pub use authorizer::{Authorizer, Caller, Denied, MissingPermission, RequiredPermission, Scope};
 pub use catalog_rights::CatalogRights;
 pub use etcd_permissions::{Call, CallPermission};
-pub use policy::{RulesError, misspelt};
+pub use policy::RulesError;
+pub use policy_check::check_rules;
 pub use route_permission::{Area, NameSource, RoutePermission};
 pub use rule::{Level, Resource};
 pub use user_commands::{PasswordHash, UserCommand, UserDecision, UserError};

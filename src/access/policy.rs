@@ -47,7 +47,7 @@ const FOREIGN: [&str; 3] = ["identity", "namespace", "partition"];
 /// Returns the first name in a policy that is probably a misspelt resource, with the correct name.
 /// Without this check, a misspelt rule that denies access would leave it allowed. Other unknown
 /// names may come from a later version.
-pub fn misspelt(text: &str) -> Option<RulesError> {
+pub(super) fn misspelt(text: &str) -> Option<RulesError> {
     let items = hcl::read(text, Grammar::Policies).ok()?;
     items.into_iter().find_map(|Item { names, line, .. }| {
         let written = names.into_iter().next()?;
@@ -109,7 +109,7 @@ fn whole(
 }
 
 /// Calls `take` with each name and its rule body, however the two are nested.
-fn named(
+pub(super) fn named(
     names: &[String],
     value: &Value,
     take: &mut impl FnMut(&str, &[Item]) -> Result<(), RulesError>,

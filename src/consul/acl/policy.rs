@@ -58,9 +58,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let name = fields.string(&["Name"]).map_err(wrong)?.into();
     let description = fields.string(&["Description"]).map_err(wrong)?;
     let text = fields.string(&["Rules"]).map_err(wrong)?;
-    if let Some(misspelt) = access::misspelt(&text) {
-        return Err(Failure::internal(misspelt.to_string()));
-    }
+    access::check_rules(&text).map_err(|error| Failure::internal(error.to_string()))?;
     let datacenters = fields.strings(&["Datacenters"]).map_err(wrong)?;
     fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;

@@ -1,0 +1,99 @@
+//! Refuses a new policy if the parser would ignore a part of it that restricts access.
+//!
+//! The parser itself cannot refuse more: it runs when the log is applied, also on stored policies.
+
+use super::hcl::{self, Grammar, Item, Value};
+use super::policy::{RulesError, misspelt, named};
+use super::rule::Resource;
+
+/// Checks the rules of a policy that is about to be written. Syntax errors are left to the parser.
+pub fn check_rules(text: &str) -> Result<(), RulesError> {
+    misspelt(text).map_or(Ok(()), Err)?;
+    let items = hcl::read(text, Grammar::Policies).unwrap_or_default();
+    let mut levels: Vec<(Resource, &Value)> = Vec::new();
+    for item in &items {
+        let Some((first, rest)) = item.names.split_first() else { continue };
+        let lower = first.to_ascii_lowercase();
+        let word = lower.strip_suffix("_prefix").unwrap_or(&lower);
+        match Resource::ALL.into_iter().find(|known| known.name() == word) {
+            Some(resource) if resource.is_whole() => {
+                if levels.iter().any(|(known, level)| *known == resource && **level != item.value) {
+                    return Err(error(item.line, &format!("`{first}` is given two levels")));
+                }
+                levels.push((resource, &item.value));
+            }
+            Some(_) => named(rest, &item.value, &mut |name, body| check_body(item, name, body))?,
+            // Identities belong to the service mesh, so there is nothing to deny.
+            None if word != "identity" && denies(&item.value) => {
+                let why = format!("`{first}` is not supported, so its `deny` would have no effect");
+                return Err(error(item.line, &why));
+            }
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Checks the fields of one rule. A misplaced brace makes the next rule a field of this one.
+fn check_body(rule: &Item, name: &str, body: &[Item]) -> Result<(), RulesError> {
+    let mut policy = None;
+    for field in body {
+        let line = field.line.max(rule.line);
+        match field.names.join(" ").as_str() {
+            "policy" if **policy.get_or_insert(&field.value) != field.value => {
+                return Err(error(line, &format!("the rule for {name:?} is given two levels")));
+            }
+            "policy" | "intentions" => {}
+            other => {
+                let why = format!("the rule for {name:?} has an unknown field `{other}`");
+                return Err(error(line, &why));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn denies(value: &Value) -> bool {
+    match value {
+        Value::Text(word) | Value::Other(word) => word.eq_ignore_ascii_case("deny"),
+        Value::List(values) => values.iter().any(denies),
+        Value::Object(items) => items.iter().any(|item| denies(&item.value)),
+    }
+}
+
+fn error(line: usize, why: &str) -> RulesError {
+    RulesError::Shape(format!("line {line}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restriction_is_never_ignored() {
+        for (text, expected) in [
+            (r#"key "a" { policy = "write" policy = "deny" }"#, "is given two levels"),
+            (r#"{"key":{"a":{"policy":"write","policy":"read"}}}"#, "is given two levels"),
+            ("acl = \"write\"\nacl = \"read\"", "line 2: `acl` is given two levels"),
+            (r#"key "a" { policy = "write" Policy = "deny" }"#, "unknown field `Policy`"),
+            (r#"key_prefix "" { policy = "write" key "a" { policy = "deny" } }"#, "field `key a`"),
+            (r#"key "a" { policy = "write" sentinel { code = "x" } }"#, "field `sentinel`"),
+            (r#"namespace "default" { key "a" { policy = "deny" } }"#, "`namespace` is not"),
+            (r#"secrets "a" { policy = "deny" }"#, "`secrets` is not supported"),
+            (r#"keys "a" { policy = "deny" }"#, "write `key`"),
+        ] {
+            let error = check_rules(text).expect_err(text).to_string();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+        for text in [
+            r#"service "a" { policy = "write" intentions = "deny" }"#,
+            r#"key "a" { policy = "write" } key "a" { policy = "deny" }"#,
+            r#"operator = "read" acl = "write" operator = "read""#,
+            r#"namespace_prefix "" { key "a" { policy = "read" } }"#,
+            r#"identity_prefix "" { policy = "deny" }"#,
+            r#"{"key_prefix":[{"a":[{"policy":"read"}]},{"b":{"policy":"deny"}}]}"#,
+        ] {
+            assert_eq!(check_rules(text), Ok(()), "{text}");
+        }
+    }
+}
