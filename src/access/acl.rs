@@ -117,13 +117,42 @@ pub struct AclToken {
     pub roles: Vec<AclId>,
     /// Shown as the client gave it. It has no effect, because a cluster is one datacenter.
     pub local: bool,
-    /// Nanoseconds since 1970 by the clock of the agent that made it. For display only.
+    /// Nanoseconds since 1970 by the clock of the agent that made it. Its TTL counts from then.
     pub created: u64,
     pub ttl: Option<Duration>,
-    /// The cluster time at which it expires. None: never.
+    /// The cluster time at which it expires for commands in the log. None: never. The cluster's
+    /// clock stops without a leader, so this may be long after [`AclToken::expiration`].
     pub ends: Option<ClusterTime>,
     pub create: Index,
     pub modified: Index,
+}
+
+impl AclToken {
+    /// Returns its `ExpirationTime`, in nanoseconds since 1970. None: it never expires.
+    pub fn expiration(&self) -> Option<u64> {
+        let ttl = u64::try_from(self.ttl?.as_nanos()).unwrap_or(u64::MAX);
+        Some(self.created.saturating_add(ttl))
+    }
+}
+
+/// The wall clock by which tokens expire, in nanoseconds since 1970. Only the copies of the state
+/// that readers get have one: the log must give the same result whenever it is applied.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct WallClock(pub Option<fn() -> u64>);
+
+/// The clock is no part of the data.
+impl PartialEq for WallClock {
+    fn eq(&self, _: &WallClock) -> bool {
+        true
+    }
+}
+
+impl Eq for WallClock {}
+
+impl WallClock {
+    fn has_reached(self, time: u64) -> bool {
+        self.0.is_some_and(|now| now() >= time)
+    }
 }
 
 /// A row put (`Some`) or deleted (`None`).
@@ -151,6 +180,9 @@ pub struct Acl {
     pub(super) digests: OrdMap<Digest, AclId>,
     /// Derived: tokens that expire, the earliest first.
     ends: OrdSet<(ClusterTime, AclId)>,
+    /// Derived: the same tokens by their expiration on the wall clock.
+    expirations: OrdSet<(u64, AclId)>,
+    wall_clock: WallClock,
 }
 
 impl Acl {
@@ -199,11 +231,33 @@ impl Acl {
         &self.auth_methods
     }
 
-    /// Returns the token whose secret has that digest, unless the token has expired by `now`. The
-    /// anonymous token is never returned.
+    /// Returns the token whose secret has that digest, unless the token has expired by `now` or by
+    /// the wall clock. The anonymous token is never returned.
     pub fn held(&self, digest: &Digest, now: ClusterTime) -> Option<&Arc<AclToken>> {
         let accessor = self.digests.get(digest).filter(|accessor| **accessor != ANONYMOUS)?;
-        self.tokens.get(accessor).filter(|token| token.ends.is_none_or(|ends| ends > now))
+        let token = self.tokens.get(accessor)?;
+        (token.ends.is_none_or(|ends| ends > now) && !self.has_expired(token)).then_some(token)
+    }
+
+    pub fn set_wall_clock(&mut self, wall_clock: WallClock) {
+        self.wall_clock = wall_clock;
+    }
+
+    /// Returns whether the wall clock has reached the token's expiration.
+    pub fn has_expired(&self, token: &AclToken) -> bool {
+        token.expiration().is_some_and(|time| self.wall_clock.has_reached(time))
+    }
+
+    /// Returns whether the digest is that of a token that has expired by the wall clock.
+    pub fn is_expired_secret(&self, digest: &Digest) -> bool {
+        let token = self.digests.get(digest).and_then(|accessor| self.tokens.get(accessor));
+        token.is_some_and(|token| self.has_expired(token))
+    }
+
+    /// Returns the tokens that have expired by the wall clock, the earliest first.
+    pub fn expired_tokens(&self) -> impl Iterator<Item = AclId> + '_ {
+        let all = self.expirations.iter();
+        all.take_while(|(time, _)| self.wall_clock.has_reached(*time)).map(|(_, id)| *id)
     }
 
     /// Returns when the next token expires.
@@ -280,10 +334,12 @@ impl Acl {
                 self.digests.remove(&old.digest);
             }
             old.ends.map(|ends| self.ends.remove(&(ends, id)));
+            old.expiration().map(|time| self.expirations.remove(&(time, id)));
         }
         if let Some(token) = token {
             self.digests.insert(token.digest, id);
             token.ends.map(|ends| self.ends.insert((ends, id)));
+            token.expiration().map(|time| self.expirations.insert((time, id)));
         }
     }
 

@@ -26,7 +26,7 @@ mod visibility;
 
 pub use acl::{
     ANONYMOUS, ANONYMOUS_SECRET, Acl, AclChange, AclPolicy, AclRole, AclSwitch, AclToken,
-    DefaultPolicy, Links, MANAGEMENT, NodeIdentity, READ_ONLY, ServiceIdentity,
+    DefaultPolicy, Links, MANAGEMENT, NodeIdentity, READ_ONLY, ServiceIdentity, WallClock,
 };
 pub use acl_commands::{
     AclCommand, AclDecision, AclError, AclRow, AclTokenPut, EncryptedSecret, PolicyPut, RolePut,

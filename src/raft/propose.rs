@@ -9,6 +9,7 @@ use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftErr
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::access::Caller;
 use crate::model::{Applied, ClusterTime, NodeId, limits};
 use crate::replica::Replica;
 use crate::state::{Command, Effect, Proposal};
@@ -44,6 +45,7 @@ impl Proposer {
         let busy = |_| ProposeError::Busy(limits::PROPOSALS_IN_FLIGHT);
         let _permit = self.permits.try_acquire().map_err(busy)?;
         let started = Instant::now();
+        let command = self.invalidate_expired_token(command, started + self.timeout).await?;
         let mut pause = RETRY.0;
         let mut proposal = Proposal { stamp: self.replica.snapshot().stamp(), command };
         loop {
@@ -72,6 +74,30 @@ impl Proposer {
                 Ok(done) => return Ok(done),
             }
         }
+    }
+
+    /// Replaces the command's token by an invalid one if it has expired by the wall clock. Commands
+    /// are authorized when they are applied, which knows only the cluster's clock.
+    async fn invalidate_expired_token(
+        &self,
+        mut command: Command,
+        deadline: Instant,
+    ) -> Result<Command, ProposeError> {
+        if let Command::OnBehalfOf(on_behalf) = &mut command
+            && let Caller::TokenHash(digest) = on_behalf.caller
+        {
+            // A new leader knows all tokens only once it has applied an entry of its own term.
+            let term = self.leading()?;
+            let mut applied = self.replica.applied();
+            let caught_up = applied.wait_for(|applied| applied.term >= term);
+            if timeout_at(deadline, caught_up).await.is_err() {
+                return Err(ProposeError::NoQuorum);
+            }
+            if self.replica.snapshot().acl().is_expired_secret(&digest) {
+                on_behalf.caller = Caller::InvalidToken;
+            }
+        }
+        Ok(command)
     }
 
     /// Returns the cluster time, which runs only if this server leads.

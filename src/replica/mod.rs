@@ -15,12 +15,14 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::access::WallClock;
 use crate::model::{Applied, KeyRange};
 use crate::state::{Changes, HeldKeys, Outcome, Proposal, SnapshotScope, State, ViewChanges};
 
@@ -81,6 +83,12 @@ pub fn new(part: SnapshotScope) -> (Writer, Replica) {
     let (pending, touched) = (Vec::new(), BTreeSet::new());
     let writer = Writer { state, shared: shared.clone(), pending, touched, feed_enabled: true };
     (writer, Replica { shared })
+}
+
+/// Returns the wall clock's time in nanoseconds since 1970.
+fn wall_time() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl Replica {
@@ -186,7 +194,7 @@ impl Writer {
     #[cfg(test)]
     pub fn corrupt(&mut self, key: &[u8]) {
         self.state.corrupt(key);
-        self.shared.root.store(Arc::new(self.state.clone()));
+        self.shared.root.store(self.copy_for_readers());
     }
 
     /// Like `apply_changes`, and keeps the encoding in which the changes are forwarded.
@@ -242,9 +250,15 @@ impl Writer {
         self.publish_state(&pending);
     }
 
+    /// Returns the state as readers get it. Its tokens expire by the wall clock, so every check of
+    /// a permission sees an expiration at once, however stale the state is.
+    fn copy_for_readers(&self) -> Arc<State> {
+        Arc::new(self.state.clone().with_wall_clock(WallClock(Some(wall_time))))
+    }
+
     /// Shows readers the state, and wakes the subscribers. `entries` have led to it.
     fn publish_state(&mut self, entries: &[Arc<Published>]) {
-        let state = Arc::new(self.state.clone());
+        let state = self.copy_for_readers();
         let before = self.shared.root.swap(state.clone()).revision();
         if self.feed_enabled {
             self.shared.feed.push(entries);
@@ -260,8 +274,8 @@ impl Writer {
     pub fn install(&mut self, state: State) {
         self.pending.clear();
         self.touched.clear();
-        self.state = state;
-        let state = Arc::new(self.state.clone());
+        self.state = state.with_wall_clock(WallClock(None));
+        let state = self.copy_for_readers();
         let before = self.shared.root.swap(state.clone()).revision();
         self.shared.views.replace(&state);
         self.shared.feed.reset(self.state.applied());

@@ -26,5 +26,6 @@ mod relays;
 mod removal;
 mod retry;
 mod revisions;
+mod token_expiration;
 mod ttl_table;
 mod world;

@@ -206,7 +206,7 @@ fn created(token: &AclToken) -> SystemTime {
 
 /// Returns the expiration time that a token is shown with.
 pub(super) fn ends(token: &AclToken) -> Option<SystemTime> {
-    created(token).checked_add(token.ttl?)
+    Some(UNIX_EPOCH + Duration::from_nanos(token.expiration()?))
 }
 
 /// The bootstrap token, whose response has its secret twice.

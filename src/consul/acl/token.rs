@@ -54,6 +54,8 @@ pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
     let acl = view.state.acl();
     let is = |id: &AclId, asked: &str| id.to_string() == asked;
     let mut tokens: Vec<&AclToken> = acl.tokens().map(|token| &**token).collect();
+    // Only a leader can delete an expired token.
+    tokens.retain(|token| !acl.has_expired(token));
     tokens.retain(|AclToken { accessor, links, roles, .. }| {
         let made_by = || acl.auth_methods().of_token(*accessor).map(|method| &**method);
         let serves = |asked| links.services.iter().any(|known| &*known.name == asked);
@@ -106,7 +108,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
 async fn get(call: &ConsulRequest<'_>, id: AclId) -> HttpResult {
     let view = read(call).await?;
     let acl = view.state.acl();
-    let Some(token) = acl.token(id) else {
+    let Some(token) = acl.token(id).filter(|token| !acl.has_expired(token)) else {
         return missing(&view);
     };
     let json = TokenJson::new(acl, token, Some(secret(call, &view.state, id).await));
@@ -149,8 +151,12 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
             return Err(Failure::bad(why));
         }
     };
+    let created = now();
     let (secret, ttl) = match path {
-        None => (Some(own_secret(&wanted.secret)?), requested_ttl(wanted.ttl, &wanted.ends)?),
+        None => {
+            let secret = own_secret(&wanted.secret)?;
+            (Some(secret), requested_ttl(wanted.ttl, &wanted.ends, created)?)
+        }
         Some(_) => {
             state.acl().token(accessor).map_or(Ok(()), |token| wanted.check_immutable(token))?;
             (None, None)
@@ -163,7 +169,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
         links: wanted.links,
         roles: wanted.roles,
         local: wanted.local,
-        created: now(),
+        created,
         ttl,
     };
     respond(call, AclCommand::TokenPut(put), secret).await
@@ -173,7 +179,8 @@ async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResu
     let state = call.frontend.cluster.snapshot();
     let wanted = wanted(call, &state, fields(body, KIND).await?)?;
     let original = id(original, "token")?;
-    let Some(token) = state.acl().token(original) else {
+    let token = state.acl().token(original).filter(|token| !state.acl().has_expired(token));
+    let Some(token) = token else {
         return Err(Failure::internal(format!("Cannot find token \"{original}\"")));
     };
     if state.acl().auth_methods().of_token(original).is_some() {
@@ -183,6 +190,7 @@ async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResu
         return Err(Failure::internal("Cannot clone the anonymous token"));
     }
     let secret = own_secret("")?;
+    let created = now();
     let put = AclTokenPut {
         accessor: draw(),
         secret: Some(SecretId::Open(secret.clone())),
@@ -190,8 +198,9 @@ async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResu
         links: token.links.clone(),
         roles: token.roles.clone(),
         local: token.local,
-        created: now(),
-        ttl: token.ttl,
+        created,
+        // A clone expires with its original.
+        ttl: token.expiration().map(|time| Duration::from_nanos(time.saturating_sub(created))),
     };
     respond(call, AclCommand::TokenPut(put), Some(secret)).await
 }
@@ -301,18 +310,33 @@ impl TokenRequest {
     }
 }
 
+/// Parses an RFC 3339 time. Consul prints times with the offset of its time zone.
 fn date(text: &str) -> Result<SystemTime, Failure> {
-    humantime::parse_rfc3339_weak(text).map_err(|_| {
+    parse_rfc3339(text).ok_or_else(|| {
         let why = format!("Token decoding failed: parsing time {text:?} as a date");
         Failure::bad(format!("Bad request: {why}"))
     })
 }
 
-/// Returns the requested TTL, which is given as a duration or as an expiration time.
-fn requested_ttl(ttl: i64, time: &str) -> Result<Option<Duration>, Failure> {
+fn parse_rfc3339(text: &str) -> Option<SystemTime> {
+    let (local, zone) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
+    let Some(offset) = zone.strip_prefix(['+', '-']) else {
+        return humantime::parse_rfc3339_weak(text).ok();
+    };
+    // An offset has the form and the range of a time of day.
+    let offset = humantime::parse_rfc3339(&format!("1970-01-01T{offset}:00Z")).ok()?;
+    let offset = offset.duration_since(UNIX_EPOCH).ok()?;
+    let local = humantime::parse_rfc3339(&format!("{local}Z")).ok()?;
+    if zone.starts_with('+') { local.checked_sub(offset) } else { local.checked_add(offset) }
+}
+
+/// Returns the requested TTL, which is given as a duration or as an expiration time. It counts from
+/// `created`, in nanoseconds since 1970.
+fn requested_ttl(ttl: i64, time: &str, created: u64) -> Result<Option<Duration>, Failure> {
+    let created = UNIX_EPOCH + Duration::from_nanos(created);
     let ttl = match (ttl, time) {
         (0, "") => return Ok(None),
-        (0, time) => date(time)?.duration_since(SystemTime::now()).unwrap_or_default(),
+        (0, time) => date(time)?.duration_since(created).unwrap_or_default(),
         (ttl, "") => go_duration::positive(ttl).unwrap_or_default(),
         _ => {
             let why = "Expiration TTL and Expiration Time cannot both be set";

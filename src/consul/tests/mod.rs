@@ -7,6 +7,7 @@ mod blocking;
 mod catalog;
 mod control;
 mod events;
+mod expiration;
 mod kv;
 mod operator;
 mod paths;

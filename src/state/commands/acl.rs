@@ -1,15 +1,23 @@
-//! Applies ACL commands, and restores ACLs from a backup.
+//! Changes the state's ACLs: by commands, by a restore, and by giving them a clock.
 
 use std::sync::Arc;
 
 use crate::access::{
-    AclChange, AclCommand, AclDecision, AclSwitch, AclToken, AuthMethodChange, When,
+    AclChange, AclCommand, AclDecision, AclSwitch, AclToken, AuthMethodChange, WallClock, When,
 };
 use crate::state::State;
 use crate::state::change::Change;
 use crate::state::command::{CommandRejected, Outcome};
 
 use super::change_set::ChangeSet;
+
+impl State {
+    /// Returns this state with the clock by which its tokens expire.
+    pub fn with_wall_clock(mut self, wall_clock: WallClock) -> State {
+        self.acl.set_wall_clock(wall_clock);
+        self
+    }
+}
 
 pub(super) fn change(
     change_set: &mut ChangeSet<'_>,
