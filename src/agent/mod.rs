@@ -159,14 +159,6 @@ impl Agent {
             frontends: Box::new(Frontends::new(&upstreams, &files, &registration, &dns)),
             has_ui: http.has_ui,
         };
-        let (keys, rpc) = etcd::routers(
-            resolved.etcd,
-            cluster.clone(),
-            forwarder.clone(),
-            requests.clone(),
-            &metrics,
-            frontends.clone(),
-        );
         let (agent_control, control_requests) = AgentControl::new();
         let consul = with_addresses(resolved.consul, &http, &dns);
         let handles = consul::Handles {
@@ -179,8 +171,8 @@ impl Agent {
             agent_control,
             context: frontends.clone(),
         };
-        let router = consul::router(consul, handles).merge(keys).merge(admin_router(pages));
-        http.serve(&rpc.before(router), &cluster, &tracer, &frontends);
+        let router = api_router(consul::router(consul, handles), resolved.etcd, pages);
+        http.serve(&router, &cluster, &tracer, &frontends);
         tracing::info!(node = %cluster.name(), "agent is listening");
         Ok(Agent {
             core,
@@ -335,10 +327,18 @@ fn with_addresses(config: consul::Config, http: &Listeners, dns: &dns::Handle) -
     config
 }
 
-/// Returns the agent's own endpoints, and the web UI unless it is disabled.
-fn admin_router(parts: admin::AdminParts) -> Router {
-    let page = if parts.has_ui { ui::router(&parts.requests) } else { Router::new() };
-    page.merge(admin::router(parts))
+/// Adds etcd's API, the agent's own endpoints and, unless it is disabled, the web UI.
+fn api_router(consul: Router, etcd: etcd::Config, parts: admin::AdminParts) -> etcd::GrpcRouter {
+    let (gateway, rpc) = etcd::routers(
+        etcd,
+        parts.cluster.clone(),
+        parts.forwarder.clone(),
+        parts.requests.clone(),
+        &parts.metrics,
+        parts.context.clone(),
+    );
+    let ui = if parts.has_ui { ui::router(&parts.requests) } else { Router::new() };
+    rpc.before(consul.merge(gateway).merge(ui).merge(admin::router(parts)))
 }
 
 /// Returns a listener without TLS.

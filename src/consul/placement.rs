@@ -56,15 +56,9 @@ pub fn placement(call: &ConsulRequest<'_>) -> Placement {
         | E::EventList
         | E::StatusLeader
         | E::StatusPeers
-        | E::Operator(
-            Operator::RaftConfiguration
-            | Operator::RaftPeer
-            | Operator::TransferLeader
-            | Operator::AutopilotConfiguration
-            | Operator::AutopilotHealth
-            | Operator::AutopilotState
-            | Operator::Keyring,
-        )
+        | E::Operator(Operator::RaftConfiguration | Operator::RaftPeer | Operator::TransferLeader)
+        | E::Operator(Operator::AutopilotConfiguration | Operator::AutopilotHealth)
+        | E::Operator(Operator::AutopilotState | Operator::Keyring)
         // These read no state, or leave the decision to the leader.
         | E::SessionCreate
         | E::SessionDestroy
@@ -88,18 +82,9 @@ pub fn placement(call: &ConsulRequest<'_>) -> Placement {
         | E::AgentCheckDeregister
         | E::AgentCheckReport(_)
         | E::AgentCheckUpdate
-        | E::Agent(
-            Agent::HealthById
-            | Agent::HealthByName
-            | Agent::Host
-            | Agent::Version
-            | Agent::Metrics
-            | Agent::MetricsStream
-            | Agent::Monitor
-            | Agent::Join
-            | Agent::Leave
-            | Agent::Reload,
-        ) => return Placement::Local,
+        | E::Agent(Agent::HealthById | Agent::HealthByName | Agent::Host | Agent::Version)
+        | E::Agent(Agent::Metrics | Agent::MetricsStream | Agent::Monitor)
+        | E::Agent(Agent::Join | Agent::Leave | Agent::Reload) => return Placement::Local,
     })
 }
 

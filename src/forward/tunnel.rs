@@ -79,7 +79,7 @@ impl Tunnel {
         Err(ForwardError::Unreachable)
     }
 
-    /// Returns the sending side, or `None` if connecting fails. Concurrent callers share one attempt.
+    /// Returns the sending side, or `None` if connecting fails. Callers share one attempt.
     async fn sender(self: &Arc<Self>) -> Option<TunnelSender<Body>> {
         let must_connect = self.current.send_if_modified(|current| {
             let is_closed = matches!(current, Current::Closed);
@@ -127,7 +127,7 @@ impl Tunnel {
             permit = replaceable => permit.ok(),
         };
         self.current.send_replace(Current::Closed);
-        // Open requests keep a healthy server: a watch or a waiting lock cannot move to another one.
+        // Open requests keep a healthy server: watches and waiting locks cannot move.
         let aborted = async {
             if draining_permit.is_some() {
                 failed.await;

@@ -26,8 +26,8 @@ use crate::net::http::audit_log::{AuditLog, AuditedClient, request_report, take_
 const PING: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Applies the settings of both ends, whose builders share no trait. Many clients use one tunnel, so
-/// nothing that one of them does may stall or close it.
+/// Applies the settings of both ends, whose builders share no trait. Many clients use one tunnel,
+/// so nothing that one of them does may stall or close it.
 macro_rules! configure {
     ($builder:ident) => {
         $builder
@@ -60,7 +60,7 @@ where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
 {
     /// Returns the sending side of a tunnel, and the future that drives it. That ends when the
-    /// connection breaks, or when no sender and no request is left. Dropping it aborts all requests.
+    /// connection breaks, or when no sender and no request is left. Dropping it aborts them.
     pub async fn open(
         stream: Connection,
     ) -> hyper::Result<(TunnelSender<B>, impl Future<Output = ()> + Send)> {
