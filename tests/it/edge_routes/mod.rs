@@ -58,6 +58,8 @@ impl Fixture {
         let session = session.as_str().unwrap().to_owned();
         let acquired = manager.put(&format!("/v1/kv/web/lock?acquire={session}"), "").unwrap();
         assert_eq!(acquired.text().trim(), "true");
+        // An observer of an election without a leader would get no response.
+        assert_eq!(manager.post("/v3/election/campaign", "{}").unwrap().status, 200);
         let fixture = Fixture { agents, session, _dir: dir };
         // A consistent read returns once the edge has every change up to here.
         assert_eq!(fixture.get("/v1/query?consistent").status, 200);

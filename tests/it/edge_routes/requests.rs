@@ -11,6 +11,7 @@ use serde_json::json;
 
 use crate::harness::Client;
 
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// An id that nothing has.
 const UNKNOWN: &str = "00000000-0000-0000-0000-0000000000ff";
 
@@ -135,7 +136,8 @@ impl Sample {
     pub fn send(&self, address: &str, token: &str) -> Outcome {
         if self.method == "gRPC" {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            return runtime.unwrap().block_on(self.call(address, token));
+            let call = async { tokio::time::timeout(TIMEOUT, self.call(address, token)).await };
+            return runtime.unwrap().block_on(call).expect(&self.target);
         }
         if self.is_stream() {
             let mut line = String::new();
@@ -157,7 +159,7 @@ impl Sample {
         }
         head += &format!("Content-Length: {}\r\n\r\n", body.len());
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
         stream
     }

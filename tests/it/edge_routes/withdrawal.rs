@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
@@ -9,12 +10,17 @@ use serde_json::json;
 use super::{Fixture, KEYS, KEYS_AND_API, get, post};
 use crate::harness::eventually;
 
+const TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Reads until a line has the text.
 pub fn read_until(stream: &mut BufReader<TcpStream>, text: &str) {
     let mut received = String::new();
+    // Heartbeats keep the socket's own timeout from expiring.
+    let deadline = Instant::now() + TIMEOUT;
     while !received.contains(text) {
         let count = stream.read_line(&mut received).unwrap_or_default();
-        assert!(count > 0 && !received.contains("refused"), "no {text:?} in {received:?}");
+        let is_open = count > 0 && Instant::now() < deadline;
+        assert!(is_open && !received.contains("refused"), "no {text:?} in {received:?}");
     }
 }
 
@@ -48,7 +54,7 @@ fn blocking_queries_streams_watches_and_locks_outlast_changes_of_the_policies() 
     }
     for rules in [KEYS, KEYS_AND_API].repeat(4).into_iter().chain([""]) {
         agents.set_rules(rules);
-        eventually("the edge has the rules", std::time::Duration::from_secs(20), || {
+        eventually("the edge has the rules", TIMEOUT, || {
             let policy = manager.at(&fixture.edge()).get("/v1/acl/policy/name/web")?.json();
             if policy["Rules"] == rules { Ok(()) } else { Err(policy.to_string()) }
         });
