@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use remora::filter::{self, Datum, Fields, Kind, Row};
-use remora::state::GoRegex;
+use remora::state::{GoRegex, PatternBudget};
 
 use super::{Target, split_part, text_seeds};
 
@@ -75,7 +75,9 @@ fn search(input: &[u8]) -> Option<()> {
         assert!(quoted.matches(pattern), "a quoted text does not match itself");
     }
     let regex = GoRegex::new(pattern).ok()?;
-    assert_eq!(regex.matches(text), regex.groups(text).is_some());
+    let matches = PatternBudget::default().compile(pattern).ok()?.matches(text);
+    // An ASCII `\B` also holds inside a character, where engines need not agree.
+    assert!(matches == regex.matches(text) || (pattern.contains("\\B") && !text.is_ascii()));
     Some(())
 }
 

@@ -12,7 +12,7 @@ use crate::cluster::Consistency;
 use crate::lifecycle::rng::Rng;
 use crate::model::limits;
 use crate::replica::Topic;
-use crate::state::{Command, CommandRejected, EventDef, GoRegex, Outcome, State};
+use crate::state::{Command, CommandRejected, EventDef, Outcome, PatternBudget, State};
 
 use super::agent::user_events::NumberedEvent;
 use super::blocking;
@@ -87,9 +87,11 @@ fn check(event: &EventDef) -> Result<(), Failure> {
     if event.service.is_empty() && !event.tag.is_empty() {
         return Err(Failure::internal("Cannot provide tag filter without service filter"));
     }
+    let mut budget = PatternBudget::default();
     for (what, pattern) in [("node", &event.node), ("service", &event.service), ("tag", &event.tag)]
     {
-        GoRegex::new(pattern)
+        budget
+            .compile(pattern)
             .map_err(|error| Failure::internal(format!("Invalid {what} filter: {error}")))?;
     }
     Ok(())

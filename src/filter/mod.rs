@@ -12,6 +12,6 @@ mod typecheck;
 pub use evaluate::{Datum, Row};
 pub use kind::{Fields, Kind};
 pub use parse::parse;
-pub use typecheck::{CheckedFilter, parse_bool, typecheck};
+pub use typecheck::{CheckedFilter, parse_bool, typecheck, typecheck_within};
 
 pub use ast::{Expression, Match, Operator, is_name};

@@ -1,6 +1,6 @@
 //! Checks a filter against the fields of a row.
 
-use crate::state::{BadRegex, GoRegex};
+use crate::state::{Pattern, PatternBudget, PatternError};
 
 use super::ast::{Expression, Match, Operator};
 use super::kind::{Fields, Kind};
@@ -32,23 +32,32 @@ pub enum Test {
     /// Matches a substring of a text, an item of a list, or a key of a map.
     Contains(String),
     Empty,
-    Matches(GoRegex),
+    Matches(Pattern),
 }
 
 /// Type-checks an expression against the fields of the rows. The error names the mismatch.
 pub fn typecheck(tree: &Expression, fields: Fields) -> Result<CheckedFilter, String> {
-    let all = |parts: &[Expression]| -> Result<Vec<CheckedFilter>, String> {
-        parts.iter().map(|part| typecheck(part, fields)).collect()
+    typecheck_within(tree, fields, &mut PatternBudget::default())
+}
+
+/// Like [`typecheck`], with the caller's budget for the regular expressions.
+pub fn typecheck_within(
+    tree: &Expression,
+    fields: Fields,
+    budget: &mut PatternBudget,
+) -> Result<CheckedFilter, String> {
+    let mut all = |parts: &[Expression]| -> Result<Vec<CheckedFilter>, String> {
+        parts.iter().map(|part| typecheck_within(part, fields, budget)).collect()
     };
     Ok(match tree {
         Expression::Any(parts) => CheckedFilter::Any(all(parts)?),
         Expression::All(parts) => CheckedFilter::All(all(parts)?),
-        Expression::Not(of) => CheckedFilter::Not(Box::new(typecheck(of, fields)?)),
-        Expression::Match(of) => CheckedFilter::FieldTest(field_test(of, fields)?),
+        Expression::Not(of) => CheckedFilter::Not(Box::new(typecheck_within(of, fields, budget)?)),
+        Expression::Match(of) => CheckedFilter::FieldTest(field_test(of, fields, budget)?),
     })
 }
 
-fn field_test(of: &Match, fields: Fields) -> Result<FieldTest, String> {
+fn field_test(of: &Match, fields: Fields, budget: &mut PatternBudget) -> Result<FieldTest, String> {
     let kind = kind_of(&of.selector, fields)?;
     let selector = of.selector.join(".");
     if !kind.takes(of.operator) {
@@ -68,10 +77,10 @@ fn field_test(of: &Match, fields: Fields) -> Result<FieldTest, String> {
         Operator::In | Operator::NotIn => Test::Contains(of.value.clone()),
         Operator::IsEmpty | Operator::IsNotEmpty => Test::Empty,
         Operator::Matches | Operator::NotMatches => {
-            let uncompiled = |error: BadRegex| {
+            let uncompiled = |error: PatternError| {
                 format!("Failed to compile regular expression {:?}: {error}", of.value)
             };
-            Test::Matches(GoRegex::new(&of.value).map_err(uncompiled)?)
+            Test::Matches(budget.compile(&of.value).map_err(uncompiled)?)
         }
     };
     let negated = matches!(

@@ -397,6 +397,14 @@ pub const HASHES_WAITING: usize = 64;
 pub const PATTERN: usize = 4 * 1024;
 /// Maximum size of a compiled regular expression.
 pub const PATTERN_PROGRAM: usize = 1024 * 1024;
+/// Maximum memory of all regular expressions of one request, with what they need for matching.
+pub const PATTERN_BUDGET: usize = 4 * 1024 * 1024;
+/// Maximum Unicode classes, negated classes and non-ASCII ranges in the case-insensitive regular
+/// expressions of one request. Case folding takes milliseconds for each.
+pub const PATTERN_FOLDS: usize = 32;
+/// Maximum matching steps of a filter over all rows. Each byte of a tested value costs about one
+/// step for each character of the regular expression, with repetitions expanded.
+pub const PATTERN_STEPS: u64 = 500_000_000;
 /// Maximum nesting of groups in a regular expression.
 pub const PATTERN_DEPTH: u32 = 100;
 /// Maximum length of a `?filter=` expression, or of a binding rule's selector.
@@ -407,6 +415,13 @@ pub const FILTER_DEPTH: usize = 100;
 pub const QUERIES: usize = 4096;
 /// Maximum prepared queries that have a `Regexp`.
 pub const QUERY_PATTERNS: usize = 256;
+/// Maximum memory of a prepared query's `Regexp`, with what it needs for matching. Every agent
+/// keeps all of them compiled.
+pub const QUERY_PATTERN_PROGRAM: usize = 256 * 1024;
+/// Maximum length of a name that a prepared query template is filled in with.
+pub const QUERY_NAME: usize = 1024;
+/// Maximum entries of all lists and maps in one prepared query.
+pub const QUERY_ITEMS: usize = 1024;
 /// Maximum total length of the strings in one prepared query.
 pub const QUERY: usize = 16 * 1024;
 /// Number of recent user events that are kept (as in Consul).

@@ -6,7 +6,8 @@ use regex::{Regex, RegexBuilder};
 
 use crate::model::limits;
 
-/// A compiled pattern. Matching takes time linear in the text, whatever the pattern is.
+/// A compiled pattern of a template. Matching takes time linear in the text, whatever the pattern
+/// is. Patterns that clients send are compiled with a [`super::PatternBudget`] instead.
 #[derive(Debug, Clone)]
 pub struct GoRegex(Regex);
 
@@ -24,14 +25,14 @@ impl GoRegex {
         if text.len() > limits::PATTERN {
             return Err(bad("expression too large"));
         }
-        let translated = Translation::of(text)?;
-        let mut builder = RegexBuilder::new(&translated);
+        let translated = translate(text)?;
+        let mut builder = RegexBuilder::new(&translated.text);
         builder.size_limit(limits::PATTERN_PROGRAM).dfa_size_limit(limits::PATTERN_PROGRAM);
         builder.nest_limit(limits::PATTERN_DEPTH);
         match builder.build() {
             Ok(regex) => Ok(GoRegex(regex)),
             Err(regex::Error::CompiledTooBig(_)) => Err(bad("expression too large")),
-            Err(_) => Err(bad("invalid or unsupported Perl syntax")),
+            Err(_) => Err(BadRegex::unsupported(text)),
         }
     }
 
@@ -44,13 +45,26 @@ impl GoRegex {
     pub fn regex(&self) -> &Regex {
         &self.0
     }
+}
 
-    /// Returns the whole match and the text of each group, or `None` if the pattern doesn't match.
-    /// A group that didn't participate is empty.
-    pub fn groups<'a>(&self, text: &'a str) -> Option<Vec<&'a str>> {
-        let found = self.0.captures(text)?;
-        Some(found.iter().map(|group| group.map_or("", |group| group.as_str())).collect())
+impl BadRegex {
+    /// Returns the error for a translated pattern that the library rejects.
+    pub(super) fn unsupported(text: &str) -> BadRegex {
+        BadRegex { what: "invalid or unsupported Perl syntax", at: text.to_owned() }
     }
+}
+
+/// A pattern in the syntax of the `regex` crate.
+pub(super) struct Translated {
+    pub text: String,
+    /// The deepest nesting of its groups.
+    pub depth: usize,
+    /// True if any part of it is case-insensitive.
+    pub ignores_case: bool,
+}
+
+pub(super) fn translate(text: &str) -> Result<Translated, BadRegex> {
+    Translation::of(text)
 }
 
 /// Translates Go's syntax to that of the `regex` crate. In Go, `\d`, `\s`, `\w` and `\b` are ASCII
@@ -61,6 +75,8 @@ struct Translation<'a> {
     out: String,
     /// The number of open groups.
     open: usize,
+    depth: usize,
+    ignores_case: bool,
     /// True if there is something that a repetition could apply to.
     repeatable: bool,
     /// The start of the repetition that was just read.
@@ -68,15 +84,27 @@ struct Translation<'a> {
 }
 
 impl<'a> Translation<'a> {
-    fn of(text: &'a str) -> Result<String, BadRegex> {
+    fn of(text: &'a str) -> Result<Translated, BadRegex> {
         let out = String::with_capacity(text.len() + 16);
-        let mut translation =
-            Translation { text, at: 0, out, open: 0, repeatable: false, repeated: None };
+        let mut translation = Translation {
+            text,
+            at: 0,
+            out,
+            open: 0,
+            depth: 0,
+            ignores_case: false,
+            repeatable: false,
+            repeated: None,
+        };
         while let Some(next) = translation.peek() {
             translation.step(next)?;
         }
         match translation.open {
-            0 => Ok(translation.out),
+            0 => Ok(Translated {
+                text: translation.out,
+                depth: translation.depth,
+                ignores_case: translation.ignores_case,
+            }),
             _ => Err(translation.whole("missing closing )")),
         }
     }
@@ -166,12 +194,14 @@ impl<'a> Translation<'a> {
         self.at += 1;
         self.out.push('(');
         self.open += 1;
+        self.depth = self.depth.max(self.open);
         (self.repeatable, self.repeated) = (false, None);
         if self.peek() != Some('?') {
             return Ok(());
         }
         let rest = self.rest();
         let flags = rest.len() - rest.trim_start_matches(|c| "?imsU-".contains(c)).len();
+        self.ignores_case |= rest.get(..flags).is_some_and(|flags| flags.contains('i'));
         let named = rest.starts_with("?P<") || rest.starts_with("?<");
         let after = rest.get(flags..).and_then(|rest| rest.chars().next());
         match after {
@@ -353,9 +383,6 @@ mod tests {
         for (pattern, text) in no {
             assert!(!GoRegex::new(pattern).unwrap().matches(text), "{pattern} on {text}");
         }
-        let groups = GoRegex::new("^geo-db-(.*?)-([^-]+?)(x)?$").unwrap();
-        assert_eq!(groups.groups("geo-db-a-b").unwrap(), ["geo-db-a-b", "a", "b", ""]);
-        assert_eq!(groups.groups("nope"), None);
     }
 
     #[test]
@@ -383,7 +410,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn no_input_panics(text in r"[\[\](){}|*+?\\^$.a-c0-3dDwWsSQExp&~:é-]{0,24}") {
-            let _ = GoRegex::new(&text).map(|pattern| pattern.groups("abc-é[1]"));
+            let _ = GoRegex::new(&text).map(|pattern| pattern.matches("abc-é[1]"));
         }
     }
 }

@@ -17,6 +17,7 @@ mod go_regex;
 mod held_keys;
 pub mod interpolation;
 mod mvcc;
+mod pattern;
 mod prepared_query;
 mod rows;
 mod snapshot;
@@ -64,6 +65,7 @@ pub use mvcc::hash::KeyHash;
 pub use mvcc::history::{History, KeyEvent, RevisionLog};
 pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};
 pub use mvcc::range::{KeyRange, RangeError, RangeQuery, RangeResult, SortBy};
+pub use pattern::{Pattern, PatternBudget, PatternError};
 pub use prepared_query::{
     QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
 };

@@ -74,7 +74,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     }
     let silent = call.frontend.cluster.silent().await;
     let acl_filter = call.acl_filter(&state)?;
-    let rows: Vec<MemberJson<'_>> = state
+    let mut rows: Vec<MemberJson<'_>> = state
         .members()
         .filter(|row| !wan || row.role == Role::Server)
         .filter(|row| acl_filter.node(row.name.as_str()))
@@ -82,8 +82,8 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
             false => member(&state, &silent, row, datacenter),
             true => with_wan_name(member(&state, &silent, row, datacenter), datacenter),
         })
-        .filter(|row| filter.keeps(row))
         .collect();
+    filter.apply(|filter| rows.retain(|row| filter.keeps(row)))?;
     Ok(response::json(&rows, call.pretty()))
 }
 

@@ -84,12 +84,14 @@ pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
     let node = call.frontend.cluster.name().folded();
     let datacenter = &*call.frontend.config.datacenter;
     let acl_filter = call.acl_filter(&state)?;
-    let rows: BTreeMap<&str, AgentServiceJson<'_>> = state
-        .instances_on_node(&node)
-        .filter(|row| is_registered(row.source) && filter.keeps(&Service(row)))
-        .filter(|row| acl_filter.service(&row.def.name))
-        .map(|row| (&*row.def.id, AgentServiceJson::new(row, datacenter)))
-        .collect();
+    let rows: BTreeMap<&str, AgentServiceJson<'_>> = filter.apply(|filter| {
+        state
+            .instances_on_node(&node)
+            .filter(|row| is_registered(row.source) && acl_filter.service(&row.def.name))
+            .filter(|row| filter.keeps(&Service(row)))
+            .map(|row| (&*row.def.id, AgentServiceJson::new(row, datacenter)))
+            .collect()
+    })?;
     Ok(response::json(&rows, call.pretty()))
 }
 
@@ -99,15 +101,17 @@ pub async fn checks(call: ConsulRequest<'_>) -> HttpResult {
     let state = call.frontend.cluster.read(Consistency::Local).await?;
     let node = call.frontend.cluster.name().folded();
     let acl_filter = call.acl_filter(&state)?;
-    let rows: BTreeMap<&str, CheckJson<'_>> = state
-        .checks_on_node(&node)
-        .filter(|row| is_registered(row.source) && filter.keeps(&Check::of(&state, row)))
-        .filter(|row| acl_filter.own_check(row))
-        .map(|row| {
-            let newest = call.frontend.registration.newest_output(&row.def.id);
-            (&*row.def.id, CheckJson::own(&state, row, newest))
-        })
-        .collect();
+    let rows: BTreeMap<&str, CheckJson<'_>> = filter.apply(|filter| {
+        state
+            .checks_on_node(&node)
+            .filter(|row| is_registered(row.source) && acl_filter.own_check(row))
+            .filter(|row| filter.keeps(&Check::of(&state, row)))
+            .map(|row| {
+                let newest = call.frontend.registration.newest_output(&row.def.id);
+                (&*row.def.id, CheckJson::own(&state, row, newest))
+            })
+            .collect()
+    })?;
     Ok(response::json(&rows, call.pretty()))
 }
 

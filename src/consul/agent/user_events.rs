@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::lifecycle::{Gate, ReadinessGates};
 use crate::model::{NodeName, limits};
 use crate::replica::Topic;
-use crate::state::{EventDef, GoRegex, State};
+use crate::state::{EventDef, PatternBudget, State};
 
 use super::is_registered;
 
@@ -68,7 +68,8 @@ impl UserEvents {
 
 /// Returns whether an event is for this agent. An empty pattern matches everything.
 fn is_for(state: &State, agent: &NodeName, event: &EventDef) -> bool {
-    let patterns = [&event.node, &event.service, &event.tag].map(|text| GoRegex::new(text));
+    let mut budget = PatternBudget::default();
+    let patterns = [&event.node, &event.service, &event.tag].map(|text| budget.compile(text));
     let [Ok(node), Ok(service), Ok(tag)] = patterns else { return false };
     if !node.matches(agent.as_str()) {
         return false;

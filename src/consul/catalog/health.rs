@@ -53,7 +53,9 @@ impl CacheableQuery for ServiceHealthQuery {
         let datacenter = &*self.wanted.datacenter;
         let mut instances: Vec<_> = self.wanted.chosen(acl_filter).collect();
         instances.retain(|view| !self.passing || view.health() == Health::Passing);
-        instances.retain(|view| self.filter.keeps(&Instance { view, datacenter }));
+        self.filter.apply(|filter| {
+            instances.retain(|view| filter.keeps(&Instance { view, datacenter }))
+        })?;
         Ok(self.wanted.content(instances, |view| HealthJson { view, datacenter }))
     }
 }
@@ -97,14 +99,15 @@ impl CheckSelector {
         &self,
         acl_filter: &'a AclFilter<'_>,
         checks: impl Iterator<Item = &'a Arc<CheckRow>>,
-    ) -> CachedBody {
+    ) -> Result<CachedBody, Failure> {
         let state = acl_filter.state;
-        let kept = |row: &&Arc<CheckRow>| {
-            acl_filter.check(row) && self.filter.keeps(&Check::of(state, row))
-        };
-        let rows: Vec<CheckJson<'_>> =
-            checks.filter(kept).map(|row| CheckJson::of(state, row)).collect();
-        CachedBody::json(&rows, self.pretty)
+        let rows: Vec<CheckJson<'_>> = self.filter.apply(|filter| {
+            let kept = |row: &&Arc<CheckRow>| {
+                acl_filter.check(row) && filter.keeps(&Check::of(state, row))
+            };
+            checks.filter(kept).map(|row| CheckJson::of(state, row)).collect()
+        })?;
+        Ok(CachedBody::json(&rows, self.pretty))
     }
 }
 
@@ -140,13 +143,14 @@ impl CacheableQuery for ServiceChecksQuery {
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
         let mut rows: Vec<CheckJson<'_>> = Vec::new();
-        for instance in self.wanted.chosen(acl_filter) {
-            let (node, def) = (&instance.node.def.name, &instance.instance.def);
-            let kept =
-                |row: &&Arc<CheckRow>| self.which.filter.keeps(&Check::new(row, node, Some(def)));
-            let checks = instance.checks.iter().filter(kept);
-            rows.extend(checks.map(|row| CheckJson::new(row, node, Some(def))));
-        }
+        self.which.filter.apply(|filter| {
+            for instance in self.wanted.chosen(acl_filter) {
+                let (node, def) = (&instance.node.def.name, &instance.instance.def);
+                let kept = |row: &&Arc<CheckRow>| filter.keeps(&Check::new(row, node, Some(def)));
+                let checks = instance.checks.iter().filter(kept);
+                rows.extend(checks.map(|row| CheckJson::new(row, node, Some(def))));
+            }
+        })?;
         Ok(CachedBody::json(&rows, self.which.pretty))
     }
 }
@@ -182,7 +186,7 @@ impl CacheableQuery for NodeChecksQuery {
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
-        Ok(self.which.content(acl_filter, acl_filter.state.checks_on_node(&self.node)))
+        self.which.content(acl_filter, acl_filter.state.checks_on_node(&self.node))
     }
 }
 
@@ -237,6 +241,6 @@ impl CacheableQuery for StateChecksQuery {
             None => false,
             Some(status) => status.is_none_or(|status| row.status == status) && of_node(row),
         });
-        Ok(self.which.content(acl_filter, checks))
+        self.which.content(acl_filter, checks)
     }
 }

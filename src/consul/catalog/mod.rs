@@ -68,10 +68,12 @@ impl CacheableQuery for Nodes {
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
         let datacenter = &*self.datacenter;
         let rows = acl_filter.state.nodes().filter(|(name, _)| acl_filter.node(name.as_str()));
-        let kept = |row: &Arc<NodeRow>| {
-            matches_meta(row, &self.meta) && self.filter.keeps(&Node { row, datacenter })
-        };
-        let mut rows: Vec<(&Folded, &Arc<NodeRow>)> = rows.filter(|(_, row)| kept(row)).collect();
+        let mut rows: Vec<(&Folded, &Arc<NodeRow>)> = self.filter.apply(|filter| {
+            let kept = |row: &Arc<NodeRow>| {
+                matches_meta(row, &self.meta) && filter.keeps(&Node { row, datacenter })
+            };
+            rows.filter(|(_, row)| kept(row)).collect()
+        })?;
         if let Some(near) = &self.near {
             rows.sort_by_key(|(name, _)| *name != near);
         }
@@ -132,10 +134,14 @@ impl CacheableQuery for Services {
         let datacenter = &*self.datacenter;
         let services: BTreeMap<Arc<str>, Vec<Arc<str>>> = match self.is_unrestricted() {
             true => acl_filter.state.services().into_iter().collect(),
-            false => services_of(acl_filter.state, |node, instance| {
-                matches_meta(node, &self.meta)
-                    && self.filter.keeps(&ServiceNode { instance, node, datacenter })
-            }),
+            false => self.filter.apply(|filter| {
+                services_of(acl_filter.state, |node, instance| {
+                    // Rows that the caller may not read cost no matching.
+                    acl_filter.service(&instance.def.name)
+                        && matches_meta(node, &self.meta)
+                        && filter.keeps(&ServiceNode { instance, node, datacenter })
+                })
+            })?,
         };
         let shown: BTreeMap<&str, Vec<&str>> = services
             .iter()
@@ -193,10 +199,12 @@ impl CacheableQuery for ServiceInstancesQuery {
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
         let datacenter = &*self.wanted.datacenter;
         let mut instances: Vec<_> = self.wanted.chosen(acl_filter).collect();
-        instances.retain(|view| {
-            let InstanceView { instance, node, .. } = *view;
-            self.filter.keeps(&ServiceNode { instance, node, datacenter })
-        });
+        self.filter.apply(|filter| {
+            instances.retain(|view| {
+                let InstanceView { instance, node, .. } = *view;
+                filter.keeps(&ServiceNode { instance, node, datacenter })
+            })
+        })?;
         Ok(self.wanted.content(instances, |view| ServiceNodeJson::new(&view, datacenter)))
     }
 }
@@ -283,9 +291,12 @@ impl CacheableQuery for NodeServicesQuery {
                 false => CachedBody::json(&(), self.pretty),
             });
         };
-        let kept =
-            |row: &&Arc<InstanceRow>| acl_filter.instance(row) && self.filter.keeps(&Service(row));
-        let instances = acl_filter.state.instances_on_node(folded).filter(kept);
+        let instances: Vec<&Arc<InstanceRow>> = self.filter.apply(|filter| {
+            let kept =
+                |row: &&Arc<InstanceRow>| acl_filter.instance(row) && filter.keeps(&Service(row));
+            acl_filter.state.instances_on_node(folded).filter(kept).collect()
+        })?;
+        let instances = instances.into_iter();
         let node = Some(NodeJson::new(row, &self.datacenter));
         Ok(if self.listed {
             let services: Vec<ServiceJson<'_>> = instances.map(|row| ServiceJson(row)).collect();

@@ -7,8 +7,9 @@ mod tests;
 
 use http::StatusCode;
 
-use crate::filter::{CheckedFilter, Fields, parse, typecheck};
+use crate::filter::{CheckedFilter, Fields, parse, typecheck_within};
 use crate::model::limits;
+use crate::state::PatternBudget;
 
 use super::http::error::Failure;
 use super::http::params::Params;
@@ -17,61 +18,97 @@ pub use crate::filter::{Datum, Row};
 
 const ERROR_PREFIX: &str = "Failed to create boolean expression evaluator: ";
 
-/// Selects rows. Without an expression, it keeps all of them.
-#[derive(Debug, Default)]
-pub struct Filter(Option<CheckedFilter>);
+/// A valid filter. Without an expression, it keeps all rows.
+///
+/// It holds only the text, and is compiled for each evaluation. So queries that wait or are cached
+/// hold no patterns, and an agent has at most one compiled filter per thread.
+#[derive(Default)]
+pub struct Filter {
+    text: String,
+    fields: Fields,
+}
+
+/// A compiled filter.
+pub struct Matcher(Option<CheckedFilter>);
 
 impl Filter {
     /// Parses the first `filter` of a request, for rows with these fields.
     pub fn of(params: &Params<'_>, fields: Fields) -> Result<Filter, Failure> {
-        let text = params.get("filter").unwrap_or_default();
-        Filter::new(text, fields).map_err(|flaw| match flaw {
-            FilterError::TooLong(why) => Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why),
-            FilterError::Syntax(why) | FilterError::Mismatch(why) => {
-                Failure::internal(format!("{ERROR_PREFIX}{why}"))
-            }
-        })
+        Ok(Filter::new(params, fields)?)
     }
 
     /// Like [`Filter::of`], but the error has no prefix if the expression can be parsed and does
     /// not fit the rows.
     pub fn bare(params: &Params<'_>, fields: Fields) -> Result<Filter, Failure> {
-        let text = params.get("filter").unwrap_or_default();
-        Filter::new(text, fields).map_err(|flaw| match flaw {
-            FilterError::TooLong(why) => Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why),
-            FilterError::Syntax(why) => Failure::internal(format!("{ERROR_PREFIX}{why}")),
+        Filter::new(params, fields).map_err(|error| match error {
             FilterError::Mismatch(why) => Failure::internal(why),
+            other => other.into(),
         })
     }
 
-    fn new(text: &str, fields: Fields) -> Result<Filter, FilterError> {
-        if text.is_empty() {
-            return Ok(Filter(None));
-        }
-        if text.len() > limits::FILTER {
-            let (len, max) = (text.len(), limits::FILTER);
-            return Err(FilterError::TooLong(format!(
-                "filter has {len} bytes, at most {max} are allowed"
-            )));
-        }
-        let tree = parse(text).map_err(FilterError::Syntax)?;
-        typecheck(&tree, fields).map(Some).map(Filter).map_err(FilterError::Mismatch)
+    fn new(params: &Params<'_>, fields: Fields) -> Result<Filter, FilterError> {
+        let filter = Filter { text: params.get("filter").unwrap_or_default().to_owned(), fields };
+        filter.compile(&mut PatternBudget::default())?;
+        Ok(filter)
     }
 
-    pub fn keeps(&self, row: &dyn Row) -> bool {
-        self.0.as_ref().is_none_or(|question| question.holds(row))
+    fn compile(&self, budget: &mut PatternBudget) -> Result<Matcher, FilterError> {
+        let len = self.text.len();
+        if len == 0 {
+            return Ok(Matcher(None));
+        }
+        if len > limits::FILTER {
+            let why = format!("filter has {len} bytes, at most {} are allowed", limits::FILTER);
+            return Err(FilterError::Limit(why));
+        }
+        let tree = parse(&self.text).map_err(FilterError::Syntax)?;
+        match typecheck_within(&tree, self.fields, budget) {
+            Ok(checked) => Ok(Matcher(Some(checked))),
+            Err(why) if budget.is_exceeded() => Err(FilterError::Limit(format!("filter: {why}"))),
+            Err(why) => Err(FilterError::Mismatch(why)),
+        }
+    }
+
+    /// Compiles the filter and calls `select`, which tests the rows. Fails if the regular
+    /// expressions take too many steps.
+    pub fn apply<T>(&self, select: impl FnOnce(&Matcher) -> T) -> Result<T, Failure> {
+        let max = limits::PATTERN_STEPS;
+        let mut budget = PatternBudget::new(limits::PATTERN_BUDGET, max);
+        let selected = select(&self.compile(&mut budget)?);
+        if !budget.has_steps() {
+            let why = format!("filter: its regular expressions need more than {max} steps");
+            return Err(FilterError::Limit(why).into());
+        }
+        Ok(selected)
     }
 
     /// Returns whether there is an expression, so that rows have to be checked.
     pub fn is_any(&self) -> bool {
-        self.0.is_some()
+        !self.text.is_empty()
+    }
+}
+
+impl Matcher {
+    pub fn keeps(&self, row: &dyn Row) -> bool {
+        self.0.as_ref().is_none_or(|filter| filter.holds(row))
     }
 }
 
 enum FilterError {
-    TooLong(String),
+    Limit(String),
     /// The text is not an expression.
     Syntax(String),
     /// The expression does not fit the fields of the rows.
     Mismatch(String),
+}
+
+impl From<FilterError> for Failure {
+    fn from(error: FilterError) -> Failure {
+        match error {
+            FilterError::Limit(why) => Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why),
+            FilterError::Syntax(why) | FilterError::Mismatch(why) => {
+                Failure::internal(format!("{ERROR_PREFIX}{why}"))
+            }
+        }
+    }
 }

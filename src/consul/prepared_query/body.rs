@@ -5,7 +5,7 @@ use crate::consul::http::decode::{self, DecodeError, Fields};
 use crate::consul::http::error::Failure;
 use crate::consul::http::go_duration;
 use crate::identity;
-use crate::model::{QueryId, SessionId};
+use crate::model::{QueryId, SessionId, limits};
 use crate::state::{QueryDef, QueryTarget, QueryTemplate};
 
 /// A decoded query that has not been validated yet.
@@ -67,6 +67,13 @@ impl RawQuery {
             "name_prefix_match" => true,
             other => return Err(template_failure(&format!("Bad Template.Type '{other}'"))),
         };
+        let count = def.item_count();
+        if count > limits::QUERY_ITEMS {
+            let max = limits::QUERY_ITEMS;
+            let why =
+                format!("Service has {count} list and map entries, at most {max} are allowed");
+            return Err(Failure::bad(why));
+        }
         match def.template_error() {
             Some(flaw) => Err(template_failure(&flaw)),
             None => Ok(def),

@@ -207,6 +207,11 @@ fn inline(freshness: &QueryMeta) -> BodyMeta {
 fn found(state: &State, asked: &str) -> Result<Arc<QueryRow>, Failure> {
     state.find_query(asked).ok_or_else(|| match QueryId::parse(asked) {
         Some(id) if state.query(id).is_some() => Failure::internal(BY_ID).with_index(),
+        _ if asked.len() > limits::QUERY_NAME => Failure::bad(format!(
+            "Query name has {} bytes, at most {} are allowed",
+            asked.len(),
+            limits::QUERY_NAME
+        )),
         _ => not_found(),
     })
 }

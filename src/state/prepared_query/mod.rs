@@ -14,7 +14,7 @@ use crate::access::Caller;
 use crate::model::{Digest, Index, QueryId, SessionId, limits};
 
 use super::State;
-use super::go_regex::GoRegex;
+use super::pattern::{Pattern, PatternBudget};
 use super::topic::{Topic, Touch};
 
 pub use execute::{is_near_agent, near};
@@ -111,6 +111,14 @@ impl QueryDef {
         inside + keys + others.iter().map(|text| text.len()).sum::<usize>()
     }
 
+    /// Returns the number of entries in all its lists and maps.
+    pub fn item_count(&self) -> usize {
+        let QueryTarget { datacenters, elsewhere, ignored_checks, tags, .. } = &self.target;
+        let lists = [datacenters, elsewhere, ignored_checks, tags].into_iter().flatten();
+        let maps = [&self.target.node_meta, &self.target.service_meta].into_iter().flatten();
+        lists.map(Vec::len).sum::<usize>() + maps.map(BTreeMap::len).sum::<usize>()
+    }
+
     /// Returns true if the query has a name that ACL rules can match. Other queries are known by
     /// their id only.
     pub fn is_named(&self) -> bool {
@@ -142,7 +150,7 @@ pub(super) struct Queries {
     /// Derived: the queries with a name, and the template without one.
     names: OrdMap<String, QueryId>,
     /// Derived: the compiled patterns of templates.
-    patterns: OrdMap<QueryId, Arc<GoRegex>>,
+    patterns: OrdMap<QueryId, Arc<Pattern>>,
     /// Derived: the queries of each session.
     of_sessions: OrdSet<(SessionId, QueryId)>,
 }
@@ -174,7 +182,7 @@ impl Queries {
         }
         if def.template.is_set
             && !def.template.regexp.is_empty()
-            && let Ok(pattern) = GoRegex::new(&def.template.regexp)
+            && let Ok(pattern) = PatternBudget::unlimited().compile_groups(&def.template.regexp)
         {
             self.patterns.insert(id, Arc::new(pattern));
         }
@@ -242,11 +250,15 @@ impl State {
             return (!row.def.template.is_set).then(|| row.clone());
         }
         let folded = asked.to_ascii_lowercase();
-        if let Some(row) = self.queries.names.get(&folded).and_then(|id| self.query(*id)) {
+        let named = self.queries.names.get(&folded).and_then(|id| self.query(*id));
+        // A template repeats the name for each of its variables.
+        if asked.len() > limits::QUERY_NAME {
+            return named.filter(|row| !row.def.template.is_set).cloned();
+        }
+        if let Some(row) = named {
             return Some(self.filled_in(row, asked));
         }
-        let longest = folded.len().min(limits::QUERY);
-        let prefixes = (0..=longest).rev().filter_map(|end| folded.get(..end));
+        let prefixes = (0..=folded.len()).rev().filter_map(|end| folded.get(..end));
         let row = prefixes
             .filter_map(|prefix| self.query(*self.queries.names.get(prefix)?))
             .find(|row| row.def.template.is_set)?;

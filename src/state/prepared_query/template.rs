@@ -1,7 +1,9 @@
 //! Templates of prepared queries: `${name.full}`.
 
+use crate::model::limits;
 use crate::state::go_regex::GoRegex;
 use crate::state::interpolation::{fill, pieces};
+use crate::state::pattern::{Pattern, PatternBudget, PatternError};
 
 use super::{QueryDef, QueryTarget};
 
@@ -48,7 +50,7 @@ pub(super) fn find_error(def: &QueryDef) -> Option<String> {
         return None;
     }
     if !def.template.regexp.is_empty()
-        && let Err(error) = GoRegex::new(&def.template.regexp)
+        && let Err(error) = check_pattern(&def.template.regexp)
     {
         return Some(format!("Bad Regexp: {error}"));
     }
@@ -59,7 +61,14 @@ pub(super) fn find_error(def: &QueryDef) -> Option<String> {
     })
 }
 
-pub(super) fn fill_in(def: &mut QueryDef, pattern: Option<&GoRegex>, asked: &str) {
+fn check_pattern(text: &str) -> Result<(), PatternError> {
+    PatternBudget::new(limits::QUERY_PATTERN_PROGRAM, u64::MAX).compile_groups(text)?;
+    // Agents of earlier versions apply the same log, and compile the pattern in this way.
+    GoRegex::new(text)?;
+    Ok(())
+}
+
+pub(super) fn fill_in(def: &mut QueryDef, pattern: Option<&Pattern>, asked: &str) {
     let groups = match pattern {
         // Without a regular expression there are no groups.
         None => Vec::new(),
@@ -129,7 +138,7 @@ mod tests {
     }
 
     fn filled_in(mut def: QueryDef, asked: &str) -> (String, Vec<String>) {
-        let pattern = GoRegex::new(&def.template.regexp).ok();
+        let pattern = PatternBudget::unlimited().compile_groups(&def.template.regexp).ok();
         let pattern = pattern.filter(|_| !def.template.regexp.is_empty());
         fill_in(&mut def, pattern.as_ref(), asked);
         (def.target.service, def.target.tags.unwrap())
