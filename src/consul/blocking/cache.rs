@@ -83,9 +83,11 @@ impl ResponseCache {
             // Another caller has added the entry in the meantime.
             return Ok(stored.entry.clone());
         }
-        shard.eviction_queue.push_back(key);
+        shard.eviction_queue.push_back(key.clone());
         shard.bytes += size;
-        self.0.bytes.inc_by(signed(size));
+        // A query that is denied never has a response, but its key takes memory too.
+        let freed = shard.evict(&key);
+        self.0.bytes.inc_by(signed(size) - signed(freed));
         Ok(entry)
     }
 
