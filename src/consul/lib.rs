@@ -4,6 +4,7 @@
 pub mod consul;
 
 use remora_backend::{
-    auth_method, cluster, forward, identity, lifecycle, net, registration, replica, telemetry,
+    auth_method, cluster, forward, health, identity, lifecycle, net, registration, replica,
+    telemetry,
 };
 use remora_pure::{access, filter, model, state};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Maximum length of a node name, so that `<node>.node.<domain>` fits into a DNS name.
 pub const NODE_NAME: usize = 128;
-/// Maximum length of a service name.
+/// Maximum length of the name or the id of a service.
 pub const SERVICE_NAME: usize = 512;
 /// Maximum length of a key.
 pub const KEY: usize = 32 * 1024;
@@ -238,11 +238,25 @@ pub const META_KEY: usize = 128;
 pub const META_VALUE: usize = 512;
 /// Maximum tags of one instance.
 pub const TAGS: usize = 256;
+/// Maximum total length of the tags of one instance. Responses repeat them for each of its checks.
+pub const TAG_BYTES: usize = 64 * 1024;
+/// Maximum length of the address of an instance or a node. Clients also register URLs.
+pub const ADDRESS: usize = 1024;
+/// Maximum tagged addresses of an instance or a node.
+pub const TAGGED_ADDRESSES: usize = 64;
+/// Maximum total size of the named ports, locality and socket path of an instance or a node.
+pub const ATTRIBUTES: usize = 16 * 1024;
+/// Maximum length of the id or the name of a check. The defaults contain those of its service.
+pub const CHECK_NAME: usize = 1024;
+/// Maximum length of the notes of a check.
+pub const CHECK_NOTES: usize = 16 * 1024;
+/// Maximum size of a check's target: its address, request or command.
+pub const CHECK_TARGET: usize = 64 * 1024;
 /// Maximum named ports of one instance.
 pub const SERVICE_PORTS: usize = 64;
 /// Maximum length of a health check's output. Longer output is truncated.
 pub const CHECK_OUTPUT: usize = 4 * 1024;
-/// Maximum checks in one `/v1/catalog/register` request.
+/// Maximum checks in one registration of a service or a node.
 pub const CATALOG_CHECKS: usize = 256;
 /// Maximum instances registered with one agent.
 pub const INSTANCES_PER_AGENT: usize = 4096;

@@ -1,6 +1,7 @@
 //! Shared types: names, ids, health, instances, checks, limits.
 
 mod attributes;
+pub mod catalog_limits;
 mod check;
 mod cluster_time;
 mod digest;

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::model::catalog_limits::{self, LimitError};
 use crate::model::{CheckDef, CheckKind, ServiceDef, given_meta, limits, validate_service_name};
 
 use super::RegistrationError;
 use super::local_state::SERVERS;
 
 pub(super) fn service(def: &ServiceDef) -> Result<(), RegistrationError> {
-    let field = format!("services[{}]", def.id);
+    let field = format!("services[{:.1$}]", def.id, limits::SERVICE_NAME);
+    catalog_limits::check_service(def).map_err(|error| too_large(&field, error))?;
     if &*def.id == SERVERS {
         return Err(RegistrationError::Reserved(SERVERS.to_owned()));
     }
@@ -19,27 +21,22 @@ pub(super) fn service(def: &ServiceDef) -> Result<(), RegistrationError> {
     validate_service_name(&def.id)
         .and_then(|()| validate_service_name(&def.name))
         .map_err(|error| RegistrationError::invalid(&field, error.to_string()))?;
-    if def.tags.len() > limits::TAGS {
-        return Err(RegistrationError::Limit { what: "tags of one service", max: limits::TAGS });
-    }
     meta(&format!("{field}.meta"), &def.meta)
+}
+
+fn too_large(field: &str, error: LimitError) -> RegistrationError {
+    RegistrationError::invalid(field, error.to_string())
 }
 
 /// Checks metadata by Consul's rules.
 pub(super) fn meta(field: &str, meta: &BTreeMap<String, String>) -> Result<(), RegistrationError> {
-    if given_meta(meta).count() > limits::META_PAIRS {
-        return Err(RegistrationError::Limit { what: "meta pairs", max: limits::META_PAIRS });
-    }
-    for (key, value) in given_meta(meta) {
+    catalog_limits::check_meta(meta).map_err(|error| too_large(field, error))?;
+    for (key, _) in given_meta(meta) {
         let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         let reason = if key.is_empty() {
             "a key must not be blank".to_owned()
         } else if !key.chars().all(allowed) {
             format!("key {key:?} contains invalid characters")
-        } else if key.len() > limits::META_KEY {
-            format!("key {key:?} has more than {} bytes", limits::META_KEY)
-        } else if value.len() > limits::META_VALUE {
-            format!("the value of {key:?} has more than {} bytes", limits::META_VALUE)
         } else {
             continue;
         };
@@ -49,12 +46,13 @@ pub(super) fn meta(field: &str, meta: &BTreeMap<String, String>) -> Result<(), R
 }
 
 pub(super) fn check(def: &CheckDef) -> Result<(), RegistrationError> {
-    let field = format!("checks[{}]", def.id);
+    let field = format!("checks[{:.1$}]", def.id, limits::CHECK_NAME);
+    catalog_limits::check_health_check(def).map_err(|error| too_large(&field, error))?;
     let refuse = |part: &str, reason: &str| {
         Err(RegistrationError::invalid(format!("{field}.{part}"), reason))
     };
-    if def.id.is_empty() || def.id.len() > limits::SERVICE_NAME {
-        return refuse("id", "must have 1 to 512 bytes");
+    if def.id.is_empty() {
+        return refuse("id", "must not be empty");
     }
     if def.output_max > limits::CHECK_OUTPUT {
         return refuse("output_max", &format!("must be at most {}", limits::CHECK_OUTPUT));

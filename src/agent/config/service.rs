@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::consul::{Attributes, NamedPort, RawLocality};
 use crate::model::{
-    CheckDef, ServiceDef, TaggedAddress, Weights, host_of, limits, validate_service_name,
+    CheckDef, ServiceDef, TaggedAddress, Weights, catalog_limits, host_of, validate_service_name,
 };
 
 use super::check::Check;
@@ -73,9 +73,6 @@ impl TryFrom<RawService> for Service {
         if id.is_empty() {
             return Err("id: must not be empty".to_owned());
         }
-        if raw.tags.len() > limits::TAGS {
-            return Err(format!("tags: at most {} are allowed", limits::TAGS));
-        }
         meta(&raw.meta)?;
         let mut def = ServiceDef::new(id, &raw.name);
         def.tags = raw.tags.iter().map(|tag| tag.as_str().into()).collect();
@@ -99,7 +96,12 @@ impl TryFrom<RawService> for Service {
             socket_path: raw.socket_path.unwrap_or_default(),
         };
         attributes.put(&mut def)?;
-        let checks = raw.checks.into_iter().chain(raw.check).map(|check| check.0).collect();
+        let checks: Vec<CheckDef> =
+            raw.checks.into_iter().chain(raw.check).map(|check| check.0).collect();
+        catalog_limits::check_service(&def)
+            .and_then(|()| catalog_limits::check_count(checks.len()))
+            .and_then(|()| checks.iter().try_for_each(catalog_limits::check_health_check))
+            .map_err(|error| error.to_string())?;
         Ok(Service { def, checks })
     }
 }
@@ -118,24 +120,9 @@ fn address(address: &str) -> Result<&str, String> {
 }
 
 fn meta(meta: &BTreeMap<String, String>) -> Result<(), String> {
-    if meta.len() > limits::META_PAIRS {
-        return Err(format!("meta: at most {} pairs are allowed", limits::META_PAIRS));
-    }
-    for (key, value) in meta {
-        let named = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        if key.is_empty() || key.len() > limits::META_KEY || !key.chars().all(named) {
-            return Err(format!(
-                "meta: {key:?} is no key: 1 to {} letters, digits, '-' or '_'",
-                limits::META_KEY
-            ));
-        }
-        if value.len() > limits::META_VALUE {
-            return Err(format!(
-                "meta.{key}: the value has {} bytes, at most {} are allowed",
-                value.len(),
-                limits::META_VALUE
-            ));
-        }
+    let named = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    if let Some(key) = meta.keys().find(|key| key.is_empty() || !key.chars().all(named)) {
+        return Err(format!("meta: {key:?} is no key: use letters, digits, '-' or '_'"));
     }
     Ok(())
 }

@@ -10,7 +10,8 @@ use crate::consul::catalog::register::{port, tagged_address};
 use crate::consul::http::decode::{self, DecodeError, Fields};
 use crate::consul::http::error::Failure;
 use crate::model::{
-    CheckDef, CheckKind, Flaps, Health, ServiceDef, TaggedAddress, Target, Weights, limits,
+    CheckDef, CheckKind, Flaps, Health, ServiceDef, TaggedAddress, Target, Weights, catalog_limits,
+    limits,
 };
 
 use super::check_target::CheckRequest;
@@ -68,6 +69,7 @@ pub fn service_of(mut fields: Fields) -> DefinitionResult<(ServiceDef, Vec<Check
     }
     check_meta(&def.meta)?;
     attributes.put(&mut def).map_err(Failure::bad)?;
+    catalog_limits::check_count(checks.len()).map_err(Failure::from)?;
     checks.iter().try_for_each(RawCheck::reconcile)?;
     let mut verified = Vec::new();
     for check in checks {

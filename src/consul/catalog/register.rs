@@ -9,6 +9,8 @@ use crate::consul::agent::check_target::CheckRequest;
 use crate::consul::attributes::{Attributes, RawLocality};
 use crate::consul::http::decode::{self, DecodeError, Fields};
 use crate::consul::http::error::Failure;
+use crate::health::truncate_note;
+use crate::model::catalog_limits::{self, LimitError};
 use crate::model::{
     CheckDef, CheckKind, Folded, Health, ServiceDef, Source, TaggedAddress, Weights, limits,
 };
@@ -22,6 +24,16 @@ fn undecodable(error: DecodeError) -> Failure {
         ""
     };
     Failure::bad(format!("Request decode failed: {error}{why}"))
+}
+
+impl From<LimitError> for Failure {
+    fn from(error: LimitError) -> Failure {
+        Failure::bad(error.to_string())
+    }
+}
+
+pub fn check_node_limits(def: &NodeDef) -> Result<(), LimitError> {
+    catalog_limits::check_node(&def.name, &def.address, &def.tagged_addresses, &def.meta)
 }
 
 /// Returns the operations that register a node, its instance and its checks, as one change. `state`
@@ -123,7 +135,9 @@ impl Entry {
         if let Some(flaw) = node_id_error(&self.node.uuid) {
             return Err(Failure::internal(flaw));
         }
+        check_node_limits(&self.node)?;
         if let Some(service) = &self.service {
+            catalog_limits::check_service(service)?;
             if service.name.is_empty() {
                 return Err(Failure::internal(if self.service_id {
                     "Must provide service name (Service.Service) when service ID is provided"
@@ -141,6 +155,7 @@ impl Entry {
             return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, text));
         }
         for check in &self.checks {
+            catalog_limits::check_health_check(&check.def)?;
             if check.def.id.is_empty() {
                 return Err(Failure::internal("Must provide check name or CheckID"));
             }
@@ -240,8 +255,8 @@ pub fn check(mut fields: Fields) -> Result<Check, DecodeError> {
     // critical here.
     let status = fields.string(&["Status"])?.parse().unwrap_or(Health::Critical);
     def.initial = status;
-    let check =
-        Check { def, node: fields.string(&["Node"])?, status, output: fields.string(&["Output"])? };
+    let node = fields.string(&["Node"])?;
+    let check = Check { def, node, status, output: truncate_note(fields.string(&["Output"])?) };
     fields.skip(&["ServiceName", "ServiceTags", "Type", "Interval", "Timeout", "ExposedPort"]);
     fields.skip(&["PeerName", "CreateIndex", "ModifyIndex"]);
     fields.finish()?;

@@ -8,6 +8,7 @@ use crate::consul::catalog::register;
 use crate::consul::http::decode::{self, DecodeError, Fields};
 use crate::consul::http::error::Failure;
 use crate::consul::session;
+use crate::model::catalog_limits::{self, LimitError};
 use crate::model::{Folded, Revision, SessionId};
 use crate::state::{CheckKey, CheckPut, ConsulTxnOp, InstanceKey, KeyOp, KeyPut, NodeDef, RowOp};
 
@@ -138,8 +139,18 @@ fn key_op(verb: &str, put: KeyPut, index: u64, session: &str) -> Result<KeyOp, I
     })
 }
 
-/// Returns the operation of a verb on a row of the catalog.
-fn row_op<T>(kind: &str, verb: &str, def: T, index: u64) -> Result<RowOp<T>, InvalidOp> {
+/// Returns the operation of a verb on a row of the catalog. The limits apply only to a row that is
+/// written, so that a larger one from an earlier version can be read and deleted.
+fn row_op<T>(
+    kind: &str,
+    verb: &str,
+    def: T,
+    index: u64,
+    check_limits: impl FnOnce(&T) -> Result<(), LimitError>,
+) -> Result<RowOp<T>, InvalidOp> {
+    if matches!(verb, "set" | "cas") {
+        check_limits(&def).map_err(|error| InvalidOp::early(error.to_string()))?;
+    }
     Ok(match verb {
         "get" => RowOp::Get,
         "set" => RowOp::Set(def),
@@ -175,9 +186,8 @@ fn node(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     };
     let op = match flaw {
         Some(flaw) => Err(InvalidOp::early(flaw)),
-        None => {
-            row_op("Node", &verb, def, index).map(|op| ConsulTxnOp::Node(Folded::new(&name), op))
-        }
+        None => row_op("Node", &verb, def, index, register::check_node_limits)
+            .map(|op| ConsulTxnOp::Node(Folded::new(&name), op)),
     };
     Ok(DecodedOp { op, reads: verb == "get", name, session: String::new() })
 }
@@ -200,7 +210,8 @@ fn instance(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let key = InstanceKey::new(&Folded::new(&name), &def.id);
     let op = match flaw {
         Some(flaw) => Err(InvalidOp::early(flaw)),
-        None => row_op("Service", &verb, def, index).map(|op| ConsulTxnOp::Instance(key, op)),
+        None => row_op("Service", &verb, def, index, catalog_limits::check_service)
+            .map(|op| ConsulTxnOp::Instance(key, op)),
     };
     Ok(DecodedOp { op, reads: verb == "get", name, session: String::new() })
 }
@@ -213,7 +224,8 @@ fn check(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     of.skip(&["Namespace", "Partition"]);
     let register::Check { def, node, status, output } = register::check(of)?;
     let key = CheckKey::new(&Folded::new(&node), &def.id);
-    let op = row_op("Check", &verb, CheckPut { def, status, output }, index);
+    let check_limits = |put: &CheckPut| catalog_limits::check_health_check(&put.def);
+    let op = row_op("Check", &verb, CheckPut { def, status, output }, index, check_limits);
     let op = op.map(|op| ConsulTxnOp::Check(key, op));
     Ok(DecodedOp { op, reads: verb == "get", name: node, session: String::new() })
 }

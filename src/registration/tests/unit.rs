@@ -63,8 +63,8 @@ fn validation_errors_name_the_field() {
     def.meta.insert("a b".to_owned(), "1".to_owned());
     assert_eq!(field(validate::service(&def)), "services[w1].meta");
     def.meta = (0..=limits::META_PAIRS).map(|n| (n.to_string(), String::new())).collect();
-    let many = RegistrationError::Limit { what: "meta pairs", max: limits::META_PAIRS };
-    assert_eq!(validate::service(&def), Err(many));
+    let many = validate::service(&def).unwrap_err().to_string();
+    assert_eq!(many, "services[w1]: meta has 65 entries, at most 64 are allowed");
 
     let tcp = |interval, timeout| {
         let address = "127.0.0.1:1".to_owned();
