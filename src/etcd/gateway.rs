@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::access::Call;
 use crate::cluster::Credential;
-use crate::model::limits;
+use crate::model::{check_json_size, limits};
 use crate::net::http::{BodyError, collect};
 use crate::telemetry::set_route;
 
@@ -80,6 +80,7 @@ async fn serve(
     let most = frontend.config.message_limit();
     let body = collect(body, 2 * most, limits::HTTP_BODY_TIMEOUT).await;
     let body = body.map_err(|error| body_failure(error, most))?;
+    check_json_size(&body).map_err(|error| Failure::invalid(error.to_string()))?;
     let answer = async {
         if frontend.cluster.may_forward()
             && let Some(response) =
@@ -306,7 +307,8 @@ fn body_failure(error: BodyError, most: usize) -> Failure {
     match error {
         // The text has the size of the message, which base64 makes a third longer.
         BodyError::TooLarge { len, .. } => kv::too_long(len / 4 * 3, most),
-        other => Failure::invalid(other.to_string()),
+        BodyError::Slow(_) => Failure::new(Code::Unavailable, error.to_string()),
+        BodyError::Broken(_) => Failure::invalid(error.to_string()),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::{LeaseId, Revision};
+use crate::model::{LeaseId, Revision, limits};
 use crate::state::{Compare, Key, Relation, Target, Txn, TxnAnswer, TxnDone, TxnOp};
 
 use super::error::Failure;
@@ -18,10 +18,38 @@ use super::proto::{
 /// Returns the requested transaction after checks of both branches. It may have at most `most`
 /// operations.
 pub(super) fn checked(request: &TxnRequest, most: usize) -> Result<Txn, Failure> {
+    check_total(request, 1, &mut 0)?;
     let txn = within(request, most)?;
     distinct(&request.success)?;
     distinct(&request.failure)?;
     Ok(txn)
+}
+
+/// Checks the depth and the total size. etcd's own limit allows their product to reach millions.
+fn check_total(request: &TxnRequest, depth: usize, total: &mut usize) -> Result<(), Failure> {
+    if depth > limits::TXN_NESTING {
+        return Err(too_deep());
+    }
+    *total += request.compare.len() + request.success.len() + request.failure.len();
+    if *total > limits::TXN_TOTAL_OPS {
+        return Err(too_many_in_total());
+    }
+    request.success.iter().chain(&request.failure).try_for_each(|op| match &op.request {
+        Some(Request::RequestTxn(inner)) => check_total(inner, depth + 1, total),
+        _ => Ok(()),
+    })
+}
+
+pub(super) fn too_deep() -> Failure {
+    let max = limits::TXN_NESTING;
+    Failure::invalid(format!("etcdserver: txn request is nested more than {max} levels deep"))
+}
+
+pub(super) fn too_many_in_total() -> Failure {
+    Failure::invalid(format!(
+        "etcdserver: too many operations in txn request: at most {} with all nested ones",
+        limits::TXN_TOTAL_OPS
+    ))
 }
 
 /// Converts a transaction. A nested one may use only what the outer one left of the limit.

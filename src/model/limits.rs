@@ -20,6 +20,8 @@ pub const ETCD_MESSAGE_ROOM: usize = 512 * 1024;
 pub const TXN_OPS: usize = 128;
 /// Highest allowed value of `limits.txn_ops` in the config.
 pub const TXN_OPS_MAX: usize = 16 * 1024;
+/// Maximum comparisons and operations of an etcd transaction together with all nested ones.
+pub const TXN_TOTAL_OPS: usize = 64 * 1024;
 /// Maximum size of the keys and values in a transaction's response, counted as for the quota. The
 /// response has to fit into a [`PEER_FRAME`].
 pub const TXN_RESPONSE: u64 = (PEER_FRAME - 1024 * 1024) as u64;
@@ -62,6 +64,9 @@ pub const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Maximum nesting of transactions during decoding. It is deeper than etcd clients can send in
 /// protobuf or JSON, and shallow enough for any stack.
 pub const TXN_DEPTH: usize = 64;
+/// Maximum nesting of transactions in an etcd request. The decoders of protobuf and JSON both allow
+/// that many.
+pub const TXN_NESTING: usize = 32;
 /// Maximum nesting of commands during decoding. A command that is nested deeper than one level is
 /// never executed.
 pub const COMMAND_DEPTH: usize = 4;
@@ -69,6 +74,15 @@ pub const COMMAND_DEPTH: usize = 4;
 pub const CONFIGURABLE_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of an HTTP request body, where no other limit applies.
 pub const HTTP_BODY: usize = 2 * 1024 * 1024;
+/// Maximum memory of all request bodies and gRPC messages that have arrived in part. Beyond it, the
+/// oldest ones are rejected.
+pub const INCOMPLETE_BODIES: usize = 128 * 1024 * 1024;
+/// Maximum objects in a JSON body. Each takes hundreds of bytes once it is decoded.
+pub const JSON_OBJECTS: usize = 64 * 1024;
+/// Maximum values of any type in a JSON body.
+pub const JSON_VALUES: usize = 256 * 1024;
+/// Maximum query parameters of a read of the Consul API.
+pub const QUERY_PARAMETERS: usize = 1024;
 /// Maximum size of the request line and headers of an HTTP request.
 pub const HTTP_HEADERS: usize = 64 * 1024;
 /// Maximum concurrent streams on an HTTP/2 connection. Each watch, keep-alive and waiting lock of
@@ -121,6 +135,13 @@ pub const CONTROL_REQUESTS: usize = 8;
 pub const GZIP_MIN: usize = 1400;
 /// Response size above which compression runs on a blocking thread.
 pub const GZIP_BLOCKING: usize = 64 * 1024;
+/// Maximum memory for responses that are being compressed or sent compressed. Beyond it, responses
+/// are sent uncompressed.
+pub const GZIP_MEMORY: usize = 32 * 1024 * 1024;
+/// Maximum etcd watches on one stream. A watch counts once more for each KiB of its keys.
+pub const WATCHES_PER_STREAM: usize = 64 * 1024;
+/// Maximum etcd watches on one agent, counted in the same way.
+pub const WATCHES: usize = 256 * 1024;
 /// Maximum blocking queries and stream subscriptions that wait on one agent.
 pub const WAITERS: usize = 100_000;
 /// Maximum `wait` of a blocking query (Consul's `max_query_time`).

@@ -10,7 +10,7 @@ use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
 use crate::consul::go_base64;
-use crate::model::read_text;
+use crate::model::{check_json_size, read_text};
 
 use super::go_duration;
 
@@ -104,6 +104,7 @@ fn value(body: &[u8]) -> Result<Value> {
         Ok(Cow::Borrowed(text)) => Cow::Borrowed(text.as_bytes()),
         Err(_) => Cow::Borrowed(body),
     };
+    check_json_size(&text).map_err(|error| DecodeError::new(error.to_string()))?;
     let mut stream = serde_json::Deserializer::from_slice(&text);
     Value::deserialize(&mut stream).map_err(|error| syntax(&text, &error))
 }

@@ -101,6 +101,13 @@ impl Options {
         cache_control: Option<&str>,
         datacenter: &str,
     ) -> Result<Options, Failure> {
+        // Repeated parameters such as `tag` are compared with every row.
+        let count = params.0.len();
+        if count > limits::QUERY_PARAMETERS {
+            let max = limits::QUERY_PARAMETERS;
+            let why = format!("Request has {count} query parameters, at most {max} are allowed");
+            return Err(Failure::bad(why));
+        }
         let (mode, max_stale) = consistency(params)?;
         check_cache_control(cache_control)?;
         let (index, wait) = waiting(params)?;

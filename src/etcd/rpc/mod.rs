@@ -1,6 +1,7 @@
 //! etcd's services over gRPC.
 
 mod health;
+mod request_body;
 mod require_leader;
 mod router;
 mod services;

@@ -39,7 +39,7 @@ use crate::forward::FromEdge;
 use crate::model::limits;
 use crate::net::http::{BodyError, collect};
 
-use super::{Services, require_leader};
+use super::{Services, request_body, require_leader};
 
 /// Defines all services, each with the server that handles its requests.
 macro_rules! services {
@@ -169,6 +169,7 @@ impl Rpc {
         request: Request<Body>,
     ) -> Response<Body> {
         let most = self.services.frontend.config.message_limit();
+        let request = request.map(|body| request_body::limited(body, most, method == "Txn"));
         let Some(call) = call(self.services.clone(), service, request) else {
             return status_response(Status::unimplemented(format!("unknown service {service}")));
         };

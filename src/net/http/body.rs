@@ -1,5 +1,7 @@
 //! Reads a request body within a size and a time limit.
 
+mod budget;
+
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -8,16 +10,32 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 
+use crate::model::limits;
+
+use budget::BodyBudget;
+
+/// Shared by all listeners, because they share the memory of the process.
+static BUDGET: BodyBudget = BodyBudget::new(limits::INCOMPLETE_BODIES);
+
 /// Why a request body could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// `len` is the announced length, or what had arrived when the limit was exceeded.
     #[error("the body has {len} bytes or more, at most {max} are allowed")]
     TooLarge { len: u64, max: usize },
-    #[error("the body did not arrive within {0:?}")]
-    Slow(Duration),
+    #[error(transparent)]
+    Slow(Cutoff),
     #[error("the body broke off: {0}")]
     Broken(String),
+}
+
+/// Why the agent stopped waiting for a body.
+#[derive(Debug, thiserror::Error)]
+pub enum Cutoff {
+    #[error("the body did not arrive within {0:?}")]
+    Timeout(Duration),
+    #[error("incomplete request bodies exceed {0} bytes on this agent, and this is the oldest")]
+    Memory(usize),
 }
 
 /// Returns the whole body. Fails if it has more than `max` bytes or takes longer than `within`.
@@ -35,7 +53,7 @@ where
     }
     match timeout(within, gather(body, max)).await {
         Ok(gathered) => gathered,
-        Err(_) => Err(BodyError::Slow(within)),
+        Err(_) => Err(BodyError::Slow(Cutoff::Timeout(within))),
     }
 }
 
@@ -51,7 +69,7 @@ where
             Ok(None) => None,
             Ok(Some(Ok(frame))) => Some((Ok(frame.into_data().unwrap_or_default()), Some(body))),
             Ok(Some(Err(error))) => Some((Err(BodyError::Broken(error.to_string())), None)),
-            Err(_) => Some((Err(BodyError::Slow(stall_timeout)), None)),
+            Err(_) => Some((Err(BodyError::Slow(Cutoff::Timeout(stall_timeout))), None)),
         }
     })
 }
@@ -63,7 +81,17 @@ where
 {
     let mut first = Bytes::new();
     let mut rest = BytesMut::new();
-    while let Some(frame) = body.frame().await {
+    let mut reservation = BUDGET.reservation();
+    while !body.is_end_stream() {
+        reservation.grow_to(first.len() + rest.capacity());
+        let frame = tokio::select! {
+            biased;
+            () = reservation.evicted() => {
+                return Err(BodyError::Slow(Cutoff::Memory(limits::INCOMPLETE_BODIES)));
+            }
+            frame = body.frame() => frame,
+        };
+        let Some(frame) = frame else { break };
         let frame = frame.map_err(|error| BodyError::Broken(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
         let len = first.len() + rest.len() + data.len();
@@ -111,10 +139,10 @@ mod tests {
     async fn a_body_that_stalls_is_given_up() {
         let stalled = StreamBody::new(stream::pending::<Result<Frame<Bytes>, String>>());
         let outcome = collect(stalled, 10, LONG).await;
-        assert!(matches!(outcome, Err(BodyError::Slow(LONG))), "{outcome:?}");
+        assert!(matches!(outcome, Err(BodyError::Slow(Cutoff::Timeout(LONG)))), "{outcome:?}");
         let first = stream::iter([Ok(Frame::data(Bytes::from_static(b"a")))]);
         let then = stream::pending::<Result<Frame<Bytes>, String>>();
         let came: Vec<_> = pieces(StreamBody::new(first.chain(then)), LONG).collect().await;
-        assert!(matches!(&came[..], [Ok(_), Err(BodyError::Slow(LONG))]), "{came:?}");
+        assert!(matches!(&came[..], [Ok(_), Err(BodyError::Slow(_))]), "{came:?}");
     }
 }
