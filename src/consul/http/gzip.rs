@@ -10,11 +10,29 @@ use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH};
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::lifecycle::run_blocking;
 use crate::model::limits;
 
 const GZIP: HeaderValue = HeaderValue::from_static("gzip");
+/// The approximate size of the encoder's tables.
+const ENCODER_BYTES: usize = 512 * 1024;
+
+/// One permit for each byte. Equal queries share a plain body, but each has its own compressed one.
+static MEMORY: Semaphore = Semaphore::const_new(limits::GZIP_MEMORY);
+
+/// A compressed body, which holds its permits until it has been sent.
+struct CompressedBody {
+    bytes: Vec<u8>,
+    _permit: Option<SemaphorePermit<'static>>,
+}
+
+impl AsRef<[u8]> for CompressedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
 
 /// Returns whether the client accepts gzip: the coding is named, with a weight above zero.
 pub fn is_accepted(headers: &HeaderMap) -> bool {
@@ -27,13 +45,20 @@ pub fn is_accepted(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Compresses the body of a response if it is complete and long enough.
+/// Compresses the body of a response if it is complete and long enough, and there is memory for it.
 pub async fn compressed(response: Response<Body>) -> Response<Body> {
+    compress_within(response, &MEMORY).await
+}
+
+async fn compress_within(response: Response<Body>, memory: &'static Semaphore) -> Response<Body> {
     let len = response.body().size_hint().exact().and_then(|len| usize::try_from(len).ok());
     let is_long_enough = len.is_some_and(|len| len >= limits::GZIP_MIN);
     if !is_long_enough || response.headers().contains_key(CONTENT_ENCODING) {
         return response;
     }
+    // The largest responses gain most, so they are compressed too, but only two at a time.
+    let needed = (len.unwrap_or_default() + ENCODER_BYTES).min(limits::GZIP_MEMORY / 2);
+    let Ok(permit) = memory.try_acquire_many(needed as u32) else { return response };
     let (mut parts, body) = response.into_parts();
     // This does not wait: a body of known length is complete.
     let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else {
@@ -42,9 +67,9 @@ pub async fn compressed(response: Response<Body>) -> Response<Body> {
     let shorter = match body.len() {
         long if long > limits::GZIP_BLOCKING => {
             let plain = body.clone();
-            run_blocking(move || gzip(&plain)).await.and_then(|done| done)
+            run_blocking(move || gzip(&plain, permit)).await.and_then(|done| done)
         }
-        _ => gzip(&body),
+        _ => gzip(&body, permit),
     };
     match shorter {
         Ok(shorter) => {
@@ -57,10 +82,12 @@ pub async fn compressed(response: Response<Body>) -> Response<Body> {
 }
 
 /// Uses the fast level, which already achieves most of the compression.
-fn gzip(plain: &Bytes) -> io::Result<Vec<u8>> {
+fn gzip(plain: &Bytes, mut permit: SemaphorePermit<'static>) -> io::Result<Bytes> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(plain.len() / 4), Compression::fast());
     encoder.write_all(plain)?;
-    encoder.finish()
+    let bytes = encoder.finish()?;
+    let kept = permit.split(bytes.capacity().min(permit.num_permits()));
+    Ok(Bytes::from_owner(CompressedBody { bytes, _permit: kept }))
 }
 
 #[cfg(test)]
@@ -103,6 +130,18 @@ mod tests {
             }
             assert_eq!(plain, body);
         }
+    }
+
+    #[tokio::test]
+    async fn responses_are_plain_while_unsent_ones_hold_the_memory() {
+        static ONE: Semaphore = Semaphore::const_new(ENCODER_BYTES + limits::GZIP_MIN);
+        let respond =
+            || compress_within(Response::new(Body::from(vec![0_u8; limits::GZIP_MIN])), &ONE);
+        let unsent = respond().await;
+        assert!(unsent.headers().contains_key(CONTENT_ENCODING));
+        assert!(!respond().await.headers().contains_key(CONTENT_ENCODING));
+        drop(unsent);
+        assert!(respond().await.headers().contains_key(CONTENT_ENCODING));
     }
 
     #[tokio::test]
