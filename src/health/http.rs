@@ -20,8 +20,10 @@ use url::Url;
 
 use crate::lifecycle::process::Tail;
 use crate::model::{Health, HttpTarget};
+use crate::net::http::url::decode;
 use crate::net::os_error_text;
 
+use super::address::with_default_host;
 use super::tcp_udp::{Tls, while_driven};
 
 /// Most redirects to follow, as in Go's clients, and so in Consul's.
@@ -136,12 +138,13 @@ impl ProbeRequest {
         if !["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known)) {
             return Err(format!("unsupported protocol scheme {scheme:?}"));
         }
-        let url = Url::parse(&target.url).map_err(|error| error.to_string())?;
+        let url = Url::parse(&with_default_host(&target.url)).map_err(|error| error.to_string())?;
         let method = Method::from_bytes(method(target).as_bytes());
         let method = method.map_err(|_| format!("invalid method {:?}", target.method))?;
         let mut headers = headers(&target.headers)?;
         if !url.username().is_empty() && !headers.contains_key(header::AUTHORIZATION) {
             let pair = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+            let pair = decode(&pair, false).unwrap_or(pair.as_bytes().into());
             let shown = HeaderValue::from_str(&format!("Basic {}", BASE64.encode(pair)));
             headers.insert(header::AUTHORIZATION, shown.map_err(|error| error.to_string())?);
         }

@@ -7,6 +7,7 @@ use http::{HeaderMap, Request, header};
 
 use crate::model::{Health, TlsTarget};
 
+use super::address::normalize;
 use super::tcp_udp::{Io, Tls, while_driven};
 
 const ALPN: &[&[u8]] = &[b"h2"];
@@ -59,10 +60,11 @@ pub(super) async fn grpc(
              while dialing {why}\""
         )
     };
-    let io = tls.open(address, with, ALPN).await.map_err(unavailable)?;
+    let authority = normalize(address).map_err(unavailable)?;
+    let io = tls.open(&authority, with, ALPN).await.map_err(unavailable)?;
     let (mut client, connection) = http2_handshake(io).await.map_err(unavailable)?;
     let scheme = if with.is_some() { "https" } else { "http" };
-    let request = Request::post(format!("{scheme}://{address}/grpc.health.v1.Health/Check"))
+    let request = Request::post(format!("{scheme}://{authority}/grpc.health.v1.Health/Check"))
         .header(header::CONTENT_TYPE, "application/grpc")
         .header(header::TE, "trailers")
         .header(header::USER_AGENT, "Consul Health Check")

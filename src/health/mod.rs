@@ -3,6 +3,7 @@
 //! Independent of the catalog and the cluster: `registration` starts the checks and receives the
 //! findings.
 
+mod address;
 mod exec;
 mod flap_filter;
 mod http;

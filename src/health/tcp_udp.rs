@@ -15,6 +15,8 @@ use crate::model::TlsTarget;
 use crate::net::pki_types::ServerName;
 use crate::net::{self, ConnectError, Trust, client_tls, os_error_text, tls_error_text};
 
+use super::address::normalize;
+
 /// A connection to an app, with or without TLS.
 pub(super) type Io = net::Connection;
 
@@ -36,7 +38,7 @@ pub(super) async fn tcp(address: &str) -> Result<TcpStream, String> {
 pub(super) async fn udp(address: &str, timeout: Duration) -> Result<(), String> {
     let until = Instant::now() + timeout.mul_f64(ERROR_WAIT);
     let mut first = None;
-    for to in resolve(address).await? {
+    for to in resolve(&normalize(address)?).await? {
         match probe_udp(to, until).await {
             Ok(()) => return Ok(()),
             Err(why) => _ = first.get_or_insert(why),
@@ -61,10 +63,6 @@ async fn probe_udp(to: SocketAddr, until: Instant) -> Result<(), String> {
 }
 
 async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
-    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-    if port.is_none() {
-        return Err(format!("dial tcp: address {address}: missing port in address"));
-    }
     let found = net::resolve(address).await.map_err(|error| format!("dial tcp: {error}"))?;
     match found.is_empty() {
         true => Err(format!("dial tcp: lookup {address}: no such host")),
@@ -112,6 +110,7 @@ impl Tls {
         with: Option<&TlsTarget>,
         protocols: &[&[u8]],
     ) -> Result<Io, String> {
+        let address = &normalize(address)?;
         Ok(match with {
             None => Box::new(tcp(address).await?),
             Some(with) => Box::new(self.connect(address, with, protocols).await?),

@@ -171,8 +171,10 @@ impl RawCheck {
         };
         let tls = (self.tls == Some(true)).then(|| tls_target.clone());
         if let Some(url) = &self.http {
-            let scheme = url.starts_with("http://") || url.starts_with("https://");
-            if !scheme || http::Uri::try_from(url.as_str()).is_err() {
+            let scheme = url.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+            if !matches!(scheme.as_deref(), Some("http" | "https"))
+                || http::Uri::try_from(url.as_str()).is_err()
+            {
                 return Err(format!("http: {url:?} is no http:// or https:// URL"));
             }
             return Ok(Target::Http(HttpTarget {
@@ -207,8 +209,11 @@ impl RawCheck {
 }
 
 fn host_port(key: &str, address: &str) -> Result<String, String> {
-    let (host, port) = address.rsplit_once(':').unwrap_or_default();
-    if host.is_empty() || port.parse::<u16>().is_err() {
+    // As in Consul, an empty host is this machine, and the port may be a name such as `https`.
+    let (_, port) = address.rsplit_once(':').unwrap_or_default();
+    let is_name = port.starts_with(|c: char| c.is_ascii_alphabetic())
+        && port.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    if !is_name && port.parse::<u16>().is_err() {
         return Err(format!("{key}: {address:?} is no host:port"));
     }
     Ok(address.to_owned())

@@ -474,6 +474,30 @@ async fn a_grpc_check_uses_the_health_service() {
 }
 
 #[tokio::test]
+async fn every_kind_of_check_takes_consuls_forms_of_an_address() {
+    let web = App::start(vec![answer("200 OK", "")]).await;
+    let port = web.addr.port();
+    let grpc = grpc_app("0", &[0, 0, 0, 0, 2, 8, 1]).await.port();
+    let udp = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    for host in ["", "127.0.0.1"] {
+        for target in [
+            Target::Http(HttpTarget::get(&format!("HTTP://u:p%40ss@{host}:{port}"))),
+            Target::Tcp { address: format!("{host}:{port}"), tls: None },
+            Target::Udp { address: format!("{host}:{}", udp.local_addr().unwrap().port()) },
+            Target::H2Ping { address: format!("{host}:{grpc}"), tls: None },
+            Target::Grpc { address: format!("{host}:{grpc}"), service: String::new(), tls: None },
+        ] {
+            let mut watched = Harness::new();
+            watched.runner.put(&probe(target));
+            let (status, output) = watched.next().await;
+            assert_eq!(status, Health::Passing, "{output}");
+        }
+    }
+    // `u:p@ss` in base64.
+    assert!(web.requests()[0].contains("Basic dTpwQHNz"), "{:?}", web.requests());
+}
+
+#[tokio::test]
 async fn an_http2_ping_passes_when_acknowledged() {
     let address = grpc_app("0", &[]).await.to_string();
     let mut watched = Harness::new();
