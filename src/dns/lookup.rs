@@ -65,6 +65,23 @@ impl<'a> Lookup<'a> {
         }
     }
 
+    /// Returns the service with dots in its name that the target refers to, if there is one.
+    /// `a.b.service` is the service `b` with the tag `a` if such an instance exists, as in Consul.
+    /// Otherwise the longest name of a service counts, and the labels before it are a tag.
+    pub(super) fn find_dotted_service(&self, target: &NameTarget) -> Option<NameTarget> {
+        let NameTarget::Service { name, tag: Some(tag), srv_only } = target else { return None };
+        let exists = |name: &str| self.state.has_service(name) && self.visibility.service(name);
+        let whole = format!("{tag}.{name}");
+        let starts = tag.match_indices('.').map(|(dot, _)| dot + 1);
+        let mut splits = [0].into_iter().chain(starts).map(|start| whole.split_at(start));
+        let (before, service) = splits.find(|(_, service)| exists(service))?;
+        if exists(name) && self.state.instances(name).any(|view| view.instance.def.has_tag(tag)) {
+            return None;
+        }
+        let tag = before.strip_suffix('.').map(str::to_owned);
+        Some(NameTarget::Service { name: service.to_owned(), tag, srv_only: *srv_only })
+    }
+
     /// Returns what the token of a prepared query may read, if the query has a token.
     fn query_visibility(&self, target: &NameTarget) -> Option<Visibility> {
         let NameTarget::Query(name) = target else { return None };
@@ -247,7 +264,7 @@ impl<'a> Lookup<'a> {
     }
 
     fn service_name(&self, service: &str) -> Option<WireName> {
-        self.domain.name.below([service, "service", &self.zone.datacenter])
+        self.domain.name.below(service.split('.').chain(["service", &self.zone.datacenter]))
     }
 }
 

@@ -114,8 +114,9 @@ pub fn target(labels: &[&str], datacenter: &str) -> NameTarget {
         [rest @ .., "query"] => query(rest),
         // Has no records itself: names of services are below it.
         [one] if one.starts_with('_') => NameTarget::EmptyNonTerminal,
-        [name, protocol] => rfc2782(name, protocol, true).unwrap_or(NameTarget::Unknown),
-        _ => NameTarget::Unknown,
+        [name @ .., protocol] => {
+            rfc2782(&name.join("."), protocol, true).unwrap_or(NameTarget::Unknown)
+        }
     }
 }
 
@@ -127,8 +128,11 @@ fn is_kind_label(label: &str) -> bool {
 fn service(labels: &[&str]) -> NameTarget {
     match labels {
         ["_tcp"] => NameTarget::EmptyNonTerminal,
-        [name, protocol] if name.starts_with('_') && protocol.starts_with('_') => {
-            rfc2782(name, protocol, false).unwrap_or(NameTarget::Unknown)
+        [name @ .., protocol]
+            if name.first().is_some_and(|first| first.starts_with('_'))
+                && protocol.starts_with('_') =>
+        {
+            rfc2782(&name.join("."), protocol, false).unwrap_or(NameTarget::Unknown)
         }
         [tag @ .., name] => NameTarget::Service {
             name: (*name).to_owned(),

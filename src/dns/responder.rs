@@ -248,9 +248,16 @@ impl ActiveQuery<'_> {
             .map_or(NameTarget::Unknown, |labels| name::target(&labels, &self.zone.datacenter));
         let ActiveQuery { zone, visibility, .. } = self;
         let lookup = Lookup { zone, visibility, domain: queried.domain, state };
-        let mut found = lookup.find(&target, qtype);
+        let dotted = lookup.find_dotted_service(&target);
+        let mut found = lookup.find(dotted.as_ref().unwrap_or(&target), qtype);
         let kind = self.write(out, &mut found, state, queried, rng);
-        cache.put(queried.name, qtype, state, &target, found);
+        // A cached answer depends on one service. These also depend on the other ways to split the
+        // name into a tag and a service.
+        let has_tag = matches!(target, NameTarget::Service { tag: Some(_), .. });
+        let is_ambiguous = dotted.is_some() || (has_tag && matches!(found, Found::Absent));
+        if !is_ambiguous {
+            cache.put(queried.name, qtype, state, &target, found);
+        }
         kind
     }
 

@@ -45,7 +45,9 @@ impl ServiceAnswers {
 
     fn query(&self, service: &str) -> Option<Vec<u8>> {
         let domain = &self.0.zone.domains.first()?.name;
-        let name = Name::from_bytes(domain.below([service, "service"])?.as_bytes()).ok()?;
+        let name =
+            Name::from_bytes(domain.below(service.split('.').chain(["service"]))?.as_bytes())
+                .ok()?;
         let mut query = Message::query();
         query.add_query(Query::query(name, RecordType::SRV));
         query.to_vec().ok()

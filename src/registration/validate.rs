@@ -21,7 +21,17 @@ pub(super) fn service(def: &ServiceDef) -> Result<(), RegistrationError> {
     validate_service_name(&def.id)
         .and_then(|()| validate_service_name(&def.name))
         .map_err(|error| RegistrationError::invalid(&field, error.to_string()))?;
+    if !fits_dns(&def.name) {
+        let why = "its name needs ASCII labels of 1 to 63 bytes";
+        tracing::warn!(service = %def.name, "service cannot be found by DNS: {why}");
+    }
     meta(&format!("{field}.meta"), &def.meta)
+}
+
+/// Returns whether a name can be part of a DNS name, which has at most 253 bytes.
+fn fits_dns(name: &str) -> bool {
+    let has_labels = name.split('.').all(|label| (1..=63).contains(&label.len()));
+    has_labels && name.is_ascii() && name.len() + ".service.consul".len() <= 253
 }
 
 fn too_large(field: &str, error: LimitError) -> RegistrationError {

@@ -75,6 +75,28 @@ async fn tags_select_and_may_have_dots() {
 }
 
 #[tokio::test]
+async fn a_service_name_may_have_dots() {
+    let mut fixture = fixture().await;
+    fixture.ask("go.micro.web.service.consul.", SRV).assert_absent();
+    let mut def = service("micro", "go.micro.web", 7000);
+    def.tags = vec!["v1.2".into()];
+    fixture.instance("foo", def).await;
+    // The tag of `web` takes precedence over this service.
+    fixture.instance("foo", service("other", "v1.web", 7001)).await;
+    for (name, port) in [
+        ("go.micro.web.service.consul.", " 7000 "),
+        ("v1.2.go.micro.web.service.dc1.consul.", " 7000 "),
+        ("_go.micro.web._tcp.service.consul.", " 7000 "),
+        ("_go.micro.web._tcp.consul.", " 7000 "),
+        ("v1.web.service.consul.", " 8080 "),
+    ] {
+        let answers = fixture.ask(name, SRV).answers();
+        assert!(answers.len() == 1 && answers[0].contains(port), "{name}: {answers:?}");
+    }
+    fixture.ask("v3.go.micro.web.service.consul.", SRV).assert_absent();
+}
+
+#[tokio::test]
 async fn names_keep_the_case_they_were_asked_in() {
     let mut fixture = fixture().await;
     let reply = fixture.ask("wEb.SERVICE.Consul.", SRV);
