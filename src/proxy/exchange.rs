@@ -52,6 +52,8 @@ pub(super) struct ExchangeEnd {
     pub is_read: bool,
     /// The connection to the instance can be reused.
     pub reusable: bool,
+    /// The time after which the instance closes the idle connection, if it announces one.
+    pub idle_timeout: Option<Duration>,
 }
 
 /// Why sending a request has stopped.
@@ -150,6 +152,7 @@ impl Exchange<'_, '_> {
             keep_alive: response.keep_alive && is_sent,
             is_read: is_sent,
             reusable: complete && reusable && forwarder.input.is_empty(),
+            idle_timeout: response.idle_timeout,
         }))
     }
 }

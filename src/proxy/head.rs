@@ -6,6 +6,7 @@ mod fields;
 
 use std::io::Write as _;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use httparse::Header;
 
@@ -72,6 +73,8 @@ pub(super) struct Response {
     pub framing: Framing,
     /// The instance accepts another request on the same connection.
     pub reusable: bool,
+    /// The time after which the instance closes the idle connection, if it announces one.
+    pub idle_timeout: Option<Duration>,
     /// The proxy accepts another request on the client's connection.
     pub keep_alive: bool,
 }
@@ -149,6 +152,7 @@ pub(super) fn response(
         let mut response = frame(status, &summary, request);
         let stays = if is_http11 { !summary.close } else { summary.keep_alive };
         response.reusable = stays && response.body != Body::UntilClose;
+        response.idle_timeout = summary.idle_timeout;
         // A client that waits for `100 Continue` may or may not send its body after a final
         // response, so its connection cannot be reused.
         response.keep_alive &= request.keep_alive && (is_sent || !request.expects);
@@ -389,7 +393,15 @@ fn frame(status: u16, summary: &Summary<'_>, request: &Request) -> Response {
             None => (Body::UntilClose, Framing::Unchanged, false),
         },
     };
-    Response { status, head: Vec::new(), body, framing, reusable: false, keep_alive }
+    Response {
+        status,
+        head: Vec::new(),
+        body,
+        framing,
+        reusable: false,
+        idle_timeout: None,
+        keep_alive,
+    }
 }
 
 /// Copies the instance's header fields, except for the hop-by-hop ones, and adds those for the

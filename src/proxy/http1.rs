@@ -242,7 +242,8 @@ impl Client {
             };
             let attempt_error = match exchange.run().await {
                 Ok(None) => return Ok(Next::Gone),
-                Ok(Some(ExchangeEnd { status, is_complete, keep_alive, is_read, reusable })) => {
+                Ok(Some(end)) => {
+                    let ExchangeEnd { status, is_complete, keep_alive, is_read, .. } = end;
                     upstream.meter.request(status);
                     if let Some(span) = &request.span {
                         traced::record(span, status, Some(&target.address()));
@@ -256,8 +257,8 @@ impl Client {
                     if status == 101 {
                         return Ok(Next::Tunnel(upstream.clone(), instance, picked));
                     }
-                    if reusable {
-                        target.pool.put(upstream.now(), instance.stream);
+                    if end.reusable {
+                        target.pool.put(upstream.now(), instance.stream, end.idle_timeout);
                     }
                     return Ok(match keep_alive {
                         _ if !is_complete => Next::Gone,

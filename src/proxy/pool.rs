@@ -4,9 +4,15 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::model::limits;
 
 use super::stream::Stream;
+
+/// A connection is not used this shortly before the instance closes it: the request might cross the
+/// close, and could not be repeated. Node's client keeps the same margin.
+const CLOSE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Connection pool of one instance, for HTTP/1 clients.
 #[derive(Default)]
@@ -17,9 +23,16 @@ pub(super) struct Pool {
 #[derive(Default)]
 struct Idle {
     /// Sorted by idle time, the longest first.
-    streams: VecDeque<(Duration, Stream)>,
+    streams: VecDeque<IdleStream>,
     /// The instance has been removed, so no connection is kept any more.
     retired: bool,
+}
+
+struct IdleStream {
+    stream: Stream,
+    since: Duration,
+    /// None if the instance has not announced when it closes the connection.
+    expires: Option<Instant>,
 }
 
 impl Pool {
@@ -30,19 +43,22 @@ impl Pool {
     /// Returns a connection that seems to be alive. Drops the dead ones that it finds.
     pub(super) fn take(&self) -> Option<Stream> {
         loop {
-            let (_, mut stream) = self.idle().streams.pop_back()?;
-            if stream.is_reusable() {
+            let IdleStream { mut stream, expires, .. } = self.idle().streams.pop_back()?;
+            if expires.is_none_or(|expires| Instant::now() < expires) && stream.is_reusable() {
                 return Some(stream);
             }
         }
     }
 
-    pub(super) fn put(&self, now: Duration, stream: Stream) {
+    /// Keeps a connection. The instance closes it after `idle_timeout`, if that is set.
+    pub(super) fn put(&self, now: Duration, stream: Stream, idle_timeout: Option<Duration>) {
+        let usable = idle_timeout.map(|timeout| timeout - CLOSE_MARGIN.min(timeout / 2));
+        let expires = usable.and_then(|usable| Instant::now().checked_add(usable));
         let mut idle = self.idle();
         if idle.retired {
             return;
         }
-        idle.streams.push_back((now, stream));
+        idle.streams.push_back(IdleStream { stream, since: now, expires });
         if idle.streams.len() > limits::POOL_IDLE {
             idle.streams.pop_front();
         }
@@ -63,7 +79,7 @@ impl Pool {
     /// Closes the connections that have been idle for longer than `most`.
     pub(super) fn prune(&self, now: Duration, most: Duration) {
         let mut idle = self.idle();
-        while idle.streams.front().is_some_and(|(since, _)| now.saturating_sub(*since) > most) {
+        while idle.streams.front().is_some_and(|oldest| now.saturating_sub(oldest.since) > most) {
             idle.streams.pop_front();
         }
     }

@@ -1,5 +1,7 @@
 //! The header fields that a proxy interprets.
 
+use std::time::Duration;
+
 use httparse::{EMPTY_HEADER, Error, Header, Status};
 
 /// Most heads have fewer fields than this. Others need an allocation.
@@ -60,6 +62,8 @@ pub(super) struct Summary<'h> {
     pub codings: Codings,
     pub close: bool,
     pub keep_alive: bool,
+    /// The `timeout` in `Keep-Alive`: the sender closes a connection that is idle for this long.
+    pub idle_timeout: Option<Duration>,
     /// The protocol in `Upgrade`.
     pub protocol: Option<&'h [u8]>,
     upgrades: bool,
@@ -107,6 +111,9 @@ impl<'h> Summary<'h> {
                         }
                     }
                 }
+                Field::HopByHop if is(one.name, b"keep-alive") => {
+                    summary.idle_timeout = idle_timeout(one.value).or(summary.idle_timeout);
+                }
                 Field::Upgrade => summary.protocol = Some(one.value),
                 Field::Expect => {
                     summary.expects = one.value.eq_ignore_ascii_case(b"100-continue");
@@ -138,6 +145,15 @@ fn length(value: &[u8]) -> Option<u64> {
     // `parse` alone would accept a sign.
     let digits = value.iter().all(u8::is_ascii_digit);
     str::from_utf8(value).ok().filter(|_| digits)?.parse().ok()
+}
+
+/// Parses `timeout=5, max=100` (RFC 2068, section 19.7.1.1).
+fn idle_timeout(value: &[u8]) -> Option<Duration> {
+    tokens(value).find_map(|parameter| {
+        let (name, seconds) = str::from_utf8(parameter).ok()?.split_once('=')?;
+        let seconds = seconds.trim().trim_matches('"').parse().ok()?;
+        name.trim().eq_ignore_ascii_case("timeout").then(|| Duration::from_secs(seconds))
+    })
 }
 
 /// Returns the parts of a comma-separated list.

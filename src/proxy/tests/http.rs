@@ -291,3 +291,25 @@ async fn an_upgrade_becomes_a_tunnel() {
     drop(client);
     eventually("it is over", async || harness.metric("remora_proxy_active", "api") == 0.0).await;
 }
+
+#[tokio::test]
+async fn a_connection_is_not_reused_past_the_instances_keep_alive_timeout() {
+    for (keep_alive, pause, connections) in [
+        ("timeout=60", 0, 1),
+        ("timeout=18446744073709551615", 0, 1),
+        ("max=0", 0, 1),
+        ("timeout=0", 0, 2),
+        // The pause is the idle time under test. A longer one has the same result.
+        ("max=100, Timeout=1", 600, 2),
+    ] {
+        let app = App::serving("one", move |_| {
+            format!("HTTP/1.1 200 OK\r\nKeep-Alive: {keep_alive}\r\nContent-Length: 0\r\n\r\n")
+        })
+        .await;
+        let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
+        assert_eq!(harness.get("/").await.status, 200);
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+        assert_eq!(harness.get("/").await.status, 200);
+        assert_eq!(app.connections(), connections, "{keep_alive}");
+    }
+}
