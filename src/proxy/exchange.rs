@@ -141,7 +141,7 @@ impl Exchange<'_, '_> {
             complete = forwarder.body(&mut response) => complete,
             _ = sending => false,
             () = timer.past(silent) => false,
-            () = upstream.cutoff.begun() => false,
+            () = upstream.until_cut_off() => false,
             () = upstream.has_left(target) => false,
         };
         let is_sent = progress.is_sent();

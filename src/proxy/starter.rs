@@ -48,7 +48,8 @@ impl Starter {
             server_name: config.tls.as_ref().and_then(|tls| tls.server_name.clone()),
             send_proxy: config.send_proxy,
         };
-        let upstream = Arc::new(Upstream::new(config, via, meter, connector, cutoff));
+        let stopping = self.context.shutdown.clone();
+        let upstream = Arc::new(Upstream::new(config, via, meter, connector, cutoff, stopping));
         let replaced = self.context.shutdown.child();
         if !upstream.config.is_for_every_service() {
             let watch = EndpointWatch::new(upstream.clone(), self, replaced.clone());

@@ -50,6 +50,6 @@ pub(super) async fn join(
             let (service, instance) = (&upstream.label, target.address());
             tracing::info!(%service, %instance, "connection closed: the instance has left");
         }
-        () = upstream.cutoff.begun() => {}
+        () = upstream.until_cut_off() => {}
     }
 }

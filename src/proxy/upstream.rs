@@ -36,6 +36,8 @@ pub(super) struct Upstream {
     pub connector: Connector,
     /// Begins when the connections that still use this upstream are closed.
     pub cutoff: Shutdown,
+    /// Begins when the agent has closed its listeners.
+    stopping: Shutdown,
     pub retry_budget: RetryBudget,
     pub slowest: SlowestResponse,
     /// None until the agent has received the state.
@@ -123,6 +125,7 @@ impl Upstream {
         meter: UpstreamMetrics,
         connector: Connector,
         cutoff: Shutdown,
+        stopping: Shutdown,
     ) -> Upstream {
         Upstream {
             label: config.label(),
@@ -131,6 +134,7 @@ impl Upstream {
             meter,
             connector,
             cutoff,
+            stopping,
             retry_budget: RetryBudget::default(),
             slowest: SlowestResponse::default(),
             set: ArcSwapOption::empty(),
@@ -138,6 +142,20 @@ impl Upstream {
             pending: Pending::default(),
             epoch: Instant::now(),
         }
+    }
+
+    /// Returns when a tunnel or a streamed response that begins now has to be closed. Clients are
+    /// refused while a stopping agent waits for its last calls. So it does not wait for one that
+    /// has outlasted the whole drain time, such as a connection of a database pool.
+    pub(super) async fn until_cut_off(&self) {
+        let begun = Instant::now();
+        let outlasted_drain = async {
+            self.stopping.begun().await;
+            if begun.elapsed() < self.config.timeouts.drain {
+                std::future::pending::<()>().await;
+            }
+        };
+        let _ = self.cutoff.or(outlasted_drain).await;
     }
 
     /// Returns the time since this upstream was created, the clock of all load values.

@@ -267,7 +267,10 @@ fn respond(
     let end = {
         let (upstream, target) = (upstream.clone(), picked.target.clone());
         Box::pin(async move {
-            let _ = upstream.cutoff.or(upstream.has_left(&target)).await;
+            tokio::select! {
+                () = upstream.until_cut_off() => {}
+                () = upstream.has_left(&target) => {}
+            }
         })
     };
     let forwarded = Forwarded {

@@ -167,3 +167,27 @@ async fn an_idle_connection_delays_shutdown_only_for_the_drain_time() {
     assert_eq!(soon(client.read(&mut [0])).await.unwrap(), 0);
     assert!(harness.context.tasks.join(DEADLINE).await);
 }
+
+#[tokio::test]
+async fn a_stopping_agent_does_not_wait_for_streams_that_outlasted_the_drain_time() {
+    for protocol in [Protocol::Tcp, Protocol::Http] {
+        let app = App::tcp("one", |mut stream| async move {
+            read_head(&mut stream).await;
+            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n").await.unwrap();
+            std::future::pending().await
+        })
+        .await;
+        let mut upstream = upstream(protocol);
+        upstream.timeouts.drain = Duration::from_millis(100);
+        let harness = Harness::with(upstream, &[&app]).await;
+        let mut client = TcpStream::connect(harness.addr).await.unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\nHost: api\r\n\r\n").await.unwrap();
+        soon(read_head(&mut client)).await.unwrap();
+        soon(harness.proxy.drained(|| false)).await;
+        // With the clock paused, the tasks can only end in time if they wait for no timer.
+        tokio::time::pause();
+        harness.context.shutdown.begin();
+        assert!(harness.context.tasks.join(Duration::from_millis(50)).await, "{protocol:?}");
+        tokio::time::resume();
+    }
+}

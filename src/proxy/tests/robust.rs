@@ -199,7 +199,14 @@ async fn the_last_set_stays_when_the_state_is_not_synced() {
 fn alone(config: UpstreamConfig) -> upstream::Upstream {
     let meter = metrics::ProxyMetrics::new(&Metrics::default()).upstream("api");
     let connector = connector();
-    upstream::Upstream::new(config, "here".to_owned(), meter, connector, Shutdown::default())
+    upstream::Upstream::new(
+        config,
+        "here".to_owned(),
+        meter,
+        connector,
+        Shutdown::default(),
+        Shutdown::default(),
+    )
 }
 
 fn connector() -> connect::Connector {
