@@ -110,7 +110,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     if options.index != 0 {
         let changed = |state: &State| index(&matching_events(state)) != options.index;
         let topics = || vec![Topic::Events];
-        if let Some(later) = blocking::until(call.frontend, &options, topics, changed).await? {
+        if let Some(later) = blocking::until(&call, &options, topics, changed).await? {
             state = later;
         }
     }

@@ -129,7 +129,7 @@ pub async fn service(call: ConsulRequest<'_>) -> HttpResult {
             row.is_none_or(|row| content_hash(row, &datacenter) != asked)
         };
         let topics = || vec![Topic::NodeCatalog(node.clone())];
-        if let Some(later) = blocking::until(call.frontend, &options, topics, changed).await? {
+        if let Some(later) = blocking::until(&call, &options, topics, changed).await? {
             state = later;
         }
     }

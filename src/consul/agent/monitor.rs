@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::stream;
 use http::{Response, StatusCode};
 
+use crate::access::{Level, RequiredPermission, Resource};
 use crate::consul::http::error::Failure;
 use crate::consul::http::request::{ConsulRequest, HttpResult};
 use crate::consul::http::response;
@@ -34,8 +35,13 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
         Failure::new(StatusCode::TOO_MANY_REQUESTS, "Too many clients watch this agent's log")
     })?;
     let shutdown = call.frontend.shutdown.clone();
+    let cluster = call.frontend.cluster.clone();
+    let caller = call.requester.caller.clone();
     let next = async move |mut watch: LogWatch| {
         let line = shutdown.or(watch.next()).await.flatten()?;
+        // The token may expire, or lose the permission, while the stream is open.
+        let required = RequiredPermission::Rule(Resource::Operator, "", Level::Read);
+        cluster.snapshot().authorizer_or_anonymous(&caller).ok()?.may(required).ok()?;
         let line = Bytes::from(write(&line) + "\n");
         Some((Ok::<_, Infallible>(line), watch))
     };

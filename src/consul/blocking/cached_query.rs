@@ -11,6 +11,7 @@ use crate::consul::http::request::{ConsulRequest, HttpResult};
 use crate::consul::http::response::{self, QueryMeta};
 use crate::model::Index;
 
+use super::rights::RightsWatch;
 use super::{Class, End, wait_for_change};
 
 pub use super::cache::ResponseCache;
@@ -69,13 +70,21 @@ pub async fn read(
     let frontend = call.frontend;
     let entry = frontend.cache.entry(key, make)?;
     let mut cache_hit = call.params.has("cached") && entry.is_cache_hit();
+    let rights =
+        (options.index > 0).then(|| RightsWatch::new(&frontend.cluster, &call.requester.caller));
     let (state, mut known_leader) = super::fresh(&frontend.cluster, class, options).await?;
     let mut evaluated = frontend.cache.current(&entry, &state)?;
     drop(state);
-    if options.index > 0 && evaluated.mark.index <= options.index {
+    if let Some(mut rights) = rights
+        && evaluated.mark.index <= options.index
+    {
         let seen = evaluated.version();
         drop(evaluated);
-        wait(frontend, &entry, seen, options.index, End::new(class, options)).await?;
+        let end = End::new(class, options);
+        tokio::select! {
+            waited = wait(frontend, &entry, seen, options.index, end) => waited?,
+            () = wait_for_rights(frontend, &entry, seen, &mut rights) => {}
+        }
         cache_hit = false;
         evaluated = frontend.cache.newest(&entry)?;
         known_leader = frontend.cluster.cluster_status().leader.is_some();
@@ -110,6 +119,22 @@ pub async fn wait(
         now = *waiting.versions.borrow_and_update();
     }
     Ok(())
+}
+
+/// Waits until the caller's permissions deny the query or give it other rows. Neither raises the
+/// query's index.
+async fn wait_for_rights(
+    frontend: &ConsulContext,
+    entry: &CacheEntry,
+    seen: ResponseVersion,
+    rights: &mut RightsWatch,
+) {
+    loop {
+        rights.changed().await;
+        if !frontend.cache.newest(entry).is_ok_and(|now| now.digest() == seen.digest) {
+            return;
+        }
+    }
 }
 
 /// Waits until this agent reaches the requested index, which the client may have from an agent that

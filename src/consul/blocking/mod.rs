@@ -7,6 +7,7 @@ pub mod cached_body;
 pub mod cached_query;
 pub mod leader_loss;
 pub mod query;
+pub mod rights;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,8 @@ use super::http::error::Failure;
 use super::http::params::{Mode, Options};
 use super::http::request::ConsulRequest;
 use super::http::response::{self, QueryMeta};
+
+use rights::RightsWatch;
 
 pub use cached_query::QueryIndex;
 
@@ -117,19 +120,24 @@ pub async fn read(
     Ok(view(frontend, class, options, state, mark, known_leader))
 }
 
-/// Waits until `done` holds, the time runs out, or the agent stops. Returns `None` if it held from
-/// the start.
+/// Waits until `done` holds, the caller's permissions change, the time runs out, or the agent
+/// stops. Returns `None` if `done` held from the start.
 pub async fn until(
-    frontend: &ConsulContext,
+    call: &ConsulRequest<'_>,
     options: &Options,
     topics: impl FnOnce() -> Vec<Topic>,
     done: impl Fn(&State) -> bool,
 ) -> Result<Option<Arc<State>>, Failure> {
+    let frontend = call.frontend;
     let mut watch = frontend.cluster.watch(topics());
+    let mut rights = RightsWatch::new(&frontend.cluster, &call.requester.caller);
     if done(&frontend.cluster.snapshot()) {
         return Ok(None);
     }
-    wait(frontend, &mut watch, End::after(options.wait), done).await.map(Some)
+    tokio::select! {
+        state = wait(frontend, &mut watch, End::after(options.wait), done) => state.map(Some),
+        () = rights.changed() => Ok(Some(frontend.cluster.snapshot())),
+    }
 }
 
 /// Adds up to a sixteenth, so that queries that began together do not end together. `fraction` is

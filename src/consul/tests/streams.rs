@@ -340,3 +340,60 @@ async fn revoked_permissions_end_the_stream() {
     assert_eq!(quiet.expect().await.kind, "refused");
     assert_eq!(quiet.next().await, None);
 }
+
+/// Replaces the rules of the weak token's policy.
+async fn set_rules(api: &Api, rules: &str) {
+    let root = [("x-consul-token", SECRETS.management)];
+    let own = [("x-consul-token", SECRETS.weak)];
+    let token = api.send_with("GET", "/v1/acl/token/self", &own, "").await.json();
+    let policy = &token["Policies"][0];
+    let path = format!("/v1/acl/policy/{}", policy["ID"].as_str().unwrap());
+    let body = serde_json::json!({ "Name": policy["Name"], "Rules": rules }).to_string();
+    let response = api.send_with("PUT", &path, &root, body).await;
+    assert_eq!(response.status, 200, "{response:?}");
+}
+
+const NODES: &str = r#"node_prefix "" { policy = "read" }"#;
+const NODES_AND_WEB: &str =
+    r#"node_prefix "" { policy = "read" } service "web" { policy = "read" }"#;
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_follows_the_rights_of_its_token() {
+    let api = Api::new();
+    put(&api, "web", "passing").await;
+    enable(&api).await;
+    token(&api, SECRETS.weak, NODES).await;
+    let headers = [("x-consul-token", SECRETS.weak)];
+    let mut stream = Stream::open(&api, "service=web", &headers).await;
+    let first = stream.expect().await;
+    assert_eq!(status(&first), "none");
+    set_rules(&api, NODES_AND_WEB).await;
+    assert_eq!(status(&stream.expect().await), "passing");
+    let resuming = [headers[0], ("last-event-id", first.id.as_str())];
+    let mut resumed = Stream::open(&api, "service=web", &resuming).await;
+    assert_eq!(status(&resumed.expect().await), "passing");
+    token(&api, "00000003-2222-3333-4444-555555555555", NODES).await;
+    assert_eq!(stream.now().await, None, "the rows are the same");
+    set_rules(&api, NODES).await;
+    assert_eq!(status(&stream.expect().await), "none");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocking_query_returns_when_its_token_gains_or_loses_rows() {
+    let api = Api::new();
+    put(&api, "web", "passing").await;
+    enable(&api).await;
+    token(&api, SECRETS.weak, NODES).await;
+    let headers = [("x-consul-token", SECRETS.weak)];
+    for path in ["health/service/web", "health/state/any", "catalog/services", "catalog/node/a"] {
+        for (rules, shows_web) in [(NODES_AND_WEB, true), (NODES, false)] {
+            let index = api.send_with("GET", &format!("/v1/{path}"), &headers, "").await.index();
+            let path = format!("/v1/{path}?index={index}&wait=5m");
+            let mut query = std::pin::pin!(api.send_with("GET", &path, &headers, ""));
+            assert!(timeout(Duration::from_secs(1), &mut query).await.is_err(), "{path}");
+            set_rules(&api, rules).await;
+            let response = timeout(Duration::from_secs(1), query).await.expect(&path);
+            assert_eq!(response.body.contains("web"), shows_web, "{path}: {response:?}");
+        }
+    }
+}

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::consul::ConsulContext;
 use crate::consul::blocking::cached_query::{CachedBody, QueryResult};
+use crate::consul::blocking::rights::RightsWatch;
 use crate::consul::http::error::Failure;
 use crate::consul::http::go_json;
 use crate::model::limits;
@@ -30,6 +31,7 @@ pub struct EventStream {
     frontend: Arc<ConsulContext>,
     subscriptions: Vec<Subscription>,
     watch: Watch,
+    rights: RightsWatch,
     /// The position up to which all events were sent.
     sent: Cursor,
     round: Option<Round>,
@@ -66,6 +68,7 @@ impl EventStream {
         frontend: Arc<ConsulContext>,
         subscriptions: Vec<Subscription>,
         watch: Watch,
+        rights: RightsWatch,
         sent: Cursor,
         until: Option<Instant>,
         permit: OwnedSemaphorePermit,
@@ -82,6 +85,7 @@ impl EventStream {
             frontend,
             subscriptions,
             watch,
+            rights,
             sent,
             round: Some(round),
             // Shows proxies and clients immediately that the stream has begun.
@@ -187,6 +191,10 @@ impl EventStream {
             biased;
             () = self.frontend.shutdown.begun() => self.ended = true,
             () = ends => self.ended = true,
+            () = self.rights.changed() => {
+                self.subscriptions.iter_mut().for_each(Subscription::reset);
+                self.begin_round();
+            }
             () = self.watch.changed() => self.begin_round(),
             () = sleep(limits::STREAM_HEARTBEAT) => self.chunks.push_back(HEARTBEAT.into()),
         }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::model::limits;
 
+use super::blocking::rights::RightsWatch;
 use super::blocking::{self, Class, cached_query};
 use super::http::error::Failure;
 use super::http::forward::ForwardedRequest;
@@ -45,6 +46,7 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     // Subscribes before reading, so that no change in between is missed.
     let topics = subscriptions.iter().flat_map(|subscription| subscription.entry.topics());
     let watch = call.frontend.cluster.watch(topics);
+    let rights = RightsWatch::new(&call.frontend.cluster, &call.requester.caller);
     let options = Options { mode, max_stale, index: 0, wait: Default::default() };
     let (state, _) = blocking::fresh(&call.frontend.cluster, Class::Catalog, &options).await?;
     for subscription in &mut subscriptions {
@@ -53,7 +55,8 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     }
     let frontend = call.frontend.clone();
     let resume_from = resume_from.unwrap_or(Cursor::BEGINNING);
-    let events = EventStream::new(frontend, subscriptions, watch, resume_from, until, permit);
+    let events =
+        EventStream::new(frontend, subscriptions, watch, rights, resume_from, until, permit);
     let request = call.frontend.cluster.may_forward().then(|| ForwardedRequest::new(&call));
     let mut response = Response::new(to_body(events, request));
     let headers = response.headers_mut();

@@ -161,6 +161,9 @@ impl Subscription {
     /// Sets the position to resume from, so that the client does not receive events again.
     pub fn resume(&mut self, resume_from: Option<Cursor>, state: &State) {
         let resume_from = resume_from.filter(|resume_from| resume_from.is_valid_in(state));
+        // Permissions that changed in the meantime may show other rows.
+        let acl_index = state.acl().switch().index;
+        let resume_from = resume_from.filter(|resume_from| acl_index <= resume_from.index);
         self.seen = resume_from.map(|resume_from| match self.kind {
             SubscriptionKind::Service => resume_from.index,
             // A plain index says nothing about keys.
@@ -189,7 +192,8 @@ impl Subscription {
         u64::try_from(revision).unwrap_or_default()
     }
 
-    /// Resets the position after a restore, which invalidates everything that was sent.
+    /// Resets the position after a restore or a change of permissions, either of which can change
+    /// the rows without raising their index.
     pub fn reset(&mut self) {
         self.seen = None;
     }
