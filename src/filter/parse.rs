@@ -203,8 +203,9 @@ impl<'a> Parser<'a> {
     }
 
     fn negation(&mut self) -> Option<Expression> {
-        if self.depth >= limits::FILTER_DEPTH {
-            self.add_error(self.at, "grouping", "Nested too deep");
+        if self.depth > limits::FILTER_DEPTH {
+            let why = format!("Nested too deep: at most {} levels", limits::FILTER_DEPTH);
+            self.add_error(self.at, "grouping", &why);
             return None;
         }
         self.depth += 1;

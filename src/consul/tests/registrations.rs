@@ -2,6 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::model::{Folded, ServiceDef, Source};
+use crate::state::{CatalogOp, Command, NodeDef};
+
 use super::{Api, check};
 
 const REGISTER: &str = "/v1/agent/service/register";
@@ -105,4 +108,34 @@ async fn the_default_weight_is_one_in_every_api() {
     assert_eq!(api.put("/v1/txn", set).await.status, 200);
     let row = &api.get("/v1/catalog/service/db").await.json()[0];
     assert_eq!(row["ServiceWeights"], json!({"Passing": 1, "Warning": 1}));
+}
+
+#[tokio::test]
+async fn rows_above_the_limits_that_are_stored_can_be_read_and_deleted() {
+    let api = Api::new();
+    let name = "n".repeat(2000);
+    let node = NodeDef {
+        name: name.as_str().into(),
+        agent: None,
+        uuid: String::new(),
+        address: "10.0.0.1".into(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
+        presence_ttl: Default::default(),
+    };
+    let instance = |id: &str| CatalogOp::PutInstance {
+        node: Folded::new(&name),
+        def: ServiceDef { tags: vec!["t".into(); 5000], ..ServiceDef::new(id, &name) },
+        source: Source::Catalog,
+    };
+    let ops = vec![CatalogOp::PutNode(node), instance("a"), instance("b")];
+    api.cluster.propose(Command::Catalog(ops)).await.unwrap();
+    let path = format!("/v1/catalog/service/{name}");
+    assert_eq!(api.get(&path).await.json().as_array().unwrap().len(), 2);
+    let service = json!({ "ID": "a", "Service": name });
+    let txn = json!([{ "Service": { "Verb": "delete", "Node": name, "Service": service } }]);
+    assert_eq!(api.put("/v1/txn", txn.to_string()).await.status, 200);
+    let deregistration = json!({ "Node": name, "ServiceID": "b" }).to_string();
+    assert_eq!(api.put("/v1/catalog/deregister", deregistration).await.status, 200);
+    assert_eq!(api.get(&path).await.json(), json!([]));
 }

@@ -1,0 +1,87 @@
+//! Limits of users, ACL tokens, policies and roles.
+
+use remora::model::limits;
+use serde_json::{Value, json};
+
+use crate::harness::Agent;
+
+use super::{Case, Outcome, capped, case, outcome, post, put, run_cases, text};
+
+const MANAGEMENT: &str = "00000001-2222-3333-4444-555555555555";
+
+/// Starts an agent whose ACLs deny everything without a token.
+pub fn start_with_acls() -> Agent {
+    let agent = Agent::start(capped().with("acl: { enabled: true }"));
+    assert_eq!(put(&agent, "/v1/acl/bootstrap", &json!({ "BootstrapSecret": MANAGEMENT })).0, 200);
+    agent
+}
+
+#[test]
+fn limits_of_acls_hold() {
+    run_cases(&start_with_acls(), acl_cases());
+}
+
+#[test]
+fn limits_of_users_hold() {
+    run_cases(&Agent::start(capped()), user_cases());
+}
+
+pub fn acl_cases() -> Vec<Case> {
+    vec![
+        case!(ACL_POLICY_NAME, "Name", |agent, n| manage(
+            agent,
+            "acl/policy",
+            &json!({ "Name": text(n) })
+        ))
+        .without_number(),
+        case!(ACL_ROLE_NAME, "Name", |agent, n| manage(
+            agent,
+            "acl/role",
+            &json!({ "Name": text(n) })
+        ))
+        .without_number(),
+        case!(ACL_RULES, "Rules", |agent, n| {
+            manage(agent, "acl/policy", &json!({ "Name": format!("p{n}"), "Rules": " ".repeat(n) }))
+        }),
+        case!(ACL_DESCRIPTION, "Description", |agent, n| manage(
+            agent,
+            "acl/token",
+            &json!({ "Description": text(n) })
+        )),
+        case!(ACL_LINKS, "Identities", |agent, n| {
+            let identities: Value =
+                (0..n).map(|n| json!({ "ServiceName": format!("s{n}") })).collect();
+            manage(agent, "acl/token", &json!({ "ServiceIdentities": identities }))
+        }),
+        Case::new("ACL_TTL", limits::ACL_TTL.1.as_secs() as usize, "24h", |agent, n| {
+            manage(agent, "acl/token", &json!({ "ExpirationTTL": format!("{n}s") }))
+        })
+        .without_number(),
+        case!(ACCESS_TOKEN, "Token is too long", |agent, n| {
+            manage(agent, "agent/token/dns", &json!({ "Token": text(n) }))
+        })
+        .without_number(),
+    ]
+}
+
+pub fn user_cases() -> Vec<Case> {
+    vec![
+        case!(ACCOUNT_NAME, "too large", |agent, n| post(
+            agent,
+            "/v3/auth/role/add",
+            &json!({ "name": text(n) })
+        ))
+        .without_number(),
+        case!(PASSWORD, "password", |agent, n| {
+            post(
+                agent,
+                "/v3/auth/user/add",
+                &json!({ "name": format!("u{n}"), "password": text(n) }),
+            )
+        }),
+    ]
+}
+
+fn manage(agent: &Agent, path: &str, body: &Value) -> Outcome {
+    outcome(agent.client().with_token(MANAGEMENT).put(&format!("/v1/{path}"), body.to_string()))
+}

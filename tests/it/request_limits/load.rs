@@ -1,0 +1,119 @@
+//! Many requests without a token, each within its limits, together need bounded memory.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use bytes::Bytes;
+use remora::model::limits;
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use crate::harness::Agent;
+
+use super::access::start_with_acls;
+use super::queries::large_pattern;
+use super::{capped, encode, get, http2, put, text};
+
+const MIB: usize = 1024 * 1024;
+
+/// Returns the most memory that the agent has had resident.
+fn peak_memory(agent: &Agent) -> usize {
+    let status = fs::read_to_string(format!("/proc/{}/status", agent.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    line.trim_end_matches("kB").trim().parse::<usize>().unwrap() * 1024
+}
+
+#[test]
+fn every_route_with_a_filter_refuses_too_many_patterns() {
+    let agent = Agent::start(capped());
+    for (path, field) in [
+        ("catalog/nodes", "Node"),
+        ("catalog/services", "Node"),
+        ("catalog/service/web", "Node"),
+        ("catalog/connect/web", "Node"),
+        ("catalog/node/capped", "ID"),
+        ("catalog/node-services/capped", "ID"),
+        ("health/service/web", "Node.Node"),
+        ("health/connect/web", "Node.Node"),
+        ("health/checks/web", "Node"),
+        ("health/node/capped", "Node"),
+        ("health/state/any", "Node"),
+        ("agent/services", "ID"),
+        ("agent/checks", "Node"),
+        ("agent/members", "Name"),
+    ] {
+        let filter = vec![format!(r"{field} matches `\pL{{15}}`"); 450].join(" or ");
+        let (status, text) = get(&agent, &format!("/v1/{path}?filter={}", encode(&filter)));
+        assert!(status == 413 && text.contains("together"), "{path}: {status} {text}");
+    }
+}
+
+#[test]
+fn cached_queries_hold_no_patterns() {
+    let agent = start_with_acls();
+    let filter = encode(&format!("Node matches `{}`", large_pattern(20)));
+    let query = |n: usize| get(&agent, &format!("/v1/catalog/nodes?filter={filter}&n={n}")).0;
+    assert_eq!(query(0), 200);
+    let before = peak_memory(&agent);
+    // Each pattern has half a MiB.
+    (1..100).for_each(|n| assert_eq!(query(n), 200));
+    let grown = peak_memory(&agent) - before;
+    assert!(grown < 32 * MIB, "{grown}");
+}
+
+#[test]
+fn denied_queries_stay_within_the_response_cache() {
+    let agent = start_with_acls();
+    let padding = text(60_000);
+    for n in 0..500 {
+        assert_eq!(get(&agent, &format!("/v1/watch?key={n}{padding}")).0, 403);
+    }
+    let (_, metrics) = get(&agent, "/metrics");
+    let bytes = metrics.lines().find_map(|line| line.strip_prefix("remora_consul_answers_bytes "));
+    assert!(bytes.unwrap().parse::<usize>().unwrap() <= limits::RESPONSE_CACHE, "{bytes:?}");
+}
+
+#[test]
+fn stalled_bodies_are_evicted_and_other_clients_can_write() {
+    let agent = Agent::start(capped());
+    let len = limits::HTTP_BODY;
+    let head = format!(
+        "PUT /v1/catalog/register HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len}\r\n\r\n"
+    );
+    let request = head + &text(len - 1);
+    let stall = |_| {
+        let mut stream = TcpStream::connect(agent.spec.loopback.http()).unwrap();
+        // The agent may have evicted the body already.
+        let _ = stream.write_all(request.as_bytes());
+        stream
+    };
+    let stalled: Vec<TcpStream> = (0..300).map(stall).collect();
+    let mut oldest = &stalled[0];
+    oldest.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    let mut response = String::new();
+    oldest.read_to_string(&mut response).unwrap();
+    let max = limits::INCOMPLETE_BODIES.to_string();
+    assert!(response.starts_with("HTTP/1.1 408") && response.contains(&max), "{response}");
+    assert_eq!(put(&agent, "/v1/kv/a", &json!(text(limits::KV_VALUE - 2))).0, 200);
+}
+
+#[test]
+fn announced_grpc_messages_take_no_memory() {
+    let agent = Agent::start(capped());
+    Runtime::new().unwrap().block_on(async {
+        let mut client = http2::connect(&agent).await;
+        let mut calls = Vec::new();
+        // The last call is complete. Its response shows that the agent has read the others.
+        for len in [limits::ETCD_REQUEST; 1000].into_iter().chain([0]) {
+            client = client.ready().await.unwrap();
+            let request = http2::grpc_request(&agent, "Maintenance/Status");
+            let (response, mut body) = client.send_request(request, false).unwrap();
+            body.send_data(Bytes::copy_from_slice(&http2::prefix(len)), len == 0).unwrap();
+            calls.push((response, body));
+        }
+        assert_eq!(calls.pop().unwrap().0.await.unwrap().status(), 200);
+        assert_eq!(get(&agent, "/readyz").0, 200);
+    });
+}
