@@ -371,6 +371,10 @@ fn hash_key(fields: &[Header<'_>], hop: &Hop<'_>) -> HashKey {
 
 /// Returns the status, and whether the instance uses HTTP/1.1.
 fn status(line: &[u8]) -> Option<(u16, bool)> {
+    // A client could take a bare CR for the end of the line (RFC 9112, section 2.2).
+    if line.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
+        return None;
+    }
     let digits = line.get(9..12).filter(|_| line.get(8) == Some(&b' '))?;
     let ends = line.get(12).is_none_or(|byte| *byte == b' ');
     let status = str::from_utf8(digits).ok()?.parse().ok()?;

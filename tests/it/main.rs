@@ -41,6 +41,7 @@ mod peer_auth;
 mod reference;
 mod release;
 mod released;
+mod request_limits;
 mod run_command;
 mod stalled_consumers;
 mod terminal;

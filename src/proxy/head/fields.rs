@@ -95,7 +95,11 @@ impl<'h> Summary<'h> {
                 }
                 Field::Codings => {
                     summary.codings.any = true;
-                    for coding in tokens(one.value) {
+                    for coding in one.value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
+                        // The field is forwarded unchanged, and not every recipient skips these.
+                        if coding.is_empty() {
+                            return Err("its Transfer-Encoding has an empty coding");
+                        }
                         summary.codings.chunked = coding.eq_ignore_ascii_case(b"chunked");
                         chunked += usize::from(summary.codings.chunked);
                     }

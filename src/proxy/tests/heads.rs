@@ -61,6 +61,8 @@ fn a_request_with_ambiguous_framing_is_rejected() {
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length : 5",
         "POST / HTTP/1.1\r\nHost: a\r\nX: 1\r\n Content-Length: 5",
         "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip",
+        "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked,",
+        "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding:",
         "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked, gzip",
         "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: xchunked",
         "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked",
@@ -154,7 +156,14 @@ fn a_response_ends_where_its_request_and_its_fields_say() {
     let (_, told) = response(head, &request, true).unwrap().unwrap();
     assert!(told.keep_alive && !told.reusable);
     assert!(String::from_utf8(told.head).unwrap().contains("Connection: keep-alive"));
-    for wrong in ["ICY 200 OK", "HTTP/1.1 20", "HTTP/1.1 2000 OK", "HTTP/1.1  200", "SSH-2.0-x"] {
+    for wrong in [
+        "ICY 200 OK",
+        "HTTP/1.1 20",
+        "HTTP/1.1 2000 OK",
+        "HTTP/1.1  200",
+        "SSH-2.0-x",
+        "HTTP/1.1 200 OK\rSet-Cookie: a=b",
+    ] {
         assert!(
             response(format!("{wrong}\r\n\r\n").as_bytes(), &request, true).is_err(),
             "{wrong}"
