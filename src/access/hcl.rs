@@ -398,7 +398,7 @@ mod tests {
         );
     }
 
-    /// Counting each item's line from the start would not finish within the time limit of the tests.
+    /// Counting each item's line from the start would exceed the tests' time limit.
     #[test]
     fn lines_of_many_items_are_counted_once() {
         let text = format!("{}{}", "\n".repeat(1_000_000), "a = 1\n".repeat(20_000));

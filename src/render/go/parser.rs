@@ -1,7 +1,6 @@
 //! Parses templates of Go's language.
 
-use std::collections::BTreeMap;
-use std::iter::Peekable;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::vec::IntoIter;
 
@@ -50,7 +49,7 @@ enum End {
 /// The remaining tokens of an action.
 struct Tokens {
     line: usize,
-    rest: Peekable<IntoIter<Token>>,
+    rest: VecDeque<Token>,
 }
 
 fn fail<T>(line: usize, what: impl Into<String>) -> Result<T, SyntaxError> {
@@ -59,13 +58,13 @@ fn fail<T>(line: usize, what: impl Into<String>) -> Result<T, SyntaxError> {
 
 impl Tokens {
     fn next(&mut self) -> Option<TokenKind> {
-        let token = self.rest.next()?;
+        let token = self.rest.pop_front()?;
         self.line = token.line;
         Some(token.word)
     }
 
     fn next_if(&mut self, word: &TokenKind) -> bool {
-        self.rest.next_if(|token| token.word == *word).is_some()
+        self.rest.pop_front_if(|token| token.word == *word).is_some()
     }
 
     fn next_keyword(&mut self, keyword: &str) -> bool {
@@ -118,8 +117,8 @@ impl Parser {
                 }
                 Piece::Action(tokens) => tokens,
             };
-            let mut tokens = Tokens { line, rest: tokens.into_iter().peekable() };
-            let keyword = match tokens.rest.peek().map(|token| &token.word) {
+            let mut tokens = Tokens { line, rest: tokens.into() };
+            let keyword = match tokens.rest.front().map(|token| &token.word) {
                 Some(TokenKind::Name(name)) => name.clone(),
                 Some(_) => "".into(),
                 None => return fail(line, "the action is empty"),
@@ -183,7 +182,7 @@ impl Parser {
             "template" => {
                 tokens.next();
                 let name = self.name(&mut tokens, "template")?;
-                let has_data = tokens.rest.peek().is_some();
+                let has_data = tokens.rest.front().is_some();
                 let data = has_data.then(|| self.pipeline(&mut tokens, "template", None));
                 Action::Template(name, data.transpose()?)
             }
@@ -302,10 +301,10 @@ impl Parser {
                 return fail(tokens.line, what);
             }
             commands.push(command);
-            match tokens.rest.peek().map(|token| &token.word) {
+            match tokens.rest.front().map(|token| &token.word) {
                 Some(TokenKind::Pipe) => {
                     tokens.next();
-                    if tokens.rest.peek().is_none() {
+                    if tokens.rest.front().is_none() {
                         break;
                     }
                 }
@@ -331,14 +330,14 @@ impl Parser {
         tokens: &mut Tokens,
         is_loop: bool,
     ) -> Result<(Vec<Arc<str>>, bool), SyntaxError> {
-        if !matches!(tokens.rest.peek().map(|token| &token.word), Some(TokenKind::Variable(_))) {
+        if !matches!(tokens.rest.front().map(|token| &token.word), Some(TokenKind::Variable(_))) {
             return Ok((Vec::new(), false));
         }
-        let mut ahead = tokens.rest.clone();
+        let mut ahead = tokens.rest.iter().map(|token| &token.word);
         let mut variables = Vec::new();
-        while let Some(TokenKind::Variable(name)) = ahead.next().map(|token| token.word) {
+        while let Some(TokenKind::Variable(name)) = ahead.next() {
             variables.push(name.clone());
-            let sign = ahead.next().map(|token| token.word);
+            let sign = ahead.next();
             match sign {
                 Some(TokenKind::Comma) if is_loop && variables.len() == 1 => continue,
                 Some(TokenKind::Comma) => {
@@ -352,22 +351,24 @@ impl Parser {
                 }
                 _ => break,
             }
-            tokens.rest = ahead;
-            return Ok((variables, sign == Some(TokenKind::Assign)));
+            let assigns = sign == Some(&TokenKind::Assign);
+            // Each variable is followed by a comma or the sign.
+            tokens.rest.drain(..variables.len() * 2);
+            return Ok((variables, assigns));
         }
         Ok((Vec::new(), false))
     }
 
     fn command(&mut self, tokens: &mut Tokens, context: &str) -> Result<Command, SyntaxError> {
         let Some(first) = self.operand(tokens)? else {
-            let what = match tokens.rest.peek() {
+            let what = match tokens.rest.front() {
                 Some(token) => format!("unexpected {} in {context}", token_text(&token.word)),
                 None => format!("there is no value for {context}"),
             };
             return fail(tokens.line, what);
         };
         let mut arguments = Vec::new();
-        while tokens.rest.peek().is_some_and(|token| token.is_spaced) {
+        while tokens.rest.front().is_some_and(|token| token.is_spaced) {
             match self.operand(tokens)? {
                 Some(operand) => arguments.push(operand),
                 None => break,
@@ -392,7 +393,7 @@ impl Parser {
                     | TokenKind::Assign
             )
         };
-        if tokens.rest.peek().is_none_or(|token| sign(&token.word)) {
+        if tokens.rest.front().is_none_or(|token| sign(&token.word)) {
             return Ok(None);
         }
         let mut operand = match tokens.next() {
@@ -413,7 +414,7 @@ impl Parser {
         let is_field = |token: &Token| {
             !token.is_spaced && matches!(token.word, TokenKind::Field(_) | TokenKind::Dot)
         };
-        while let Some(token) = tokens.rest.next_if(is_field) {
+        while let Some(token) = tokens.rest.pop_front_if(|token| is_field(token)) {
             let TokenKind::Field(name) = token.word else {
                 return fail(token.line, "unexpected `.`");
             };

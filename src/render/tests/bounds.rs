@@ -75,6 +75,13 @@ fn work_on_large_values_costs_fuel() {
     assert!(matches!(outcome, Outcome::Text(_)), "{outcome:?}");
 }
 
+/// Copying the remaining tokens for each declaration would exceed the tests' time limit.
+#[test]
+fn a_long_action_is_parsed_in_linear_time() {
+    let source = format!("{{{{ and {}}}}}", "($a := 1) ".repeat(100_000));
+    assert_eq!(render(&source, Engine::ConsulTemplate), Outcome::Text("1".to_owned()));
+}
+
 #[test]
 fn extreme_numbers_do_not_panic() {
     for (action, expected) in [
