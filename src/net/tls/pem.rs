@@ -63,7 +63,9 @@ impl Pem {
         // Metadata of the opened file: the name may belong to another file by now.
         let found = open.metadata().map_err(failed)?;
         let (mode, owner) = (found.mode() & 0o7777, found.uid());
-        let mut text = Zeroizing::new(Vec::with_capacity(16 * 1024));
+        // A buffer that grows needs up to twice the memory, and leaves copies that are not wiped.
+        let size = usize::try_from(found.len()).unwrap_or(most).min(most);
+        let mut text = Zeroizing::new(Vec::with_capacity(size + 16 * 1024));
         open.take(most as u64 + 1).read_to_end(&mut text).map_err(failed)?;
         if text.len() > most {
             let (setting, file) = (setting.to_owned(), file.to_owned());

@@ -2,6 +2,8 @@
 //!
 //! webpki consults only the first list of an issuer, so it verifies a path once for each list.
 
+use std::ops::Range;
+
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 use webpki::{BorrowedCertRevocationList, Cert, Error, VerifiedPath, spki_for_anchor};
 use x509_parser::prelude::{FromDer as _, X509Name};
@@ -38,8 +40,9 @@ struct List {
     issuer: Vec<u8>,
     /// The key that has signed the list. None if only peers have the issuer's certificate.
     signer: Option<SubjectPublicKeyInfoDer<'static>>,
-    /// A sorted index. It saves scanning and hashing the whole list in every handshake.
-    serials: Vec<Box<[u8]>>,
+    /// The positions of the serial numbers in `copy`, sorted by number. This index saves scanning
+    /// and hashing the whole list in every handshake.
+    serials: Vec<Range<u32>>,
 }
 
 impl Revocations {
@@ -108,7 +111,7 @@ impl List {
     }
 
     fn contains(&self, serial: &[u8]) -> bool {
-        self.serials.binary_search_by(|listed| listed[..].cmp(serial)).is_ok()
+        self.serials.binary_search_by(|range| serial_at(&self.copy, range).cmp(serial)).is_ok()
     }
 }
 
@@ -143,12 +146,19 @@ fn find_signer(
     found
 }
 
-fn index_serials(list: &Normalized) -> Result<Vec<Box<[u8]>>, ListError> {
-    let list = BorrowedCertRevocationList::from_der(&list.der).map_err(|_| ListError::Malformed)?;
-    let mut serials: Vec<Box<[u8]>> = Vec::new();
+fn index_serials(copy: &Normalized) -> Result<Vec<Range<u32>>, ListError> {
+    let list = BorrowedCertRevocationList::from_der(&copy.der).map_err(|_| ListError::Malformed)?;
+    let mut serials = Vec::new();
     for entry in &list {
-        serials.push(entry.map_err(ListError::Entry)?.serial_number.into());
+        let serial = entry.map_err(ListError::Entry)?.serial_number;
+        // webpki borrows the number from the list, which has less than 4 GiB.
+        let start = serial.as_ptr().addr() - copy.der.as_ptr().addr();
+        serials.push(start as u32..(start + serial.len()) as u32);
     }
-    serials.sort_unstable();
+    serials.sort_unstable_by_key(|range| serial_at(copy, range));
     Ok(serials)
+}
+
+fn serial_at<'c>(copy: &'c Normalized, range: &Range<u32>) -> &'c [u8] {
+    copy.der.get(range.start as usize..range.end as usize).unwrap_or_default()
 }
