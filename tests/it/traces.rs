@@ -334,7 +334,14 @@ fn an_unreachable_collector_only_loses_spans() {
         agent.client().get("/v1/catalog/nodes")?;
         if back.spans().is_empty() { Err("none".to_owned()) } else { Ok(()) }
     });
-    assert_eq!(count_in_log("the collector accepts spans again"), 1, "{}", agent.log());
+    // The agent logs this after it has the response.
+    eventually("the log reports the recovery", TIMEOUT, || {
+        if count_in_log("the collector accepts spans again") == 1 {
+            Ok(())
+        } else {
+            Err(agent.log())
+        }
+    });
 }
 
 impl Recorder {
