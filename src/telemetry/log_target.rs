@@ -9,6 +9,7 @@ const PACKAGES: [(&str, &[&str]); 3] = [
         &[
             "auth_method",
             "cluster",
+            "forward",
             "health",
             "identity",
             "lifecycle",
