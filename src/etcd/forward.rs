@@ -12,7 +12,7 @@ use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use tonic::Status;
 
-use crate::access::Call;
+use crate::access::{Call, Caller};
 use crate::cluster::{Credential, ReadError};
 use crate::forward::{ForwardError, FromEdge, Lifetime, NOT_FORWARDED, Subject};
 use crate::net::http::AuditEntry;
@@ -20,7 +20,9 @@ use crate::net::http::AuditEntry;
 use super::auth_interceptor::default_token;
 use super::error::{Code, Failure};
 use super::proto::RangeRequest;
-use super::{EtcdContext, kv};
+use super::{EtcdContext, kv, watch};
+
+const GRPC_WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Returns how long a call that depends on keys stays open, or `None` if every agent serves the
 /// call itself. The match has no wildcard, so a new call does not compile until it is listed here.
@@ -63,6 +65,8 @@ pub(super) struct ForwardedCall<'a> {
     call: Call,
     lifetime: Lifetime,
     head: Parts,
+    /// The request's line in the audit log, and its caller.
+    audit: Option<(AuditEntry, Caller)>,
 }
 
 impl<'a> ForwardedCall<'a> {
@@ -84,14 +88,22 @@ impl<'a> ForwardedCall<'a> {
             head.headers.insert(AUTHORIZATION, token);
         }
         // Authentication names the caller in the audit log.
-        if head.extensions.get::<AuditEntry>().is_some() {
+        let mut audit = None;
+        if let Some(entry) = head.extensions.get::<AuditEntry>() {
             let credential = default_token.map_or_else(|| credential.clone(), Credential::Token);
-            frontend.cluster.authenticate(&credential).await?;
+            let requester = frontend.cluster.authenticate(&credential).await?;
+            audit = Some((entry.clone(), requester.caller));
         }
-        Ok(Some(ForwardedCall { frontend, call, lifetime, head }))
+        Ok(Some(ForwardedCall { frontend, call, lifetime, head, audit }))
     }
 
-    pub async fn send(self, body: Body) -> Result<Response<Body>, Failure> {
+    pub async fn send(self, mut body: Body) -> Result<Response<Body>, Failure> {
+        if let Some((entry, caller)) = self.audit
+            && self.head.uri.path() == GRPC_WATCH
+        {
+            let max = self.frontend.config.message_limit();
+            body = watch::audit_watches(body, entry, self.frontend.cluster.clone(), caller, max);
+        }
         let request = Request::from_parts(self.head, body);
         let response = self.frontend.forwarder.send(request, self.lifetime).await;
         response.map_err(|error| failure(self.call, error))

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -209,9 +210,11 @@ fn each_watch_of_a_stream_has_a_line() {
         for (folder, is_allowed) in [("web", true), ("db", false), ("web/again", true)] {
             let key = format!("{folder}/{}", agent.spec.name);
             writeln!(etcdctl.stdin.as_mut().unwrap(), "watch {key}").unwrap();
-            let line = fixture.line(&fixture.agents.server, |line| line["keys"] == json!([key]));
-            assert_eq!(line["allowed"], is_allowed, "{line}");
-            assert_eq!(line["token"], fixture.accessor(&fixture.agents.app), "{line}");
+            for logger in [agent, &fixture.agents.server] {
+                let line = fixture.line(logger, |line| line["keys"] == json!([key]));
+                assert_eq!(line["allowed"], is_allowed, "{line}");
+                assert_eq!(line["token"], fixture.accessor(&fixture.agents.app), "{line}");
+            }
         }
     }
 }
@@ -249,6 +252,35 @@ fn lines_name_default_tokens_logins_and_the_keys_of_leases() {
     ] {
         let line = call("auth/authenticate", json!({ "name": name, "password": password }));
         assert_eq!(json!([line["login"], line["user"], line["allowed"]]), expected, "{line}");
+    }
+}
+
+#[test]
+fn a_login_names_its_new_token() {
+    let fixture = Fixture::start();
+    let manager = fixture.agents.server.client().with_token(&fixture.agents.manager);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let config = json!({
+        "JWTValidationPubKeys": [key.public_key_pem()], "JWTSupportedAlgs": ["ES256"],
+        "BoundAudiences": ["remora"],
+    });
+    let method = json!({ "Name": "jobs", "Type": "jwt", "Config": config });
+    let rule = json!({ "AuthMethod": "jobs", "BindType": "service", "BindName": "web" });
+    for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
+        assert_eq!(manager.put(path, body.to_string()).unwrap().status, 200);
+    }
+    let claims = json!({ "aud": "remora", "exp": 4_000_000_000_u32 });
+    let key = EncodingKey::from_ec_der(&key.serialize_der());
+    let jwt = encode(&Header::new(Algorithm::ES256), &claims, &key).unwrap();
+    for agent in fixture.both() {
+        let login = |jwt: &str| {
+            let body = json!({ "AuthMethod": "jobs", "BearerToken": jwt });
+            fixture.send(agent, &sample("POST", "/v1/acl/login", &body), "")
+        };
+        let (outcome, line) = login(&jwt);
+        let token: Value = serde_json::from_str(&outcome.body).expect(&outcome.body);
+        assert_eq!((&line["new_token"], &line["allowed"]), (&token["AccessorID"], &json!(true)));
+        assert_eq!(login("not.a.jwt").1["allowed"], false);
     }
 }
 

@@ -137,7 +137,7 @@ fn a_stalled_audit_log_stops_only_writes() {
     let mut pipe = fifo.open();
     let before = format!("exec >{}", fifo.path.display());
     let mut agent = start(AgentSpec { before, ..with_audit_log(spec(), "-") });
-    let check = json!({ "Name": "alive", "TTL": "10m" }).to_string();
+    let check = json!({ "Name": "alive", "TTL": "10m", "Status": "passing" }).to_string();
     assert_eq!(agent.client().put("/v1/agent/check/register", check).unwrap().status, 200);
     fill(&mut pipe);
 

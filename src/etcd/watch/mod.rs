@@ -3,6 +3,7 @@
 //! Only a few responses are buffered. While the client doesn't read them, no events are looked up.
 //! Each watch then continues from its own revision in the history.
 
+mod forwarded;
 mod watcher;
 
 #[cfg(test)]
@@ -25,6 +26,7 @@ use crate::cluster::Cluster;
 use crate::lifecycle::Backoff;
 use crate::lifecycle::rng::Rng;
 use crate::model::Revision;
+use crate::net::http::AuditEntry;
 use crate::replica::{Topic, Watch};
 use crate::state::{CommandRejected, EventsQuery, HistoryPage, KeyRange, State};
 
@@ -37,6 +39,8 @@ use super::proto::event::Event;
 use super::proto::watch_request::RequestUnion;
 use super::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use watcher::{Next, WatchRejected, Watcher};
+
+pub(super) use forwarded::audit_watches;
 
 /// Responses that are buffered between the watch and the connection.
 const RESPONSE_BUFFER: usize = 4;
@@ -78,6 +82,15 @@ pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
     // The work is polled together with the responses, so that it ends with them.
     let work = stream::once(work).filter_map(|()| async { None });
     stream::select(answers, work).boxed()
+}
+
+/// Records a decision on one watch in the audit log.
+fn audit_watch(entry: &AuditEntry, range: &KeyRange, is_allowed: bool) {
+    entry.add_range(range);
+    if !is_allowed {
+        entry.deny();
+    }
+    entry.end_operation();
 }
 
 /// Why a stream ends.
@@ -239,7 +252,7 @@ impl WatchStream {
         let state = state.map_err(|error| End::Failed(error.into()))?;
         let range = Watcher::range_of(request);
         let allowed = state.authorize(&self.ctx.requester.caller, RequiredPermission::Read(&range));
-        self.audit(&range, allowed.is_ok());
+        self.ctx.audit(|entry| audit_watch(entry, &range, allowed.is_ok()));
         self.serial += 1;
         let serial = self.serial;
         let watcher = allowed.map_err(WatchRejected::Denied);
@@ -271,17 +284,6 @@ impl WatchStream {
         self.send_pending(id).await?;
         self.wait(id);
         Ok(())
-    }
-
-    /// Records a decision on one watch in the audit log.
-    fn audit(&self, range: &KeyRange, is_allowed: bool) {
-        self.ctx.audit(|entry| {
-            entry.add_range(range);
-            if !is_allowed {
-                entry.deny();
-            }
-            entry.end_operation();
-        });
     }
 
     /// Wakes the watch when its range has changed, or when it is gone.
@@ -340,7 +342,7 @@ impl WatchStream {
                 let fragment = watcher.fragment;
                 // Permissions may be revoked while the watch is open.
                 if let Err(refused) = watcher.check_permission(&self.ctx.requester.caller, &state) {
-                    self.audit(&watcher.query().range, false);
+                    self.ctx.audit(|entry| audit_watch(entry, &watcher.query().range, false));
                     self.watchers.remove(&id);
                     let cancel_reason = refused.reason().to_owned();
                     let now = self.now(id);

@@ -1,5 +1,5 @@
 //! Completes the line of a request that an edge forwards. Only the server sees its keys and decides
-//! on it, so it reports both in a header of the response, which the edge removes.
+//! on it, so it reports both in the headers and trailers of the response. The edge removes them.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -53,9 +53,13 @@ pub(in crate::net::http) fn take_report(headers: &mut HeaderMap) {
             token: facts.token.take().or(own.token),
             keys: own.keys,
             range: facts.range || own.range,
-            is_denied,
+            is_denied: own.is_denied,
             ..facts
         };
         keys.into_iter().for_each(|key| record.add_key(key));
+        drop(record);
+        if is_denied {
+            entry.deny();
+        }
     });
 }

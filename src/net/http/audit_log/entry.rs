@@ -209,6 +209,7 @@ impl AuditEntry {
         if record.progress.status.is_none() {
             return;
         }
+        record.set_time();
         record.write();
         let Facts { user, token, .. } = std::mem::take(&mut record.facts);
         record.facts = Facts { user, token, ..Facts::default() };

@@ -18,7 +18,7 @@ use crate::net::http::traced::grpc_method;
 use crate::net::http::{ClientName, grpc_status, token, url};
 
 use super::AuditLog;
-use super::edge_report::{REPORT, add_report};
+use super::edge_report::{REPORT, add_report, take_report};
 use super::entry::{AuditEntry, CURRENT, RequestHead};
 use super::request_kind::RequestKind;
 
@@ -57,7 +57,7 @@ impl AuditedClient {
         let reports = self.is_edge && request.headers().contains_key(REPORT);
         if self.log.is_none() && !reports {
             let wrap: fn(Response<B>) -> Audited<B> =
-                |response| response.map(|body| AuditedBody { body, guard: None });
+                |response| response.map(|body| AuditedBody { body, guard: None, reports: false });
             return Either::Left(handler(request).map_ok(wrap));
         }
         let entry = self.begin(&request);
@@ -161,7 +161,8 @@ impl Exchange {
         }
         drop(record);
         let guard = Some(self.guard);
-        response.map(|body| AuditedBody { body, guard })
+        let reports = self.reports;
+        response.map(|body| AuditedBody { body, guard, reports })
     }
 }
 
@@ -226,6 +227,7 @@ impl<T: Send + 'static> Drop for PendingWrite<T> {
 pub(in crate::net::http) struct AuditedBody<B> {
     body: B,
     guard: Option<LineGuard>,
+    reports: bool,
 }
 
 impl<B: Body + Unpin> Body for AuditedBody<B> {
@@ -236,12 +238,18 @@ impl<B: Body + Unpin> Body for AuditedBody<B> {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
-        let AuditedBody { body, guard } = self.get_mut();
+        let AuditedBody { body, guard, reports } = self.get_mut();
         let Some(LineGuard(entry)) = guard else { return Pin::new(body).poll_frame(context) };
         entry.lock().set_time();
-        let polled = CURRENT.sync_scope(entry.clone(), || Pin::new(body).poll_frame(context));
-        if let Poll::Ready(Some(Ok(frame))) = &polled {
-            if let Some(trailers) = frame.trailers_ref() {
+        let mut polled = CURRENT.sync_scope(entry.clone(), || Pin::new(body).poll_frame(context));
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled {
+            if let Some(trailers) = frame.trailers_mut() {
+                CURRENT.sync_scope(entry.clone(), || take_report(trailers));
+                let record = entry.lock();
+                if *reports && record.facts.is_denied {
+                    add_report(&record.facts, trailers);
+                }
+                drop(record);
                 record_grpc_status(entry, trailers);
             }
             entry.lock().write();
