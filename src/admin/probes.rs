@@ -23,6 +23,10 @@ const NO_LEADER: &str = "etcdserver: request timed out";
 /// The only check that needs a leader.
 const LINEARIZABLE: &str = "linearizable_read";
 
+/// The status entries of an agent that is refused its name, and of its registrations.
+const NAME: &str = "cluster/name";
+const REGISTRATION: &str = "presence";
+
 /// The name of a check, and its error if it failed.
 type Check = (&'static str, Option<String>);
 
@@ -47,7 +51,10 @@ pub async fn ready(
     request: Request<Body>,
 ) -> Response<Body> {
     let gate = |gate: Gate| {
-        (!parts.context.readiness_gates.is_open(gate)).then(|| closed_reason(&parts.context, gate))
+        let is_open = parts.context.readiness_gates.is_open(gate);
+        // Gates do not close again, but an agent can lose its name after its start.
+        let conflict = || problem(&parts.context, NAME).filter(|_| gate == Gate::Registered);
+        if is_open { conflict() } else { Some(closed_reason(&parts.context, gate)) }
     };
     let mut checks: Vec<Check> = Gate::ALL.iter().map(|g| (g.name(), gate(*g))).collect();
     let local = parts.cluster.read(Consistency::Local).await.err();
@@ -70,6 +77,11 @@ pub async fn ready(
 /// how long they have had it.
 pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
     const MAX_LISTED: usize = 8;
+    if gate == Gate::Registered
+        && let Some(why) = problem(context, NAME).or_else(|| problem(context, REGISTRATION))
+    {
+        return why;
+    }
     let unwritten: Vec<String> = context
         .status_board
         .entries()
@@ -91,6 +103,13 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
         0 => listed,
         more => format!("{listed} (and {more} more)"),
     }
+}
+
+/// Returns the text of a subject's status entry, if it reports a failure.
+fn problem(context: &TaskContext, subject: &str) -> Option<String> {
+    let mut entries = context.status_board.entries().into_iter();
+    let entry = entries.find(|(known, entry)| known == subject && entry.level == Level::Failed);
+    entry.map(|(_, entry)| entry.text)
 }
 
 async fn linearizable(cluster: &Cluster) -> Option<String> {

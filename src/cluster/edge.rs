@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::access::Caller;
-use crate::lifecycle::{Backoff, Level, Repeats, TaskContext, rng};
+use crate::lifecycle::{Backoff, Level, Repeats, Shutdown, TaskContext, rng};
 use crate::model::{Member, NodeId, Role, limits};
 use crate::net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
 use crate::replica::{Replica, Topic};
@@ -53,6 +53,10 @@ const CUT_OFF: Duration = Duration::from_secs(1);
 /// requests.
 pub(super) struct Edge {
     me: Arc<LocalNode>,
+    /// Tells this process from others with the same member id.
+    pub(super) run: u128,
+    /// Begins when this agent has released its name, or stops.
+    pub(super) released: Shutdown,
     pub(super) replica: Replica,
     pub(super) pool: ConnectionPool,
     pub(super) upstream: watch::Receiver<Option<Upstream>>,
@@ -73,7 +77,7 @@ impl Edge {
         let read_index_batcher = OnceLock::new();
         let since = Instant::now();
         let server_index = AtomicUsize::new(rng::random_range(0..limits::SERVERS));
-        let edge = Edge { me, replica, pool, upstream, server_index, read_index_batcher, since };
+        let edge = Edge { me, run: rng::random(), released: context.shutdown.child(), replica, pool, upstream, server_index, read_index_batcher, since };
         let edge = Arc::new(edge);
         let weak = Arc::downgrade(&edge);
         let route = move |heartbeats| {
@@ -302,14 +306,15 @@ impl Edge {
         admission: Admission,
         context: TaskContext,
     ) {
-        let mut watch = self.replica.watch([Topic::Members]);
+        let mut watch = self.replica.watch([Topic::Members, Topic::Claims]);
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let (nonce, mut repeats) = (nonce_hash(admission.nonce), Repeats::default());
         loop {
             let state = self.replica.snapshot();
             let own = state.agent(self.id());
             let mine = own.is_some_and(|own| own.nonce == nonce);
-            if let Some(contact) = contact(&state, self.id(), &admission).filter(|_| mine) {
+            let may_update = mine && self.holds_name(&state);
+            if let Some(contact) = contact(&state, self.id(), &admission).filter(|_| may_update) {
                 match retry::propose_and_wait(self, &self.replica, &contact).await {
                     Ok((Outcome::Done, _)) => backoff.reset(),
                     _ => sleep(backoff.next_delay()).await,
@@ -327,15 +332,9 @@ impl Edge {
                 }
                 continue;
             };
-            if let Some(newer) = state.member_named(admission.name.as_str())
-                && newer.nonce != nonce
-            {
-                let (name, id) = (&admission.name, newer.id);
-                let text = format!("{name} is the name of a newer agent by now, with id {id}");
-                if repeats.is_new(&text) {
-                    tracing::error!("{text}: give each agent its own `node`");
-                }
-                context.status_board.set(SUBJECT, Level::Failed, text);
+            // Another agent has replaced this one, whose certificate is rejected from now on.
+            // `Rejoin` reports that, and asks for the name.
+            if state.member_named(admission.name.as_str()).is_some_and(|new| new.nonce != nonce) {
                 watch.changed().await;
                 continue;
             }

@@ -8,9 +8,9 @@ use futures::FutureExt as _;
 use tokio::time::{Instant, sleep};
 
 use crate::lifecycle::{Level, StatusBoard, TaskContext};
-use crate::model::{Health, Member, NodeId, Role};
+use crate::model::{Member, NodeId, Role};
 use crate::replica::Topic;
-use crate::state::{LEFT, PRESENCE_CHECK, State};
+use crate::state::State;
 
 use super::liveness::{PeerContacts, silent};
 use super::server::{LEADERLESS, Server};
@@ -288,10 +288,7 @@ fn server_view(server: &Server, contacts: &PeerContacts, changed: bool) -> Clust
 
 /// Returns why a member is silent. An agent that stops gracefully reports it.
 fn silence(state: &State, member: &Member) -> Silence {
-    match state.check(&member.name.folded(), PRESENCE_CHECK) {
-        Some(check) if check.status == Health::Critical && check.output == LEFT => Silence::Left,
-        _ => Silence::Because(NO_HEARTBEAT.to_owned()),
-    }
+    if state.has_left(member) { Silence::Left } else { Silence::Because(NO_HEARTBEAT.to_owned()) }
 }
 
 /// Shows problems with the servers on the status board for as long as they last.

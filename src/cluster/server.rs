@@ -17,7 +17,7 @@ use crate::model::{NodeId, Role};
 use crate::net::rpc::{CallError, ConnectionPool, NotHandled};
 use crate::raft::{self, RaftHandle};
 use crate::replica::Replica;
-use crate::state::{Command, Effect};
+use crate::state::{Command, CommandRejected, Effect};
 use crate::telemetry::Metrics;
 
 use super::auth::login::Authenticator;
@@ -285,6 +285,11 @@ impl Server {
         let is_bootstrap = matches!(command, Command::Bootstrap(_));
         if !is_bootstrap && !self.replica.snapshot().is_bootstrapped() {
             return ProposeAttempt::NotYet;
+        }
+        let current = self.replica.snapshot().identity().level;
+        if command.min_level() > current {
+            let refusal = CommandRejected::Level { asked: command.min_level(), current };
+            return ProposeAttempt::Failed(ProposeError::Outdated(refusal.to_string()));
         }
         let error = match self.raft.propose(command.clone()).await {
             Ok((effect, at)) => return ProposeAttempt::Done(effect, at.index),

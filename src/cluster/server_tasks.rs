@@ -23,6 +23,7 @@ use super::membership::credentials::AgentCredentials;
 use super::membership::discovery::{discover, hello};
 use super::membership::identity_store::IdentityStore;
 use super::membership::removed::until_removed;
+use super::membership::server_copy::CopyCheck;
 use super::requests::retry;
 use super::rpc::handler::PeerService;
 use super::rpc::messages::PeerInfo;
@@ -73,9 +74,9 @@ impl ServerTasks {
         tasks.spawn("membership", async move {
             stop.or(voters::run(membership, timings, &peer_service)).await;
         });
-        let (announcer, stop) = (server.clone(), shutdown.clone());
+        let (announcer, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
         tasks.spawn("announce", async move {
-            stop.or(announce(&announcer, &own, &join)).await;
+            stop.or(announce(&announcer, &own, &join, &board, &stop)).await;
         });
         let (watcher, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
         tasks.spawn("disk", async move {
@@ -259,10 +260,19 @@ pub(super) async fn synced(server: &Server) -> bool {
 
 /// Keeps this server's row in the member table up to date. Without a leader, tells the other
 /// servers where this one is: after a restart at new addresses no server has a correct table.
-async fn announce(server: &Server, own: &Admission, join: &[String]) {
+async fn announce(
+    server: &Server,
+    own: &Admission,
+    join: &[String],
+    status_board: &StatusBoard,
+    stop: &Shutdown,
+) {
     loop {
         if server.cluster_status().leader.is_none() {
             introduce(server, join).await;
+        } else if let Some(why) = describe_original(server, own).await {
+            report_failure(status_board, &why);
+            return stop.begin();
         } else if let Some(contact) = contact(&server.replica.snapshot(), server.id(), own)
             && let Err(error) = retry::propose(server, &contact).await
         {
@@ -270,6 +280,18 @@ async fn announce(server: &Server, own: &Admission, join: &[String]) {
         }
         sleep(ANNOUNCE).await;
     }
+}
+
+/// Reports a conflict if another process answers as this server, at the address in the member
+/// table. A copy of the only server can ask nobody for that address before it has read its log.
+async fn describe_original(server: &Server, own: &Admission) -> Option<String> {
+    let known = server.replica.snapshot().member(server.id())?.peer_addr;
+    if known == own.peer_addr {
+        return None;
+    }
+    let hello = PeerInfo::without_cluster(server.peer_info().run, own.peer_addr);
+    let check = CopyCheck { pool: &server.pool, name: &own.name, me: server.me, own: hello };
+    if check.is_original(known).await { Some(check.report(known).await) } else { None }
 }
 
 /// Returns the command that corrects or restores a member's row. Returns `None` if the row is

@@ -30,6 +30,11 @@ pub(super) async fn beat(
     // The first heartbeat is sent at once: after a restart the agent's TTL may be about to expire.
     let mut wait = Duration::ZERO;
     while context.shutdown.or(tokio::time::sleep(wait)).await.is_some() {
+        if cluster.is_duplicate() {
+            heartbeat.gone.notify_one();
+            wait = backoff.next_delay();
+            continue;
+        }
         let attempt = tokio::time::timeout(interval, cluster.keep_alive(KeepAlive::Presence));
         let Some(answer) = context.shutdown.or(attempt).await else { return };
         wait = match answer {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::model::{CheckKind, Health, Source};
-use crate::state::{CatalogOp, CheckRow, State};
+use crate::state::{CatalogOp, CheckRow, CommandRejected, State};
 
 use super::local_state::{Check, Edit, LocalState, Service};
 use super::plan::{has_dependent_session, runs_program};
@@ -155,6 +155,30 @@ pub(super) fn diff(local: &LocalState, state: &State) -> Vec<CatalogOp> {
         CatalogOp::Report { node, check, status: Health::Critical, output: NOT_APPROVED.to_owned() }
     }));
     ops
+}
+
+/// Removes the operations for services that the agent's join token does not allow, because the
+/// servers would reject the others with them. Returns why the first such service is denied.
+pub(super) fn drop_denied(
+    ops: &mut Vec<CatalogOp>,
+    local: &LocalState,
+    state: &State,
+) -> Option<CommandRejected> {
+    let mut first = None;
+    ops.retain(|op| {
+        let id = match op {
+            CatalogOp::PutInstance { def, .. } => Some(&def.id),
+            CatalogOp::PutCheck { def, .. } => def.service_id.as_ref(),
+            _ => None,
+        };
+        let Some(service) = id.and_then(|id| local.service(id)) else { return true };
+        let Err(denied) = state.check_service_on(&local.folded, &service.def.name) else {
+            return true;
+        };
+        first.get_or_insert(denied);
+        false
+    });
+    first
 }
 
 /// Returns the operation that updates the row of a check; none if it is up to date.

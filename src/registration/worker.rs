@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 use crate::cluster::{Cluster, ProposeError};
 use crate::health::{CheckUpdate, Runner, expired, log_status_change};
-use crate::lifecycle::{Backoff, Gate, Level, TaskContext};
+use crate::lifecycle::{Gate, Level, TaskContext};
 use crate::model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
 use crate::replica::{Topic, Watch};
-use crate::state::{CatalogOp, Command, CommandRejected, Outcome, State};
+use crate::state::{CatalogOp, CommandRejected, Outcome, State};
 
 use super::catalog_update::{CatalogUpdate, Pending};
 use super::check_timers::CheckTimers;
@@ -23,7 +23,8 @@ use super::local_state::{Check, Edit, LocalState};
 use super::metrics::RegistrationMetrics;
 use super::persist::PersistedState;
 use super::plan::LocalRequest;
-use super::sync::{adopt_catalog, check_op, diff, has_all_api_rows, restore_statuses};
+use super::sync::{adopt_catalog, check_op, diff, drop_denied, has_all_api_rows, restore_statuses};
+use super::sync_state::{SyncState, UnsentUpdates};
 use super::{RegistrationError, alias_check};
 
 const SUBJECT: &str = "presence";
@@ -62,31 +63,6 @@ pub(super) struct Worker {
     metrics: RegistrationMetrics,
 }
 
-/// Updates that the catalog may not have yet.
-#[derive(Default)]
-struct UnsentUpdates {
-    /// Checks whose status in the catalog may differ.
-    checks: BTreeSet<Arc<str>>,
-    /// The clients that wait until their report is in the catalog.
-    reports: Vec<Answer>,
-}
-
-/// When to compare the local state with the catalog, and when to retry.
-struct SyncState {
-    /// The local state has been compared once. From then on it contains what apps registered in an
-    /// earlier run.
-    compared: bool,
-    /// The node's rows may have changed.
-    is_dirty: bool,
-    /// The leader considers this agent dead, whatever this replica of the catalog contains.
-    forced: bool,
-    /// The earliest time of the next comparison.
-    compare_after: Instant,
-    /// The earliest time of the next attempt after a failure.
-    retry_after: Instant,
-    backoff: Backoff,
-}
-
 impl Worker {
     pub(super) fn new(
         cluster: Cluster,
@@ -95,8 +71,6 @@ impl Worker {
         runner: Runner,
         (metrics, deferred_output): (RegistrationMetrics, DeferredOutput),
     ) -> Worker {
-        let now = Instant::now();
-        let backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
         let mut worker = Worker {
             cluster,
             context,
@@ -107,14 +81,7 @@ impl Worker {
             queue: VecDeque::new(),
             one_by_one: 0,
             unsent: UnsentUpdates::default(),
-            sync: SyncState {
-                compared: false,
-                is_dirty: true,
-                forced: false,
-                compare_after: now,
-                retry_after: now,
-                backoff,
-            },
+            sync: SyncState::new(Instant::now()),
             withdrawn: false,
             metrics,
         };
@@ -329,8 +296,13 @@ impl Worker {
         let cluster_status = self.cluster.cluster_status();
         if !cluster_status.synced || cluster_status.id == NodeId::default() {
             self.back_off(now);
-            self.reject_all(&ProposeError::NotSynced);
+            self.reject_all(&ProposeError::NotSynced.into());
             return None;
+        }
+        let cluster = self.cluster.clone();
+        if !cluster.holds_name() {
+            let held = async move { cluster.wait_for_name().await };
+            return Some((CatalogUpdate::default(), Box::pin(held)));
         }
         let state = self.cluster.snapshot();
         self.local.identify(state.identity().cluster, cluster_status.id, cluster_status.role);
@@ -350,12 +322,12 @@ impl Worker {
             }
             return None;
         }
-        let cluster = self.cluster.clone();
-        let command = Command::Catalog(catalog_update.ops.clone());
+        let ops = catalog_update.ops.clone();
+        let releases = catalog_update.withdraws;
         let written = self.persisted.persist_first(&self.local, &catalog_update.edits);
         let proposal = async move {
             written.await;
-            cluster.propose(command).await
+            cluster.update_node(ops, releases).await
         };
         Some((catalog_update, Box::pin(proposal)))
     }
@@ -396,14 +368,13 @@ impl Worker {
             self.set_node_create(node_create);
         }
         let mut ops = diff(&self.local, state);
+        let denied = drop_denied(&mut ops, &self.local, state);
         let rows = self.local.service_count() + self.local.check_count();
         let rows = u32::try_from(rows).unwrap_or(u32::MAX);
         self.sync.compare_after = now + PAUSE_PER_ROW * rows;
         self.sync.is_dirty = false;
         if ops.is_empty() && !self.sync.forced {
-            self.context.readiness_gates.open(Gate::Registered);
-            self.context.status_board.clear(SUBJECT);
-            return;
+            return self.report_synced(denied);
         }
         if self.sync.forced {
             ops.insert(0, CatalogOp::PutNode(self.local.node.clone()));
@@ -417,6 +388,19 @@ impl Worker {
             }
             catalog_update.push(op);
         }
+    }
+
+    /// Reports that the catalog has all that this agent may register. The agent is not ready while
+    /// a service of its config is denied.
+    fn report_synced(&mut self, denied: Option<CommandRejected>) {
+        let Some(why) = denied.map(|denied| denied.to_string()) else {
+            self.context.readiness_gates.open(Gate::Registered);
+            return self.context.status_board.clear(SUBJECT);
+        };
+        if self.sync.denials.is_new(&why) {
+            tracing::error!(why, "cannot register a service");
+        }
+        self.context.status_board.set(SUBJECT, Level::Failed, why);
     }
 
     /// Adds the statuses that the catalog may not have to the command.
@@ -472,6 +456,9 @@ impl Worker {
         for pending in catalog_update.requests {
             self.fail(pending, &error);
         }
+        if !self.cluster.holds_name() {
+            self.reject_all(&error);
+        }
     }
 
     /// Handles a rejected command. If it had several requests, one of them may be the cause, so
@@ -504,6 +491,8 @@ impl Worker {
             self.sync.forced = false;
             self.sync.is_dirty = true;
         }
+        // A reload may have removed a denied service, which changes no row.
+        self.sync.is_dirty |= !self.context.readiness_gates.is_open(Gate::Registered);
         catalog_update.requests.into_iter().for_each(|pending| pending.answer(Ok(())));
         for report in catalog_update.reports {
             let _ = report.send(Ok(()));
@@ -555,10 +544,16 @@ impl Worker {
         }
     }
 
-    fn reject_all(&mut self, error: &ProposeError) {
-        let error = RegistrationError::from(error.clone());
+    fn reject_all(&mut self, error: &RegistrationError) {
         for pending in std::mem::take(&mut self.queue) {
-            self.fail(pending, &error);
+            let ends = matches!(pending.request, LocalRequest::Withdraw | LocalRequest::Leave);
+            // An agent that is refused its name has nothing in the catalog to withdraw.
+            if ends && matches!(error, RegistrationError::Refused(_)) {
+                self.withdrawn = true;
+                pending.answer(Ok(()));
+            } else {
+                self.fail(pending, error);
+            }
         }
         for report in self.unsent.reports.drain(..) {
             let _ = report.send(Err(error.clone()));

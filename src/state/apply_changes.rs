@@ -122,7 +122,10 @@ impl State {
                     None => self.alarms.remove(alarm),
                 };
             }
-            Change::Account(change) => self.accounts.apply_change(change),
+            Change::Account(change) => {
+                self.accounts.apply_change(change);
+                touch.topics.insert(Topic::Acl);
+            }
             Change::Query(id, row) => self.queries.apply_query(*id, row.as_ref(), touch),
             Change::Event(number, event) => self.apply_event(*number, event.as_ref(), touch),
             Change::Autopilot(row) => self.autopilot = row.clone(),
@@ -135,6 +138,7 @@ impl State {
             Change::MemberPolicies(..) | Change::TokenPolicies(..) => {
                 self.apply_policies(change, touch);
             }
+            Change::Name(change) => self.names.apply(change, touch),
             Change::Checkpoint => {}
         }
     }

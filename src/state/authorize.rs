@@ -99,6 +99,7 @@ impl State {
             | Command::Settings(_)
             | Command::TokenPut(_)
             | Command::PolicyTokenPut { .. }
+            | Command::Name(_)
             | Command::TokenRetire(_)
             | Command::RemoveMember(_)
             | Command::Stage { .. }

@@ -16,6 +16,7 @@ use super::autopilot::AutopilotRow;
 use super::catalog::user_events::EventDef;
 use super::mvcc::history::KeyEvent;
 use super::mvcc::quota_usage;
+use super::names::NameChange;
 use super::prepared_query::QueryRow;
 use super::rows::{
     CheckKey, CheckRow, Identity, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay,
@@ -83,6 +84,8 @@ pub enum Change {
     /// The policies that a join token gives to the edges that join with it. Servers only; not
     /// replicated to edges.
     TokenPolicies(TokenId, Option<Arc<[AclId]>>),
+    /// Sent from feature level 4 on.
+    Name(NameChange),
 }
 
 impl Changes {
@@ -101,6 +104,7 @@ impl Changes {
                     | Change::Password(..)
                     | Change::Secret(..)
                     | Change::TokenPolicies(..)
+                    | Change::Name(NameChange::TokenServices(..))
             )
         };
         if !self.rows.iter().any(is_secret) {

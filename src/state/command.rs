@@ -1,6 +1,6 @@
 //! Commands, and their outcomes.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use super::alarms::Alarm;
 use super::autopilot::Autopilot;
 use super::catalog::user_events::EventDef;
 use super::mvcc::range::{KeyRange, RangeError};
+use super::names::{NAMES_LEVEL, NameCommand};
 use super::prepared_query::{QueryDef, QueryRejected};
 use super::rows::{Key, KeyRow, NodeDef, SessionDef, Settings};
 use super::snapshot::decode_depth;
@@ -156,6 +157,8 @@ pub enum Command {
     /// Creates a join token for edges that may hold only the keys that these policies let them
     /// read. Valid from feature level 3 on.
     PolicyTokenPut(TokenPut, Arc<[AclId]>),
+    /// Changes who holds or may register a name. Valid from feature level 4 on.
+    Name(NameCommand),
 }
 
 /// A command and its caller.
@@ -169,6 +172,16 @@ impl Command {
     /// Wraps the command, so that it runs on behalf of this caller.
     pub fn by(self, caller: Caller) -> Command {
         Command::OnBehalfOf(Box::new(OnBehalfOf { caller, command: self }))
+    }
+
+    /// Returns the feature level below which the command must not enter the log, because some
+    /// servers may not be able to decode it.
+    pub fn min_level(&self) -> u32 {
+        match self {
+            Command::OnBehalfOf(inner) => inner.command.min_level(),
+            Command::Name(_) => NAMES_LEVEL,
+            _ => 0,
+        }
     }
 
     /// Returns true if the command has term 0, in which there is no leader. Such a command changes
@@ -407,6 +420,9 @@ pub enum Outcome {
     Alarm(bool),
     /// The token, policy or role that was written.
     Acl(AclRow),
+    /// This member holds the name, and has been challenged. The command has to be repeated once
+    /// the challenge is answered or has expired.
+    Challenged(NodeId),
 }
 
 /// The outcome of a command, with the key space's revision after it.
@@ -526,6 +542,12 @@ pub enum CommandRejected {
     Acl(#[from] AclError),
     #[error("the answer to a transaction has at most {0} bytes, this one would have more")]
     AnswerTooLarge(u64),
+    #[error("the name {name} is in use by another agent, which is alive at {addr}")]
+    NameHeld { name: NodeName, addr: IpAddr },
+    #[error("the name {0} is in use by an external node, registered through the catalog API")]
+    ExternalNode(Arc<str>),
+    #[error("Permission denied: the join token of {agent} does not allow the service {service:?}")]
+    ServiceNotAllowed { agent: NodeName, service: Arc<str> },
 }
 
 impl From<RangeError> for CommandRejected {

@@ -17,6 +17,7 @@ mod go_regex;
 mod held_keys;
 pub mod interpolation;
 mod mvcc;
+pub mod names;
 mod pattern;
 mod prepared_query;
 mod rows;
@@ -44,6 +45,7 @@ use catalog::sessions::Sessions;
 use catalog::user_events::Events;
 use held_keys::HeldRanges;
 use mvcc::recent_revisions::RecentRevisions;
+use names::Names;
 use prepared_query::Queries;
 
 pub use alarms::{Alarm, AlarmKind, RaisedBy};
@@ -86,7 +88,7 @@ pub use view::{StateDiff, View, ViewChanges};
 
 /// The highest feature level that this build supports. All servers must evaluate a command alike,
 /// so a change to the decisions of `State::apply` takes effect only from a new level on.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
 
 /// The whole state at one position of the log. Rows are private: only `apply_changes` mutates them.
 #[derive(Clone)]
@@ -122,6 +124,7 @@ pub struct State {
     acl: Acl,
     /// The policies that restrict each edge's view. An edge without any replicates everything.
     member_policies: OrdMap<NodeId, Arc<[AclId]>>,
+    names: Names,
     /// On an edge with policies: the part of the state that it replicates.
     view: Option<Arc<View>>,
     /// On an edge with policies: the ranges of keys that it has asked for.
@@ -182,6 +185,7 @@ impl State {
             accounts: UserTable::default(),
             acl: Acl::default(),
             member_policies: OrdMap::new(),
+            names: Names::default(),
             view: None,
             held: None,
             lease_keys: OrdMap::new(),

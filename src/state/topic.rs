@@ -49,6 +49,8 @@ pub enum Topic {
     Members,
     /// The policies of a member.
     Policies(NodeId),
+    /// The claims of agents' names.
+    Claims,
     /// The granted leases, without the keys attached to them.
     Leases,
     /// The sessions. Its index is `State::sessions_index`.
@@ -57,7 +59,7 @@ pub enum Topic {
     Queries,
     /// The fired user events. They have no index in the state.
     Events,
-    /// Tokens, policies and roles. Its index is `Acl::index`.
+    /// Tokens, policies and roles, whose index is `Acl::index`, and etcd's users and roles.
     Acl,
     /// Any change.
     All,

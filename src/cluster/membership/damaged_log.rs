@@ -35,7 +35,8 @@ pub async fn wait_for_quorum(
     }
 }
 
-async fn has_quorum(pool: &ConnectionPool, others: &[String]) -> bool {
+/// Returns true if one of `others` reports that a quorum has confirmed a leader.
+pub async fn has_quorum(pool: &ConnectionPool, others: &[String]) -> bool {
     for name in others {
         for addr in pool.resolve(name).await.unwrap_or_default() {
             let request = messages::encode(&PeerRequest::ReadIndex {

@@ -14,6 +14,7 @@ use crate::net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use crate::replica::Replica;
 
 use super::bootstrap_expect::Discovered;
+use super::name_conflict::is_conflict;
 
 /// Timeout for an agent to say who it is.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
@@ -132,6 +133,8 @@ pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
     for addr in addrs {
         match ask(addr).await {
             Ok(granted) => return Ok(granted),
+            // The leader has decided that, so every server would answer alike.
+            Err(JoinRejection::Refused(why)) if is_conflict(&why) => return Err(why),
             Err(JoinRejection::NotYet(why) | JoinRejection::Refused(why)) => last = why,
         }
     }

@@ -12,6 +12,7 @@ use crate::model::{NodeId, NodeName, Role};
 
 use super::discovery::JoinRejection;
 use super::join_server::TOO_MANY;
+use super::name_conflict::{NameConflict, is_conflict};
 
 /// No warning is logged before this time: agents that start together take a moment to find each
 /// other.
@@ -19,6 +20,8 @@ const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// The reason why an agent has not joined yet, for the log and the status board.
 pub struct JoinFailures {
+    status_board: StatusBoard,
+    conflict: NameConflict,
     since: Instant,
     repeats: Repeats,
     /// The cluster has said why it rejects this agent.
@@ -26,22 +29,43 @@ pub struct JoinFailures {
 }
 
 impl JoinFailures {
-    pub fn new() -> JoinFailures {
-        JoinFailures { since: Instant::now(), repeats: Repeats::default(), was_rejected: false }
+    pub fn new(status_board: &StatusBoard) -> JoinFailures {
+        JoinFailures {
+            status_board: status_board.clone(),
+            conflict: NameConflict::new(status_board),
+            since: Instant::now(),
+            repeats: Repeats::default(),
+            was_rejected: false,
+        }
     }
 
-    pub fn report(&mut self, why: &JoinRejection, status_board: &StatusBoard) {
+    /// Reports a failed attempt. For a name conflict, returns the delay before the next one.
+    pub fn report(&mut self, why: &JoinRejection) -> Option<Duration> {
         let (text, decided) = match why {
             JoinRejection::Refused(why) => (why, true),
             JoinRejection::NotYet(why) => (why, false),
         };
         if std::mem::replace(&mut self.was_rejected, decided) && text == TOO_MANY {
-            return;
+            return None;
         }
-        status_board.set(SUBJECT, Level::Warning, format!("waiting to join: {text}"));
+        let waiting = format!("waiting to join: {text}");
+        if decided && is_conflict(text) {
+            self.status_board.clear(SUBJECT);
+            return Some(self.conflict.report(&waiting));
+        }
+        if decided {
+            self.conflict.clear();
+        }
+        self.status_board.set(SUBJECT, Level::Warning, waiting);
         if (decided || self.since.elapsed() >= WARN_AFTER) && self.repeats.is_new(text) {
             tracing::warn!(why = text, "cannot join the cluster yet");
         }
+        None
+    }
+
+    /// Ends the report of a name conflict, because the agent has joined.
+    pub fn clear(&mut self) {
+        self.conflict.clear();
     }
 }
 

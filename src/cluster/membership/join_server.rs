@@ -15,11 +15,14 @@ use crate::identity::{CertificateAuthority, IdentityError, Sha256, requested_spk
 use crate::lifecycle::Repeats;
 use crate::model::{NodeId, Role, TokenId};
 use crate::net::rpc::{Peer, PeerCaller, RpcChannel};
-use crate::state::{Admission, Command, CommandRejected, Outcome};
+use crate::state::names::NameCommand;
+use crate::state::{Admission, Command, CommandRejected, Outcome, State};
 
 use super::credentials::AgentCredentials;
 use super::discovery::hello;
 use super::join_limit::JoinRateLimiter;
+use super::name_claim::acquire;
+use super::name_conflict::{OWN_NAME, conflict_text, is_conflict};
 
 /// Returns the hash of an agent's nonce. An agent that knows another one's nonce can take its id.
 /// So the member table, which every agent has, and the answers of candidates to unknown agents
@@ -55,6 +58,12 @@ enum JoinRefusal {
 impl From<IdentityError> for JoinRefusal {
     fn from(error: IdentityError) -> JoinRefusal {
         JoinRefusal::Denied(error.to_string())
+    }
+}
+
+impl From<CommandRejected> for JoinRefusal {
+    fn from(refusal: CommandRejected) -> JoinRefusal {
+        JoinRefusal::Denied(conflict_text(&refusal).unwrap_or_else(|| refusal.to_string()))
     }
 }
 
@@ -105,7 +114,10 @@ impl JoinServer {
                     tracing::warn!(%from, %name, role, %token, why, "join request rejected");
                 }
                 drop(repeats);
-                self.record_rejection(from.ip());
+                // Such an agent has proved its token, and must not lock out others at its address.
+                if !is_conflict(&why) {
+                    self.record_rejection(from.ip());
+                }
                 PeerResponse::Denied(why)
             }
             Err(JoinRefusal::NotYet(error)) => PeerResponse::Failed(error),
@@ -130,7 +142,7 @@ impl JoinServer {
         let role = admission.role;
         let nonce = nonce_hash(admission.nonce);
         let admission = Admission { token: Some(token), nonce, ..admission };
-        let (id, cluster) = propose(server, admission).await?;
+        let (id, cluster) = propose(server, &admission, caller.peer).await?;
         let chain = self.issue(&authority, &request, Peer { id, role })?;
         let authority = match role {
             Role::Server => Some(authority.to_bundle()?.to_vec()),
@@ -170,8 +182,6 @@ pub const TOO_MANY: &str = "too many tries from this address were denied: wait a
 const WRONG: &str = "wrong token: it was retired, or is another cluster's; `remora join-token` at a \
                      server makes another";
 
-const OWN_NAME: &str = "give each agent its own `node`";
-
 /// Returns the public key of a join token. The token may be newer than this server's state, which
 /// is then brought up to date first.
 async fn known_token(server: &Server, id: TokenId) -> Result<Bytes, JoinRefusal> {
@@ -197,24 +207,64 @@ async fn known_token(server: &Server, id: TokenId) -> Result<Bytes, JoinRefusal>
 /// Has the leader admit an agent. If a server with the same name is gone, another server replaces
 /// it. An edge does not: its join token is no reason to remove a server, and it may have the
 /// server's name by mistake.
-async fn propose(server: &Server, admission: Admission) -> Result<(NodeId, u128), JoinRefusal> {
-    let admit = Command::AddMember(admission.clone());
-    let (effect, _) = retry::propose(server, &admit).await.map_err(JoinRefusal::NotYet)?;
-    let outcome = match effect.outcome {
-        Outcome::Refused(CommandRejected::NameTaken(_)) if admission.role == Role::Server => {
-            replace_dead_server(server, &admission).await?;
-            retry::propose(server, &admit).await.map_err(JoinRefusal::NotYet)?.0.outcome
+async fn propose(
+    server: &Server,
+    admission: &Admission,
+    peer: Option<Peer>,
+) -> Result<(NodeId, u128), JoinRefusal> {
+    let admit = join_command(&server.replica.snapshot(), admission, peer)?;
+    let mut outcome = acquire(server, &server.replica, &admit).await.map_err(JoinRefusal::NotYet)?;
+    if matches!(outcome, Outcome::Refused(CommandRejected::NameTaken(_))) {
+        if admission.role == Role::Server {
+            replace_dead_server(server, admission).await?;
+            outcome = acquire(server, &server.replica, &admit).await.map_err(JoinRefusal::NotYet)?;
+        } else {
+            report_rival(server, admission).await;
         }
-        outcome => outcome,
-    };
+    }
     match outcome {
         Outcome::Admitted { id, cluster } => Ok((id, cluster)),
-        Outcome::Refused(refusal @ CommandRejected::NameTaken(_)) => {
-            denied(format!("{refusal}; {OWN_NAME}"))
-        }
-        Outcome::Refused(refusal) => denied(refusal.to_string()),
+        Outcome::Refused(refusal) => Err(refusal.into()),
         _ => denied("the cluster gave an unexpected response type"),
     }
+}
+
+/// Returns the command that admits an agent. `peer` is the member whose certificate it has shown.
+fn join_command(
+    state: &State,
+    admission: &Admission,
+    peer: Option<Peer>,
+) -> Result<Command, CommandRejected> {
+    let holder = state.member_named(admission.name.as_str());
+    // A member with a valid certificate would challenge itself. Its claim already tells it from its
+    // copies.
+    let is_member = holder.is_some_and(|holder| {
+        holder.nonce == admission.nonce && peer.is_some_and(|peer| peer.id == holder.id)
+    });
+    if is_member {
+        return Ok(Command::AddMember(admission.clone()));
+    }
+    if state.has_claims() {
+        return Ok(Command::Name(NameCommand::Join(admission.clone())));
+    }
+    // During an upgrade, agents answer no challenge. A name is free once its node has failed.
+    state.check_not_external(admission.name.as_str())?;
+    match holder.filter(|holder| holder.role.follows() && holder.nonce != admission.nonce) {
+        Some(holder) if state.is_alive(holder) && !state.has_left(holder) => {
+            Err(CommandRejected::name_held(holder))
+        }
+        _ => Ok(Command::AddMember(admission.clone())),
+    }
+}
+
+/// Tells all servers that an agent was refused the name of one of them.
+async fn report_rival(server: &Server, admission: &Admission) {
+    let state = server.replica.snapshot();
+    let holder = state.member_named(admission.name.as_str()).filter(|_| state.has_claims());
+    let Some(id) = holder.map(|holder| holder.id) else { return };
+    let report = NameCommand::ReportRival { id, addr: admission.peer_addr.ip() };
+    // The agent is refused in any case, and its next attempt is reported again.
+    let _ = retry::propose(server, &Command::Name(report)).await;
 }
 
 async fn replace_dead_server(server: &Server, admission: &Admission) -> Result<(), JoinRefusal> {
@@ -226,6 +276,7 @@ async fn replace_dead_server(server: &Server, admission: &Admission) -> Result<(
     match ask_leader(server, old).await {
         Some(false) => {}
         Some(true) => {
+            report_rival(server, admission).await;
             let taken = format!("name taken: server {old}, called {name}, answers");
             return denied(format!("{taken}; {OWN_NAME}"));
         }

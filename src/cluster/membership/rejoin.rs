@@ -14,6 +14,7 @@ use crate::state::Admission;
 use super::credentials::AgentCredentials;
 use super::discovery::ask_servers;
 use super::join_client::request_join;
+use super::name_conflict::{NameConflict, is_conflict};
 
 const SUBJECT: &str = "cluster/admission";
 /// Logged for an agent that has to join again.
@@ -35,9 +36,11 @@ impl Rejoin {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let (mut rejected_by, mut repeats) =
             (self.agent_credentials.rejected_by(), Repeats::default());
+        let mut conflict = NameConflict::new(&self.status_board);
         loop {
             if rejected_by.borrow_and_update().is_empty() {
                 self.status_board.clear(SUBJECT);
+                conflict.clear();
                 backoff.reset();
                 if rejected_by.changed().await.is_err() {
                     return;
@@ -47,6 +50,10 @@ impl Rejoin {
             match self.join_again().await {
                 Ok(()) => {
                     tracing::info!(id = %self.edge.id(), "rejoined the cluster");
+                }
+                Err(why) if is_conflict(&why) => {
+                    self.status_board.clear(SUBJECT);
+                    sleep(conflict.report(&why)).await;
                 }
                 Err(why) => {
                     if repeats.is_new(&why) {

@@ -8,9 +8,6 @@ use std::time::{Duration, SystemTime};
 use crate::cluster::auth::login::Authenticator;
 use crate::cluster::backup::export::ScanLimiter;
 use crate::cluster::config::{Config, ConfiguredRole};
-use crate::cluster::edge::Edge;
-use crate::cluster::relay::Relay;
-use crate::cluster::replication::{LocalNode, ReplicationReceiver};
 use crate::cluster::requests::read_batch::ReadBatcher;
 use crate::cluster::requests::retry;
 use crate::cluster::rpc::handler::{MemberRole, PeerService, services};
@@ -28,8 +25,8 @@ use crate::model::{NodeId, Role};
 use crate::net::rpc::{ConnectionPool, PeerTls, serve};
 use crate::raft::{self, OpenError};
 use crate::replica::{self, Replica, Writer};
-use crate::state::{Admission, ClusterBootstrap, Command, Effect, Outcome, SnapshotScope, State};
-use crate::telemetry::{Counter, Gauge, Metrics};
+use crate::state::{Admission, ClusterBootstrap, Command, Effect, Outcome, SnapshotScope};
+use crate::telemetry::{Gauge, Metrics};
 
 use super::bootstrap_expect::{BootstrapCandidate, BootstrapDecision, Discovered, advice, decide};
 use super::bootstrap_wait::BootstrapWait;
@@ -41,8 +38,9 @@ use super::identity_store::IdentityStore;
 use super::join_client::join_any;
 use super::join_log::{JoinFailures, bootstrapped, joined, resumed};
 use super::join_server::TOO_MANY;
+use super::name_conflict::{is_conflict, watch_conflicts};
 use super::probe::Prober;
-use super::rejoin::Rejoin;
+use super::server_copy::CopyCheck;
 
 /// Starts the cluster module. Returns at once if other agents have to be asked first. Until they
 /// have answered, the handle reports that it has not synced.
@@ -116,21 +114,28 @@ pub async fn start(
 }
 
 /// An agent that is starting, and has not taken its place in the cluster yet.
-struct Startup {
-    config: Config,
-    context: TaskContext,
-    metrics: Metrics,
+pub(super) struct Startup {
+    pub config: Config,
+    pub context: TaskContext,
+    pub metrics: Metrics,
     tls: PeerTls,
-    agent_credentials: Arc<AgentCredentials>,
-    pool: ConnectionPool,
-    peer_service: Arc<PeerService>,
-    replica: Replica,
-    backend_slot: Arc<BackendSlot>,
+    pub agent_credentials: Arc<AgentCredentials>,
+    pub pool: ConnectionPool,
+    pub peer_service: Arc<PeerService>,
+    pub replica: Replica,
+    pub backend_slot: Arc<BackendSlot>,
     authenticator: Arc<Authenticator>,
     /// Begins once the server's Raft has stopped, which needs the connections until then.
-    closing: Shutdown,
+    pub closing: Shutdown,
     /// Stops only the listener for other agents, which an edge does not need.
-    listening: Shutdown,
+    pub listening: Shutdown,
+}
+
+/// Why a server cannot use its log, and has to join as a new member.
+enum UnusableLog {
+    Damaged(OpenError),
+    /// The log is a copy of that of this member, which runs at this address.
+    Copy(LocalMember, SocketAddr),
 }
 
 /// The result of one attempt to join or bootstrap.
@@ -141,6 +146,11 @@ enum JoinAttempt {
     /// The agent has changed its promise, and has to tell the other candidates.
     Promised,
     Failed(JoinRejection),
+}
+
+/// Returns true if an agent that was rejected like this may be admitted in another role.
+fn may_concern_role(rejection: &JoinRejection) -> bool {
+    matches!(rejection, JoinRejection::Refused(why) if why != TOO_MANY && !is_conflict(why))
 }
 
 impl Startup {
@@ -179,6 +189,12 @@ impl Startup {
         let alone = self.config.join.is_empty() && identity_store.loss().is_none();
         let me = match identity_store.admitted() {
             Some(me) => {
+                let others = self.others(&identity_store);
+                let original = self.copy_check(me).find_original(&others).await;
+                if let Some(original) = original {
+                    self.spawn(writer, Some(identity_store), Some(UnusableLog::Copy(me, original)));
+                    return Ok(());
+                }
                 resumed(&self.config.name, me.node, Role::Server);
                 me
             }
@@ -201,7 +217,7 @@ impl Startup {
                 if self.others(&identity_store).is_empty() {
                     return Err(ClusterError::Damaged(damage));
                 }
-                self.spawn(writer, Some(identity_store), Some(damage));
+                self.spawn(writer, Some(identity_store), Some(UnusableLog::Damaged(damage)));
                 Ok(())
             }
             Err(error) => Err(error),
@@ -213,16 +229,21 @@ impl Startup {
         self.config.join.iter().cloned().chain(identity_store.peers()).collect()
     }
 
+    fn copy_check(&self, me: LocalMember) -> CopyCheck<'_> {
+        let own = self.peer_service.peer_info();
+        CopyCheck { pool: &self.pool, name: &self.config.name, me, own }
+    }
+
     fn spawn(
         self,
         writer: Writer,
         identity_store: Option<IdentityStore>,
-        damage: Option<OpenError>,
+        unusable: Option<UnusableLog>,
     ) {
         let (tasks, context, closing) =
             (self.context.tasks.clone(), self.context.clone(), self.closing.clone());
         tasks.spawn("cluster arrival", async move {
-            match context.shutdown.or(self.join_cluster(identity_store, writer, damage)).await {
+            match context.shutdown.or(self.join_cluster(identity_store, writer, unusable)).await {
                 Some(Ok(())) => {}
                 Some(Err(error)) => {
                     tracing::error!(%error, "cannot join the cluster: the agent stops");
@@ -239,12 +260,21 @@ impl Startup {
         self,
         identity_store: Option<IdentityStore>,
         writer: Writer,
-        damage: Option<OpenError>,
+        unusable: Option<UnusableLog>,
     ) -> Result<(), ClusterError> {
-        if let (Some(damage), Some(identity_store)) = (damage, &identity_store) {
+        if let (Some(unusable), Some(identity_store)) = (unusable, &identity_store) {
             let others = self.others(identity_store);
-            wait_for_quorum(&self.pool, &others, &self.context.status_board, &damage).await;
-            tracing::error!(%damage, "this server rejoins as a new member");
+            let status_board = &self.context.status_board;
+            match unusable {
+                UnusableLog::Damaged(damage) => {
+                    wait_for_quorum(&self.pool, &others, status_board, &damage).await;
+                    tracing::error!(%damage, "this server rejoins as a new member");
+                }
+                UnusableLog::Copy(me, original) => {
+                    self.copy_check(me).wait_until_gone(original, &others, status_board).await;
+                    tracing::warn!(%original, "the original is gone: this copy joins as a new member");
+                }
+            }
             identity_store.forget()?;
             self.agent_credentials.forget();
         }
@@ -257,25 +287,40 @@ impl Startup {
             return Ok(());
         }
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-        let mut failures = JoinFailures::new();
+        let mut failures = JoinFailures::new(&self.context.status_board);
         // The agent was rejected as a server, and may be admitted as an edge.
         let mut rejected_as_server = false;
         loop {
-            match self.attempt(identity_store.as_ref(), &mut rejected_as_server).await? {
+            let attempt = match self.missing_token(identity_store.as_ref()) {
+                Some(why) => JoinAttempt::Failed(JoinRejection::Refused(why)),
+                None => self.attempt(identity_store.as_ref(), &mut rejected_as_server).await?,
+            };
+            match attempt {
                 JoinAttempt::Server(me, identity_store, ready) => {
+                    failures.clear();
                     return self.serve(me, identity_store, *ready, writer).await;
                 }
                 JoinAttempt::Follower(id, admission) => {
+                    failures.clear();
                     self.follow(id, admission, writer);
                     return Ok(());
                 }
                 JoinAttempt::Promised => backoff.reset(),
                 JoinAttempt::Failed(why) => {
-                    failures.report(&why, &self.context.status_board);
-                    tokio::time::sleep(backoff.next_delay()).await;
+                    let delay = failures.report(&why).unwrap_or_else(|| backoff.next_delay());
+                    tokio::time::sleep(delay).await;
                 }
             }
         }
+    }
+
+    /// Returns the advice for a former server that cannot join again, because it has no token.
+    fn missing_token(&self, identity_store: Option<&IdentityStore>) -> Option<String> {
+        let loss = identity_store?.loss().filter(|_| self.config.token.is_none())?;
+        Some(format!(
+            "{loss}, and joining again needs a join token: `remora join-token --role server` on a \
+             server prints one, and cluster.token_file names the file it is in"
+        ))
     }
 
     /// Contacts the other agents once, and takes the next possible step.
@@ -314,9 +359,8 @@ impl Startup {
                         ));
                     }
                     Err(why) => {
-                        let refused =
-                            matches!(&why, JoinRejection::Refused(why) if why != TOO_MANY);
-                        *rejected_as_server = refused && self.config.role == ConfiguredRole::Auto;
+                        let is_auto = self.config.role == ConfiguredRole::Auto;
+                        *rejected_as_server = is_auto && may_concern_role(&why);
                         why
                     }
                 }
@@ -464,6 +508,7 @@ impl Startup {
             ReadBatcher::start(&self.context, Arc::downgrade(&server), self.replica.clone());
         self.backend_slot.set_reads(reads);
         self.open(&server, &identity_store);
+        watch_conflicts(&self.replica, &self.context);
         let own = self.admission(Role::Server, 0);
         let (join, configured_settings, timings) =
             (self.config.join, self.config.configured_settings, self.config.timings);
@@ -533,67 +578,5 @@ impl Startup {
             }
             Err(error) => Err(failed(error.to_string())),
         }
-    }
-
-    /// Runs the agent as an edge or relay, without a log.
-    fn follow(self, id: NodeId, admission: Admission, mut writer: Writer) {
-        // The state was created as a server's, and is still empty. An edge's state keeps no
-        // history.
-        writer.install(State::new(SnapshotScope::Shared));
-        let me = Arc::new(LocalNode::new(id, admission.role, admission.level));
-        let relays = me.role == Role::Relay;
-        if !relays {
-            writer.disable_feed();
-            self.listening.begin();
-        }
-        let context = self.context.clone();
-        // No passthrough: a stream that a relay only passes on would not relieve the server.
-        let pool = self.pool.with_network(self.config.environment.network.clone());
-        let differed = self.metrics.register(
-            "cluster_edge_differed",
-            "Times this agent's state differed from the servers' and was fetched again",
-            Counter::default(),
-        );
-        let join = self.config.join.clone();
-        let receiver = ReplicationReceiver::new(context, join, me.clone(), pool, writer, differed);
-        let edge = Edge::start(
-            me,
-            self.replica.clone(),
-            self.pool.clone(),
-            receiver.upstream(),
-            &self.context,
-        );
-        if relays {
-            let (edge, replica) = (edge.clone(), self.replica.clone());
-            let peer_info = self.peer_service.peer_info();
-            // It is set only once, so this cannot fail.
-            let relay = Arc::new(Relay::new(edge, replica, peer_info));
-            let _ = self.peer_service.member_role.set(MemberRole::Relay(relay));
-        }
-        let reads = ReadBatcher::start(&self.context, Arc::downgrade(&edge), self.replica.clone());
-        self.backend_slot.set_reads(reads);
-        self.backend_slot.open(Backend::Edge(edge.clone()));
-        self.context.status_board.clear(SUBJECT);
-        let TaskContext { tasks, shutdown, .. } = self.context.clone();
-        tasks.spawn("follower", receiver.run(edge.clone()));
-        let rejoin = Rejoin {
-            edge: edge.clone(),
-            agent_credentials: self.agent_credentials.clone(),
-            pool: self.pool,
-            replica: self.replica,
-            join: self.config.join,
-            admission: admission.clone(),
-            status_board: self.context.status_board.clone(),
-        };
-        let stop = shutdown.clone();
-        tasks.spawn("edge readmission", async move {
-            stop.or(rejoin.run()).await;
-        });
-        let (context, closing, agent_credentials) =
-            (self.context, self.closing, self.agent_credentials);
-        tasks.spawn("edge admission", async move {
-            shutdown.or(edge.stay_admitted(&agent_credentials, admission, context)).await;
-            closing.begin();
-        });
     }
 }

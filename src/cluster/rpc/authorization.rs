@@ -3,6 +3,7 @@
 use crate::access::Caller;
 use crate::model::{Folded, NodeId, Role, Source};
 use crate::net::rpc::{NotHandled, Peer, RpcChannel};
+use crate::state::names::NameCommand;
 use crate::state::{CatalogOp, Command, ConsulTxnOp, NodeDef, RowOp, State};
 
 use super::messages::{self, Forwarding, Heartbeat, PeerRequest, RequestKind};
@@ -228,8 +229,14 @@ fn permission_for(command: &Command) -> CommandPermission {
         | Command::Alarm { .. } => CommandPermission::Clients,
         // The caller checks the inner command instead. A nested wrapper is rejected.
         Command::OnBehalfOf(_) => CommandPermission::Leader,
-        Command::UpdateMember { id, .. } => CommandPermission::OwnMember(*id),
+        Command::UpdateMember { id, .. }
+        | Command::Name(NameCommand::Claim { id, .. } | NameCommand::Write { id, .. }) => {
+            CommandPermission::OwnMember(*id)
+        }
         Command::AddMember(_)
+        | Command::Name(
+            NameCommand::Join(_) | NameCommand::ReportRival { .. } | NameCommand::TokenPut { .. },
+        )
         | Command::RemoveMember(_)
         | Command::Settings(_)
         | Command::RaiseFeatureLevel(_)
@@ -336,13 +343,14 @@ fn contact(command: &Command) -> Option<NodeId> {
 }
 
 /// Returns whether all operations concern a single node: the peer's own or, if the peer is a relay,
-/// that of any edge or relay.
+/// that of any edge or relay. An external node is no agent's own, whatever its name.
 fn concerns_own_node(peer: Peer, state: &State, ops: &[CatalogOp]) -> bool {
     let Some(node) = ops.first().map(CatalogOp::node) else { return true };
     let owner = match peer.role {
         Role::Relay => state.member_named(node.as_str()).filter(|member| member.role.follows()),
         _ => state.member(peer.id).filter(|member| member.name.folded() == node),
     };
+    let owner = owner.filter(|_| state.check_not_external(node.as_str()).is_ok());
     owner.is_some_and(|owner| {
         ops.iter().all(|op| match op {
             CatalogOp::PutNode(def) if def.agent != Some(owner.id) => false,

@@ -13,6 +13,7 @@ use crate::cluster::replication::{advance_view, changed_keys};
 use crate::model::{KeyRange, NodeId, Role};
 use crate::net::rpc::{NotHandled, PeerCaller, RpcChannel};
 use crate::replica::Replica;
+use crate::state::Outcome;
 use crate::telemetry::Tracer;
 
 use super::authorization::{decode_permitted, may_report};
@@ -68,6 +69,13 @@ impl RequestAuthorizer {
             return ready(Err(NotHandled(why))).boxed();
         }
         self.record_contact(caller, &request);
+        if let (Some(peer), PeerRequest::Propose { command, .. }) = (caller.peer, &request)
+            && let Err(refusal) = self.replica.snapshot().check_service_limit(peer.id, command)
+        {
+            // An outcome reaches the client, while an unhandled request would be retried.
+            let refused = PeerResponse::proposed(Outcome::Refused(refusal).into(), 0);
+            return ready(Ok(messages::encode(&refused))).boxed();
+        }
         match request {
             PeerRequest::Hello(other) => self.introduce(caller, other),
             PeerRequest::Join(join_request) => {

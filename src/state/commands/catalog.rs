@@ -74,6 +74,7 @@ fn put_instance(
     if !state.catalog.nodes.contains_key(node) {
         return Err(CommandRejected::NoNode(node.clone()));
     }
+    state.check_service_on(node, &def.name)?;
     let key = InstanceKey::new(node, &def.id);
     let old = state.catalog.instances.get(&key).map(|entry| entry.row.clone());
     if old.as_ref().is_some_and(|old| old.def == *def && old.source == source) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::model::{AclId, Member, NodeId, Role, TokenId, limits};
 use crate::state::change::Change;
 use crate::state::command::{Admission, CommandRejected, Outcome, TokenPut, Trust};
+use crate::state::names::NameChange;
 use crate::state::rows::TokenRow;
 
 use super::change_identity;
@@ -84,7 +85,11 @@ pub(super) fn retire(
     }
     if state.identity.founding != Some(id) {
         let has_policies = state.token_policies.contains_key(&id);
+        let has_services = state.token_services(id).is_some();
         change_set.push(Change::Token(id, None));
+        if has_services {
+            change_set.push(Change::Name(NameChange::TokenServices(id, None)));
+        }
         if has_policies {
             change_set.push(Change::TokenPolicies(id, None));
         }

@@ -10,7 +10,7 @@ use crate::state::command::{Admission, ClusterBootstrap, CommandRejected, Outcom
 use crate::state::rows::Identity;
 
 use super::change_set::ChangeSet;
-use super::{acl, catalog, change_identity, join_tokens};
+use super::{acl, catalog, change_identity, join_tokens, names, service_limit};
 
 /// The id of the cluster's first member. It is fixed, because the Raft log must name the member
 /// before the first command is applied.
@@ -55,6 +55,7 @@ pub(super) fn add(
         }
         put(change_set, member(known.id, admission));
         join_tokens::give_policies(change_set, known.id, admission);
+        service_limit::give(change_set, known.id, admission);
         return Ok(Outcome::Admitted { id: known.id, cluster });
     }
     join_tokens::check(change_set, admission, None)?;
@@ -65,6 +66,7 @@ pub(super) fn add(
     change_set.push(Change::Identity(identity));
     change_set.push(Change::Member(id, Some(member(id, admission))));
     join_tokens::give_policies(change_set, id, admission);
+    service_limit::give(change_set, id, admission);
     Ok(Outcome::Admitted { id, cluster })
 }
 
@@ -92,13 +94,13 @@ fn free_name(
         && Some(lost) != own
     {
         change_set.push(Change::Lost(lost, None));
-        forget_policies(change_set, lost);
+        forget(change_set, lost);
     }
     match change_set.state().member_named(name).cloned() {
         Some(namesake) if Some(namesake.id) == own => Ok(()),
         Some(namesake) if namesake.role.follows() => {
             change_set.push(Change::Member(namesake.id, None));
-            forget_policies(change_set, namesake.id);
+            forget(change_set, namesake.id);
             Ok(())
         }
         Some(_) => Err(CommandRejected::NameTaken(admission.name.clone())),
@@ -145,15 +147,18 @@ pub(super) fn mark_lost(change_set: &mut ChangeSet<'_>, member: &Member) {
     let lost = Member { client_urls, version, ..member.clone() };
     change_set.push(Change::Member(member.id, None));
     change_set.push(Change::Lost(member.id, Some(lost)));
+    names::forget(change_set, member.id);
     let oldest = change_set.state().lost.keys().next().copied();
     if let Some(oldest) = oldest.filter(|_| change_set.state().lost.len() > limits::LOST_MEMBERS) {
         change_set.push(Change::Lost(oldest, None));
-        forget_policies(change_set, oldest);
+        forget(change_set, oldest);
     }
 }
 
-/// Removes the policies of an agent that is no longer known.
-fn forget_policies(change_set: &mut ChangeSet<'_>, id: NodeId) {
+/// Removes the claim, the limit and the policies of an agent that is no longer known.
+fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
+    names::forget(change_set, id);
+    service_limit::forget(change_set, id);
     if change_set.state().member_policies.contains_key(&id) {
         change_set.push(Change::MemberPolicies(id, None));
     }
@@ -217,6 +222,6 @@ pub(super) fn remove(
     };
     remove_nodes_of(change_set, id);
     change_set.push(gone);
-    forget_policies(change_set, id);
+    forget(change_set, id);
     Ok(Outcome::Done)
 }

@@ -10,10 +10,12 @@ mod kv_consul;
 mod kv_etcd;
 mod leases;
 mod members;
+mod names;
 mod prepared_queries;
 mod quota;
 mod response_budget;
 mod restore;
+mod service_limit;
 mod sessions;
 mod txn_consul;
 mod txn_etcd;
@@ -125,6 +127,7 @@ fn evaluate(
         Command::RaiseFeatureLevel(level) => members::raise_feature_level(change_set, *level),
         Command::TokenPut(put) => join_tokens::put(change_set, put),
         Command::PolicyTokenPut(put, policies) => join_tokens::put_for(change_set, put, policies),
+        Command::Name(command) => names::evaluate(change_set, at.term, command),
         Command::TokenRetire(id) => join_tokens::retire(change_set, *id),
         Command::Stage { id, offset, bytes } => restore::stage(change_set, *id, *offset, bytes),
         Command::Restore { id, lineage } => restore::restore(change_set, *id, *lineage),

@@ -131,7 +131,7 @@ fn precheck(
 }
 
 /// Returns the operation's change to the catalog, or `None` if it only reads.
-fn change(op: &ConsulTxnOp) -> Option<CatalogOp> {
+pub(super) fn change(op: &ConsulTxnOp) -> Option<CatalogOp> {
     let source = Source::Catalog;
     let change = match op {
         ConsulTxnOp::Key(..)

@@ -14,6 +14,7 @@ use crate::state::catalog::user_events::EventDef;
 use crate::state::mvcc::history::{History, KeyEvent};
 use crate::state::mvcc::quota_usage;
 use crate::state::mvcc::recent_revisions::RecentRevisions;
+use crate::state::names::{NameChange, ServiceNames};
 use crate::state::prepared_query::QueryRow;
 use crate::state::rows::{
     CheckKey, CheckRow, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay, NodeRow,
@@ -52,6 +53,8 @@ const ACL: u8 = 18;
 const LOST_MEMBERS: u8 = 19;
 /// Absent if no edge has policies.
 const MEMBER_POLICIES: u8 = 20;
+/// Claims of names, and the service limits of members. Absent below feature level 4.
+const NAMES: u8 = 21;
 /// The server part starts here.
 const HISTORY: u8 = 128;
 /// The versions that a compaction kept. They aren't part of the log, so they have a section of
@@ -66,6 +69,8 @@ const PASSWORDS: u8 = 133;
 const SECRETS: u8 = 134;
 /// Absent if no join token has policies.
 const TOKEN_POLICIES: u8 = 135;
+/// Absent if no join token limits services.
+const TOKEN_SERVICES: u8 = 136;
 
 /// A version of a key in the history. A row that is still current is stored in the shared part
 /// only.
@@ -113,11 +118,13 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
     }
     write_acl(&state.acl, out)?;
     state.member_policies.iter().try_for_each(|row| out.row(MEMBER_POLICIES, &row))?;
+    state.names.shared_rows().try_for_each(|row| out.row(NAMES, &row))?;
     match (part, &state.history) {
         (SnapshotScope::Server, Some(history)) => {
             write_history(state, history, out)?;
             state.tokens.iter().try_for_each(|row| out.row(TOKENS, &row))?;
             state.token_policies.iter().try_for_each(|row| out.row(TOKEN_POLICIES, &row))?;
+            state.names.token_services.iter().try_for_each(|row| out.row(TOKEN_SERVICES, &row))?;
             state.passwords.iter().try_for_each(|row| out.row(PASSWORDS, &row))?;
             state.secrets.iter().try_for_each(|row| out.row(SECRETS, &row))
         }
@@ -257,16 +264,14 @@ impl Tables {
             MEMBER_POLICIES => each(rows, |(id, policies): (NodeId, Arc<[AclId]>)| {
                 state.member_policies.insert(id, policies);
             }),
-            SECRETS | PASSWORDS | TOKENS | TOKEN_POLICIES if part == SnapshotScope::Server => {
-                self.take_secrets(kind, rows)
-            }
-            HISTORY.. if part == SnapshotScope::Server => self.take_history(kind, rows),
+            NAMES => each(rows, |row: NameChange| state.names.apply(&row, &mut Touch::default())),
+            HISTORY.. if part == SnapshotScope::Server => self.take_server_part(kind, rows),
             _ => Ok(()),
         }
     }
 
-    /// Reads the secrets that only servers have.
-    fn take_secrets(&mut self, kind: u8, rows: &[u8]) -> Result<(), RowError> {
+    /// Reads a section that only servers have.
+    fn take_server_part(&mut self, kind: u8, rows: &[u8]) -> Result<(), RowError> {
         match kind {
             SECRETS => each(rows, |(id, secret): (AclId, EncryptedSecret)| {
                 self.state.secrets.insert(id, secret);
@@ -280,7 +285,10 @@ impl Tables {
             TOKEN_POLICIES => each(rows, |(id, policies): (TokenId, Arc<[AclId]>)| {
                 self.state.token_policies.insert(id, policies);
             }),
-            _ => Ok(()),
+            TOKEN_SERVICES => each(rows, |(id, services): (TokenId, ServiceNames)| {
+                self.state.names.token_services.insert(id, services);
+            }),
+            _ => self.take_history(kind, rows),
         }
     }
 

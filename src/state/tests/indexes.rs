@@ -47,6 +47,7 @@ fn index_of(state: &State, topic: &Topic) -> u64 {
         | Topic::Members
         | Topic::Leases
         | Topic::Policies(_)
+        | Topic::Claims
         | Topic::Acl
         | Topic::Events
         | Topic::All
@@ -118,6 +119,7 @@ fn answer(state: &State, topic: &Topic) -> Option<String> {
         | Topic::Members
         | Topic::Leases
         | Topic::Policies(_)
+        | Topic::Claims
         | Topic::Acl
         | Topic::Events
         | Topic::All

@@ -11,6 +11,7 @@ mod housekeeping;
 mod indexes;
 mod members;
 mod model;
+mod names;
 mod queries;
 mod quota;
 mod recent_changes;

@@ -198,6 +198,7 @@ impl Model {
             | Command::Acl(_)
             | Command::OnBehalfOf(_)
             | Command::PolicyTokenPut { .. }
+            | Command::Name(_)
             | Command::Checkpoint => unreachable!("these commands are tested separately"),
             Command::RaiseFeatureLevel(level) => self.raise(*level),
             Command::TokenPut(put) => self.put_token(put),

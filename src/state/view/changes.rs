@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Applied, Folded, Index, NodeId, SessionId};
 use crate::state::State;
 use crate::state::change::Change;
+use crate::state::names::NameChange;
 use crate::state::rows::CheckKey;
 use crate::state::snapshot::head::Head;
 
@@ -85,6 +86,10 @@ impl View {
         rows.extend(member.map(|row| Change::Member(id, row)));
         rows.extend(lost.map(|row| Change::Lost(id, row)));
         rows.extend(policies.map(|row| Change::MemberPolicies(id, row)));
+        let claim = differing(sides.map(|state| state?.claim(id)));
+        let services = differing(sides.map(|state| state?.member_services(id)));
+        rows.extend(claim.map(|row| Change::Name(NameChange::Claim(id, row))));
+        rows.extend(services.map(|row| Change::Name(NameChange::MemberServices(id, row))));
     }
 
     /// Adds the changes on a node: the node before its instances, and these before their checks.

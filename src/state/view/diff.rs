@@ -37,6 +37,9 @@ impl<'a> StateDiff<'a> {
         let rows = changed(&old.members, &new.members).chain(changed(&old.lost, &new.lost));
         let mut members: BTreeSet<NodeId> = rows.map(|(id, _)| *id).collect();
         members.extend(changed(&old.member_policies, &new.member_policies).map(|(id, _)| *id));
+        members.extend(changed(&old.names.claims, &new.names.claims).map(|(id, _)| *id));
+        let limits = changed(&old.names.member_services, &new.names.member_services);
+        members.extend(limits.map(|(id, _)| *id));
 
         let mut nodes: BTreeMap<Folded, NodeDiff> = BTreeMap::new();
         for agent in members.iter().flat_map(|id| [old.agent(*id), new.agent(*id)]).flatten() {

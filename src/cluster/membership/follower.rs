@@ -1,0 +1,94 @@
+//! Starts the backend and the tasks of an edge or relay.
+
+use std::sync::Arc;
+
+use crate::cluster::edge::Edge;
+use crate::cluster::relay::Relay;
+use crate::cluster::replication::{LocalNode, ReplicationReceiver};
+use crate::cluster::requests::read_batch::ReadBatcher;
+use crate::cluster::rpc::handler::MemberRole;
+use crate::cluster::{Backend, SUBJECT};
+use crate::model::{NodeId, Role};
+use crate::replica::Writer;
+use crate::state::{Admission, SnapshotScope, State};
+use crate::telemetry::Counter;
+
+use super::deleted_policies;
+use super::rejoin::Rejoin;
+use super::startup::Startup;
+
+impl Startup {
+    /// Runs the agent as an edge or relay, without a log.
+    pub(super) fn follow(self, id: NodeId, admission: Admission, mut writer: Writer) {
+        // The state was created as a server's, and is still empty. An edge's state keeps no
+        // history.
+        writer.install(State::new(SnapshotScope::Shared));
+        let me = Arc::new(LocalNode::new(id, admission.role, admission.level));
+        let relays = me.role == Role::Relay;
+        if !relays {
+            writer.disable_feed();
+            self.listening.begin();
+        }
+        let context = self.context.clone();
+        // No passthrough: a stream that a relay only passes on would not relieve the server.
+        let pool = self.pool.with_network(self.config.environment.network.clone());
+        let differed = self.metrics.register(
+            "cluster_edge_differed",
+            "Times this agent's state differed from the servers' and was fetched again",
+            Counter::default(),
+        );
+        let join = self.config.join.clone();
+        let receiver = ReplicationReceiver::new(context, join, me.clone(), pool, writer, differed);
+        let edge = Edge::start(
+            me,
+            self.replica.clone(),
+            self.pool.clone(),
+            receiver.upstream(),
+            &self.context,
+        );
+        if relays {
+            let (edge, replica) = (edge.clone(), self.replica.clone());
+            let peer_info = self.peer_service.peer_info();
+            // It is set only once, so this cannot fail.
+            let relay = Arc::new(Relay::new(edge, replica, peer_info));
+            let _ = self.peer_service.member_role.set(MemberRole::Relay(relay));
+        }
+        let reads = ReadBatcher::start(&self.context, Arc::downgrade(&edge), self.replica.clone());
+        self.backend_slot.set_reads(reads);
+        self.backend_slot.open(Backend::Edge(edge.clone()));
+        self.context.status_board.clear(SUBJECT);
+        self.context.tasks.spawn("follower", receiver.run(edge.clone()));
+        self.keep_membership(edge, admission);
+    }
+
+    /// Spawns the tasks that keep the agent's name and its row in the member table.
+    fn keep_membership(self, edge: Arc<Edge>, admission: Admission) {
+        let Startup { agent_credentials, pool, replica, config, context, closing, .. } = self;
+        let rejoin = Rejoin {
+            edge: edge.clone(),
+            agent_credentials: agent_credentials.clone(),
+            pool,
+            replica,
+            join: config.join,
+            admission: admission.clone(),
+            status_board: context.status_board.clone(),
+        };
+        let tasks = context.tasks.clone();
+        tasks.spawn("edge admission", async move {
+            let addr = admission.peer_addr.ip();
+            let membership = async {
+                tokio::join!(
+                    rejoin.run(),
+                    edge.stay_admitted(&agent_credentials, admission, context.clone()),
+                    edge.keep_name(addr, &context.status_board),
+                    deleted_policies::report(&edge, &context.status_board),
+                )
+            };
+            // An agent that has released its name may serve clients for a while. It must not take
+            // the name back from a successor.
+            edge.released.or(membership).await;
+            context.shutdown.begun().await;
+            closing.begin();
+        });
+    }
+}

@@ -1,0 +1,138 @@
+//! Reports that two agents have one name: at the agent that is refused, and at every server.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::lifecycle::{Backoff, Level, Repeats, StatusBoard, TaskContext};
+use crate::model::{ClusterTime, NodeId};
+use crate::replica::{Replica, Topic};
+use crate::state::{CommandRejected, State};
+
+/// The entry of the refused agent. `/readyz` and `remora status` look for it.
+const OWN_SUBJECT: &str = "cluster/name";
+const SERVER_SUBJECT: &str = "cluster/duplicates";
+/// Ends every rejection for a name. The response to a join is only a text, so a joining agent
+/// recognizes a conflict by it.
+pub const OWN_NAME: &str = "give each agent its own `node`";
+/// Longest delay between the attempts of a refused agent. Each attempt is a log entry.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
+/// A server reports a conflict for this long after the last attempt.
+const REPORTED_FOR: Duration = MAX_RETRY_DELAY.saturating_mul(3);
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of conflicts that a server lists. The rest are only counted.
+const MAX_LISTED: usize = 8;
+
+/// Returns the text for the refused agent, if the rejection is about its name.
+pub fn conflict_text(refusal: &CommandRejected) -> Option<String> {
+    let is_conflict = matches!(
+        refusal,
+        CommandRejected::NameTaken(_)
+            | CommandRejected::NameHeld { .. }
+            | CommandRejected::ExternalNode(_)
+    );
+    is_conflict.then(|| format!("{refusal}; {OWN_NAME}"))
+}
+
+/// Returns true if a join was rejected because of the agent's name.
+pub fn is_conflict(rejection: &str) -> bool {
+    rejection.ends_with(OWN_NAME)
+}
+
+/// The report and the backoff of an agent that is refused its name.
+pub struct NameConflict {
+    status_board: StatusBoard,
+    repeats: Repeats,
+    backoff: Backoff,
+    is_reported: bool,
+}
+
+impl NameConflict {
+    pub fn new(status_board: &StatusBoard) -> NameConflict {
+        NameConflict {
+            status_board: status_board.clone(),
+            repeats: Repeats::default(),
+            backoff: Backoff::new(Duration::from_millis(500), MAX_RETRY_DELAY),
+            is_reported: false,
+        }
+    }
+
+    /// Reports a refusal. Returns the delay before the next attempt.
+    pub fn report(&mut self, why: &str) -> Duration {
+        if self.repeats.is_new(why) {
+            tracing::error!(why, "name conflict: this agent waits until its name is free");
+        }
+        self.status_board.set(OWN_SUBJECT, Level::Failed, why);
+        self.is_reported = true;
+        self.backoff.next_delay()
+    }
+
+    pub fn clear(&mut self) {
+        if std::mem::take(&mut self.is_reported) {
+            self.status_board.clear(OWN_SUBJECT);
+            self.backoff.reset();
+        }
+    }
+}
+
+/// Spawns the task of a server that reports the conflicts in the state.
+pub fn watch_conflicts(replica: &Replica, context: &TaskContext) {
+    let replica = replica.clone();
+    let TaskContext { tasks, shutdown, status_board, .. } = context.clone();
+    tasks.spawn("name conflicts", async move {
+        shutdown.or(report_conflicts(&replica, &status_board)).await;
+    });
+}
+
+/// The last attempt for each name: its cluster time, and when this server first saw it. Only the
+/// leader has the current cluster time.
+type Attempts = BTreeMap<NodeId, (ClusterTime, Instant)>;
+
+async fn report_conflicts(replica: &Replica, status_board: &StatusBoard) {
+    let mut watch = replica.watch([Topic::Claims]);
+    let mut attempts = Attempts::new();
+    let mut repeats = Repeats::default();
+    loop {
+        let mut found = conflicts(&replica.snapshot(), &mut attempts, Instant::now());
+        let more = found.len().saturating_sub(MAX_LISTED);
+        found.truncate(MAX_LISTED);
+        for conflict in found.iter().filter(|conflict| repeats.is_new(conflict)) {
+            tracing::warn!("{conflict}");
+        }
+        if more > 0 {
+            found.push(format!("{more} more names are in conflict"));
+        }
+        if found.is_empty() {
+            status_board.clear(SERVER_SUBJECT);
+            watch.changed().await;
+        } else {
+            let text = format!("{}; {OWN_NAME}", found.join("; "));
+            status_board.set(SERVER_SUBJECT, Level::Warning, text);
+        }
+        sleep(SCAN_INTERVAL).await;
+    }
+}
+
+/// Describes the names for which a refused agent still asks.
+fn conflicts(state: &State, attempts: &mut Attempts, now: Instant) -> Vec<String> {
+    let before = std::mem::take(attempts);
+    let mut found = Vec::new();
+    for (id, claim) in state.claims().filter(|(_, claim)| !claim.released) {
+        let rival = claim.rivals.iter().rfind(|rival| rival.refused);
+        let Some((rival, holder)) = rival.zip(state.member(id)) else { continue };
+        let known = before.get(&id).filter(|(seen, _)| *seen == rival.seen);
+        let since = known.map_or(now, |(_, since)| *since);
+        attempts.insert(id, (rival.seen, since));
+        if now.duration_since(since).max(state.stamp().since(rival.seen)) < REPORTED_FOR {
+            found.push(format!(
+                "the name {} is in use at {}, and another agent with the same name, at {}, is \
+                 refused",
+                holder.name,
+                holder.peer_addr.ip(),
+                rival.addr,
+            ));
+        }
+    }
+    found
+}

@@ -1,0 +1,52 @@
+//! What the worker still has to send to the catalog, and when.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::lifecycle::{Backoff, Repeats};
+
+use super::handle::Answer;
+
+/// Updates that the catalog may not have yet.
+#[derive(Default)]
+pub(super) struct UnsentUpdates {
+    /// Checks whose status in the catalog may differ.
+    pub(super) checks: BTreeSet<Arc<str>>,
+    /// The clients that wait until their report is in the catalog.
+    pub(super) reports: Vec<Answer>,
+}
+
+/// When to compare the local state with the catalog, and when to retry.
+pub(super) struct SyncState {
+    /// The local state has been compared once. From then on it contains what apps registered in an
+    /// earlier run.
+    pub(super) compared: bool,
+    /// The node's rows may have changed.
+    pub(super) is_dirty: bool,
+    /// The leader considers this agent dead, whatever this replica of the catalog contains.
+    pub(super) forced: bool,
+    /// The earliest time of the next comparison.
+    pub(super) compare_after: Instant,
+    /// The earliest time of the next attempt after a failure.
+    pub(super) retry_after: Instant,
+    pub(super) backoff: Backoff,
+    /// The denials of configured services that were logged.
+    pub(super) denials: Repeats,
+}
+
+impl SyncState {
+    pub(super) fn new(now: Instant) -> SyncState {
+        SyncState {
+            compared: false,
+            is_dirty: true,
+            forced: false,
+            compare_after: now,
+            retry_after: now,
+            backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(2)),
+            denials: Repeats::default(),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Commands that decide which process holds an agent's name.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::access::Denied;
+use crate::model::{ClusterTime, Folded, Health, Member, NodeId, Source};
+use crate::state::State;
+use crate::state::catalog::agent_health::PRESENCE_CHECK;
+use crate::state::change::Change;
+use crate::state::command::{Admission, CatalogOp, CommandRejected, Outcome};
+use crate::state::names::{
+    CHALLENGE_TIMEOUT, Challenge, NAMES_LEVEL, NameChange, NameClaim, NameCommand, Rival,
+};
+
+use super::change_set::ChangeSet;
+use super::{catalog, members, service_limit};
+
+type Decision = Result<Outcome, CommandRejected>;
+
+pub(super) fn evaluate(
+    change_set: &mut ChangeSet<'_>,
+    term: u64,
+    command: &NameCommand,
+) -> Decision {
+    let base = change_set.base();
+    if !base.has_claims() {
+        return Err(CommandRejected::Level { asked: NAMES_LEVEL, current: base.identity.level });
+    }
+    let seen = change_set.stamp();
+    let rival = |key: u128, addr: IpAddr| Rival { key, addr, seen, refused: false };
+    match command {
+        NameCommand::Join(admission) => {
+            join(change_set, term, admission, rival(admission.nonce, admission.peer_addr.ip()))
+        }
+        NameCommand::Claim { id, run, addr } => claim(change_set, term, *id, rival(*run, *addr)),
+        NameCommand::Write { id, run, ops, releases } => {
+            write(change_set, (*id, *run), ops, *releases)
+        }
+        NameCommand::ReportRival { id, addr } => {
+            base.member(*id).ok_or(CommandRejected::NoMember(*id))?;
+            let mut row = claim_of(base, *id);
+            row.record(Rival { refused: true, ..rival(0, *addr) });
+            put(change_set, *id, row);
+            Ok(Outcome::Done)
+        }
+        NameCommand::TokenPut { token, policies, services } => {
+            service_limit::put_token(change_set, token, policies.as_ref(), services)
+        }
+    }
+}
+
+fn join(
+    change_set: &mut ChangeSet<'_>,
+    term: u64,
+    admission: &Admission,
+    rival: Rival,
+) -> Decision {
+    let base = change_set.base();
+    // This comes first, so that only an agent which may join can challenge a holder.
+    let admitted = members::add(change_set, admission)?;
+    let holder = base.member_named(admission.name.as_str());
+    let is_retry = holder.is_some_and(|holder| {
+        holder.nonce == admission.nonce && claim_of(base, holder.id).run.is_none()
+    });
+    if is_retry {
+        return Ok(admitted);
+    }
+    base.check_not_external(admission.name.as_str())?;
+    let Some(holder) = holder else { return Ok(admitted) };
+    if let Some((row, outcome)) = contest(base, holder, term, rival) {
+        change_set.discard();
+        put(change_set, holder.id, row);
+        return Ok(outcome);
+    }
+    forget(change_set, holder.id);
+    Ok(admitted)
+}
+
+fn claim(change_set: &mut ChangeSet<'_>, term: u64, id: NodeId, claimant: Rival) -> Decision {
+    let base = change_set.base();
+    let agent = base.agent(id).filter(|agent| agent.role.follows());
+    let agent = agent.ok_or(CommandRejected::NoMember(id))?;
+    let mut row = claim_of(base, id);
+    if row.run != Some(claimant.key) {
+        base.check_not_external(agent.name.as_str())?;
+    }
+    if row.run.is_some_and(|run| run != claimant.key) {
+        if let Some((row, outcome)) = contest(base, agent, term, claimant) {
+            put(change_set, id, row);
+            return Ok(outcome);
+        }
+        row = NameClaim::default();
+    }
+    row.run = Some(claimant.key);
+    row.index = change_set.index();
+    row.confirmed = change_set.stamp();
+    row.challenge = None;
+    for rival in &mut row.rivals {
+        rival.refused = true;
+    }
+    put(change_set, id, row);
+    Ok(Outcome::Done)
+}
+
+/// Decides on a rival's request for the holder's name. Returns `None` if the rival gets the name.
+/// Otherwise returns the holder's new row and the answer. Unlike other rejections, this one changes
+/// a row, from which every server learns of the conflict.
+fn contest(
+    state: &State,
+    holder: &Member,
+    term: u64,
+    rival: Rival,
+) -> Option<(NameClaim, Outcome)> {
+    let mut row = claim_of(state, holder.id);
+    if row.released || has_failed(state, holder.id, &row) {
+        return None;
+    }
+    let refused = row.has_refused(rival.key);
+    row.record(Rival { refused, ..rival });
+    // This rival is not the holder's successor after a crash. It waits until the holder's node
+    // fails, so a short pause or a slow network does not cost the holder its name.
+    if refused && is_alive(state, holder.id, &row, rival.seen) {
+        return Some((row, Outcome::Refused(CommandRejected::name_held(holder))));
+    }
+    match row.challenge.filter(|challenge| challenge.term == term) {
+        Some(challenge) if challenge.expires <= rival.seen => return None,
+        Some(_) => {}
+        None => {
+            let expires = rival.seen.plus(row.challenge_timeout());
+            row.challenge = Some(Challenge { term, expires });
+        }
+    }
+    Some((row, Outcome::Challenged(holder.id)))
+}
+
+/// Returns true if the holder's node has failed since the holder last claimed the name.
+fn has_failed(state: &State, holder: NodeId, row: &NameClaim) -> bool {
+    let nodes = state.nodes_of_agent(holder);
+    let mut checks = nodes.filter_map(|node| state.check(node, PRESENCE_CHECK));
+    checks.any(|check| check.status == Health::Critical && check.modified > row.index)
+}
+
+/// Returns true if the leader monitors the holder's heartbeats, or the holder has just answered.
+fn is_alive(state: &State, holder: NodeId, row: &NameClaim, now: ClusterTime) -> bool {
+    state.living_agent(holder).is_some() || now.since(row.confirmed) < CHALLENGE_TIMEOUT
+}
+
+fn write(
+    change_set: &mut ChangeSet<'_>,
+    (id, run): (NodeId, u128),
+    ops: &[CatalogOp],
+    releases: bool,
+) -> Decision {
+    let base = change_set.base();
+    let member = base.member(id).ok_or(CommandRejected::NoMember(id))?;
+    let row = claim_of(base, id);
+    if row.run != Some(run) {
+        return Err(CommandRejected::name_held(member));
+    }
+    let node = member.name.folded();
+    let is_own = |op: &CatalogOp| match op {
+        CatalogOp::PutNode(def) if def.agent != Some(id) => false,
+        op => op.node() == node,
+    };
+    if !ops.iter().all(is_own) {
+        return Err(Denied::Permission.into());
+    }
+    catalog::apply_op(change_set, ops)?;
+    if releases {
+        // An empty node would only be a critical check that nobody can fix.
+        if is_empty(change_set.state(), &node) {
+            catalog::remove_node(change_set, &node);
+        }
+        put(change_set, id, NameClaim { released: true, challenge: None, ..row });
+    }
+    Ok(Outcome::Done)
+}
+
+/// Returns true if the node has nothing that its agent's next run would need.
+fn is_empty(state: &State, node: &Folded) -> bool {
+    state.instances_on_node(node).next().is_none()
+        && state.sessions_on(node).next().is_none()
+        && state.checks_on_node(node).all(|row| row.source == Source::System)
+}
+
+fn claim_of(state: &State, id: NodeId) -> NameClaim {
+    state.claim(id).map(|row| NameClaim::clone(row)).unwrap_or_default()
+}
+
+fn put(change_set: &mut ChangeSet<'_>, id: NodeId, row: NameClaim) {
+    change_set.push(Change::Name(NameChange::Claim(id, Some(Arc::new(row)))));
+}
+
+/// Removes a member's claim, if it has one.
+pub(super) fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
+    if change_set.state().claim(id).is_some() {
+        change_set.push(Change::Name(NameChange::Claim(id, None)));
+    }
+}

@@ -1,0 +1,131 @@
+//! Limits an edge to the services that its join token names.
+
+use std::sync::Arc;
+
+use crate::model::{AclId, Folded, Member, NodeId, Role};
+use crate::state::State;
+use crate::state::change::Change;
+use crate::state::command::{Admission, CatalogOp, Command, CommandRejected, Outcome, TokenPut};
+use crate::state::names::{NameChange, ServiceNames};
+
+use super::change_set::ChangeSet;
+use super::{catalog, join_tokens, txn_consul};
+
+/// Creates a join token with a limit.
+pub(super) fn put_token(
+    change_set: &mut ChangeSet<'_>,
+    token: &TokenPut,
+    policies: Option<&Arc<[AclId]>>,
+    services: &ServiceNames,
+) -> Result<Outcome, CommandRejected> {
+    // Servers and relays write for other agents, so no limit would hold for them.
+    if token.def.role != Role::Edge {
+        return Err(CommandRejected::TokenRole { token: Role::Edge, asked: token.def.role });
+    }
+    let outcome = match policies {
+        Some(policies) => join_tokens::put_for(change_set, token, policies)?,
+        None => join_tokens::put(change_set, token)?,
+    };
+    change_set.push(Change::Name(NameChange::TokenServices(token.def.id, Some(services.clone()))));
+    Ok(outcome)
+}
+
+/// Gives a member the limit of the join token that it presents. Removes the instances of other
+/// services that an earlier agent has left on the node: the new one would control them.
+pub(super) fn give(change_set: &mut ChangeSet<'_>, id: NodeId, admission: &Admission) {
+    let Some(token) = admission.token else { return };
+    let base = change_set.base();
+    let services = base.token_services(token);
+    if base.member_services(id) != services {
+        change_set.push(Change::Name(NameChange::MemberServices(id, services.cloned())));
+    }
+    let Some(services) = services else { return };
+    let node = admission.name.folded();
+    for row in base.instances_on_node(&node).filter(|row| !allows(services, &row.def.name)) {
+        catalog::remove_instance(change_set, &node, &row.def.id);
+    }
+}
+
+/// Removes the limit of an agent that is no longer known.
+pub(super) fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
+    if change_set.state().member_services(id).is_some() {
+        change_set.push(Change::Name(NameChange::MemberServices(id, None)));
+    }
+}
+
+fn allows(services: &[Folded], name: &str) -> bool {
+    services.contains(&Folded::new(name))
+}
+
+impl State {
+    /// Checks that an instance of the service may be on the node, whoever registers it.
+    pub fn check_service_on(&self, node: &Folded, service: &str) -> Result<(), CommandRejected> {
+        if self.names.member_services.is_empty() {
+            return Ok(());
+        }
+        self.member_named(node.as_str()).map_or(Ok(()), |agent| self.check_service(agent, service))
+    }
+
+    /// Checks that a command which an agent passes on for a client changes only services that the
+    /// agent may register, on any node.
+    pub fn check_service_limit(
+        &self,
+        agent: NodeId,
+        command: &Command,
+    ) -> Result<(), CommandRejected> {
+        let Some(member) = self.member_services(agent).and(self.agent(agent)) else {
+            return Ok(());
+        };
+        let check = |op: &CatalogOp| {
+            self.services_changed_by(op).iter().try_for_each(|name| self.check_service(member, name))
+        };
+        match command {
+            Command::OnBehalfOf(inner) => self.check_service_limit(agent, &inner.command),
+            Command::Catalog(ops) => ops.iter().try_for_each(check),
+            Command::ConsulTxn(ops) => {
+                ops.iter().filter_map(txn_consul::change).try_for_each(|op| check(&op))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_service(&self, agent: &Member, service: &str) -> Result<(), CommandRejected> {
+        match self.member_services(agent.id) {
+            Some(services) if !allows(services, service) => {
+                let agent = agent.name.clone();
+                Err(CommandRejected::ServiceNotAllowed { agent, service: service.into() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the services whose instances, addresses or health an operation changes.
+    fn services_changed_by(&self, op: &CatalogOp) -> Vec<Arc<str>> {
+        let node = op.node();
+        // What belongs to no instance affects all instances on the node.
+        let of = |instance: Option<&Arc<str>>| -> Vec<Arc<str>> {
+            match instance {
+                Some(id) => self.instance(&node, id).iter().map(|row| row.def.name.clone()).collect(),
+                None => self.instances_on_node(&node).map(|row| row.def.name.clone()).collect(),
+            }
+        };
+        let of_check = |id: &str| match self.check(&node, id) {
+            Some(row) => of(row.def.service_id.as_ref()),
+            None => Vec::new(),
+        };
+        match op {
+            CatalogOp::PutNode(def) if self.node(&def.name).is_some_and(|row| row.def == *def) => {
+                Vec::new()
+            }
+            CatalogOp::PutNode(_) | CatalogOp::RemoveNode(_) => of(None),
+            CatalogOp::PutInstance { def, .. } => {
+                [vec![def.name.clone()], of(Some(&def.id))].concat()
+            }
+            CatalogOp::RemoveInstance { id, .. } => of(Some(id)),
+            CatalogOp::PutCheck { def, .. } => {
+                [of(def.service_id.as_ref()), of_check(&def.id)].concat()
+            }
+            CatalogOp::Report { check: id, .. } | CatalogOp::RemoveCheck { id, .. } => of_check(id),
+        }
+    }
+}

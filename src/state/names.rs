@@ -1,0 +1,205 @@
+//! Which process holds each agent's name, and which service names an agent may register.
+//!
+//! Copies of a data directory have the same member id and certificate. So a name is held by a
+//! *run*: a random number that each process draws at its start. A rival cannot tell a live holder
+//! from one that has just crashed. It writes a challenge, which the holder sees in its replica and
+//! answers. All of this is in the log, so every server decides alike, under any leader.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId};
+
+use super::State;
+use super::catalog::agent_health::LEFT;
+use super::command::{Admission, CatalogOp, CommandRejected, TokenPut};
+use super::topic::{Topic, Touch};
+
+/// The feature level from which on [`NameCommand`] is valid.
+pub const NAMES_LEVEL: u32 = 4;
+/// Time in which the holder of a name must answer a challenge. It covers a change of the holder's
+/// upstream, and is what a restart after a crash takes.
+pub const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for an agent that has just joined. It has to receive the state first.
+const FIRST_CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of rivals that are remembered for one name.
+const MAX_RIVALS: usize = 8;
+/// Maximum number of service names in one join token.
+pub const MAX_TOKEN_SERVICES: usize = 256;
+
+/// The only services that an agent may register.
+pub type ServiceNames = Arc<[Folded]>;
+
+/// A command about names. Valid from [`NAMES_LEVEL`] on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NameCommand {
+    /// Like `Command::AddMember`, unless a live agent or an external node has the name.
+    Join(Admission),
+    /// Claims the name of an edge or relay for a process. From the holder, it answers a challenge.
+    Claim { id: NodeId, run: u128, addr: IpAddr },
+    /// Changes the node of an edge or relay, if this process holds its name. With `releases` the
+    /// process stops, and gives up the name.
+    Write { id: NodeId, run: u128, ops: Vec<CatalogOp>, releases: bool },
+    /// Records that an agent at `addr` was refused the name of a server.
+    ReportRival { id: NodeId, addr: IpAddr },
+    /// Creates a join token for edges that may register only these services.
+    TokenPut { token: TokenPut, policies: Option<Arc<[AclId]>>, services: ServiceNames },
+}
+
+/// The process that holds a member's name. A member without this row has the default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameClaim {
+    /// `None` until the agent has claimed the name, and for servers.
+    pub run: Option<u128>,
+    /// The index and the time at which the holder last claimed the name.
+    pub index: Index,
+    pub confirmed: ClusterTime,
+    /// True if the holder has stopped cleanly.
+    pub released: bool,
+    pub challenge: Option<Challenge>,
+    /// The other agents that have asked for the name, the latest last.
+    pub rivals: Vec<Rival>,
+}
+
+/// A challenge that the holder has not answered yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Challenge {
+    /// It counts only in this term: an election may have kept the holder from answering.
+    pub term: u64,
+    pub expires: ClusterTime,
+}
+
+/// An agent that has asked for a name which another one holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rival {
+    /// Its run, or its nonce if it is not a member.
+    pub key: u128,
+    pub addr: IpAddr,
+    /// When it last asked.
+    pub seen: ClusterTime,
+    /// True if the holder has answered since the rival first asked.
+    pub refused: bool,
+}
+
+impl NameClaim {
+    /// Returns true if the holder has answered a challenge of this rival.
+    pub fn has_refused(&self, key: u128) -> bool {
+        self.rivals.iter().any(|rival| rival.key == key && rival.refused)
+    }
+
+    pub(super) fn challenge_timeout(&self) -> Duration {
+        if self.run.is_some() { CHALLENGE_TIMEOUT } else { FIRST_CLAIM_TIMEOUT }
+    }
+
+    pub(super) fn record(&mut self, rival: Rival) {
+        self.rivals.retain(|known| known.key != rival.key);
+        if self.rivals.len() >= MAX_RIVALS {
+            self.rivals.remove(0);
+        }
+        self.rivals.push(rival);
+    }
+}
+
+/// One row put (`Some`) or deleted (`None`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NameChange {
+    Claim(NodeId, Option<Arc<NameClaim>>),
+    MemberServices(NodeId, Option<ServiceNames>),
+    /// Servers only; not replicated to edges.
+    TokenServices(TokenId, Option<ServiceNames>),
+}
+
+/// The tables of claims and of service limits.
+#[derive(Clone, Default)]
+pub(super) struct Names {
+    pub claims: OrdMap<NodeId, Arc<NameClaim>>,
+    pub member_services: OrdMap<NodeId, ServiceNames>,
+    pub token_services: OrdMap<TokenId, ServiceNames>,
+}
+
+impl Names {
+    pub fn apply(&mut self, change: &NameChange, touch: &mut Touch) {
+        match change {
+            NameChange::Claim(id, row) => {
+                put(&mut self.claims, *id, row.clone());
+                touch.topics.insert(Topic::Claims);
+            }
+            NameChange::MemberServices(id, row) => put(&mut self.member_services, *id, row.clone()),
+            NameChange::TokenServices(id, row) => put(&mut self.token_services, *id, row.clone()),
+        }
+    }
+
+    /// Returns the rows that all agents have.
+    pub fn shared_rows(&self) -> impl Iterator<Item = NameChange> {
+        let claims = self.claims.iter().map(|(id, row)| NameChange::Claim(*id, Some(row.clone())));
+        let services = self.member_services.iter();
+        claims.chain(services.map(|(id, row)| NameChange::MemberServices(*id, Some(row.clone()))))
+    }
+}
+
+fn put<K: Ord + Clone, V: Clone>(table: &mut OrdMap<K, V>, key: K, row: Option<V>) {
+    match row {
+        Some(row) => table.insert(key, row),
+        None => table.remove(&key),
+    };
+}
+
+impl State {
+    /// Returns true if the cluster's feature level has claims of names.
+    pub fn has_claims(&self) -> bool {
+        self.identity.level >= NAMES_LEVEL
+    }
+
+    pub fn claim(&self, id: NodeId) -> Option<&Arc<NameClaim>> {
+        self.names.claims.get(&id)
+    }
+
+    /// Returns all claims, ordered by member id. They change when `Topic::Claims` wakes.
+    pub fn claims(&self) -> impl Iterator<Item = (NodeId, &Arc<NameClaim>)> {
+        self.names.claims.iter().map(|(id, claim)| (*id, claim))
+    }
+
+    /// Returns the only services that an agent may register, or `None` if it may register any.
+    pub fn member_services(&self, id: NodeId) -> Option<&ServiceNames> {
+        self.names.member_services.get(&id)
+    }
+
+    /// Returns the limit that a join token gives to its edges, if this is a server's state.
+    pub fn token_services(&self, id: TokenId) -> Option<&ServiceNames> {
+        self.names.token_services.get(&id)
+    }
+
+    /// Returns true if the member is an edge or relay that has stopped cleanly. A server is
+    /// expected to return until it is removed.
+    pub fn has_left(&self, member: &Member) -> bool {
+        // Below `NAMES_LEVEL`, only a check of the node tells.
+        let has_said_so = || {
+            self.checks_on_node(&member.name.folded()).any(|row| {
+                row.source == Source::System && row.status == Health::Critical && row.output == LEFT
+            })
+        };
+        member.role.follows()
+            && self.claim(member.id).map_or_else(has_said_so, |claim| claim.released)
+    }
+
+    /// Fails if a node with this name was registered through the catalog API, and has no agent.
+    pub fn check_not_external(&self, name: &str) -> Result<(), CommandRejected> {
+        match self.node(name) {
+            Some(row) if row.def.agent.is_none() => {
+                Err(CommandRejected::ExternalNode(row.def.name.clone()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl CommandRejected {
+    /// Returns the rejection for a rival of this member.
+    pub fn name_held(holder: &Member) -> CommandRejected {
+        CommandRejected::NameHeld { name: holder.name.clone(), addr: holder.peer_addr.ip() }
+    }
+}
