@@ -30,6 +30,10 @@ pub(super) struct Args {
     /// services that their policies let them read; may be repeated
     #[arg(long = "policy", value_name = "NAME", conflicts_with = "offline")]
     policies: Vec<String>,
+    /// Service that the edges which join with the token may register; may be repeated [default: any
+    /// service]
+    #[arg(long = "service", value_name = "NAME", conflicts_with = "offline")]
+    services: Vec<String>,
     /// Create the first tokens before there is a cluster: one for servers and one for edges, with
     /// --role relay also one for relays
     #[arg(long)]
@@ -64,6 +68,8 @@ struct Row {
     founding: bool,
     #[serde(default)]
     policies: Vec<String>,
+    /// None: any service.
+    services: Option<Vec<String>>,
 }
 
 pub(super) fn run(args: &Args) -> Result {
@@ -80,6 +86,9 @@ fn create(args: &Args) -> Result {
     if !args.policies.is_empty() {
         // Sent only if needed: an older release rejects this field instead of ignoring it.
         body["policies"] = json!(args.policies);
+    }
+    if !args.services.is_empty() {
+        body["services"] = json!(args.services);
     }
     let api = args.common.api.open()?;
     let reply = api.post("/admin/join-token", serde_json::to_vec(&body)?)?.success()?;
@@ -111,10 +120,11 @@ fn list(common: &CommonArgs) -> Result {
         return output::print_json(&reply.json::<Value>()?);
     }
     let rows = reply.json::<Vec<Row>>()?.into_iter().map(row).collect();
-    output::print(&output::table(["ID", "ROLE", "EXPIRES", "USES LEFT", "MADE", "POLICIES"], rows))
+    let titles = ["ID", "ROLE", "EXPIRES", "USES LEFT", "MADE", "POLICIES", "SERVICES"];
+    output::print(&output::table(titles, rows))
 }
 
-fn row(row: Row) -> [String; 6] {
+fn row(row: Row) -> [String; 7] {
     let expires = match row.expires_in_s {
         None => "never".to_owned(),
         Some(0) => "expired".to_owned(),
@@ -126,7 +136,12 @@ fn row(row: Row) -> [String; 6] {
         (false, true) => "offline",
         (false, false) => "here",
     };
-    [row.id, row.role, expires, uses, made.to_owned(), row.policies.join(" ")]
+    let services = match row.services {
+        None => "(any)".to_owned(),
+        Some(names) if names.is_empty() => "(none)".to_owned(),
+        Some(names) => names.join(" "),
+    };
+    [row.id, row.role, expires, uses, made.to_owned(), row.policies.join(" "), services]
 }
 
 fn retire(common: &CommonArgs, text: &str) -> Result {
@@ -163,17 +178,18 @@ mod tests {
                 r#"{"id": "0123456789abcdef", "role": "edge", "expires_in_s": null,
                     "uses_left": null, "offline": true, "founding": false}"#
             ),
-            "0123456789abcdef|edge|never|any|offline|"
+            "0123456789abcdef|edge|never|any|offline||(any)"
         );
         assert_eq!(
             listed(
                 r#"{"id": "1", "role": "server", "expires_in_s": 3660, "uses_left": 2,
                     "offline": true, "founding": true}"#
             ),
-            "1|server|in 1h 1m|2|offline, founded the cluster|"
+            "1|server|in 1h 1m|2|offline, founded the cluster||(any)"
         );
         let over = r#"{"id": "1", "role": "relay", "expires_in_s": 0, "uses_left": 0,
-                       "offline": false, "founding": false, "policies": ["web", "db"]}"#;
-        assert_eq!(listed(over), "1|relay|expired|0|here|web db");
+                       "offline": false, "founding": false, "policies": ["web", "db"],
+                       "services": ["api", "web"]}"#;
+        assert_eq!(listed(over), "1|relay|expired|0|here|web db|api web");
     }
 }

@@ -1,5 +1,6 @@
 //! `/admin/` endpoints that create, list and revoke join tokens.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::admin::AdminParts;
 use crate::cluster::{Cluster, Consistency};
 use crate::identity::JoinToken;
-use crate::model::{AclId, ClusterTime, Role, TokenId, limits};
+use crate::model::{AclId, ClusterTime, Folded, Role, TokenId, limits, validate_service_name};
+use crate::state::names::{MAX_TOKEN_SERVICES, NameCommand, ServiceNames};
 use crate::state::{self, Command, TokenDef, TokenPut, TokenRow};
 
 use super::{ApiError, parse, respond};
@@ -37,6 +39,8 @@ pub(super) struct CreateRequest {
     /// policies let them read.
     #[serde(default)]
     policies: Vec<String>,
+    /// The only services that edges which join with the token may register. None: any.
+    services: Option<Vec<String>>,
 }
 
 fn edge() -> Role {
@@ -52,6 +56,7 @@ struct CreateResponse {
     expires_in_s: Option<u64>,
     uses: Option<u64>,
     policies: Vec<String>,
+    services: Option<ServiceNames>,
 }
 
 #[derive(Serialize)]
@@ -67,6 +72,8 @@ struct TokenSummary {
     founding: bool,
     /// Ids or names of its policies.
     policies: Vec<String>,
+    /// The only services that its edges may register. None: any.
+    services: Option<ServiceNames>,
 }
 
 #[derive(Serialize)]
@@ -89,6 +96,7 @@ async fn create_token(
     cluster.require_server()?;
     let (ttl, uses) = ttl_and_uses(&request)?;
     let policies = policies(&cluster.snapshot(), &request)?;
+    let services = services(&cluster.snapshot(), &request)?;
     let root = cluster.snapshot().identity().root.ok_or_else(|| {
         ApiError::Conflict(
             "this cluster uses no certificates, so it needs no join tokens".to_owned(),
@@ -100,9 +108,13 @@ async fn create_token(
     let def = TokenDef { id: token.id(), role: request.role, public };
     check_token_limit(cluster)?;
     let put = TokenPut { def, ttl, uses };
-    let command = match policies.is_empty() {
-        true => Command::TokenPut(put),
-        false => Command::PolicyTokenPut(put, policies.into()),
+    let policies: Option<Arc<[AclId]>> = (!policies.is_empty()).then(|| policies.into());
+    let command = match (services.clone(), policies) {
+        (None, None) => Command::TokenPut(put),
+        (None, Some(policies)) => Command::PolicyTokenPut(put, policies),
+        (Some(services), policies) => {
+            Command::Name(NameCommand::TokenPut { token: put, policies, services })
+        }
     };
     cluster.decide(command).await?;
     tracing::info!(id = %token.id(), role = request.role.as_str(), "join token created");
@@ -113,7 +125,35 @@ async fn create_token(
         expires_in_s: ttl.map(|ttl| ttl.as_secs()),
         uses,
         policies: request.policies,
+        services,
     })
+}
+
+/// Returns the services to which the request limits the token, if it does.
+fn services(
+    state: &state::State,
+    request: &CreateRequest,
+) -> Result<Option<ServiceNames>, ApiError> {
+    let Some(names) = &request.services else { return Ok(None) };
+    let invalid = |why: String| ApiError::Request(format!("services: {why}"));
+    if request.role != Role::Edge {
+        return Err(invalid("servers and relays write for other agents; use role edge".to_owned()));
+    }
+    if names.len() > MAX_TOKEN_SERVICES {
+        return Err(invalid(format!("at most {MAX_TOKEN_SERVICES} names are allowed")));
+    }
+    for name in names {
+        validate_service_name(name).map_err(|error| invalid(error.to_string()))?;
+        if name.contains(['*', ',']) {
+            return Err(invalid(format!("{name:?} is a pattern or a list: specify each name")));
+        }
+    }
+    if !state.has_claims() {
+        let why = "services: some agents run an older release, which cannot enforce the limit";
+        return Err(ApiError::Conflict(why.to_owned()));
+    }
+    let names: BTreeSet<Folded> = names.iter().map(|name| Folded::new(name)).collect();
+    Ok(Some(names.into_iter().collect()))
 }
 
 /// Returns the policies that the request names.
@@ -206,6 +246,7 @@ fn describe(
     let policies = state.token_policies(row.def.id).into_iter().flat_map(|all| all.iter());
     TokenSummary {
         policies: policies.map(name).collect(),
+        services: state.token_services(row.def.id).cloned(),
         id: row.def.id.to_string(),
         role: row.def.role.as_str(),
         expires_in_s: row.ends.map(|ends| ends.since(now).as_millis().div_ceil(1000)),
