@@ -94,6 +94,8 @@ struct HeldData {
     holds_whole_catalog: bool,
     /// The names of the join token's policies. A deleted policy is not listed, and allows nothing.
     key_policies: Vec<String>,
+    /// The only services that the join token lets this agent register. None: any.
+    allowed_services: Option<state::names::ServiceNames>,
 }
 
 #[derive(Serialize)]
@@ -107,6 +109,8 @@ struct Member<'a> {
     version: &'a str,
     /// True if the member currently responds, as seen by this agent or by its upstream.
     alive: bool,
+    /// True if the member is an edge or relay that has stopped cleanly, which is not a problem.
+    left: bool,
 }
 
 #[derive(Serialize)]
@@ -157,7 +161,7 @@ pub(super) async fn write_page<T>(
         listeners: may_read_agent.then(|| listeners(parts, &cluster_status)),
         upstreams: may_read_agent.then(|| parts.frontends.upstreams()),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
-        members: members.map(|member| describe(&cluster_status, &silent, member)).collect(),
+        members: members.map(|member| describe(&state, &cluster_status, &silent, member)).collect(),
         status_board: may_read_agent.then(|| status_board(parts)),
     })
 }
@@ -212,10 +216,12 @@ fn held(state: &state::State, id: NodeId) -> HeldData {
         holds_all_keys: state.holds_all_keys(),
         holds_whole_catalog: state.holds_catalog(),
         key_policies: names.collect(),
+        allowed_services: state.member_services(id).cloned(),
     }
 }
 
 fn describe<'a>(
+    state: &state::State,
     cluster_status: &ClusterStatus,
     silent: &BTreeSet<NodeId>,
     member: &'a crate::model::Member,
@@ -228,6 +234,7 @@ fn describe<'a>(
         address: member.peer_addr,
         version: &member.version,
         alive: !silent.contains(&member.id),
+        left: state.has_left(member),
     }
 }
 

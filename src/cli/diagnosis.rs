@@ -22,6 +22,9 @@ pub(super) struct AgentStatus {
     pub(super) node: String,
     /// 0 until the agent has joined.
     id: u64,
+    role: String,
+    /// The agent that an edge or relay replicates from.
+    upstream: Option<String>,
     leader: Option<u64>,
     voters: Vec<u64>,
     size: u64,
@@ -104,11 +107,21 @@ fn problems(status: &AgentStatus, services: &[ServiceHealth]) -> Vec<Problem> {
 
 /// Returns the problems of members: no leader, or voters and other agents that don't respond.
 fn member_problems(status: &AgentStatus) -> Vec<Problem> {
+    // An agent that is refused its name knows nothing of the others. Its own entry says why.
+    if status.board.iter().flatten().any(|entry| entry.subject == "cluster/name") {
+        return Vec::new();
+    }
     if status.id == 0 {
         return vec![Problem::failed("this agent has not joined its cluster yet".to_owned())];
     }
+    let follows = matches!(status.role.as_str(), "edge" | "relay");
+    if follows && status.upstream.is_none() && status.leader.is_none() {
+        let text = "this agent reaches no server, so its writes fail: run `remora status` on a \
+                    server";
+        return vec![Problem::failed(text.to_owned())];
+    }
     let (mut voters, mut others) = (Vec::new(), Vec::new());
-    for member in status.members.iter().filter(|member| !member.alive) {
+    for member in status.members.iter().filter(|member| !member.alive && !member.left) {
         let votes = status.voters.contains(&member.id);
         if votes { &mut voters } else { &mut others }.push(&*member.name);
     }
@@ -292,6 +305,17 @@ mod tests {
         assert!(text.contains("n3 is silent, and writes fail if 1 server more stops"), "{text}");
         let text = report(&status(&[4], Some(1), json!([])), &[]);
         assert!(text.contains("an agent is silent: n4; start it"), "{text}");
+    }
+
+    #[test]
+    fn an_agent_that_is_cut_off_does_not_advise_a_recovery() {
+        let mut edge = status(&[1, 2, 3], None, json!([]));
+        edge.role = "edge".to_owned();
+        let text = report(&edge, &[]);
+        assert!(text.contains("reaches no server") && !text.contains("recover"), "{text}");
+        let board = json!([{ "subject": "cluster/name", "level": "failed", "text": "in use" }]);
+        let text = report(&status(&[1, 2, 3], None, board), &[]);
+        assert_eq!(text, "Not all is well: cluster/name: in use.");
     }
 
     #[test]

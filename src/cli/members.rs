@@ -26,6 +26,9 @@ pub(super) struct Member {
     address: String,
     version: String,
     pub(super) alive: bool,
+    /// True if it has stopped cleanly. Older releases do not report that.
+    #[serde(default)]
+    pub(super) left: bool,
 }
 
 #[derive(Deserialize)]
@@ -50,7 +53,7 @@ pub(super) fn run(args: &Args) -> Result {
 }
 
 pub(super) fn row(member: Member) -> [String; 6] {
-    let status = status(member.alive);
+    let status = if member.left { "left" } else { status(member.alive) };
     let role = member.raft.unwrap_or(member.role);
     let id = member.id.to_string();
     [member.name, id, member.address, role, status.to_owned(), member.version]

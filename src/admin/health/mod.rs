@@ -78,6 +78,11 @@ fn summary(state: &state::State, name: &Folded, sees: &Visibility) -> Option<Ser
     let mut summary = ServiceSummary::default();
     let mut nodes = BTreeSet::new();
     for view in state.instances(name.as_str()).filter(|view| sees.node(&view.node.def.name)) {
+        // It is kept for its agent's next start, and has not failed.
+        let agent = view.node.def.agent.and_then(|id| state.member(id));
+        if agent.is_some_and(|agent| state.has_left(agent)) {
+            continue;
+        }
         let count = match changes::status(view) {
             "passing" => &mut summary.passing,
             "warning" => &mut summary.warning,

@@ -157,7 +157,8 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
     let server = cluster_status.role == Role::Server;
     let leads = cluster_status.leader.is_some() && cluster_status.leader == Some(cluster_status.id);
     let members = state.member_count();
-    let silent = state.members().filter(|member| state.is_failed(&member.name.folded())).count();
+    let failed = state.members().filter(|member| state.is_failed(&member.name.folded()));
+    let silent = failed.filter(|member| !state.has_left(member)).count();
     let critical = checks.iter().filter(|row| row.status == Health::Critical).count();
     let leader = cluster_status.leader_addr.map(|addr| addr.to_string()).unwrap_or_default();
     let mut stats = BTreeMap::from([

@@ -37,7 +37,7 @@ function member(one, servers) {
     lag > 0 && `${plural(lag, "entry", "entries")} behind`, health?.LastContact !== "0s" && health?.LastContact && `heard ${health.LastContact} ago`];
   return h("li", { key: one.id },
     h("span", { class: "row" },
-      one.alive ? state("passing", "answers") : state("critical", "silent"),
+      one.left ? state("maintenance", "left") : one.alive ? state("passing", "answers") : state("critical", "silent"),
       h("span", { class: "what" }, h("b", null, one.name), " ", h("span", null, facts.filter(Boolean).join(" · ")))),
     actions(one));
 }

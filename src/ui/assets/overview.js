@@ -49,7 +49,7 @@ function ofServices(rows) {
 
 function ofCluster() {
   const found = [];
-  const silent = (status.members ?? []).filter((member) => !member.alive).map(({ name }) => name);
+  const silent = (status.members ?? []).filter((member) => !member.alive && !member.left).map(({ name }) => name);
   const board = status.board ?? [];
   const add = (level, title, text) => found.push({ level, title, text, href: "#/nodes" });
   if (!status.board) {
