@@ -77,7 +77,17 @@ impl Edge {
         let read_index_batcher = OnceLock::new();
         let since = Instant::now();
         let server_index = AtomicUsize::new(rng::random_range(0..limits::SERVERS));
-        let edge = Edge { me, run: rng::random(), released: context.shutdown.child(), replica, pool, upstream, server_index, read_index_batcher, since };
+        let edge = Edge {
+            me,
+            run: rng::random(),
+            released: context.shutdown.child(),
+            replica,
+            pool,
+            upstream,
+            server_index,
+            read_index_batcher,
+            since,
+        };
         let edge = Arc::new(edge);
         let weak = Arc::downgrade(&edge);
         let route = move |heartbeats| {

@@ -36,6 +36,7 @@ mod keys;
 mod locks;
 mod logins;
 mod membership;
+mod names;
 mod operate;
 mod peer_auth;
 mod reference;

@@ -213,11 +213,13 @@ async fn propose(
     peer: Option<Peer>,
 ) -> Result<(NodeId, u128), JoinRefusal> {
     let admit = join_command(&server.replica.snapshot(), admission, peer)?;
-    let mut outcome = acquire(server, &server.replica, &admit).await.map_err(JoinRefusal::NotYet)?;
+    let mut outcome =
+        acquire(server, &server.replica, &admit).await.map_err(JoinRefusal::NotYet)?;
     if matches!(outcome, Outcome::Refused(CommandRejected::NameTaken(_))) {
         if admission.role == Role::Server {
             replace_dead_server(server, admission).await?;
-            outcome = acquire(server, &server.replica, &admit).await.map_err(JoinRefusal::NotYet)?;
+            outcome =
+                acquire(server, &server.replica, &admit).await.map_err(JoinRefusal::NotYet)?;
         } else {
             report_rival(server, admission).await;
         }

@@ -77,7 +77,9 @@ impl State {
             return Ok(());
         };
         let check = |op: &CatalogOp| {
-            self.services_changed_by(op).iter().try_for_each(|name| self.check_service(member, name))
+            self.services_changed_by(op)
+                .iter()
+                .try_for_each(|name| self.check_service(member, name))
         };
         match command {
             Command::OnBehalfOf(inner) => self.check_service_limit(agent, &inner.command),
@@ -105,7 +107,9 @@ impl State {
         // What belongs to no instance affects all instances on the node.
         let of = |instance: Option<&Arc<str>>| -> Vec<Arc<str>> {
             match instance {
-                Some(id) => self.instance(&node, id).iter().map(|row| row.def.name.clone()).collect(),
+                Some(id) => {
+                    self.instance(&node, id).iter().map(|row| row.def.name.clone()).collect()
+                }
                 None => self.instances_on_node(&node).map(|row| row.def.name.clone()).collect(),
             }
         };
