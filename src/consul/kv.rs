@@ -95,11 +95,11 @@ impl CacheableQuery for OneKey {
     }
 
     fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
-        acl_filter.may(RequiredPermission::Read(&self.range))
+        acl_filter.may(RequiredPermission::Read(&self.range))?;
+        holds(acl_filter.state, &self.range)
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
-        holds(acl_filter.state, &self.range)?;
         let Some(row) = acl_filter.state.key(&self.key) else {
             return Ok(CachedBody::Nothing { omitted: 0 });
         };
@@ -185,11 +185,11 @@ impl CacheableQuery for Keys {
     }
 
     fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
-        acl_filter.may_list(&self.range)
+        acl_filter.may_list(&self.range)?;
+        holds(acl_filter.state, &self.range)
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
-        holds(acl_filter.state, &self.range)?;
         let mut omitted = 0;
         let body = match &self.separator {
             Some(separator) => self.names(acl_filter, separator, &mut omitted),
@@ -206,7 +206,10 @@ impl CacheableQuery for Keys {
 /// Checks that this agent holds all keys of a range. An agent with policies forwards reads to a
 /// server, and answers them itself only while no server is reachable.
 fn holds(state: &State, range: &KeyRange) -> Result<(), Failure> {
-    state.holds_range(range).map_err(|why| Failure::internal(format!("No cluster leader: {why}")))
+    state.holds_range(range).map_err(|why| Failure {
+        text: format!("No cluster leader: {why}").into(),
+        ..Failure::from(why)
+    })
 }
 
 impl Keys {

@@ -19,7 +19,8 @@ const KEYS_AND_API: &str =
     r#"key_prefix "web/" { policy = "write" } service "api" { policy = "read" }"#;
 
 /// Responses that describe the responding agent, or its role.
-const ABOUT_THE_AGENT: [&str; 9] = [
+const ABOUT_THE_AGENT: [&str; 10] = [
+    "/v1/operator/keyring",
     "/v1/agent/self",
     "/v1/agent/host",
     "/v1/agent/metrics",
