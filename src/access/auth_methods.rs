@@ -129,9 +129,9 @@ impl AuthMethods {
     /// releases stored names that differ only in case; those need their exact spelling.
     pub fn find_method(&self, name: &str) -> Option<&Arc<AuthMethod>> {
         self.method(name).or_else(|| {
-            let mut similar = self.methods().filter(|known| known.name.eq_ignore_ascii_case(name));
-            let first = similar.next();
-            first.filter(|_| similar.next().is_none())
+            let mut found = self.methods().filter(|known| known.name.eq_ignore_ascii_case(name));
+            let first = found.next();
+            first.filter(|_| found.next().is_none())
         })
     }
 
