@@ -269,7 +269,7 @@ fn a_login_names_its_new_token() {
     for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
         assert_eq!(manager.put(path, body.to_string()).unwrap().status, 200);
     }
-    let claims = json!({ "aud": "remora", "exp": 4_000_000_000_u32 });
+    let claims = json!({ "aud": "remora", "iat": 1_000_000_000, "exp": 4_000_000_000_u32 });
     let key = EncodingKey::from_ec_der(&key.serialize_der());
     let jwt = encode(&Header::new(Algorithm::ES256), &claims, &key).unwrap();
     for agent in fixture.both() {

@@ -92,6 +92,8 @@ pub(super) struct Progress {
     pub grpc_status: Option<&'static str>,
     /// The record has changed since its last line, or has none yet.
     pub is_unlogged: bool,
+    /// The keys and the verdict do not apply to the lines after the next one.
+    pub is_operation_over: bool,
 }
 
 #[derive(Serialize)]
@@ -206,15 +208,11 @@ impl AuditEntry {
     /// response has begun, each gets a line of its own.
     pub fn end_operation(&self) {
         let mut record = self.lock();
-        if record.progress.status.is_none() {
-            return;
+        record.progress.is_operation_over = true;
+        if record.progress.status.is_some() {
+            record.set_time();
+            record.write();
         }
-        record.set_time();
-        record.write();
-        let Facts { user, token, .. } = std::mem::take(&mut record.facts);
-        record.facts = Facts { user, token, ..Facts::default() };
-        record.key_bytes = 0;
-        record.known_keys.clear();
     }
 }
 
@@ -252,6 +250,12 @@ impl Record {
             }
         }
         self.facts.leases.clear();
+        if std::mem::take(&mut self.progress.is_operation_over) {
+            let Facts { user, token, .. } = std::mem::take(&mut self.facts);
+            self.facts = Facts { user, token, ..Facts::default() };
+            self.key_bytes = 0;
+            self.known_keys.clear();
+        }
     }
 
     /// Sets the time of a stream's next line, which is not the time when the stream began.
