@@ -10,7 +10,9 @@ use serde::Serialize;
 use crate::access::Denied;
 use crate::cluster::Consistency;
 use crate::net::http::AuditEntry;
-use crate::state::{Command, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State};
+use crate::state::{
+    Command, CommandRejected, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State,
+};
 
 use super::blocking::{self, Class, QueryIndex};
 use super::catalog::json::{CheckJson, KeyJson, NodeJson, ServiceJson};
@@ -73,7 +75,13 @@ struct TxnError {
 }
 
 fn op_errors(wanted: &[DecodedOp], failures: Vec<OpFailure>) -> Vec<TxnError> {
-    if failures.iter().any(|failure| matches!(failure.why, OpError::Denied(_))) {
+    let is_denial = |failure: &OpFailure| {
+        matches!(
+            failure.why,
+            OpError::Denied(_) | OpError::Refused(CommandRejected::ServiceNotAllowed { .. })
+        )
+    };
+    if failures.iter().any(is_denial) {
         AuditEntry::record(AuditEntry::deny);
     }
     let error = |OpFailure { op, early, why }| {
