@@ -262,6 +262,8 @@ impl<'a> Translation<'a> {
                 let len = braced(self.rest(), if kind == 'x' { 2 } else { 1 });
                 format!("\\{kind}{}", self.take(len))
             }
+            // The `regex` crate reads `\<` and `\>` as word boundaries.
+            '<' | '>' => kind.to_string(),
             '0'..='7' => self.octal(kind),
             unsupported if unsupported.is_ascii_punctuation() => format!("\\{unsupported}"),
             _ => {
@@ -371,6 +373,7 @@ mod tests {
             ("(?i)ABC", "xabc"),
             (r"\bweb\b", "a web b"),
             ("a|", ""),
+            (r"^a\<b[\>]$", "a<b>"),
             (r"\101", "A"),
             ("[[:alpha:]]", "q"),
             ("x*?y", "y"),
