@@ -4,6 +4,7 @@
 //! Each watch then continues from its own revision in the history.
 
 mod forwarded;
+mod quota;
 mod watcher;
 
 #[cfg(test)]
@@ -38,6 +39,7 @@ use super::metrics::GaugeGuard;
 use super::proto::event::Event;
 use super::proto::watch_request::RequestUnion;
 use super::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
+use quota::{WatchPermit, WatchQuota};
 use watcher::{Next, WatchRejected, Watcher};
 
 pub(super) use forwarded::audit_watches;
@@ -116,12 +118,14 @@ struct WatchStream {
     wakes: FuturesUnordered<BoxFuture<'static, (i64, Wake)>>,
     /// The number of watches in the metrics.
     counted: GaugeGuard,
+    quota: WatchQuota,
 }
 
 /// A watch, and the subscription that wakes it.
 struct OpenWatch {
     watcher: Watcher,
     watch: Watch,
+    _permit: WatchPermit,
 }
 
 /// Why a watch is checked again.
@@ -166,6 +170,7 @@ impl WatchStream {
             awaited_revision: None,
             wakes: FuturesUnordered::new(),
             counted,
+            quota: WatchQuota::default(),
         }
     }
 
@@ -258,18 +263,19 @@ impl WatchStream {
         let watcher = allowed.map_err(WatchRejected::Denied);
         let watcher = watcher.and_then(|()| Watcher::new(serial, request, &state));
         let watcher = watcher.and_then(|mut watcher| {
+            let permit = self.quota.acquire(&range)?;
             // A rejected watch uses no id.
             watcher.id = match request.watch_id {
                 0 => self.unused_id(),
                 id if self.watchers.contains_key(&id) => return Err(WatchRejected::DuplicateId),
                 id => id,
             };
-            Ok(watcher)
+            Ok((watcher, permit))
         });
-        let watcher = match watcher {
-            Ok(watcher) => watcher,
+        let (watcher, permit) = match watcher {
+            Ok(accepted) => accepted,
             Err(refused) => {
-                let cancel_reason = refused.reason().to_owned();
+                let cancel_reason = refused.reason();
                 let now = self.now(NO_WATCH);
                 let refused = WatchResponse { created: true, canceled: true, cancel_reason, ..now };
                 return self.send(refused).await;
@@ -279,7 +285,7 @@ impl WatchStream {
         let header = Some(header(&self.ctx.frontend, &state));
         let created = WatchResponse { header, created: true, ..self.now(id) };
         let watch = self.ctx.frontend.cluster.watch([watcher.topic()]);
-        self.watchers.insert(id, OpenWatch { watcher, watch });
+        self.watchers.insert(id, OpenWatch { watcher, watch, _permit: permit });
         self.send(created).await?;
         self.send_pending(id).await?;
         self.wait(id);
@@ -288,7 +294,7 @@ impl WatchStream {
 
     /// Wakes the watch when its range has changed, or when it is gone.
     fn wait(&mut self, id: i64) {
-        let Some(OpenWatch { watcher, watch }) = self.watchers.get(&id) else { return };
+        let Some(OpenWatch { watcher, watch, .. }) = self.watchers.get(&id) else { return };
         let (serial, touched) = (watcher.serial, watch.touched());
         self.wakes.push(Box::pin(async move {
             touched.await;
@@ -307,7 +313,7 @@ impl WatchStream {
     /// Sends a watch all events that it hasn't received yet, or has a server asked for them.
     async fn send_pending(&mut self, id: i64) -> Result<(), End> {
         loop {
-            let Some(OpenWatch { watcher, watch }) = self.watchers.get_mut(&id) else {
+            let Some(OpenWatch { watcher, watch, .. }) = self.watchers.get_mut(&id) else {
                 return Ok(());
             };
             if watcher.fetching_history {
@@ -344,7 +350,7 @@ impl WatchStream {
                 if let Err(refused) = watcher.check_permission(&self.ctx.requester.caller, &state) {
                     self.ctx.audit(|entry| audit_watch(entry, &watcher.query().range, false));
                     self.watchers.remove(&id);
-                    let cancel_reason = refused.reason().to_owned();
+                    let cancel_reason = refused.reason();
                     let now = self.now(id);
                     let canceled = WatchResponse { canceled: true, cancel_reason, ..now };
                     return self.send(canceled).await;
@@ -423,7 +429,7 @@ impl WatchStream {
     fn behind(&mut self) -> (Arc<State>, Vec<i64>) {
         // Done for all watches before the state is read. Otherwise a change in between would be
         // skipped.
-        for OpenWatch { watcher, watch } in self.watchers.values_mut() {
+        for OpenWatch { watcher, watch, .. } in self.watchers.values_mut() {
             watcher.skip(watch.untouched());
         }
         let state = self.ctx.frontend.cluster.snapshot();

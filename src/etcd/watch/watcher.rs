@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::access::{Caller, Denied, RequiredPermission};
 use crate::etcd::proto::{WatchCreateRequest, watch_create_request};
-use crate::model::Revision;
+use crate::model::{Revision, limits};
 use crate::replica::Topic;
 use crate::state::{EventsPage, EventsQuery, HistoryEvent, KeyRange, RangeError, State};
 
@@ -46,11 +46,12 @@ pub(super) enum WatchRejected {
     /// A negative revision.
     NegativeRevision,
     Denied(Denied),
+    TooMany,
 }
 
 impl WatchRejected {
-    pub fn reason(self) -> &'static str {
-        match self {
+    pub fn reason(self) -> String {
+        let reason = match self {
             WatchRejected::EmptyRange => "mvcc: watcher range is empty",
             WatchRejected::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream",
             WatchRejected::Denied(Denied::Nobody) => {
@@ -66,7 +67,15 @@ impl WatchRejected {
             WatchRejected::NegativeRevision => {
                 "etcdserver: mvcc: required revision has been compacted"
             }
-        }
+            WatchRejected::TooMany => {
+                return format!(
+                    "etcdserver: too many watches: at most {} on a stream, and {} on an agent",
+                    limits::WATCHES_PER_STREAM,
+                    limits::WATCHES
+                );
+            }
+        };
+        reason.to_owned()
     }
 }
 
