@@ -40,16 +40,16 @@ pub(super) struct Upstream {
     stopping: Shutdown,
     pub retry_budget: RetryBudget,
     pub slowest: SlowestResponse,
-    /// None until the agent has received the state.
-    set: ArcSwapOption<LocalitySet<WeightedTarget>>,
-    flags: SetFlags,
+    set: InstanceSet,
     pending: Pending,
     epoch: Instant,
 }
 
-/// Flags that explain an empty set.
+/// The set of instances, with flags that explain an empty one.
 #[derive(Default)]
-struct SetFlags {
+struct InstanceSet {
+    /// None until the agent has received the state.
+    current: ArcSwapOption<LocalitySet<WeightedTarget>>,
     /// The set has had an instance.
     settled: AtomicBool,
     /// This agent may not read the service.
@@ -137,8 +137,7 @@ impl Upstream {
             stopping,
             retry_budget: RetryBudget::default(),
             slowest: SlowestResponse::default(),
-            set: ArcSwapOption::empty(),
-            flags: SetFlags::default(),
+            set: InstanceSet::default(),
             pending: Pending::default(),
             epoch: Instant::now(),
         }
@@ -167,8 +166,8 @@ impl Upstream {
     /// client that comes while the agent starts then gets a response instead of an error.
     pub(super) async fn settled(&self) {
         let begun = Instant::now();
-        while !self.flags.settled.load(Ordering::Relaxed)
-            && (self.set.load().is_none() || self.epoch.elapsed() < STARTUP_GRACE)
+        while !self.set.settled.load(Ordering::Relaxed)
+            && (self.set.current.load().is_none() || self.epoch.elapsed() < STARTUP_GRACE)
             && begun.elapsed() < self.config.timeouts.connect
         {
             sleep(STARTUP_POLL).await;
@@ -177,12 +176,12 @@ impl Upstream {
 
     /// Returns the number of healthy instances.
     pub(super) fn len(&self) -> usize {
-        self.set.load().as_ref().map_or(0, |set| set.len())
+        self.set.current.load().as_ref().map_or(0, |set| set.len())
     }
 
     /// Returns the healthy instances.
     pub(super) fn targets(&self) -> Vec<Arc<EndpointTarget>> {
-        let set = self.set.load();
+        let set = self.set.current.load();
         let members = set.iter().flat_map(|set| set.members());
         members.map(|choice| choice.target.clone()).collect()
     }
@@ -236,10 +235,10 @@ impl Upstream {
         tried: &[Arc<EndpointTarget>],
         preference: Preference,
     ) -> Option<Result<Option<PickedInstance>, Failure>> {
-        let set = self.set.load();
+        let set = self.set.current.load();
         let Some(set) = set.as_ref() else { return Some(Err(Failure::NotSynced)) };
         if set.is_empty() && tried.is_empty() {
-            let is_denied = self.flags.denied.load(Ordering::Relaxed);
+            let is_denied = self.set.denied.load(Ordering::Relaxed);
             return Some(Err(if is_denied { Failure::NotHeld } else { Failure::NoInstance }));
         }
         let (now, most) = (self.now(), self.config.instance_requests);
@@ -269,7 +268,7 @@ impl Upstream {
     /// Ejects an instance for a while because its requests fail, unless too many instances are
     /// ejected already.
     pub(super) fn eject(&self, target: &EndpointTarget, reason: &str) {
-        let set = self.set.load();
+        let set = self.set.current.load();
         let Some(set) = set.as_ref() else { return };
         let others = set.members().map(|choice| &*choice.target);
         let now = self.now();
@@ -322,9 +321,9 @@ impl Upstream {
         let (policy, registered) = (self.config.balance, instances.registered);
         let set = LocalitySet::new(policy, choices.collect(), registered, rand::random());
         self.meter.endpoints.set(i64::try_from(set.len()).unwrap_or(i64::MAX));
-        self.flags.settled.fetch_or(!set.is_empty(), Ordering::Relaxed);
-        self.flags.denied.store(instances.is_denied, Ordering::Relaxed);
-        self.set.store(Some(Arc::new(set)));
+        self.set.settled.fetch_or(!set.is_empty(), Ordering::Relaxed);
+        self.set.denied.store(instances.is_denied, Ordering::Relaxed);
+        self.set.current.store(Some(Arc::new(set)));
     }
 
     /// Closes connections that have been idle for too long.
