@@ -72,13 +72,14 @@ pub fn user_cases() -> Vec<Case> {
             &json!({ "name": text(n) })
         ))
         .without_number(),
-        case!(PASSWORD, "password", |agent, n| {
+        case!(PASSWORD, "too large", |agent, n| {
             post(
                 agent,
                 "/v3/auth/user/add",
                 &json!({ "name": format!("u{n}"), "password": text(n) }),
             )
-        }),
+        })
+        .without_number(),
     ]
 }
 

@@ -181,7 +181,8 @@ fn agent_service(agent: &Agent, given: Value) -> Outcome {
 
 fn config_service(agent: &Agent, given: Value) -> Outcome {
     let file = agent.path("service.yaml");
-    let config = json!({ "node": "n", "services": [merged(json!({ "name": "s" }), given)] });
+    let service = merged(json!({ "name": "s" }), given);
+    let config = json!({ "node": "n", "data_dir": agent.path("unused"), "services": [service] });
     fs::write(&file, format!("{config:#}")).unwrap();
     match run(env!("CARGO_BIN_EXE_remora"), &["check-config", file.to_str().unwrap()]) {
         Ok(output) => (200, output),

@@ -67,19 +67,19 @@ pub fn cases() -> Vec<Case> {
         case!(EVENT, "event", |agent, n| outcome(
             agent.client().put("/v1/event/fire/e", text(n - 89))
         )),
-        case!(PATTERN_BUDGET, "tag filter", |agent, n| {
-            let pattern = encode(&large_pattern(n));
-            let filters = format!("node={pattern}&service={pattern}&tag={pattern}");
+        // The filters of an event share one budget.
+        case!(PATTERN_FOLDS, "service filter", |agent, n| {
+            let pattern = |classes: usize| encode(&format!("(?i){}", "[^a]".repeat(classes)));
+            let filters = format!("node={}&service={}", pattern(n - 1), pattern(1));
             put(agent, &format!("/v1/event/fire/e?{filters}"), &json!(1))
-        })
-        .sizes(1, 20),
-        case!(QUERY, "prepared query", |agent, n| post(
-            agent,
-            "/v1/query",
-            &json!({ "Service": { "Service": text(n) } })
-        )),
+        }),
+        case!(QUERY, "prepared query", |agent, n| {
+            let service = json!({ "Service": text(n - "n16384".len()) });
+            post(agent, "/v1/query", &json!({ "Name": format!("n{n}"), "Service": service }))
+        }),
         case!(QUERY_ITEMS, "entries", |agent, n| {
-            post(agent, "/v1/query", &json!({ "Service": { "Service": "s", "Tags": vec![""; n] } }))
+            let service = json!({ "Service": "s", "Tags": vec![""; n] });
+            post(agent, "/v1/query", &json!({ "Name": "items", "Service": service }))
         }),
         case!(QUERY_PATTERN_PROGRAM, "Regexp", move |agent, n| {
             let service = json!({ "Service": "${name.full}" });
