@@ -78,10 +78,14 @@ fn agents_are_replaced_one_by_one_under_load() {
     let edge = AgentSpec::edge("edge", cluster.peers()).with(service);
     let mut edge = Agent::start(old(edge));
     let edge_ip = edge.spec.loopback.0;
-    eventually("the service is found", TIMEOUT, || {
-        let ports = dig(edge_ip, "web.service.remora", "SRV");
-        if ports.len() == 1 { Ok(()) } else { Err(format!("{ports:?}")) }
-    });
+    // The edge's presence lasts 2 s, which a loaded machine can miss. Its service then returns.
+    let wait_for_web = || {
+        eventually("the service is found", TIMEOUT, || {
+            let ports = dig(edge_ip, "web.service.remora", "SRV");
+            if ports.len() == 1 { Ok(()) } else { Err(format!("{ports:?}")) }
+        });
+    };
+    wait_for_web();
 
     let agents: Vec<String> =
         cluster.servers.iter().chain([&edge]).map(|agent| agent.spec.loopback.http()).collect();
@@ -123,7 +127,7 @@ fn agents_are_replaced_one_by_one_under_load() {
         lookups.insert(at, Lookups::start(server));
         cluster.wait_voters(3);
         wait_for_writes(&load, &format!("with {} of 3 servers replaced", at + 1));
-        assert_eq!(dig(edge_ip, "web.service.remora", "SRV").len(), 1, "the old edge answers");
+        wait_for_web();
     }
     lookups.remove(3).finish();
     edge.stop();
@@ -151,8 +155,5 @@ fn agents_are_replaced_one_by_one_under_load() {
         assert_eq!(held[0]["Session"], session.as_str(), "{name} knows who holds the lock");
         assert!(!agent.log().contains("ERROR"), "{}", agent.log());
     }
-    eventually("the service is found", TIMEOUT, || {
-        let ports = dig(edge_ip, "web.service.remora", "SRV");
-        if ports.len() == 1 { Ok(()) } else { Err(format!("{ports:?}")) }
-    });
+    wait_for_web();
 }
