@@ -102,7 +102,7 @@ pub fn router(parts: AdminParts) -> Router {
 /// Rejects a request that an edge has forwarded, because the route concerns this agent.
 async fn reject_forwarded(request: Request) -> Result<Request, (StatusCode, &'static str)> {
     match request.extensions().get::<FromEdge>() {
-        Some(FromEdge) => Err((StatusCode::FORBIDDEN, NOT_FORWARDED)),
+        Some(FromEdge(_)) => Err((StatusCode::FORBIDDEN, NOT_FORWARDED)),
         None => Ok(request),
     }
 }

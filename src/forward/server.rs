@@ -10,12 +10,13 @@ use tower::{Service, ServiceExt as _};
 
 use crate::cluster::Cluster;
 use crate::lifecycle::TaskContext;
+use crate::model::NodeId;
 use crate::net::http::{AuditLog, serve_tunnel};
 
 /// The extension of a request that an edge has forwarded. Frontends do not apply this server's
 /// default token to it, and reject it if the edge should have served the route itself.
 #[derive(Debug, Clone, Copy)]
-pub struct FromEdge;
+pub struct FromEdge(pub NodeId);
 
 /// The error for a forwarded request that concerns the agent which handles it.
 pub const NOT_FORWARDED: &str =
@@ -33,8 +34,8 @@ where
     cluster.serve_edges(Arc::new(move |caller, stream| {
         let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
         let from = format!("agent {edge} at {}", caller.addr).into();
-        let service = router.clone().map_request(|mut request: Request<_>| {
-            request.extensions_mut().insert(FromEdge);
+        let service = router.clone().map_request(move |mut request: Request<_>| {
+            request.extensions_mut().insert(FromEdge(edge));
             request.map(Body::new)
         });
         serve_tunnel(stream, from, service, audit.clone(), shutdown.clone()).boxed()

@@ -66,7 +66,7 @@ fn readiness(agent: &Agent) -> String {
 /// Waits until the agent and the server report the conflict.
 fn wait_refused(second: &Agent, server: &Agent) {
     wait_for_text("its readiness names the conflict", "its own `node`", || readiness(second));
-    assert!(second.log().contains("name conflict"), "{}", second.log());
+    wait_for_text("its log names the conflict", "name conflict", || second.log());
     assert!(!status(second).contains("recover"), "{}", status(second));
     wait_for_text("the server names the conflict", "with the same name", || status(server));
 }
@@ -208,7 +208,7 @@ fn a_join_token_limits_the_services_of_its_edges() {
     ] {
         let answer = edge.client().put(path, body.to_string()).unwrap();
         assert!(
-            answer.status >= 400 && answer.text().contains(denial),
+            answer.status == 403 && answer.text().contains(denial),
             "{path}: {}",
             answer.text()
         );
@@ -256,6 +256,10 @@ fn an_edge_with_policies_keeps_its_name_and_reports_a_deleted_policy() {
         wait_for_text("it is refused", "its own `node`", || readiness(&second));
     }
     assert_eq!(readiness(&first), "ok\n");
+    // The edge forwards this request to a server.
+    let entry = json!({ "Node": "x", "Address": "a", "Service": { "Service": "db" } }).to_string();
+    let answer = manager.at(&first.spec.loopback.http()).put("/v1/catalog/register", entry).unwrap();
+    assert_eq!(answer.status, 403, "{}", answer.text());
     let id = policy["ID"].as_str().unwrap();
     assert_eq!(manager.delete(&format!("/v1/acl/policy/{id}")).unwrap().status, 200);
     wait_for_text("the log names the policy", &format!("was deleted ({id})"), || first.log());

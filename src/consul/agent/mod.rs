@@ -179,7 +179,7 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
         return Err(Failure::internal("ServiceID missing"));
     }
     // The edge that has forwarded the request does not have the instance.
-    if !call.is_from_edge {
+    if call.from_edge.is_none() {
         call.may_remove(&id)?;
         match call.frontend.registration.deregister(&id).await {
             Err(RegistrationError::UnknownService(_)) => {}

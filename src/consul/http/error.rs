@@ -156,6 +156,9 @@ impl From<CommandRejected> for Failure {
                 Failure::internal(format!("Check '{id}' is in critical state"))
             }
             CommandRejected::Denied(denied) => denied.into(),
+            CommandRejected::ServiceNotAllowed { .. } => {
+                Failure::new(StatusCode::FORBIDDEN, refusal.to_string())
+            }
             CommandRejected::Acl(error @ AclError::Bootstrapped(_)) => {
                 Failure::new(StatusCode::FORBIDDEN, error.to_string())
             }

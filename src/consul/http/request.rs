@@ -25,7 +25,7 @@ use crate::consul::{
     status, txn, user_events, watch_stream,
 };
 use crate::forward::{FromEdge, NOT_FORWARDED};
-use crate::model::limits;
+use crate::model::{NodeId, limits};
 use crate::net::http::{AuditEntry, BodyError, collect, url};
 use crate::state::{self, Command, Outcome};
 use crate::telemetry::set_route;
@@ -55,8 +55,8 @@ pub struct ConsulRequest<'a> {
     pub secret: Option<String>,
     /// True if ACLs hid something from the caller.
     pub hidden: Arc<AtomicBool>,
-    /// True if an edge has forwarded the request to this server.
-    pub is_from_edge: bool,
+    /// The edge that has forwarded the request to this server, if one has.
+    pub from_edge: Option<NodeId>,
 }
 
 impl ConsulRequest<'_> {
@@ -103,6 +103,9 @@ impl ConsulRequest<'_> {
 
     /// Proposes a command on behalf of the caller.
     pub async fn propose(&self, command: Command) -> Result<Outcome, Failure> {
+        if let Some(edge) = self.from_edge {
+            self.frontend.cluster.snapshot().check_service_limit(edge, &command)?;
+        }
         match self.frontend.cluster.propose_for(&self.requester, command).await? {
             Outcome::Refused(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),
@@ -206,10 +209,10 @@ async fn enter(
         requester: request_auth.requester.clone(),
         secret: request_auth.secret.clone(),
         hidden: hidden.clone(),
-        is_from_edge: parts.extensions.get::<FromEdge>().is_some(),
+        from_edge: parts.extensions.get::<FromEdge>().map(|edge| edge.0),
     };
     AuditEntry::record(|entry| call.audit_keys(entry));
-    if call.is_from_edge && placement(&call) == Placement::Local {
+    if call.from_edge.is_some() && placement(&call) == Placement::Local {
         return Err(Failure::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
     }
     let mut response = if frontend.cluster.may_forward() {
