@@ -1,4 +1,4 @@
-//! What the worker still has to send to the catalog, and when.
+//! The updates that the worker still has to send to the catalog, and their schedule.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

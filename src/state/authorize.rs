@@ -83,10 +83,7 @@ impl State {
                 authorizer.may(RequiredPermission::Rule(Resource::Session, &def.node, Level::Write))
             }
             Command::SessionDestroy(id) => self.permits_session(authorizer, *id),
-            Command::LeaseRevoke(id) => {
-                authorizer.may(RequiredPermission::User)?;
-                self.permits_lease(authorizer, *id, KeyRight::Write)
-            }
+            Command::LeaseRevoke(id) => self.permits_revocation(authorizer, *id),
             // A command on behalf of a caller can't contain another one.
             Command::OnBehalfOf(_) => self.authenticated(authorizer).and(Err(Denied::Permission)),
             Command::Acl(command) => self.permits_acl(authorizer, command),
@@ -127,6 +124,11 @@ impl State {
 
     fn authenticated(&self, authorizer: &Authorizer<'_>) -> Result<(), Denied> {
         authorizer.may(RequiredPermission::User)
+    }
+
+    fn permits_revocation(&self, authorizer: &Authorizer<'_>, id: LeaseId) -> Result<(), Denied> {
+        authorizer.may(RequiredPermission::User)?;
+        self.permits_lease(authorizer, id, KeyRight::Write)
     }
 
     fn permits_acl(&self, authorizer: &Authorizer<'_>, command: &AclCommand) -> Result<(), Denied> {

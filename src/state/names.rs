@@ -24,7 +24,7 @@ pub const NAMES_LEVEL: u32 = 4;
 /// Time in which the holder of a name must answer a challenge. It covers a change of the holder's
 /// upstream, and is what a restart after a crash takes.
 pub const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for an agent that has just joined. It has to receive the state first.
+/// Timeout of a challenge for an agent that has just joined. It has to receive the state first.
 const FIRST_CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of rivals that are remembered for one name.
 const MAX_RIVALS: usize = 8;

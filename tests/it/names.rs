@@ -258,7 +258,8 @@ fn an_edge_with_policies_keeps_its_name_and_reports_a_deleted_policy() {
     assert_eq!(readiness(&first), "ok\n");
     // The edge forwards this request to a server.
     let entry = json!({ "Node": "x", "Address": "a", "Service": { "Service": "db" } }).to_string();
-    let answer = manager.at(&first.spec.loopback.http()).put("/v1/catalog/register", entry).unwrap();
+    let answer =
+        manager.at(&first.spec.loopback.http()).put("/v1/catalog/register", entry).unwrap();
     assert_eq!(answer.status, 403, "{}", answer.text());
     let id = policy["ID"].as_str().unwrap();
     assert_eq!(manager.delete(&format!("/v1/acl/policy/{id}")).unwrap().status, 200);

@@ -34,7 +34,7 @@ pub struct CopyCheck<'a> {
     pub pool: &'a ConnectionPool,
     pub name: &'a NodeName,
     pub me: LocalMember,
-    /// What this agent says in a `Hello`. It has no id, so that no server takes its address.
+    /// This agent's info for a `Hello`. It has no id, so that no server takes its address.
     pub own: PeerInfo,
 }
 

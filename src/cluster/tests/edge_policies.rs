@@ -326,6 +326,10 @@ async fn relay_and_edge_hold_the_services_that_their_policies_allow_now() {
 async fn changes_outside_a_view_do_not_wake_its_stream_unless_the_edge_waits_for_them() {
     let world = World::new();
     let [edge, relay, server] = chain_with_services(&world).await;
+    until("the claims are in the views", || {
+        edge.cluster.holds_name() && relay.cluster.holds_name()
+    })
+    .await;
     let views = relay.cluster.replica.views();
     let (watch, _) = views.watch(edge.cluster.cluster_status().id).unwrap();
     let index = || server.cluster.snapshot().applied().index;

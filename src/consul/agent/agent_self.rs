@@ -157,8 +157,6 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
     let server = cluster_status.role == Role::Server;
     let leads = cluster_status.leader.is_some() && cluster_status.leader == Some(cluster_status.id);
     let members = state.member_count();
-    let failed = state.members().filter(|member| state.is_failed(&member.name.folded()));
-    let silent = failed.filter(|member| !state.has_left(member)).count();
     let critical = checks.iter().filter(|row| row.status == Health::Critical).count();
     let leader = cluster_status.leader_addr.map(|addr| addr.to_string()).unwrap_or_default();
     let mut stats = BTreeMap::from([
@@ -194,7 +192,10 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
                 ("os", std::env::consts::OS.to_owned()),
             ]),
         ),
-        ("serf_lan", words(&[("failed", silent.to_string()), ("members", members.to_string())])),
+        (
+            "serf_lan",
+            words(&[("failed", count_failed(state).to_string()), ("members", members.to_string())]),
+        ),
     ]);
     if let Some(role) = cluster_status.raft {
         let part = match role {
@@ -226,4 +227,10 @@ pub fn version(call: &ConsulRequest<'_>) -> Response {
         "FIPS": "",
     });
     response::json(&version, call.pretty())
+}
+
+/// Returns the number of members that have failed, without those that have stopped cleanly.
+fn count_failed(state: &State) -> usize {
+    let failed = state.members().filter(|member| state.is_failed(&member.name.folded()));
+    failed.filter(|member| !state.has_left(member)).count()
 }

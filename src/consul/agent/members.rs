@@ -10,8 +10,8 @@ use crate::consul::filter::{Datum, Filter, Row, schema};
 use crate::consul::http::error::Failure;
 use crate::consul::http::request::{ConsulRequest, HttpResult};
 use crate::consul::http::{params, response};
-use crate::model::{Health, Member, NodeId, Role};
-use crate::state::{self, PRESENCE_CHECK, State};
+use crate::model::{Member, NodeId, Role};
+use crate::state::{PRESENCE_CHECK, State};
 
 /// The version of Consul whose API this is. Clients read it to learn which features they can use.
 pub const CONSUL_VERSION: &str = "1.21.0";
@@ -103,7 +103,7 @@ pub fn member<'a>(
     let status = match state.check(&member.name.folded(), PRESENCE_CHECK) {
         None => LEFT,
         Some(_) if !silent.contains(&member.id) => ALIVE,
-        Some(check) if check.status == Health::Critical && check.output == state::LEFT => LEFT,
+        Some(_) if state.has_left(member) => LEFT,
         Some(_) => FAILED,
     };
     let role = match member.role {
