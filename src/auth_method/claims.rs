@@ -9,6 +9,9 @@ use crate::filter::{Datum, Fields, Kind, Row};
 
 use super::config::Config;
 
+/// From here on, several integers are read as the same floating-point number.
+const MAX_EXACT_INTEGER: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+
 /// The fields that selectors can use.
 pub(super) const FIELDS: Fields =
     &[("list", Kind::Map(&Kind::Texts)), ("value", Kind::Map(&Kind::Text))];
@@ -62,15 +65,16 @@ fn find<'a>(claims: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     found.filter(|value| !value.is_null())
 }
 
-/// Converts a claim to text. Floating-point numbers lose their fraction, as in Consul.
+/// Converts a claim to text. Different numbers never get the same text, because it grants rights.
 fn text(value: &Value) -> Result<String, &'static str> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(truth) => Ok(truth.to_string()),
-        Value::Number(number) => Ok(match number.as_f64() {
-            Some(real) if number.is_f64() => (real as i64).to_string(),
-            _ => number.to_string(),
-        }),
+        Value::Number(number) => match number.as_f64().filter(|_| number.is_f64()) {
+            Some(real) if real.abs() >= MAX_EXACT_INTEGER => Err("a number with too many digits"),
+            Some(real) => Ok(real.to_string()),
+            None => Ok(number.to_string()),
+        },
         Value::Null => Err("null"),
         Value::Array(_) => Err("a list"),
         Value::Object(_) => Err("an object"),

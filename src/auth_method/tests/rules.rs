@@ -128,3 +128,14 @@ fn bind_names_must_be_valid_whatever_the_claims_are() {
     assert!(error(BindType::Role, "${value.team} x").is_some());
     assert!(error(BindType::Role, "${value.other}").unwrap().contains("unknown variable"));
 }
+
+#[test]
+fn a_numeric_claim_matches_only_its_own_value() {
+    let claims = |number: &str| serde_json::from_str(&format!(r#"{{"team": {number}}}"#)).unwrap();
+    for (number, expected) in [("42", true), ("42.0", true), ("4.2e1", true), ("42.9", false)] {
+        assert_eq!(is_match(r#"value.team == "42""#, &claims(number)), expected, "{number}");
+    }
+    let name = |number| bound("", "u${value.team}", &claims(number));
+    assert_eq!(name("18446744073709551615"), Ok(Some("u18446744073709551615".to_owned())));
+    assert!(name("100000000000000000001").is_err());
+}

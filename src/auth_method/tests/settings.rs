@@ -175,7 +175,7 @@ fn claims_are_found_by_name_or_by_pointer() {
     let claims = json!({ "a/b": 1.9, "deep": [{ "x": true }], "many": ["a", "", 2], "one": "b" });
     let mapped = Claims::mapped(claims.as_object().unwrap(), &config).unwrap();
     let value: Vec<_> = mapped.value.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-    assert_eq!(value, [("deep", "true"), ("plain", "1"), ("same", "1")]);
+    assert_eq!(value, [("deep", "true"), ("plain", "1.9"), ("same", "1.9")]);
     assert_eq!(mapped.list["many"], ["a".into(), "2".into()]);
     assert_eq!(mapped.list["one"], ["b".into()]);
     let claims = json!({ "many": [["a"]] });
