@@ -13,8 +13,7 @@ pub fn check_rules(text: &str) -> Result<(), RulesError> {
     let mut levels: Vec<(Resource, &Value)> = Vec::new();
     for item in &items {
         let Some((first, rest)) = item.names.split_first() else { continue };
-        let lower = first.to_ascii_lowercase();
-        let word = lower.strip_suffix("_prefix").unwrap_or(&lower);
+        let word = resource_word(first);
         match Resource::ALL.into_iter().find(|known| known.name() == word) {
             Some(resource) if resource.is_whole() => {
                 if levels.iter().any(|(known, level)| *known == resource && **level != item.value) {
@@ -24,8 +23,8 @@ pub fn check_rules(text: &str) -> Result<(), RulesError> {
             }
             Some(_) => named(rest, &item.value, &mut |name, body| check_body(item, name, body))?,
             // Identities belong to the service mesh, so there is nothing to deny.
-            None if word != "identity" && denies(&item.value) => {
-                let why = format!("`{first}` is not supported, so its `deny` would have no effect");
+            None if word != "identity" && restricts(&item.value, &items) => {
+                let why = format!("`{first}` is not supported, so its rules would restrict nothing");
                 return Err(error(item.line, &why));
             }
             None => {}
@@ -53,11 +52,33 @@ fn check_body(rule: &Item, name: &str, body: &[Item]) -> Result<(), RulesError> 
     Ok(())
 }
 
-fn denies(value: &Value) -> bool {
+/// Returns the resource of a rule such as `Key_Prefix`.
+fn resource_word(name: &str) -> String {
+    let lower = name.to_ascii_lowercase();
+    lower.strip_suffix("_prefix").unwrap_or(&lower).to_owned()
+}
+
+/// Returns whether an ignored block denies, or would lower a `write` that the policy grants.
+fn restricts(block: &Value, policy: &[Item]) -> bool {
+    let resource = |item: &Item| item.names.first().map(|name| resource_word(name));
+    let is_granted = |inner: &Item| {
+        policy.iter().any(|rule| resource(rule) == resource(inner) && has_level(&rule.value, "write"))
+    };
+    let lowers = |inner: &Item| {
+        is_granted(inner) && ["read", "list"].iter().any(|level| has_level(&inner.value, level))
+    };
+    match block {
+        Value::Object(items) => items.iter().any(|item| lowers(item) || restricts(&item.value, policy)),
+        Value::List(values) => values.iter().any(|value| restricts(value, policy)),
+        word => has_level(word, "deny"),
+    }
+}
+
+fn has_level(value: &Value, level: &str) -> bool {
     match value {
-        Value::Text(word) | Value::Other(word) => word.eq_ignore_ascii_case("deny"),
-        Value::List(values) => values.iter().any(denies),
-        Value::Object(items) => items.iter().any(|item| denies(&item.value)),
+        Value::Text(word) | Value::Other(word) => word.eq_ignore_ascii_case(level),
+        Value::List(values) => values.iter().any(|value| has_level(value, level)),
+        Value::Object(items) => items.iter().any(|item| has_level(&item.value, level)),
     }
 }
 
@@ -79,6 +100,10 @@ mod tests {
             (r#"key_prefix "" { policy = "write" key "a" { policy = "deny" } }"#, "field `key a`"),
             (r#"key "a" { policy = "write" sentinel { code = "x" } }"#, "field `sentinel`"),
             (r#"namespace "default" { key "a" { policy = "deny" } }"#, "`namespace` is not"),
+            (
+                r#"key "a" { policy = "write" } partition { key "a" { policy = "read" } }"#,
+                "`partition` is not",
+            ),
             (r#"secrets "a" { policy = "deny" }"#, "`secrets` is not supported"),
             (r#"keys "a" { policy = "deny" }"#, "write `key`"),
         ] {
