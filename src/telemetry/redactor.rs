@@ -44,6 +44,16 @@ impl Redactor {
         }
     }
 
+    /// Redacts a key, or a range written as `FIRST..END`. The end of a prefix differs from the
+    /// prefix in one byte, so it would give away a secret in it.
+    pub fn key(&self, key: &str) -> String {
+        let redacted = self.text(key);
+        match redacted.split_once(REDACTED) {
+            Some((head, rest)) if rest.contains("..") => format!("{head}{REDACTED}..{REDACTED}"),
+            _ => redacted,
+        }
+    }
+
     /// Replaces every token in a text.
     pub fn text(&self, text: &str) -> String {
         let mut output = String::with_capacity(text.len());
@@ -87,6 +97,15 @@ mod tests {
 
     const SECRET: &str = "0000000a-2222-3333-4444-555555555555";
     const ACCESSOR: &str = "0000000b-2222-3333-4444-555555555555";
+
+    #[test]
+    fn the_end_of_a_range_does_not_give_away_its_secret() {
+        let redactor = Redactor::new(|uuid| uuid == SECRET);
+        let range = format!("t/{SECRET}..t/{}6", &SECRET[..35]);
+        assert_eq!(redactor.key(&range), "t/REDACTED..REDACTED");
+        assert_eq!(redactor.key(&format!("t/{SECRET}/a")), "t/REDACTED/a");
+        assert_eq!(redactor.key("t/..t0"), "t/..t0");
+    }
 
     #[test]
     fn secrets_are_replaced_and_other_text_stays() {

@@ -57,6 +57,9 @@ fn each_request_is_logged_without_secrets() {
         "range": true, "status": status, "allowed": false});
     assert_eq!(last(&log, "/v3/kv/range"), nobody);
 
+    client.put("/v1/kv/id/%FF", "").unwrap();
+    assert_eq!(last(&log, "/v1/kv/id/%FF")["keys"], json!(["id/\\xff"]));
+
     let text = fs::read_to_string(&log).unwrap();
     assert!(!text.contains(management) && !text.contains(secret) && !text.contains("password"));
 

@@ -125,7 +125,9 @@ pub fn known_method(method: &str) -> Option<&'static str> {
 /// Returns a path as it is routed. Invalid escapes stay as they are.
 fn routed_path(path: &str) -> String {
     let decoded = url::decode(path, false).unwrap_or(path.as_bytes().into());
-    let clean = url::clean(&decoded).unwrap_or_else(|| decoded.into_owned());
+    // Keys are bytes, so their paths are routed as they are.
+    let clean = url::clean(&decoded).filter(|_| !path.starts_with("/v1/kv/"));
+    let clean = clean.unwrap_or_else(|| decoded.into_owned());
     String::from_utf8_lossy(&clean).into_owned()
 }
 
@@ -157,6 +159,7 @@ mod tests {
             ("//v1/./%61cl/info/secret", "/v1/acl/info/REDACTED"),
             ("/v1/acl/info/secret/../../tokens", "/v1/acl/tokens"),
             ("/v1/acl/info/secret%zz", "/v1/acl/info/REDACTED"),
+            ("/v1/kv/token=/../prod/db", "/v1/kv/token=REDACTED"),
             ("/v1/kv/a%3Ftoken%3Dsecret", "/v1/kv/a?token=REDACTED"),
             ("/admin/join-tokens/rmr1-edge-secret", "/admin/join-tokens/REDACTED"),
         ] {

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -45,6 +45,8 @@ impl Destination {
             _ => {}
         }
         self.is_failing = written.is_err();
+        // Opening a regular file again ends a line that was written in part.
+        self.file.take_if(|file| self.is_failing && file.metadata().is_ok_and(|file| file.is_file()));
         written
     }
 
@@ -64,6 +66,31 @@ impl Destination {
     }
 }
 
+/// Opens the file. A line that a crash or a full disk has cut is ended, or it would spoil the next.
 fn append(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
+    let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
+    let mut last = [b'\n'];
+    if let Some(at) = file.metadata()?.len().checked_sub(1) {
+        // The file may be write-only.
+        let _ = File::open(path).and_then(|reader| reader.read_exact_at(&mut last, at));
+    }
+    if last != [b'\n'] {
+        write_to_fd(&file, b"\n")?;
+    }
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cut_line_does_not_spoil_the_next_one() {
+        for (before, after) in [("", "{}\n"), ("{}\n", "{}\n{}\n"), ("{\"ti", "{\"ti\n{}\n")] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::write(file.path(), before).unwrap();
+            Destination::open(file.path()).unwrap().write(b"{}\n").unwrap();
+            assert_eq!(fs::read_to_string(file.path()).unwrap(), after);
+        }
+    }
 }

@@ -158,7 +158,7 @@ impl AuditEntry {
     }
 
     pub fn add_key(&self, key: &[u8]) {
-        self.lock().add_key(String::from_utf8_lossy(key).into());
+        self.lock().add_key(key_text(key).into());
     }
 
     /// Adds a key, or a range as `FIRST..END`.
@@ -166,8 +166,8 @@ impl AuditEntry {
         if range.end.is_empty() {
             return self.add_key(&range.key);
         }
-        let first = String::from_utf8_lossy(&range.key);
-        let end = String::from_utf8_lossy(&range.end);
+        let first = key_text(&range.key);
+        let end = key_text(&range.end);
         let mut record = self.lock();
         record.facts.range = true;
         record.add_key(format!("{first}..{end}").into());
@@ -177,7 +177,7 @@ impl AuditEntry {
     pub fn add_attached_key(&self, key: &[u8]) {
         let mut record = self.lock();
         if record.reserve(key.len()) {
-            record.attached_keys.push(String::from_utf8_lossy(key).into());
+            record.attached_keys.push(key_text(key).into());
         }
     }
 
@@ -214,6 +214,12 @@ impl AuditEntry {
             record.write();
         }
     }
+}
+
+/// Returns a key as text. Bytes that are not UTF-8 become `\xNN`, so that binary keys stay distinct.
+fn key_text(key: &[u8]) -> String {
+    let chunks = key.utf8_chunks();
+    chunks.map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect()
 }
 
 impl Record {
@@ -265,7 +271,7 @@ impl Record {
 
     fn line(&self, log: &AuditLog) -> Line<'_> {
         let redact = |keys: &[Arc<str>]| -> Vec<Arc<str>> {
-            keys.iter().map(|key| log.redactor.text(key).into()).collect()
+            keys.iter().map(|key| log.redactor.key(key).into()).collect()
         };
         Line {
             time: humantime::format_rfc3339_millis(self.time).to_string(),
