@@ -22,6 +22,7 @@ const MAX_MESSAGE: usize = 500;
 /// recover.
 #[derive(Debug)]
 pub(super) struct Collector {
+    /// For the log: without the query, which may hold an API key.
     endpoint: String,
     client: reqwest::Client,
     /// The SDK sends from a thread of its own.
@@ -40,7 +41,7 @@ impl Collector {
             .build()
             .context("cannot set up the HTTP client for traces")?;
         Ok(Collector {
-            endpoint: settings.endpoint.clone(),
+            endpoint: settings.endpoint.split('?').next().unwrap_or_default().to_owned(),
             client,
             runtime: Handle::current(),
             is_down: AtomicBool::new(false),
