@@ -24,7 +24,8 @@ pub fn check_rules(text: &str) -> Result<(), RulesError> {
             Some(_) => named(rest, &item.value, &mut |name, body| check_body(item, name, body))?,
             // Identities belong to the service mesh, so there is nothing to deny.
             None if word != "identity" && restricts(&item.value, &items) => {
-                let why = format!("`{first}` is not supported, so its rules would restrict nothing");
+                let why =
+                    format!("`{first}` is not supported, so its rules would restrict nothing");
                 return Err(error(item.line, &why));
             }
             None => {}
@@ -62,13 +63,17 @@ fn resource_word(name: &str) -> String {
 fn restricts(block: &Value, policy: &[Item]) -> bool {
     let resource = |item: &Item| item.names.first().map(|name| resource_word(name));
     let is_granted = |inner: &Item| {
-        policy.iter().any(|rule| resource(rule) == resource(inner) && has_level(&rule.value, "write"))
+        policy
+            .iter()
+            .any(|rule| resource(rule) == resource(inner) && has_level(&rule.value, "write"))
     };
     let lowers = |inner: &Item| {
         is_granted(inner) && ["read", "list"].iter().any(|level| has_level(&inner.value, level))
     };
     match block {
-        Value::Object(items) => items.iter().any(|item| lowers(item) || restricts(&item.value, policy)),
+        Value::Object(items) => {
+            items.iter().any(|item| lowers(item) || restricts(&item.value, policy))
+        }
         Value::List(values) => values.iter().any(|value| restricts(value, policy)),
         word => has_level(word, "deny"),
     }

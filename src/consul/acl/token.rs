@@ -279,6 +279,8 @@ fn wanted(
     let local = fields.boolean(&["Local"]).map_err(wrong)?;
     let ttl = fields.nanoseconds(&["ExpirationTTL"]).map_err(wrong)?;
     let ends = fields.string(&["ExpirationTime"]).map_err(wrong)?;
+    // Go's clients send the zero time for a field that is not set.
+    let ends = if ends == "0001-01-01T00:00:00Z" { String::new() } else { ends };
     let links = links::take(&mut fields, call, state.acl(), KIND)?;
     let roles = links::roles(&mut fields, state.acl())?;
     fields.skip(&["CreateTime", "Hash", "CreateIndex", "ModifyIndex", "AuthMethod"]);

@@ -41,6 +41,13 @@ async fn a_token_and_its_clone_expire_at_the_requested_time_in_any_zone() {
 }
 
 #[tokio::test]
+async fn the_zero_time_of_go_means_no_expiration() {
+    let body = json!({ "ExpirationTime": "0001-01-01T00:00:00Z" });
+    let token = put(&start().await, "/v1/acl/token", &body).await.json();
+    assert!(token["AccessorID"].is_string() && token["ExpirationTime"].is_null(), "{token}");
+}
+
+#[tokio::test]
 async fn an_expired_token_that_is_not_deleted_yet_does_not_exist() {
     let api = start().await;
     let id = AclId(77);

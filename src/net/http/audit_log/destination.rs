@@ -46,7 +46,8 @@ impl Destination {
         }
         self.is_failing = written.is_err();
         // Opening a regular file again ends a line that was written in part.
-        self.file.take_if(|file| self.is_failing && file.metadata().is_ok_and(|file| file.is_file()));
+        self.file
+            .take_if(|file| self.is_failing && file.metadata().is_ok_and(|file| file.is_file()));
         written
     }
 
