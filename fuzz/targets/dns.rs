@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use hickory_proto::op::{Edns, Message, Query};
+use hickory_proto::op::{Edns, Message, OpCode, Query};
 use hickory_proto::rr::rdata::{A, CNAME, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use rand::SeedableRng;
@@ -55,6 +55,10 @@ fn answer_query(packet: &[u8]) -> Option<()> {
 fn forward(input: &[u8]) -> Option<()> {
     let (query, answer) = split_part(input);
     let answer = Message::from_vec(answer).ok()?;
+    // The client of the name servers ignores these.
+    if answer.metadata.op_code != OpCode::Query {
+        return None;
+    }
     for channel in [UDP, Channel::Tcp] {
         check_response(query, channel, &forward_answer(query, channel, answer.clone())?);
     }

@@ -274,6 +274,29 @@ impl Exchange {
         // Old servers omit the question from errors.
         let fits = answer.queries == self.query.queries || answer.queries.is_empty() && failed;
         let fits = fits && answer.metadata.message_type == MessageType::Response;
+        // An UPDATE may have records without data, which no client could parse in an answer.
+        let fits = fits && answer.metadata.op_code == self.query.metadata.op_code;
         Ok(fits.then_some(answer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::op::{OpCode, Query};
+    use hickory_proto::rr::{Name, RecordType};
+
+    use super::*;
+
+    #[test]
+    fn a_response_with_another_opcode_is_ignored() {
+        let mut query = Message::query();
+        query.add_query(Query::query(Name::root(), RecordType::A));
+        let exchange = Exchange { query, packet: Vec::new() };
+        for (op_code, fits) in [(OpCode::Query, true), (OpCode::Update, false)] {
+            let mut response = Message::response(exchange.query.metadata.id, op_code);
+            response.queries.clone_from(&exchange.query.queries);
+            let answer = exchange.read(&response.to_vec().unwrap()).unwrap();
+            assert_eq!(answer.is_some(), fits, "{op_code:?}");
+        }
     }
 }
