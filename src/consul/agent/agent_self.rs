@@ -157,6 +157,7 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
     let server = cluster_status.role == Role::Server;
     let leads = cluster_status.leader.is_some() && cluster_status.leader == Some(cluster_status.id);
     let members = state.member_count();
+    let failed = count_failed(state);
     let critical = checks.iter().filter(|row| row.status == Health::Critical).count();
     let leader = cluster_status.leader_addr.map(|addr| addr.to_string()).unwrap_or_default();
     let mut stats = BTreeMap::from([
@@ -192,10 +193,7 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
                 ("os", std::env::consts::OS.to_owned()),
             ]),
         ),
-        (
-            "serf_lan",
-            words(&[("failed", count_failed(state).to_string()), ("members", members.to_string())]),
-        ),
+        ("serf_lan", words(&[("failed", failed.to_string()), ("members", members.to_string())])),
     ]);
     if let Some(role) = cluster_status.raft {
         let part = match role {
