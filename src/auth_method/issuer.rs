@@ -15,8 +15,6 @@ use super::key::Key;
 
 /// The time for one fetch, discovery included. An edge waits `limits::LEADER_TIMEOUT` for a login.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of keys in a key set. A JWT without `kid` is tried with each of them.
-const MAX_KEYS: usize = 1000;
 
 /// The source of an auth method's keys. Methods share keys only if all of this is equal: keys that
 /// one certificate authority vouches for must not serve a method that trusts another.
@@ -82,8 +80,8 @@ impl Issuer {
 pub(super) fn parse_key_set(text: &str) -> Result<Vec<Key>, String> {
     let set: KeySet = serde_json::from_str(text)
         .map_err(|error| format!("does not return a JSON Web Key Set: {error}"))?;
-    if set.keys.len() > MAX_KEYS {
-        return Err(format!("has more than {MAX_KEYS} keys"));
+    if set.keys.len() > limits::JWT_KEYS {
+        return Err(format!("has more than {} keys", limits::JWT_KEYS));
     }
     Ok(set.keys.iter().filter_map(Key::from_jwk).collect())
 }

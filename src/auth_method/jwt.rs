@@ -8,11 +8,11 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use crate::model::limits;
+
 use super::config::Config;
 use super::key::{Key, is_supported};
 
-/// The maximum length of a JWT in bytes. Those with hundreds of groups have about 16 KiB.
-const MAX_JWT: usize = 256 * 1024;
 /// The default of the time from which a missing `exp` or `nbf` is derived.
 const LEEWAY: Duration = Duration::from_secs(150);
 /// The default of the clock skew that is allowed between the issuer and this machine.
@@ -23,7 +23,7 @@ const SKEW: Duration = Duration::from_secs(60);
 pub enum JwtRejected {
     #[error("missing jwt")]
     Missing,
-    #[error("error parsing token: it has more than {MAX_JWT} bytes")]
+    #[error("error parsing token: it has more than {} bytes", limits::JWT)]
     TooLong,
     #[error("error parsing token: {0}")]
     Malformed(&'static str),
@@ -67,7 +67,7 @@ impl<'a> Jwt<'a> {
         if text.is_empty() {
             return Err(JwtRejected::Missing);
         }
-        if text.len() > MAX_JWT {
+        if text.len() > limits::JWT {
             return Err(JwtRejected::TooLong);
         }
         let not_three = || Malformed("a JWT has three parts");

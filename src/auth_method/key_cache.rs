@@ -10,6 +10,8 @@ use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::model::limits;
+
 use super::jwt::{Jwt, JwtRejected};
 use super::key::Key;
 
@@ -25,8 +27,6 @@ const FAILURE_SECONDS: [u64; 5] = [0, 1, 2, 4, 5];
 const STALE_WAIT: Duration = Duration::from_secs(2);
 /// How long a login waits for an unknown key: less than an edge waits for the login.
 const REFRESH_WAIT: Duration = Duration::from_secs(6);
-/// The maximum number of logins that wait for the end of a pause. Further ones are rejected.
-const MAX_WAITING: usize = 1024;
 
 /// Starts a request for the keys.
 pub(super) type Fetch<'a> = &'a (dyn Fn() -> BoxFuture<'static, Result<Vec<Key>, String>> + Sync);
@@ -88,7 +88,7 @@ impl Default for KeyCache {
             is_fetching: false,
             next_fetch: Instant::now(),
         };
-        KeyCache { entry: watch::Sender::new(entry), waiting: Semaphore::new(MAX_WAITING) }
+        KeyCache { entry: watch::Sender::new(entry), waiting: Semaphore::new(limits::JWT_LOGINS_WAITING) }
     }
 }
 

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::access::hcl::{self, Item, SyntaxError};
-use crate::model::{CheckDef, ServiceDef};
+use crate::model::{limits, CheckDef, ServiceDef};
 
 use super::agent::definition::{self, DefinitionError};
 use super::http::decode::{self, DecodeError, Fields, Lines, UNKNOWN_KEY, item_path, member_path};
@@ -19,11 +19,6 @@ pub enum Definition {
 
 /// The keys that define services and checks. All other keys configure Consul's agent.
 const KEYS: [&str; 4] = ["service", "services", "check", "checks"];
-/// Maximum labels of a block. Each becomes a nested object, which the parser's depth limit does not
-/// count.
-const MAX_LABELS: usize = 16;
-/// Maximum length of a key with the keys around it. Every value below it stores a copy.
-const MAX_PATH: usize = 1024;
 
 /// Returns the definitions in a text, services first. A file that only configures Consul's agent
 /// has none.
@@ -98,8 +93,8 @@ fn object(
     let mut members = Map::new();
     for Item { names, value, line } in items {
         let Some((name, labels)) = names.split_first() else { continue };
-        if labels.len() > MAX_LABELS {
-            let text = format!("{name}: a block has at most {MAX_LABELS} labels");
+        if labels.len() > limits::DEFINITION_LABELS {
+            let text = format!("{name}: a block has at most {} labels", limits::DEFINITION_LABELS);
             return Err(DecodeError { text, line: Some(*line) });
         }
         let known =
@@ -129,8 +124,8 @@ fn value(
     line: usize,
     lines: &mut Lines,
 ) -> Result<Value, DecodeError> {
-    if path.len() > MAX_PATH {
-        let text = format!("a key with the keys around it is longer than {MAX_PATH} bytes");
+    if path.len() > limits::DEFINITION_PATH {
+        let text = format!("a key with the keys around it is longer than {} bytes", limits::DEFINITION_PATH);
         return Err(DecodeError { text, line: Some(line) });
     }
     Ok(match value {
@@ -228,9 +223,9 @@ mod tests {
 
     #[test]
     fn labels_and_keys_are_bounded() {
-        let labels = format!("a {}{{}}", "\"\" ".repeat(MAX_LABELS + 1));
+        let labels = format!("a {}{{}}", "\"\" ".repeat(limits::DEFINITION_LABELS + 1));
         assert_eq!(definitions(&labels).unwrap_err().text, "a: a block has at most 16 labels");
-        let key = format!("{} = [1, 2]", "a".repeat(MAX_PATH + 1));
+        let key = format!("{} = [1, 2]", "a".repeat(limits::DEFINITION_PATH + 1));
         assert!(definitions(&key).unwrap_err().text.ends_with("longer than 1024 bytes"));
     }
 

@@ -32,6 +32,10 @@ pub const QUOTA: u64 = 2 * 1024 * 1024 * 1024;
 pub const QUOTA_RANGE: (u64, u64) = (1024 * 1024, 3 * 1024 * 1024 * 1024);
 /// Maximum concurrent scans of the state on one agent: checksums and snapshots for etcd clients.
 pub const SCANS: usize = 2;
+/// Maximum backups that one agent sends at the same time. Each holds a thread and a state.
+pub const DOWNLOADS: usize = 32;
+/// Time for which a download waits for a client that takes no chunk.
+pub const DOWNLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a server to begin a checksum or snapshot for another agent. The request may be
 /// queued behind others.
 pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -171,6 +175,10 @@ pub const PEER_HANDSHAKES: usize = 1024;
 pub const PEER_HANDSHAKES_PER_SOURCE: usize = 256;
 /// Maximum addresses with rejected joins that the join rate limit tracks.
 pub const REJECTED_JOINS: usize = 4096;
+/// Maximum number of rivals that are remembered for one name.
+pub const NAME_RIVALS: usize = 8;
+/// Maximum number of service names in one join token.
+pub const JOIN_TOKEN_SERVICES: usize = 256;
 /// Maximum size of a frame from a peer without a certificate. Such a peer only discovers the
 /// cluster and asks to join.
 pub const PEER_UNAUTHENTICATED_FRAME: usize = 64 * 1024;
@@ -367,6 +375,11 @@ pub const TEMPLATE_READS: usize = 16 * 1024;
 pub const NESTED_KEYS: usize = 64;
 /// Maximum files written from one prefix.
 pub const PREFIX_FILES: usize = 16 * 1024;
+/// Maximum labels of a block in a file of service definitions. Each becomes a nested object, which
+/// the parser's depth limit does not count.
+pub const DEFINITION_LABELS: usize = 16;
+/// Maximum length of a key in such a file, with the keys around it. Every value stores a copy.
+pub const DEFINITION_PATH: usize = 1024;
 /// Maximum output that is kept of a file's `check` or `reload` command. Of longer output, the end
 /// is kept.
 pub const COMMAND_OUTPUT: usize = 8 * 1024;
@@ -381,10 +394,31 @@ pub const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 pub const BACKGROUND_PROCESSES: usize = 256;
 /// Maximum characters of a check's output that are logged when its status changes.
 pub const LOGGED_OUTPUT: usize = 200;
+/// Time for which a write waits for a stalled audit log, before it is refused.
+pub const AUDIT_STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of a server's report for the audit log of an edge. It has to fit into a header.
+pub const AUDIT_REPORT: usize = 32 * 1024;
+/// Maximum size of the keys in an audit line. It is above the size of the largest transaction.
+pub const AUDIT_KEY_BYTES: usize = 2 * 1024 * 1024;
+/// Maximum leases that a stream remembers, so that it logs only the first renewal of each.
+pub const AUDIT_STREAM_LEASES: usize = 16 * 1024;
+/// Maximum audited writes whose outcome is awaited after their client has disconnected.
+pub const AUDIT_ABANDONED_WRITES: usize = 1024;
+/// Maximum bytes of notifications queued for the service manager: about a thousand, each of which
+/// may hold a descriptor.
+pub const NOTIFY_QUEUE: usize = 48 * 1024;
+/// Maximum bytes queued for one output. Further messages are dropped.
+pub const OUTPUT_QUEUE: usize = 4 * 1024 * 1024;
 /// Maximum messages that one component tracks to suppress repeated log lines.
 pub const REPEATS: usize = 256;
 /// Maximum spans queued for the trace collector.
 pub const SPANS: usize = 4096;
+/// Maximum of `OTEL_BSP_MAX_QUEUE_SIZE`. The queue is allocated at the start.
+pub const SPANS_MAX: u32 = 65_536;
+/// The maximum number of keys in a key set. A JWT without `kid` is tried with each of them.
+pub const JWT_KEYS: usize = 1000;
+/// The maximum number of logins that wait for an issuer's new key. Further ones are rejected.
+pub const JWT_LOGINS_WAITING: usize = 1024;
 /// Maximum entries of the status board.
 pub const STATUS_ENTRIES: usize = 4096;
 /// Number of recent health changes that an agent keeps for `/status/changes`.
@@ -489,3 +523,5 @@ pub const ACL_POLICY_NAME: usize = 128;
 pub const ACL_ROLE_NAME: usize = 256;
 /// Allowed range of an ACL token's TTL (Consul's limits).
 pub const ACL_TTL: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(24 * 3600));
+/// The maximum length of a JWT in bytes. Those with hundreds of groups have about 16 KiB.
+pub const JWT: usize = 256 * 1024;

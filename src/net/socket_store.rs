@@ -21,11 +21,9 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tokio::net::TcpListener;
 
+use crate::model::limits;
 use crate::telemetry::{Output, OutputMessage, dropped_output};
 
-/// Maximum bytes of notifications queued for the service manager: about a thousand, each of which
-/// may hold a descriptor.
-const NOTIFY_QUEUE: usize = 48 * 1024;
 const NOTIFY_FAILED: &str = "cannot notify the service manager about a socket";
 
 /// The sockets that the service manager has passed to this process. Clones share them.
@@ -128,7 +126,7 @@ fn connect_manager() -> io::Result<Option<Output>> {
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&addr)?;
     let sink = move |message: &OutputMessage| notify(&socket, message);
-    Output::start("systemd", NOTIFY_QUEUE, dropped_output("systemd"), sink).map(Some)
+    Output::start("systemd", limits::NOTIFY_QUEUE, dropped_output("systemd"), sink).map(Some)
 }
 
 /// Returns the name of a socket for the service manager, which allows no colons.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId};
+use crate::model::{limits, AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId};
 
 use super::State;
 use super::catalog::agent_health::LEFT;
@@ -26,10 +26,6 @@ pub const NAMES_LEVEL: u32 = 4;
 pub const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a challenge for an agent that has just joined. It has to receive the state first.
 const FIRST_CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of rivals that are remembered for one name.
-const MAX_RIVALS: usize = 8;
-/// Maximum number of service names in one join token.
-pub const MAX_TOKEN_SERVICES: usize = 256;
 
 /// The only services that an agent may register.
 pub type ServiceNames = Arc<[Folded]>;
@@ -97,7 +93,7 @@ impl NameClaim {
 
     pub(super) fn record(&mut self, rival: Rival) {
         self.rivals.retain(|known| known.key != rival.key);
-        if self.rivals.len() >= MAX_RIVALS {
+        if self.rivals.len() >= limits::NAME_RIVALS {
             self.rivals.remove(0);
         }
         self.rivals.push(rival);

@@ -12,10 +12,10 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tokio::sync::watch;
 
+use crate::model::limits;
+
 use super::metrics::{Counter, Family, Labels, Metrics};
 
-/// Maximum bytes queued for one output. Further messages are dropped.
-pub const OUTPUT_QUEUE: usize = 4 * 1024 * 1024;
 /// An output is stalled once a message has been queued for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// Time for which a message may be queued before a process that exits gives up on its output.
@@ -96,7 +96,7 @@ impl Output {
     /// Starts an output to a descriptor, such as standard error.
     pub fn to_fd(name: &'static str, fd: impl AsFd + Send + 'static) -> io::Result<Output> {
         let sink = move |message: &OutputMessage| write_to_fd(&fd, &message.text);
-        Output::start(name, OUTPUT_QUEUE, dropped_output(name), sink)
+        Output::start(name, limits::OUTPUT_QUEUE, dropped_output(name), sink)
     }
 
     /// Queues a message, or drops it if the queue is full.
@@ -269,7 +269,7 @@ mod tests {
     fn a_non_blocking_descriptor_loses_nothing() {
         let (writer, mut reader) = UnixStream::pair().unwrap();
         writer.set_nonblocking(true).unwrap();
-        let text = vec![7; OUTPUT_QUEUE];
+        let text = vec![7; limits::OUTPUT_QUEUE];
         Output::to_fd("test", writer).unwrap().push(text.clone());
         let mut received = vec![0; text.len()];
         reader.read_exact(&mut received).unwrap();

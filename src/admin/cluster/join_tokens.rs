@@ -14,7 +14,7 @@ use crate::admin::AdminParts;
 use crate::cluster::{Cluster, Consistency};
 use crate::identity::JoinToken;
 use crate::model::{AclId, ClusterTime, Folded, Role, TokenId, limits, validate_service_name};
-use crate::state::names::{MAX_TOKEN_SERVICES, NameCommand, ServiceNames};
+use crate::state::names::{NameCommand, ServiceNames};
 use crate::state::{self, Command, TokenDef, TokenPut, TokenRow};
 
 use super::{ApiError, parse, respond};
@@ -139,8 +139,8 @@ fn services(
     if request.role != Role::Edge {
         return Err(invalid("servers and relays write for other agents; use role edge".to_owned()));
     }
-    if names.len() > MAX_TOKEN_SERVICES {
-        return Err(invalid(format!("at most {MAX_TOKEN_SERVICES} names are allowed")));
+    if names.len() > limits::JOIN_TOKEN_SERVICES {
+        return Err(invalid(format!("at most {} names are allowed", limits::JOIN_TOKEN_SERVICES)));
     }
     for name in names {
         validate_service_name(name).map_err(|error| invalid(error.to_string()))?;

@@ -20,8 +20,6 @@ const DEFAULT_TIMEOUT_MS: u32 = 5000;
 const DEFAULT_DELAY_MS: u32 = 5000;
 const DEFAULT_BATCH_SIZE: u32 = 512;
 const DEFAULT_ATTRIBUTES: u32 = 128;
-/// Maximum of `OTEL_BSP_MAX_QUEUE_SIZE`. The queue is allocated at the start.
-const MAX_QUEUE_SIZE: u32 = 65_536;
 const ANY: std::ops::RangeInclusive<u32> = 0..=u32::MAX;
 
 /// Everything that the export of spans depends on.
@@ -260,8 +258,8 @@ fn sampler(configured_ratio: Option<f64>, variables: &mut Variables) -> Sampler 
 fn batches(variables: &mut Variables) -> Batches {
     // A delay of 0 would keep the exporter's thread spinning.
     let delay = variables.take_number("OTEL_BSP_SCHEDULE_DELAY", 1..=u32::MAX);
-    let size = variables.take_number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 1..=MAX_QUEUE_SIZE);
-    let queue_size = variables.take_number("OTEL_BSP_MAX_QUEUE_SIZE", 1..=MAX_QUEUE_SIZE);
+    let size = variables.take_number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 1..=limits::SPANS_MAX);
+    let queue_size = variables.take_number("OTEL_BSP_MAX_QUEUE_SIZE", 1..=limits::SPANS_MAX);
     Batches {
         delay: Duration::from_millis(delay.unwrap_or(DEFAULT_DELAY_MS).into()),
         size: size.unwrap_or(DEFAULT_BATCH_SIZE) as usize,

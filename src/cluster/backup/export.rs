@@ -18,8 +18,6 @@ use crate::state::{CommandRejected, KeyHash, State};
 
 pub use super::export_server::export_service;
 
-/// Maximum backups that one agent sends at the same time. Each holds a thread and a state.
-const DOWNLOADS: usize = 32;
 
 /// The reason why a checksum or a backup failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -92,7 +90,7 @@ impl Default for ScanLimiter {
     fn default() -> ScanLimiter {
         ScanLimiter {
             scans: Arc::new(Semaphore::new(limits::SCANS)),
-            downloads: Arc::new(Semaphore::new(DOWNLOADS)),
+            downloads: Arc::new(Semaphore::new(limits::DOWNLOADS)),
         }
     }
 }

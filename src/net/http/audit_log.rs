@@ -14,11 +14,11 @@ mod service;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::telemetry::{Counter, Metrics, OUTPUT_QUEUE, Output, OutputMessage, Redactor};
+use crate::model::limits;
+use crate::telemetry::{Counter, Metrics, Output, OutputMessage, Redactor};
 
 use destination::Destination;
 use request_kind::RequestKind;
@@ -27,8 +27,6 @@ pub(super) use edge_report::{request_report, take_report};
 pub use entry::AuditEntry;
 pub(super) use service::AuditedClient;
 
-/// Time for which a write waits for a stalled audit log, before it is refused.
-const AUDIT_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Adds the owner of a token to an entry, if this agent knows the token.
 type Identify = Arc<dyn Fn(&AuditEntry, &str) + Send + Sync>;
@@ -48,7 +46,7 @@ impl AuditLog {
         let help = "Requests whose line in the audit log could not be written";
         let lost = metrics.register("audit_log_lost", help, Counter::default());
         let sink = move |line: &OutputMessage| destination.write(&line.text);
-        let output = Output::start("audit", OUTPUT_QUEUE, lost, sink)?;
+        let output = Output::start("audit", limits::OUTPUT_QUEUE, lost, sink)?;
         Ok(AuditLog { output, redactor: Redactor::default(), identify: Arc::new(|_, _| {}) })
     }
 
@@ -67,9 +65,9 @@ impl AuditLog {
         match kind {
             RequestKind::Read | RequestKind::Stream => true,
             // Reads fill only half of this, so they do not make healthy checks expire.
-            RequestKind::CheckUpdate if self.output.queued_bytes() < 2 * OUTPUT_QUEUE => true,
+            RequestKind::CheckUpdate if self.output.queued_bytes() < 2 * limits::OUTPUT_QUEUE => true,
             RequestKind::CheckUpdate | RequestKind::Write | RequestKind::Lock => {
-                timeout(AUDIT_STALL_TIMEOUT, self.output.flushed()).await.is_ok()
+                timeout(limits::AUDIT_STALL_TIMEOUT, self.output.flushed()).await.is_ok()
             }
         }
     }

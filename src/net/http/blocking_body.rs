@@ -1,17 +1,16 @@
 //! A response body written by blocking code, with backpressure.
 
 use std::io::{self, Write};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use crate::model::limits;
+
 /// Chunks that are buffered for a slow client.
 const WAITING: usize = 4;
-/// Time for which the writer waits for a client that takes no chunk.
-const DOWNLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the output of `write` in chunks of `size` bytes, the last one shorter. `write` runs on a
 /// blocking thread. It fails once the client has disconnected or stalled. That error is dropped, so
@@ -43,7 +42,7 @@ impl Pieces {
         if piece.is_empty() {
             return Ok(());
         }
-        let sending = self.sender.send_timeout(piece.into(), DOWNLOAD_STALL_TIMEOUT);
+        let sending = self.sender.send_timeout(piece.into(), limits::DOWNLOAD_STALL_TIMEOUT);
         Handle::current().block_on(sending).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
@@ -95,7 +94,7 @@ mod tests {
         });
         // Paused time does not advance by itself while a blocking task runs.
         while receiver.is_empty() {
-            tokio::time::advance(DOWNLOAD_STALL_TIMEOUT).await;
+            tokio::time::advance(limits::DOWNLOAD_STALL_TIMEOUT).await;
         }
         assert_eq!(receiver.recv().await, Some(true));
     }

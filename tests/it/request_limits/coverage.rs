@@ -16,7 +16,8 @@ const OTHER_SECTIONS: [&str; 7] = [
 ];
 
 /// The limits that have no case, by the reason.
-const WITHOUT_CASE: [(&str, &str); 5] = [
+const WITHOUT_CASE: [(&str, &str); 6] = [
+    ("needs a signed request; the unit tests of logins have it", "JWT"),
     ("has a test of its own here", "CHECK_OUTPUT INCOMPLETE_BODIES RESPONSE_CACHE"),
     (
         "limits the config or the log",

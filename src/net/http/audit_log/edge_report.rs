@@ -5,12 +5,12 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
+use crate::model::limits;
+
 use super::entry::{AuditEntry, Facts};
 
 /// In a request: asks for a report. In a response: the report, as JSON in base64.
 pub(super) const REPORT: HeaderName = HeaderName::from_static("x-remora-audit");
-/// Maximum bytes of a report's JSON. It has to fit into the headers of a response.
-const AUDIT_REPORT: usize = 32 * 1024;
 
 #[derive(Serialize, Deserialize)]
 struct Report {
@@ -28,7 +28,7 @@ pub(in crate::net::http) fn request_report(headers: &mut HeaderMap) {
 pub(super) fn add_report(facts: &Facts, headers: &mut HeaderMap) {
     let mut report = Report { facts: facts.clone(), is_denied: facts.is_denied };
     let mut json = serde_json::to_vec(&report).unwrap_or_default();
-    if json.len() > AUDIT_REPORT {
+    if json.len() > limits::AUDIT_REPORT {
         *report.facts.keys_omitted.get_or_insert(0) += facts.keys.len();
         report.facts.keys.clear();
         report.facts.leases.clear();

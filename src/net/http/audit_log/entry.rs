@@ -7,15 +7,11 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{KeyRange, LeaseId};
+use crate::model::{limits, KeyRange, LeaseId};
 use crate::net::http::traced::audited_path;
 
 use super::AuditLog;
 
-/// Maximum bytes of keys in one line. It is above the size of the largest transaction.
-const AUDIT_KEY_BYTES: usize = 2 * 1024 * 1024;
-/// Maximum leases that a stream remembers, so that it logs only the first renewal of each.
-const AUDIT_STREAM_LEASES: usize = 16 * 1024;
 /// The status of a request that has ended without a response, as in nginx's log.
 const NO_RESPONSE: u16 = 499;
 
@@ -183,7 +179,7 @@ impl AuditEntry {
 
     pub fn add_lease(&self, id: LeaseId) {
         let mut record = self.lock();
-        if record.known_leases.len() >= AUDIT_STREAM_LEASES {
+        if record.known_leases.len() >= limits::AUDIT_STREAM_LEASES {
             record.known_leases.clear();
         }
         if !id.is_none() && record.known_leases.insert(id.0) {
@@ -216,7 +212,7 @@ impl AuditEntry {
     }
 }
 
-/// Returns a key as text. Bytes that are not UTF-8 become `\xNN`, so that binary keys stay distinct.
+/// Returns a key as text. Bytes that are not UTF-8 become `\xNN`, so binary keys stay distinct.
 fn key_text(key: &[u8]) -> String {
     let chunks = key.utf8_chunks();
     chunks.map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect()
@@ -233,7 +229,7 @@ impl Record {
 
     /// Returns whether the line has room for a key. If not, the key is counted.
     fn reserve(&mut self, len: usize) -> bool {
-        if self.key_bytes + len > AUDIT_KEY_BYTES {
+        if self.key_bytes + len > limits::AUDIT_KEY_BYTES {
             *self.facts.keys_omitted.get_or_insert(0) += 1;
             return false;
         }

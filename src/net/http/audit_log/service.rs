@@ -22,12 +22,10 @@ use super::edge_report::{REPORT, add_report, take_report};
 use super::entry::{AuditEntry, CURRENT, RequestHead};
 use super::request_kind::RequestKind;
 
-/// Maximum writes whose outcome is awaited after their client has disconnected.
-const AUDIT_ABANDONED_WRITES: usize = 1024;
 const STALLED: &str = "the audit log is stalled: writes are refused until it is written again\n";
 const DENIALS: [&str; 2] = ["PERMISSION_DENIED", "UNAUTHENTICATED"];
 
-static ABANDONED_WRITES: Semaphore = Semaphore::const_new(AUDIT_ABANDONED_WRITES);
+static ABANDONED_WRITES: Semaphore = Semaphore::const_new(limits::AUDIT_ABANDONED_WRITES);
 
 type Audited<B> = Response<AuditedBody<B>>;
 type AuditedFuture<F, B> = Either<
