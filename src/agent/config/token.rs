@@ -30,7 +30,7 @@ pub(super) struct TokenSource<'a> {
 }
 
 /// Finds the join token, if there is one. `flag` and `file` are paths. A member needs no token to
-/// rejoin, so a missing file is no error for it.
+/// rejoin, so a missing, unreadable or empty file is no error for it.
 pub(super) fn find(
     flag: Option<&PathBuf>,
     file: Option<&PathBuf>,
@@ -53,13 +53,13 @@ fn join_token(
         (None, None, Some(path)) => ("cluster.token_file", path),
         (None, None, None) => return Ok(None),
     };
-    let is_gone = path != Path::new(STDIN) && matches!(path.try_exists(), Ok(false));
-    if is_member && is_gone {
-        let path = path.display();
-        tracing::warn!("{key}: {path} is missing: this agent keeps its membership");
-        return Ok(None);
+    match read(&TokenSource { key, path, what: JOIN }) {
+        Err(ConfigError::Missing { message, .. }) if is_member => {
+            tracing::warn!("{key}: {message}: this agent keeps its membership");
+            Ok(None)
+        }
+        text => parse(key, &text?).map(Some),
     }
-    parse(key, &read(&TokenSource { key, path, what: JOIN })?).map(Some)
 }
 
 fn parse(key: &str, text: &str) -> Result<JoinToken, ConfigError> {
@@ -158,6 +158,8 @@ mod tests {
         std::fs::remove_file(&path).expect("removed");
         let again = join_token(Some(&path), None, None, true).expect("a member needs none");
         assert!(again.is_none());
+        std::fs::write(&path, "\n").expect("emptied");
+        assert!(join_token(Some(&path), None, None, true).expect("an empty file").is_none());
         let wrong = join_token(None, Some("hello".to_owned()), None, false).expect_err("no token");
         assert!(wrong.to_string().starts_with("REMORA_JOIN_TOKEN: "), "{wrong}");
     }
