@@ -88,7 +88,10 @@ impl Default for KeyCache {
             is_fetching: false,
             next_fetch: Instant::now(),
         };
-        KeyCache { entry: watch::Sender::new(entry), waiting: Semaphore::new(limits::JWT_LOGINS_WAITING) }
+        KeyCache {
+            entry: watch::Sender::new(entry),
+            waiting: Semaphore::new(limits::JWT_LOGINS_WAITING),
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::access::hcl::{self, Item, SyntaxError};
-use crate::model::{limits, CheckDef, ServiceDef};
+use crate::model::{CheckDef, ServiceDef, limits};
 
 use super::agent::definition::{self, DefinitionError};
 use super::http::decode::{self, DecodeError, Fields, Lines, UNKNOWN_KEY, item_path, member_path};
@@ -125,7 +125,10 @@ fn value(
     lines: &mut Lines,
 ) -> Result<Value, DecodeError> {
     if path.len() > limits::DEFINITION_PATH {
-        let text = format!("a key with the keys around it is longer than {} bytes", limits::DEFINITION_PATH);
+        let text = format!(
+            "a key with the keys around it is longer than {} bytes",
+            limits::DEFINITION_PATH
+        );
         return Err(DecodeError { text, line: Some(line) });
     }
     Ok(match value {

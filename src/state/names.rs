@@ -12,7 +12,9 @@ use std::time::Duration;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{limits, AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId};
+use crate::model::{
+    AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId, limits,
+};
 
 use super::State;
 use super::catalog::agent_health::LEFT;

@@ -16,8 +16,7 @@ pub use metrics::{
     Counter, Family, Gauge, Histogram, Labels, Metrics, Reading, Value, latencies, short_times,
 };
 pub use output::{
-    Output, OutputMessage, dropped_output, flush_outputs, register_output_metrics,
-    write_to_fd,
+    Output, OutputMessage, dropped_output, flush_outputs, register_output_metrics, write_to_fd,
 };
 pub use redactor::Redactor;
 pub use tracer::{Scope, Span, SpanKind, TRACEPARENT, Tracer, set_route};

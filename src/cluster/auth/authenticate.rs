@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use zeroize::Zeroizing;
 
 use crate::access::{Caller, Level, PasswordHash, RequiredPermission, Resource};
@@ -14,7 +14,7 @@ use crate::cluster::edge::Edge;
 use crate::cluster::requests::retry;
 use crate::cluster::rpc::messages::{PeerRequest, PeerResponse, Secret};
 use crate::cluster::server::Server;
-use crate::cluster::{Backend, Cluster, ProposeError, ReadError};
+use crate::cluster::{Backend, Cluster, Consistency, ProposeError, ReadError};
 use crate::lifecycle::Backoff;
 use crate::model::{AclId, Revision, limits};
 use crate::net::http::AuditEntry;
@@ -26,6 +26,8 @@ use super::login::{self, AuthenticatedCaller, Credential, LoginError};
 const TOKEN: &str = "token";
 /// Minimum and maximum backoff before the upstream is asked again.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+/// How long a request with an unknown ACL token waits for this agent to catch up with the leader.
+const TOKEN_CATCH_UP: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// Authenticates a credential. Returns the anonymous caller while neither etcd's auth nor ACLs
@@ -36,8 +38,18 @@ impl Cluster {
         credential: &Credential,
     ) -> Result<AuthenticatedCaller, ReadError> {
         let requester = self.resolve(credential).await?;
+        if self.is_unknown_token(&requester.caller) && self.cluster_status().leader.is_some() {
+            // The token may be newer than this agent's state. If the read fails, it stays unknown.
+            let _ = timeout(TOKEN_CATCH_UP, self.read(Consistency::Linearizable)).boxed().await;
+        }
         AuditEntry::record(|entry| self.audit_caller(entry, &requester.caller));
         Ok(requester)
+    }
+
+    fn is_unknown_token(&self, caller: &Caller) -> bool {
+        let Caller::TokenHash(digest) = caller else { return false };
+        let state = self.snapshot();
+        state.acl().held(digest, state.stamp()).is_none()
     }
 
     async fn resolve(&self, credential: &Credential) -> Result<AuthenticatedCaller, ReadError> {

@@ -18,7 +18,6 @@ use crate::state::{CommandRejected, KeyHash, State};
 
 pub use super::export_server::export_service;
 
-
 /// The reason why a checksum or a backup failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {

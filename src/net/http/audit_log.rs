@@ -27,7 +27,6 @@ pub(super) use edge_report::{request_report, take_report};
 pub use entry::AuditEntry;
 pub(super) use service::AuditedClient;
 
-
 /// Adds the owner of a token to an entry, if this agent knows the token.
 type Identify = Arc<dyn Fn(&AuditEntry, &str) + Send + Sync>;
 
@@ -65,7 +64,9 @@ impl AuditLog {
         match kind {
             RequestKind::Read | RequestKind::Stream => true,
             // Reads fill only half of this, so they do not make healthy checks expire.
-            RequestKind::CheckUpdate if self.output.queued_bytes() < 2 * limits::OUTPUT_QUEUE => true,
+            RequestKind::CheckUpdate if self.output.queued_bytes() < 2 * limits::OUTPUT_QUEUE => {
+                true
+            }
             RequestKind::CheckUpdate | RequestKind::Write | RequestKind::Lock => {
                 timeout(limits::AUDIT_STALL_TIMEOUT, self.output.flushed()).await.is_ok()
             }

@@ -301,3 +301,15 @@ fn near_the_agent_means_the_edge_and_deregistration_reaches_other_nodes() {
     assert!(!fixture.get("/v1/catalog/service/billing").body.contains("a-first"));
     assert_eq!(edge.put("/v1/agent/service/deregister/a", "").unwrap().status, 404);
 }
+
+#[test]
+fn a_new_token_works_at_once_at_an_edge() {
+    let fixture = Fixture::start();
+    for _ in 0..20 {
+        let token = json!({ "Policies": [{ "Name": "web" }] }).to_string();
+        let token = fixture.agents.manager().put("/v1/acl/token", token).unwrap().json();
+        let secret = token["SecretID"].as_str().unwrap();
+        let response = get("/v1/health/service/api?stale").send(&fixture.edge(), secret);
+        assert_eq!(response.status, 200, "{response:?}");
+    }
+}

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{limits, KeyRange, LeaseId};
+use crate::model::{KeyRange, LeaseId, limits};
 use crate::net::http::traced::audited_path;
 
 use super::AuditLog;
