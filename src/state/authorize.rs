@@ -1,5 +1,7 @@
 //! The permission that each command requires.
 
+use std::collections::BTreeSet;
+
 use crate::access::{
     AclCommand, AuthMethodCommand, Authorizer, Caller, Denied, Level, RequiredPermission, Resource,
     Scope, Visibility,
@@ -66,9 +68,9 @@ impl State {
             (authorizer, _) => authorizer?,
         };
         match command {
-            Command::Put(put) => self.permits_put(authorizer, put),
+            Command::Put(put) => self.permits_put(authorizer, put, &mut BTreeSet::new()),
             Command::DeleteRange(delete) => permits_deletion(authorizer, delete),
-            Command::EtcdTxn(txn) => self.permits_txn(authorizer, txn),
+            Command::EtcdTxn(txn) => self.permits_txn(authorizer, txn, &mut BTreeSet::new()),
             Command::Kv(
                 KvCommand::Set { key, .. }
                 | KvCommand::Delete { key, .. }
@@ -177,7 +179,14 @@ impl State {
         }
     }
 
-    fn permits_put(&self, authorizer: &Authorizer<'_>, put: &Put) -> Result<(), Denied> {
+    /// `leases` has those that the request's earlier puts were checked for: each check examines all
+    /// keys of the lease.
+    fn permits_put(
+        &self,
+        authorizer: &Authorizer<'_>,
+        put: &Put,
+        leases: &mut BTreeSet<LeaseId>,
+    ) -> Result<(), Denied> {
         let key = KeyRange::one(put.key.clone());
         authorizer.may(RequiredPermission::Write(&key))?;
         if put.prev_kv {
@@ -185,28 +194,33 @@ impl State {
         }
         // A caller who attaches a key to a lease can revoke the lease, and thereby delete its other
         // keys.
-        if !put.lease.is_none() && !put.ignore_lease {
+        if !put.lease.is_none() && !put.ignore_lease && leases.insert(put.lease) {
             self.permits_lease(authorizer, put.lease, KeyRight::Write)?;
         }
         Ok(())
     }
 
     /// Checks both branches, whichever is taken.
-    fn permits_txn(&self, authorizer: &Authorizer<'_>, txn: &Txn) -> Result<(), Denied> {
+    fn permits_txn(
+        &self,
+        authorizer: &Authorizer<'_>,
+        txn: &Txn,
+        leases: &mut BTreeSet<LeaseId>,
+    ) -> Result<(), Denied> {
         for compare in &txn.compare {
             authorizer.may(RequiredPermission::Read(&compare.range))?;
         }
         txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
             TxnOp::Range(query) => authorizer.may(RequiredPermission::Read(&query.range)),
-            TxnOp::Put(put) => self.permits_put(authorizer, put),
+            TxnOp::Put(put) => self.permits_put(authorizer, put, leases),
             TxnOp::Delete(delete) => permits_deletion(authorizer, delete),
-            TxnOp::Txn(inner) => self.permits_txn(authorizer, inner),
+            TxnOp::Txn(inner) => self.permits_txn(authorizer, inner, leases),
         })
     }
 
     /// Checks that the caller may run this read-only transaction.
     pub fn permits_reading(&self, caller: &Caller, txn: &Txn) -> Result<(), Denied> {
-        self.permits_txn(&self.authorizer(caller)?, txn)
+        self.permits_txn(&self.authorizer(caller)?, txn, &mut BTreeSet::new())
     }
 
     /// Checks that the caller may read, or write, every key attached to a lease.

@@ -7,7 +7,7 @@ use crate::model::{Folded, Health, Index, QueryId, SessionId};
 use crate::state::State;
 use crate::state::change::Change;
 use crate::state::command::{CommandRejected, Outcome};
-use crate::state::rows::{Behavior, CheckKey, Key, KeyRow, LockDelay, SessionDef, SessionRow};
+use crate::state::rows::{Behavior, Key, KeyRow, LockDelay, SessionDef, SessionRow};
 
 use super::change_set::ChangeSet;
 use super::kv_consul::free;
@@ -71,16 +71,24 @@ pub(super) fn end_delays(
 /// Ends the sessions whose node was removed in this command, or one of whose checks was removed or
 /// became critical. They end even if a later step of the command restored the node or check.
 pub(super) fn end_unbound(change_set: &mut ChangeSet<'_>) {
+    end_unbound_after(change_set, 0);
+}
+
+/// Like `end_unbound`, but skips the first `earlier` changes, whose sessions have ended already.
+pub(super) fn end_unbound_after(change_set: &mut ChangeSet<'_>, earlier: usize) {
     if change_set.base().sessions.rows.is_empty() {
         return;
     }
-    let (mut nodes, mut checks): (Vec<Folded>, Vec<CheckKey>) = Default::default();
-    for row in change_set.rows() {
+    let mut nodes: Vec<Folded> = Vec::new();
+    // By node, so that a node's sessions are examined once, however many of its checks changed.
+    let mut checks: BTreeMap<Folded, BTreeSet<Arc<str>>> = BTreeMap::new();
+    for row in change_set.rows().get(earlier..).unwrap_or_default() {
         match row {
             Change::Node(name, None) => nodes.push(name.clone()),
-            Change::Check(key, None) => checks.push(key.clone()),
-            Change::Check(key, Some(row)) if row.status == Health::Critical => {
-                checks.push(key.clone());
+            Change::Check(key, row)
+                if row.as_ref().is_none_or(|row| row.status == Health::Critical) =>
+            {
+                checks.entry(key.node.clone()).or_default().insert(key.id.clone());
             }
             // The restore has replaced everything, and has already ended sessions itself.
             Change::Rebased(_) => return,
@@ -92,9 +100,9 @@ pub(super) fn end_unbound(change_set: &mut ChangeSet<'_>) {
     }
     let state = change_set.state();
     let of_nodes = nodes.iter().flat_map(|node| state.sessions_on(node));
-    let of_checks = checks.iter().flat_map(|key| {
-        let bound = state.sessions_on(&key.node);
-        bound.filter(|session| session.def.all_checks().any(|id| *id == key.id))
+    let of_checks = checks.iter().flat_map(|(node, ids)| {
+        let bound = state.sessions_on(node);
+        bound.filter(move |session| session.def.all_checks().any(|id| ids.contains(id)))
     });
     let ended = of_nodes.chain(of_checks).map(|session| session.def.id).collect();
     end(change_set, &ended);
