@@ -206,7 +206,7 @@ impl From<CommandRejected> for Failure {
             CommandRejected::EmptyKey => Failure::invalid("etcdserver: key is not provided"),
             CommandRejected::KeyNotFound => Failure::invalid("etcdserver: key not found"),
             CommandRejected::KeyTooLong { .. } => Failure::too_large(),
-            CommandRejected::AnswerTooLarge(_) => {
+            CommandRejected::AnswerTooLarge(_) | CommandRejected::ScanTooLarge(_) => {
                 Failure::invalid(format!("etcdserver: {refusal}"))
             }
             CommandRejected::LeaseNotFound(_) => {

@@ -22,6 +22,11 @@ pub const TXN_OPS: usize = 128;
 pub const TXN_OPS_MAX: usize = 16 * 1024;
 /// Maximum comparisons and operations of an etcd transaction together with all nested ones.
 pub const TXN_TOTAL_OPS: usize = 64 * 1024;
+/// Number of keys that a transaction may examine in addition to [`TXN_SCAN_PASSES`]. Servers must
+/// agree on both, so a change needs a feature level.
+pub const TXN_SCAN: u64 = 500_000;
+/// Number of times that a transaction may examine all stored keys.
+pub const TXN_SCAN_PASSES: u64 = 8;
 /// Maximum size of the keys and values in a transaction's response, counted as for the quota. The
 /// response has to fit into a [`PEER_FRAME`].
 pub const TXN_RESPONSE: u64 = (PEER_FRAME - 1024 * 1024) as u64;

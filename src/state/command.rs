@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::{AclCommand, AclError, AclRow, Caller, Denied, UserCommand, UserError};
 use crate::model::{
     AclId, CheckDef, ClusterTime, Digest, Folded, Health, Index, LeaseId, NodeId, NodeName,
-    QueryId, Revision, Role, ServiceDef, SessionId, Source, TokenId,
+    QueryId, Revision, Role, ServiceDef, SessionId, Source, TokenId, limits,
 };
 
 use super::LEVEL;
@@ -548,6 +548,13 @@ pub enum CommandRejected {
     ExternalNode(Arc<str>),
     #[error("Permission denied: the join token of {agent} does not allow the service {service:?}")]
     ServiceNotAllowed { agent: NodeName, service: Arc<str> },
+    #[error(
+        "the transaction examines more than {0} keys ({base} plus {passes} times the stored \
+         ones): split it, or narrow its ranges",
+        base = limits::TXN_SCAN,
+        passes = limits::TXN_SCAN_PASSES
+    )]
+    ScanTooLarge(u64),
 }
 
 impl From<RangeError> for CommandRejected {

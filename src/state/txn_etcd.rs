@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::model::{LeaseId, Revision};
 
 use super::State;
-use super::command::{DeleteRange, Put};
+use super::command::{CommandRejected, DeleteRange, Put};
 use super::mvcc::range::{KeyRange, RangeQuery, RangeResult};
+use super::mvcc::scan_budget::ScanBudget;
 use super::rows::{Key, KeyRow};
 use super::snapshot::decode_depth;
 
@@ -107,22 +108,38 @@ impl Txn {
         })
     }
 
-    /// Returns the branch to run in this state, and whether it is `success`.
-    pub(super) fn branch(&self, state: &State) -> (bool, &[TxnOp]) {
-        match self.compare.iter().all(|compare| compare.holds(state)) {
-            true => (true, &self.success),
-            false => (false, &self.failure),
+    /// Returns true if all conditions hold in this state.
+    pub(super) fn succeeds(
+        &self,
+        state: &State,
+        scans: &mut ScanBudget,
+    ) -> Result<bool, CommandRejected> {
+        for compare in &self.compare {
+            if !compare.holds(state, scans)? {
+                return Ok(false);
+            }
         }
+        Ok(true)
     }
 }
 
 impl Compare {
-    fn holds(&self, state: &State) -> bool {
-        let mut rows = state.keys_in(&self.range).map(|(_, row)| &**row).peekable();
-        match rows.peek() {
-            Some(_) => rows.all(|row| self.holds_for(Some(row))),
-            None => self.holds_for(None),
+    fn holds(&self, state: &State, scans: &mut ScanBudget) -> Result<bool, CommandRejected> {
+        let given = match &self.target {
+            Target::Value(value) => value.len(),
+            _ => 0,
+        };
+        let mut rows = state.keys_in(&self.range).peekable();
+        if rows.peek().is_none() {
+            return Ok(self.holds_for(None));
         }
+        for (key, row) in rows {
+            scans.take(key, given.min(row.value.len()))?;
+            if !self.holds_for(Some(&**row)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn holds_for(&self, row: Option<&KeyRow>) -> bool {

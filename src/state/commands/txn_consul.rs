@@ -11,6 +11,7 @@ use crate::state::State;
 use crate::state::authorize_catalog::CatalogAuthorizer;
 use crate::state::change::Change;
 use crate::state::command::{CatalogOp, CommandRejected, Outcome};
+use crate::state::mvcc::scan_budget::ScanBudget;
 use crate::state::rows::{Key, KeyRow};
 use crate::state::txn_consul::{
     CheckPut, ConsulTxnOp, ConsulTxnResult, ConsulTxnRow, KeyOp, OpError, OpFailure, RowOp,
@@ -68,10 +69,15 @@ fn perform(
         return Err(early);
     }
     let (mut shown, mut late, mut budget) = (Vec::new(), Vec::new(), ResponseBudget::new());
+    let mut scans = ScanBudget::new(base);
     for (at, op) in ops.iter().enumerate() {
-        match apply_op(change_set, &authorizer, op, &mut budget) {
+        match apply_op(change_set, &authorizer, op, &mut budget, &mut scans) {
             Ok(rows) => shown.extend(rows),
-            Err(why @ OpError::Refused(CommandRejected::AnswerTooLarge(_))) => {
+            Err(
+                why @ OpError::Refused(
+                    CommandRejected::AnswerTooLarge(_) | CommandRejected::ScanTooLarge(_),
+                ),
+            ) => {
                 late.push((at, why));
                 // Stop here: the remaining operations could cost as much again, on every server.
                 break;
@@ -179,9 +185,10 @@ fn apply_op(
     authorizer: &CallerAuthorizer<'_>,
     op: &ConsulTxnOp,
     budget: &mut ResponseBudget,
+    scans: &mut ScanBudget,
 ) -> Result<Vec<ConsulTxnRow>, OpError> {
     let shown = match op {
-        ConsulTxnOp::Key(key, op) => return key_op(change_set, authorizer, key, op, budget),
+        ConsulTxnOp::Key(key, op) => return key_op(change_set, authorizer, key, op, budget, scans),
         ConsulTxnOp::Node(name, op) => {
             let is = change_set.state().node(name.as_str()).map(|row| row.modified);
             let gone = CatalogOp::RemoveNode(name.clone());
@@ -230,8 +237,9 @@ fn step<T>(
         RowOp::DeleteCas(cas) if is == Some(*cas) => gone,
         RowOp::Cas(..) | RowOp::DeleteCas(_) => return Err(OpError::Stale),
     };
+    let earlier = change_set.rows().len();
     catalog::apply_op(change_set, &[change]).map_err(OpError::Refused)?;
-    sessions::end_unbound(change_set);
+    sessions::end_unbound_after(change_set, earlier);
     Ok(())
 }
 
@@ -241,10 +249,11 @@ fn key_op(
     key: &Key,
     op: &KeyOp,
     budget: &mut ResponseBudget,
+    scans: &mut ScanBudget,
 ) -> Result<Vec<ConsulTxnRow>, OpError> {
     match op {
         KeyOp::Get | KeyOp::GetOrEmpty | KeyOp::GetTree => {
-            return read(change_set.state(), authorizer, key, op, budget);
+            return read(change_set.state(), authorizer, key, op, budget, scans);
         }
         KeyOp::CheckIndex(_) | KeyOp::CheckSession(_) | KeyOp::CheckAbsent => {
             check(change_set.state().key(key), op)?;
@@ -278,16 +287,23 @@ fn read(
     key: &Key,
     op: &KeyOp,
     budget: &mut ResponseBudget,
+    scans: &mut ScanBudget,
 ) -> Result<Vec<ConsulTxnRow>, OpError> {
     let seen =
         |key: &Key| may(authorizer, RequiredPermission::Read(&KeyRange::one(key.clone()))).is_ok();
-    let mut show = |key: &Key, row: &Arc<KeyRow>| {
+    let mut show = |key: &Key, row: &Arc<KeyRow>| -> Result<ConsulTxnRow, OpError> {
         budget.take(key, row).map_err(OpError::Refused)?;
         Ok(ConsulTxnRow::Key(key.clone(), row.clone()))
     };
     if matches!(op, KeyOp::GetTree) {
-        let tree = state.keys_with_prefix(key).filter(|(key, _)| seen(key));
-        return tree.map(|(key, row)| show(key, row)).collect();
+        let mut shown = Vec::new();
+        for (key, row) in state.keys_with_prefix(key) {
+            scans.take(key, 0).map_err(OpError::Refused)?;
+            if seen(key) {
+                shown.push(show(key, row)?);
+            }
+        }
+        return Ok(shown);
     }
     if !seen(key) {
         return Ok(Vec::new());

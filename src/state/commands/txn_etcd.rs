@@ -2,13 +2,28 @@
 
 use crate::model::Revision;
 use crate::state::State;
-use crate::state::command::{CommandRejected, Outcome};
+use crate::state::command::{CommandRejected, DeleteRange, Outcome, Put};
 use crate::state::mvcc::range::RangeQuery;
+use crate::state::mvcc::scan_budget::ScanBudget;
 use crate::state::txn_etcd::{Txn, TxnAnswer, TxnDone, TxnOp};
 
 use super::change_set::ChangeSet;
 use super::kv_etcd;
 use super::response_budget::ResponseBudget;
+
+/// The branch that a transaction takes, with those of its nested transactions.
+struct Branch<'a> {
+    succeeded: bool,
+    steps: Vec<Step<'a>>,
+}
+
+/// An operation of a branch that is taken.
+enum Step<'a> {
+    Range(&'a RangeQuery),
+    Put(&'a Put),
+    Delete(&'a DeleteRange),
+    Branch(Branch<'a>),
+}
 
 impl State {
     /// Evaluates a read-only transaction. A transaction with writes is rejected.
@@ -16,51 +31,77 @@ impl State {
         if !txn.is_read_only() {
             return Err(CommandRejected::NotReadOnly);
         }
-        checked_ranges(self, txn)?;
+        let mut scans = ScanBudget::new(self);
+        let branch = choose(self, txn, &mut scans)?;
+        checked_ranges(self, &branch)?;
         let mut change_set = ChangeSet::new(self, self.applied, self.stamp);
-        run(&mut change_set, txn, &mut ResponseBudget::new())
+        run(&mut change_set, &branch, &mut ResponseBudget::new(), &mut scans)
     }
 }
 
 pub(super) fn txn(change_set: &mut ChangeSet<'_>, txn: &Txn) -> Result<Outcome, CommandRejected> {
-    checked_puts(change_set.base(), txn)?;
-    checked_ranges(change_set.base(), txn)?;
-    let done = run(change_set, txn, &mut ResponseBudget::new())?;
+    let base = change_set.base();
+    let mut scans = ScanBudget::new(base);
+    let branch = choose(base, txn, &mut scans)?;
+    checked_puts(base, &branch)?;
+    checked_ranges(base, &branch)?;
+    let done = run(change_set, &branch, &mut ResponseBudget::new(), &mut scans)?;
     Ok(Outcome::Txn { done, revision: revision_so_far(change_set) })
+}
+
+/// Evaluates the conditions, each at most once, in the state before the transaction.
+fn choose<'a>(
+    base: &State,
+    txn: &'a Txn,
+    scans: &mut ScanBudget,
+) -> Result<Branch<'a>, CommandRejected> {
+    let succeeded = txn.succeeds(base, scans)?;
+    let operations = if succeeded { &txn.success } else { &txn.failure };
+    let mut steps = Vec::with_capacity(operations.len());
+    for operation in operations {
+        steps.push(match operation {
+            TxnOp::Range(query) => Step::Range(query),
+            TxnOp::Put(put) => Step::Put(put),
+            TxnOp::Delete(delete) => Step::Delete(delete),
+            TxnOp::Txn(inner) => Step::Branch(choose(base, inner, scans)?),
+        });
+    }
+    Ok(Branch { succeeded, steps })
 }
 
 /// Checks the puts of the taken branches before any operation is applied. As in etcd, a missing key
 /// is reported before a missing lease here, while a single put reports them the other way round.
-fn checked_puts(base: &State, txn: &Txn) -> Result<(), CommandRejected> {
-    txn.branch(base).1.iter().try_for_each(|operation| match operation {
-        TxnOp::Put(put) => {
+fn checked_puts(base: &State, branch: &Branch<'_>) -> Result<(), CommandRejected> {
+    branch.steps.iter().try_for_each(|step| match step {
+        Step::Put(put) => {
             kv_etcd::has_key(base, put)?;
             kv_etcd::has_lease(base, put)
         }
-        TxnOp::Txn(inner) => checked_puts(base, inner),
-        TxnOp::Range(_) | TxnOp::Delete(_) => Ok(()),
+        Step::Branch(inner) => checked_puts(base, inner),
+        Step::Range(_) | Step::Delete(_) => Ok(()),
     })
 }
 
 /// Checks the revisions of the ranges, after the puts. A negative revision counts as compacted
 /// here, while a single range treats it like none.
-fn checked_ranges(base: &State, txn: &Txn) -> Result<(), CommandRejected> {
-    txn.branch(base).1.iter().try_for_each(|operation| match operation {
-        TxnOp::Range(query) if query.revision != 0 => Ok(base.holds(query.revision)?),
-        TxnOp::Txn(inner) => checked_ranges(base, inner),
-        TxnOp::Range(_) | TxnOp::Put(_) | TxnOp::Delete(_) => Ok(()),
+fn checked_ranges(base: &State, branch: &Branch<'_>) -> Result<(), CommandRejected> {
+    branch.steps.iter().try_for_each(|step| match step {
+        Step::Range(query) if query.revision != 0 => Ok(base.holds(query.revision)?),
+        Step::Branch(inner) => checked_ranges(base, inner),
+        Step::Range(_) | Step::Put(_) | Step::Delete(_) => Ok(()),
     })
 }
 
 /// Runs all operations, or fails without any effect.
 fn run(
     change_set: &mut ChangeSet<'_>,
-    txn: &Txn,
+    branch: &Branch<'_>,
     budget: &mut ResponseBudget,
+    scans: &mut ScanBudget,
 ) -> Result<TxnDone, CommandRejected> {
-    let (succeeded, operations) = txn.branch(change_set.base());
-    let answers = operations.iter().map(|operation| {
-        let answer = apply_op(change_set, operation, budget)?;
+    let succeeded = branch.succeeded;
+    let answers = branch.steps.iter().map(|step| {
+        let answer = apply_op(change_set, step, budget, scans)?;
         charge(&answer, budget)?;
         Ok(answer)
     });
@@ -81,14 +122,15 @@ fn charge(answer: &TxnAnswer, budget: &mut ResponseBudget) -> Result<(), Command
 
 fn apply_op(
     change_set: &mut ChangeSet<'_>,
-    operation: &TxnOp,
+    step: &Step<'_>,
     budget: &mut ResponseBudget,
+    scans: &mut ScanBudget,
 ) -> Result<TxnAnswer, CommandRejected> {
-    let outcome = match operation {
-        TxnOp::Range(query) => return range(change_set, query),
-        TxnOp::Txn(inner) => return Ok(TxnAnswer::Txn(run(change_set, inner, budget)?)),
-        TxnOp::Put(put) => kv_etcd::put(change_set, put)?,
-        TxnOp::Delete(delete) => kv_etcd::delete_range(change_set, delete)?,
+    let outcome = match step {
+        Step::Range(query) => return range(change_set, query, scans),
+        Step::Branch(inner) => return Ok(TxnAnswer::Txn(run(change_set, inner, budget, scans)?)),
+        Step::Put(put) => kv_etcd::put(change_set, put)?,
+        Step::Delete(delete) => kv_etcd::delete_range(change_set, delete)?,
     };
     let revision = revision_so_far(change_set);
     Ok(match outcome {
@@ -100,8 +142,13 @@ fn apply_op(
 
 /// Reads a range. Without a revision it sees the earlier writes of the transaction, with one it
 /// sees the state before the transaction.
-fn range(change_set: &mut ChangeSet<'_>, query: &RangeQuery) -> Result<TxnAnswer, CommandRejected> {
+fn range(
+    change_set: &mut ChangeSet<'_>,
+    query: &RangeQuery,
+    scans: &mut ScanBudget,
+) -> Result<TxnAnswer, CommandRejected> {
     let state = if query.revision > 0 { change_set.base() } else { change_set.state() };
+    scans.take_range(state, query)?;
     let result = state.range(query)?;
     Ok(TxnAnswer::Range { result, revision: revision_so_far(change_set) })
 }

@@ -69,19 +69,23 @@ impl History {
         if found == key { row.as_ref() } else { None }
     }
 
+    /// Returns all versions of the range's keys, ordered by key and revision.
+    pub(super) fn versions_in<'a>(
+        &'a self,
+        range: &'a KeyRange,
+    ) -> impl Iterator<Item = (&'a (Key, Revision), &'a Option<Arc<KeyRow>>)> + 'a {
+        let from = (range.key.clone(), Revision::MIN);
+        self.versions.range(from..).take_while(move |((key, _), _)| range.contains(key))
+    }
+
     /// Returns the keys of the range as they were at `revision`, in order.
     pub fn rows_at<'a>(
         &'a self,
         range: &'a KeyRange,
         revision: Revision,
     ) -> impl Iterator<Item = (Key, Arc<KeyRow>)> + 'a {
-        let from = (range.key.clone(), Revision::MIN);
-        let mut versions = self
-            .versions
-            .range(from..)
-            .take_while(move |((key, _), _)| range.contains(key))
-            .filter(move |((_, at), _)| *at <= revision)
-            .peekable();
+        let mut versions =
+            self.versions_in(range).filter(move |((_, at), _)| *at <= revision).peekable();
         std::iter::from_fn(move || {
             loop {
                 let ((key, _), row) = versions.next()?;

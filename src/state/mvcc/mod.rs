@@ -6,3 +6,4 @@ pub mod history_query;
 pub mod quota_usage;
 pub mod range;
 pub mod recent_revisions;
+pub mod scan_budget;

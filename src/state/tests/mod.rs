@@ -17,6 +17,7 @@ mod quota;
 mod recent_changes;
 mod replication;
 mod restore;
+mod scan_budget;
 mod sessions;
 mod snapshots;
 mod table;

@@ -52,6 +52,14 @@ pub fn cases() -> Vec<Case> {
             let wrap = |inner: Value, _| json!({ "success": [{ "request_txn": inner }] });
             post(agent, "/v3/kv/txn", &(1..n).fold(json!({}), wrap))
         }),
+        case!(TXN_SCAN, "examines", |agent, n| scan(agent, &field(1, &scan_compare()), n))
+            .sizes(2, 60),
+        case!(TXN_SCAN_PASSES, "8 times", |agent, n| {
+            // Field 9 is `count_only`.
+            let count = [field(1, b"scan/"), field(2, b"scan0"), vec![9 << 3, 1]].concat();
+            scan(agent, &field(2, &field(1, &count)), n)
+        })
+        .sizes(2, 60),
         case!(WATCHES_PER_STREAM, "watches", watch_large_keys).sizes(64, 65),
         Case::new(
             "LEASE_TTL_MAX",
@@ -114,6 +122,24 @@ fn compares(count: usize) -> Vec<u8> {
 /// Encodes a transaction whose operations are `count` copies of another one.
 fn nested(inner: &[u8], count: usize) -> Vec<u8> {
     field(2, &field(4, inner)).repeat(count)
+}
+
+/// Encodes the comparison that every key under `scan/` has a version above 0.
+fn scan_compare() -> Vec<u8> {
+    // Field 1 is the relation. Field 64, `range_end`, has a tag of two bytes.
+    [&[1 << 3, 1][..], &field(3, b"scan/")[..], &[0x82, 0x04, 5][..], &b"scan0"[..]].concat()
+}
+
+/// Writes 3,600 keys under `scan/`, then sends a put with `count` times 60 of the encoded part.
+fn scan(agent: &Agent, part: &[u8], count: usize) -> Outcome {
+    let put_op = |key: String| field(2, &field(2, &field(1, key.as_bytes())));
+    let group = |group: usize| {
+        let puts: Vec<u8> = (0..60).flat_map(|n| put_op(format!("scan/{group}/{n}"))).collect();
+        nested(&puts, 1)
+    };
+    assert_eq!(grpc(agent, "KV/Txn", &[(0..60).flat_map(group).collect()]).0, 200);
+    let txn = [nested(&part.repeat(60), count), put_op("scanned".to_owned())].concat();
+    grpc(agent, "KV/Txn", &[txn])
 }
 
 /// Creates watches on one stream, each of which counts as 1,024.

@@ -1,0 +1,59 @@
+//! Limits how many keys one transaction examines in total.
+//!
+//! The limit on operations doesn't bound the work, because each operation may cover all keys.
+//! Deletions aren't counted: a key that one of them has removed is gone for the next.
+
+use crate::model::limits;
+use crate::state::State;
+use crate::state::command::CommandRejected;
+
+use super::range::{RangeQuery, SortBy};
+
+/// The feature level from which the limit applies. Older log entries must apply as they did.
+pub const SCAN_LIMIT_LEVEL: u32 = 4;
+
+/// The bytes of keys and compared values that count as one more key.
+const BYTES_PER_KEY: u64 = 1024;
+
+/// The keys that a transaction has examined, and how many it may.
+pub struct ScanBudget {
+    used: u64,
+    max: u64,
+}
+
+impl ScanBudget {
+    /// Returns the budget of a transaction that starts in this state.
+    pub fn new(state: &State) -> ScanBudget {
+        let enforced = state.identity.level >= SCAN_LIMIT_LEVEL;
+        let max = if enforced { allowed(state.keys.len(), state.keys_size) } else { u64::MAX };
+        ScanBudget { used: 0, max }
+    }
+
+    /// Counts one key, of whose value `compared` bytes are compared.
+    pub fn take(&mut self, key: &[u8], compared: usize) -> Result<(), CommandRejected> {
+        self.used += 1 + (key.len() + compared) as u64 / BYTES_PER_KEY;
+        if self.used > self.max { Err(CommandRejected::ScanTooLarge(self.max)) } else { Ok(()) }
+    }
+
+    /// Counts what `State::range` examines for a query: the whole range, whatever the query's
+    /// limit, because the result has the number of keys.
+    pub fn take_range(&mut self, state: &State, query: &RangeQuery) -> Result<(), CommandRejected> {
+        let by_value = query.sort_by == SortBy::Value && !query.count_only;
+        let compared = |len: usize| if by_value { len } else { 0 };
+        let is_past = query.revision > 0 && query.revision != state.revision;
+        let Some(history) = state.history().filter(|_| is_past) else {
+            let mut rows = state.keys_in(&query.range);
+            return rows.try_for_each(|(key, row)| self.take(key, compared(row.value.len())));
+        };
+        // A read of the past examines every version, and there may be far more of them than keys.
+        self.max = self.max.max(allowed(history.versions.len(), history.size()));
+        history.versions_in(&query.range).try_for_each(|((key, _), row)| {
+            self.take(key, compared(row.as_ref().map_or(0, |row| row.value.len())))
+        })
+    }
+}
+
+/// Returns the limit for a store with that many rows and bytes.
+fn allowed(rows: usize, bytes: u64) -> u64 {
+    limits::TXN_SCAN + limits::TXN_SCAN_PASSES * (rows as u64 + bytes / BYTES_PER_KEY)
+}

@@ -1,0 +1,151 @@
+//! The limit on the keys that one transaction examines.
+
+use crate::access::Caller;
+use crate::model::{ClusterTime, limits};
+use crate::state::mvcc::scan_budget::{SCAN_LIMIT_LEVEL, ScanBudget};
+use crate::state::{
+    Command, CommandRejected, Compare, ConsulTxnOp, DeleteRange, KeyOp, KeyRange, OpError,
+    OpFailure, Outcome, RangeQuery, Relation, SortBy, Target, Txn, TxnOp,
+};
+
+use super::{TestStore, put};
+
+const KEYS: usize = 1000;
+/// So many passes over `KEYS` keys exceed the limit.
+const TOO_MANY: usize = limits::TXN_SCAN as usize / KEYS + 2 * limits::TXN_SCAN_PASSES as usize;
+
+fn txn(success: Vec<TxnOp>) -> Txn {
+    Txn { success, ..Txn::default() }
+}
+
+fn puts(count: usize, value: &str) -> Vec<TxnOp> {
+    (0..count).map(|n| TxnOp::Put(put(&format!("k/{n}"), value))).collect()
+}
+
+fn write(store: &mut TestStore, ops: Vec<TxnOp>) -> Outcome {
+    store.apply(ClusterTime(0), Command::EtcdTxn(txn(ops)))
+}
+
+fn filled(mut store: TestStore, count: usize, value: &str) -> TestStore {
+    store.state.identity.level = SCAN_LIMIT_LEVEL;
+    assert!(matches!(write(&mut store, puts(count, value)), Outcome::Txn { .. }));
+    store
+}
+
+fn all() -> KeyRange {
+    KeyRange::prefix(&"k/".into())
+}
+
+fn count() -> RangeQuery {
+    RangeQuery { count_only: true, ..RangeQuery::new(all()) }
+}
+
+fn first(sort_by: SortBy) -> TxnOp {
+    TxnOp::Range(RangeQuery { limit: 1, sort_by, ..RangeQuery::new(all()) })
+}
+
+fn compare(target: Target) -> TxnOp {
+    let compare = vec![Compare { range: all(), relation: Relation::Any, target }];
+    TxnOp::Txn(Txn { compare, ..Txn::default() })
+}
+
+fn is_refused(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Refused(CommandRejected::ScanTooLarge(_)))
+}
+
+/// Checks that a few of the operation are run, and that `many` are refused without an effect.
+fn assert_limited(store: &mut TestStore, op: &TxnOp, many: usize) {
+    let few = vec![op.clone(); limits::TXN_SCAN_PASSES as usize];
+    assert!(store.state.read_txn(&txn(few)).is_ok(), "{op:?}");
+    let ops = vec![op.clone(); many];
+    let read = store.state.read_txn(&txn(ops.clone()));
+    assert!(matches!(read, Err(CommandRejected::ScanTooLarge(_))), "{op:?}");
+    let ops = vec![TxnOp::Put(put("z", "1")), TxnOp::Txn(txn(ops))];
+    assert!(is_refused(&write(store, ops)), "{op:?}");
+    assert!(store.state.key(b"z").is_none());
+}
+
+#[test]
+fn every_kind_of_scan_is_counted() {
+    let mut store = filled(TestStore::founded(), KEYS, "v");
+    let revision = store.state.revision();
+    write(&mut store, puts(1, "w"));
+    let past = TxnOp::Range(RangeQuery { revision, ..count() });
+    let counted = TxnOp::Range(count());
+    for op in [compare(Target::Version(0)), counted, first(SortBy::Key), past] {
+        assert_limited(&mut store, &op, TOO_MANY);
+    }
+}
+
+#[test]
+fn compared_values_count_by_their_size() {
+    let value = "v".repeat(KEYS * 1024);
+    let mut store = filled(TestStore::founded(), 1, &value);
+    assert_limited(&mut store, &first(SortBy::Value), TOO_MANY);
+    let equal = txn(vec![compare(Target::Value(value.into())); TOO_MANY]);
+    assert!(matches!(store.state.read_txn(&equal), Err(CommandRejected::ScanTooLarge(_))));
+    assert!(store.state.read_txn(&txn(vec![TxnOp::Range(count()); TOO_MANY])).is_ok());
+}
+
+#[test]
+fn keys_of_the_same_transaction_are_counted() {
+    let mut store = filled(TestStore::founded(), 0, "");
+    let ops = [puts(KEYS, "v"), vec![TxnOp::Range(count()); TOO_MANY]].concat();
+    assert!(is_refused(&write(&mut store, ops)));
+}
+
+#[test]
+fn a_read_of_the_past_counts_versions() {
+    let mut store = filled(TestStore::founded(), 1, "v");
+    let revision = store.state.revision();
+    for _ in 1..KEYS {
+        write(&mut store, puts(1, "v"));
+    }
+    let past = RangeQuery { revision, ..count() };
+    assert_limited(&mut store, &TxnOp::Range(past.clone()), TOO_MANY);
+    // The limit grows with the history, not only with the current keys.
+    let passes = limits::TXN_SCAN as usize / KEYS + limits::TXN_SCAN_PASSES as usize;
+    assert!(store.state.read_txn(&txn(vec![TxnOp::Range(past); passes])).is_ok());
+}
+
+#[test]
+fn the_limit_grows_with_the_keys() {
+    let store = filled(TestStore::founded(), KEYS, "v");
+    let mut budget = ScanBudget::new(&store.state);
+    (0..limits::TXN_SCAN).for_each(|_| budget.take(b"k", 0).unwrap());
+    (0..limits::TXN_SCAN_PASSES).for_each(|_| budget.take_range(&store.state, &count()).unwrap());
+    assert!(
+        (0..limits::TXN_SCAN_PASSES).any(|_| budget.take_range(&store.state, &count()).is_err())
+    );
+}
+
+#[test]
+fn repeated_deletions_are_not_limited() {
+    let mut store = filled(TestStore::founded(), KEYS, "v");
+    write(&mut store, vec![TxnOp::Delete(DeleteRange { range: all(), prev_kv: false }); TOO_MANY]);
+    assert_eq!(store.state.key_count(), 0);
+}
+
+#[test]
+fn entries_below_the_feature_level_apply_as_before() {
+    let mut store = filled(TestStore::founded(), KEYS, "v");
+    store.state.identity.level = SCAN_LIMIT_LEVEL - 1;
+    let ops = [vec![TxnOp::Range(count()); TOO_MANY], vec![TxnOp::Put(put("z", "1"))]].concat();
+    write(&mut store, ops);
+    assert!(store.state.key(b"z").is_some());
+}
+
+/// Such keys add nothing to the response, whose limit would end the transaction otherwise.
+#[test]
+fn get_tree_counts_keys_that_the_caller_may_not_read() {
+    let mut store = filled(TestStore::closed(), KEYS, "v");
+    let bob = Caller::User { name: "bob".into(), generation: None };
+    let trees = |count| vec![ConsulTxnOp::Key("k/".into(), KeyOp::GetTree); count];
+    assert_eq!(store.state.dry_run(&bob, &trees(limits::TXN_OPS)), Ok(Vec::new()));
+    let outcome = store.apply(ClusterTime(0), Command::ConsulTxn(trees(2 * TOO_MANY)).by(bob));
+    let Outcome::Sequence(Err(failures)) = outcome else { panic!("{outcome:?}") };
+    let [OpFailure { why: OpError::Refused(why), .. }] = &failures[..] else {
+        panic!("{failures:?}")
+    };
+    assert!(matches!(why, CommandRejected::ScanTooLarge(_)), "{why}");
+}
