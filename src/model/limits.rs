@@ -86,6 +86,18 @@ pub const HTTP_BODY: usize = 2 * 1024 * 1024;
 /// Maximum memory of all request bodies and gRPC messages that have arrived in part. Beyond it, the
 /// oldest ones are rejected.
 pub const INCOMPLETE_BODIES: usize = 128 * 1024 * 1024;
+/// Maximum size of a response, or a message of a stream, that no memory budget counts.
+pub const RESPONSE_SMALL: usize = 64 * 1024;
+/// Maximum size of a medium response. Medium and larger responses have separate budgets.
+pub const RESPONSE_MEDIUM: usize = 2 * 1024 * 1024;
+/// Each budget for unsent responses is the memory that the process may use, divided by this.
+pub const RESPONSE_MEMORY_DIVISOR: usize = 8;
+/// Size of the chunks in which a connection takes a response from its budget.
+pub const RESPONSE_CHUNK: usize = 16 * 1024;
+/// Bytes per second that a client must read to keep its response while the budget is used up.
+pub const RESPONSE_RATE: usize = 4 * 1024 * 1024;
+/// Time by which a client may fall behind [`RESPONSE_RATE`].
+pub const RESPONSE_LAG: Duration = Duration::from_millis(250);
 /// Maximum objects in a JSON body. Each takes hundreds of bytes once it is decoded.
 pub const JSON_OBJECTS: usize = 64 * 1024;
 /// Maximum values of any type in a JSON body.

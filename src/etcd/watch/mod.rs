@@ -83,7 +83,8 @@ pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
     });
     // The work is polled together with the responses, so that it ends with them.
     let work = stream::once(work).filter_map(|()| async { None });
-    stream::select(answers, work).boxed()
+    // It is polled first, so that a response does not wait in the queue, where no budget counts it.
+    stream::select_with_strategy(work, answers, |_: &mut ()| stream::PollNext::Left).boxed()
 }
 
 /// Records a decision on one watch in the audit log.

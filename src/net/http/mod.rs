@@ -10,6 +10,7 @@ mod grpc_status;
 mod listener;
 mod metrics;
 mod origin_check;
+mod response;
 mod server;
 mod target;
 mod token;

@@ -6,6 +6,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::{Either, ready};
 use futures::{FutureExt as _, TryFutureExt as _};
 use http::header::{CONNECTION, CONTENT_TYPE, EXPECT, HOST, ORIGIN};
@@ -35,6 +36,7 @@ use super::conn::timeouts::{
 };
 use super::listener::{HttpListener, IncomingConnection};
 use super::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin};
+use super::response::{Refusal, budgeted};
 
 /// How long to wait after a failed `accept`: most likely, the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -79,8 +81,7 @@ pub async fn serve<S, B>(
     S: Service<Request<DrainableBody<Incoming>>, Response = Response<B>, Error = Infallible>,
     S: Clone + Send + Sync + 'static,
     S::Future: Send,
-    B: http_body::Body + From<&'static str> + Unpin + Send + 'static,
-    B::Data: Send,
+    B: http_body::Body<Data = Bytes> + From<&'static str> + Unpin + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let server = Arc::new(ServerContext { http1: http1(&limits), rules, limits, audit, context });
@@ -134,8 +135,7 @@ where
     S: Service<Request<DrainableBody<Incoming>>, Response = Response<B>, Error = Infallible>,
     S: Clone + Send + Sync + 'static,
     S::Future: Send,
-    B: http_body::Body + From<&'static str> + Unpin + Send + 'static,
-    B::Data: Send,
+    B: http_body::Body<Data = Bytes> + From<&'static str> + Unpin + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let from = server.audit.as_ref().map(|_| incoming.client().into()).unwrap_or_default();
@@ -159,8 +159,7 @@ async fn handle_connection<S, B>(
     S: Service<Request<DrainableBody<Incoming>>, Response = Response<B>, Error = Infallible>,
     S: Clone + Send + Sync + 'static,
     S::Future: Send,
-    B: http_body::Body + From<&'static str> + Unpin + Send + 'static,
-    B::Data: Send,
+    B: http_body::Body<Data = Bytes> + From<&'static str> + Unpin + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let timer = ConnectionTimer::new(Instant::now());
@@ -173,10 +172,11 @@ async fn handle_connection<S, B>(
             if let Some(name) = &name {
                 request.extensions_mut().insert(name.clone());
             }
+            let refusal = Refusal::of(&request);
             let guarded = |body| GuardedBody { body, _guard: guard };
             let answering =
                 audit.serve(request, |request| answer(service.clone(), &server, request));
-            answering.map_ok(|answered| answered.map(guarded))
+            answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal))
         })
     };
     let stream = TokioIo::new(stream);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
@@ -21,6 +22,7 @@ use crate::lifecycle::Shutdown;
 use crate::model::limits;
 use crate::net::Connection;
 use crate::net::http::audit_log::{AuditLog, AuditedClient, request_report, take_report};
+use crate::net::http::response::{Refusal, budgeted};
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
@@ -130,7 +132,9 @@ pub async fn serve_tunnel<S, B>(
     configure!(http2).max_concurrent_streams(limits::HTTP2_STREAMS);
     let audit = AuditedClient { log: audit, from, is_edge: true };
     let answer = service_fn(move |request: Request<Incoming>| {
-        audit.serve(request, |request| service.clone().oneshot(request))
+        let refusal = Refusal::of(&request);
+        let answering = audit.serve(request, |request| service.clone().oneshot(request));
+        answering.map_ok(move |response| budgeted(response, refusal))
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));
     let ended = tokio::select! {

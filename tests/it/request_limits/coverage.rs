@@ -18,7 +18,10 @@ const OTHER_SECTIONS: [&str; 7] = [
 /// The limits that have no case, by the reason.
 const WITHOUT_CASE: [(&str, &str); 6] = [
     ("needs a signed request; the unit tests of logins have it", "JWT"),
-    ("has a test of its own here", "CHECK_OUTPUT INCOMPLETE_BODIES RESPONSE_CACHE"),
+    (
+        "has a test of its own here",
+        "CHECK_OUTPUT INCOMPLETE_BODIES RESPONSE_CACHE RESPONSE_MEDIUM RESPONSE_MEMORY_DIVISOR",
+    ),
     (
         "limits the config or the log",
         "CONFIGURABLE_MAX TXN_OPS_MAX QUOTA_RANGE SESSION_FACTOR TXN_DEPTH CLI_RESPONSE",
@@ -27,7 +30,8 @@ const WITHOUT_CASE: [(&str, &str); 6] = [
         "refuses nothing: the size of a cache, a queue or a buffer",
         "PROBES_IN_FLIGHT GZIP_MIN GZIP_BLOCKING GZIP_MEMORY RESPONSE_CACHE_SHARDS TOMBSTONES \
          MONITOR_LINES MONITOR_TEXT EVENTS DNS_FORWARD_CACHE DNS_ALIASES DNS_SOURCES \
-         DNS_ANSWER_CACHE DNS_BATCH LOGIN_TOKEN_CACHE HASHES_AT_ONCE HTTP2_FRAME",
+         DNS_ANSWER_CACHE DNS_BATCH LOGIN_TOKEN_CACHE HASHES_AT_ONCE HTTP2_FRAME \
+         RESPONSE_SMALL RESPONSE_CHUNK RESPONSE_RATE",
     ),
     (
         "limits what many requests have stored",

@@ -1,0 +1,58 @@
+//! The memory that this process may use.
+
+use std::fs::read_to_string;
+use std::path::{Path, PathBuf};
+
+use rustix::process::{Resource, getrlimit};
+
+/// Assumed on a system that reports no limit.
+const DEFAULT: u64 = 8 << 30;
+
+/// Returns the least of `RLIMIT_DATA`, the limits of the cgroups and the machine's memory.
+pub(super) fn memory_limit() -> usize {
+    let cgroups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let files = limit_files(&cgroups);
+    // A cgroup without a limit has `max`, which is no number.
+    let read = |file: &PathBuf| read_to_string(file).ok()?.trim().parse::<u64>().ok();
+    let machine = total_memory(&read_to_string("/proc/meminfo").unwrap_or_default());
+    let limits = files.iter().filter_map(read).chain(getrlimit(Resource::Data).current);
+    let least = limits.fold(machine.unwrap_or(DEFAULT), u64::min);
+    usize::try_from(least).unwrap_or(usize::MAX)
+}
+
+/// Returns the files with the limits of the process's cgroups and their parents, in both versions.
+fn limit_files(cgroups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in cgroups.lines() {
+        let (root, name, path) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", path] => ("/sys/fs/cgroup", "memory.max", path),
+            [_, "memory", path] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", path),
+            _ => continue,
+        };
+        let groups = Path::new(path.trim_start_matches('/')).ancestors();
+        files.extend(groups.map(|group| Path::new(root).join(group).join(name)));
+    }
+    files
+}
+
+fn total_memory(meminfo: &str) -> Option<u64> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limits_of_the_machine_and_of_parent_cgroups_are_found() {
+        assert_eq!(total_memory("MemTotal:    2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
+        let expected = [
+            "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+            "/sys/fs/cgroup/a/b/memory.max",
+            "/sys/fs/cgroup/a/memory.max",
+            "/sys/fs/cgroup/memory.max",
+        ];
+        assert_eq!(limit_files("5:cpu:/c\n4:memory:/\n0::/a/b\n"), expected.map(PathBuf::from));
+    }
+}
