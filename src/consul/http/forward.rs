@@ -113,9 +113,8 @@ impl ForwardedRequest {
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = with_overrides(&self.uri, self.near.as_deref(), remaining);
         *request.headers_mut() = self.headers.clone();
-        if self.method == Method::GET {
-            request.headers_mut().remove(http::header::CONTENT_LENGTH);
-        }
+        // The body may have been dropped. The connection announces the length of the one it gets.
+        request.headers_mut().remove(http::header::CONTENT_LENGTH);
         request
     }
 

@@ -19,7 +19,8 @@ const KEYS_AND_API: &str =
     r#"key_prefix "web/" { policy = "write" } service "api" { policy = "read" }"#;
 
 /// Responses that describe the responding agent, or its role.
-const ABOUT_THE_AGENT: [&str; 10] = [
+const ABOUT_THE_AGENT: [&str; 11] = [
+    "/v1/session/create",
     "/v1/operator/keyring",
     "/v1/agent/self",
     "/v1/agent/host",
@@ -160,13 +161,17 @@ fn every_route_answers_as_at_a_server() {
     let mut all = fixture.samples();
     all.retain(|sample| !creates.iter().any(|end| sample.target.ends_with(end)));
     let RestrictedCluster { manager, app, .. } = &fixture.agents;
+    let mut sent = Vec::new();
+    let mut at_edge = Vec::new();
+    let mut at_server = Vec::new();
     for (samples, token) in [(&reads, &**manager), (&all, ""), (&all, "unknown"), (&all, app)] {
-        let pairs = samples.iter().map(|sample| {
-            (sample.send(&fixture.edge(), token), sample.send(&fixture.server(), token))
-        });
-        let (at_edge, at_server): (Vec<_>, Vec<_>) = pairs.unzip();
-        assert_same(samples, &at_edge, &at_server);
+        for sample in samples {
+            at_edge.push(sample.send(&fixture.edge(), token));
+            at_server.push(sample.send(&fixture.server(), token));
+            sent.push(sample.clone());
+        }
     }
+    assert_same(&sent, &at_edge, &at_server);
 }
 
 #[test]
