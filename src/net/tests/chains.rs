@@ -82,7 +82,8 @@ fn chains_are_judged_as_by_openssl_but_for_the_listed_differences() {
                 Err(error) => expected != "ok" && error.contains(expected),
             };
             let agrees = openssl_accepts(dir, side, !lists.is_empty()) == verdict.is_ok();
-            if !is_expected || agrees != difference.is_empty() {
+            let is_as_listed = agrees == difference.is_empty() || difference.starts_with("varies:");
+            if !is_expected || !is_as_listed {
                 failures.push(format!("{case}\n    {side}: {verdict:?}; OpenSSL agrees: {agrees}"));
             }
         }

@@ -55,12 +55,13 @@ fn cached_queries_hold_no_patterns() {
     let agent = start_with_acls();
     let filter = encode(&format!("Node matches `{}`", large_pattern(14)));
     let query = |n: usize| get(&agent, &format!("/v1/catalog/nodes?filter={filter}&n={n}")).0;
-    assert_eq!(query(0), 200);
+    // Each thread of the agent keeps the memory of its first compilations.
+    (0..50).for_each(|n| assert_eq!(query(n), 200));
     let before = peak_memory(&agent);
     // Each compiled pattern has a third of a MiB.
-    (1..100).for_each(|n| assert_eq!(query(n), 200));
+    (50..200).for_each(|n| assert_eq!(query(n), 200));
     let grown = peak_memory(&agent) - before;
-    assert!(grown < 24 * MIB, "{grown}");
+    assert!(grown < 32 * MIB, "{grown}");
 }
 
 #[test]
