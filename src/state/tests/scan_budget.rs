@@ -1,11 +1,11 @@
 //! The limit on the keys that one transaction examines.
 
 use crate::access::Caller;
-use crate::model::{ClusterTime, limits};
+use crate::model::{ClusterTime, LeaseId, limits};
 use crate::state::mvcc::scan_budget::{SCAN_LIMIT_LEVEL, ScanBudget};
 use crate::state::{
     Command, CommandRejected, Compare, ConsulTxnOp, DeleteRange, KeyOp, KeyRange, OpError,
-    OpFailure, Outcome, RangeQuery, Relation, SortBy, Target, Txn, TxnOp,
+    OpFailure, Outcome, Put, RangeQuery, Relation, SortBy, Target, Txn, TxnOp,
 };
 
 use super::{TestStore, put};
@@ -81,6 +81,8 @@ fn every_kind_of_scan_is_counted() {
 fn compared_values_count_by_their_size() {
     let value = "v".repeat(KEYS * 1024);
     let mut store = filled(TestStore::founded(), 1, &value);
+    // This key sorts first, so that the response stays below its own limit.
+    write(&mut store, vec![TxnOp::Put(put("k/small", ""))]);
     assert_limited(&mut store, &first(SortBy::Value), TOO_MANY);
     let equal = txn(vec![compare(Target::Value(value.into())); TOO_MANY]);
     assert!(matches!(store.state.read_txn(&equal), Err(CommandRejected::ScanTooLarge(_))));
@@ -148,4 +150,17 @@ fn get_tree_counts_keys_that_the_caller_may_not_read() {
         panic!("{failures:?}")
     };
     assert!(matches!(why, CommandRejected::ScanTooLarge(_)), "{why}");
+}
+
+/// A lease's keys are examined only for its first put, which must not admit other leases.
+#[test]
+fn every_lease_of_a_transaction_is_authorized() {
+    let store = TestStore::closed();
+    let bob = Caller::User { name: "bob".into(), generation: None };
+    let permits = |leases: [i64; 3]| {
+        let ops = leases.map(|id| TxnOp::Put(Put { lease: LeaseId(id), ..put("app/1", "v") }));
+        store.state.permits(&bob, &Command::EtcdTxn(txn(ops.to_vec()))).is_ok()
+    };
+    assert!(permits([8, 8, 8]));
+    assert!(!permits([8, 8, 9]));
 }
