@@ -56,7 +56,7 @@ impl Issuer {
         let fetched = fetched.unwrap_or_else(|_| {
             Err(format!("{} did not respond within {FETCH_TIMEOUT:?}", self.url))
         });
-        fetched.map_err(|why| hide_credentials(&why, &self.url))
+        fetched.map_err(|why| hide_credentials(&why))
     }
 
     async fn fetch_keys(&self) -> Result<Vec<Key>, String> {
@@ -100,11 +100,14 @@ pub(super) fn parse_discovery(text: &str, issuer: &str) -> Result<String, String
     Ok(found.jwks_uri)
 }
 
-/// Removes the user name and password of `url` from a text that may quote it.
-pub(super) fn hide_credentials(text: &str, url: &str) -> String {
-    let authority = url.split('/').nth(2).unwrap_or_default();
-    match authority.rsplit_once('@') {
-        Some((credentials, _)) => text.replace(&format!("{credentials}@"), ""),
-        None => text.to_owned(),
-    }
+/// Removes the user name, the password and the query from each URL in a text.
+pub(super) fn hide_credentials(text: &str) -> String {
+    let hide = |word: &str| {
+        let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
+        let rest = rest.split('?').next().unwrap_or_default();
+        let authority = rest.split('/').next().unwrap_or_default();
+        let host_at = authority.rfind('@').map_or(0, |at| at + 1);
+        format!("{scheme}://{}", rest.get(host_at..).unwrap_or_default())
+    };
+    text.split(' ').map(hide).collect::<Vec<_>>().join(" ")
 }

@@ -38,7 +38,7 @@ pub(super) async fn run(
     keep: usize,
     until: Instant,
 ) -> Result<(Health, String), String> {
-    let fetched = fetch(tls, target, keep, until).await;
+    let fetched = fetch(tls, target, keep, until, Downgrade::Allowed).await;
     let (status, body) = fetched.map_err(|why| failed(target, &why))?;
     let health = match status.as_u16() {
         200..=299 => Health::Passing,
@@ -65,7 +65,7 @@ pub async fn document(
     let headers = [("User-Agent", "remora"), ("Accept", "application/json")];
     let headers = headers.map(|(name, value)| (name.to_owned(), vec![value.to_owned()]));
     target.headers = headers.into();
-    let fetched = fetch(&tls, &target, max + 1, Instant::now() + within).await;
+    let fetched = fetch(&tls, &target, max + 1, Instant::now() + within, Downgrade::Refused).await;
     match fetched.map_err(|why| failed(&target, &why))? {
         (StatusCode::OK, body) if body.len() <= max => Ok(body),
         (StatusCode::OK, _) => Err(format!("{url} has more than {max} bytes")),
@@ -73,11 +73,19 @@ pub async fn document(
     }
 }
 
+/// The handling of a redirect from `https` to `http`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Downgrade {
+    Allowed,
+    Refused,
+}
+
 async fn fetch(
     tls: &Tls,
     target: &HttpTarget,
     keep: usize,
     until: Instant,
+    downgrade: Downgrade,
 ) -> Result<(StatusCode, String), String> {
     let mut current = ProbeRequest::of(target)?;
     for _ in 0..=REDIRECTS {
@@ -100,6 +108,9 @@ async fn fetch(
             if target.redirects
                 && let Some(next) = current.redirected(&answer)
             {
+                if downgrade == Downgrade::Refused && with.is_some() && next.url.scheme() != "https" {
+                    return Err("it redirects to a URL without TLS".to_owned());
+                }
                 return Ok::<_, String>(ControlFlow::Continue(next));
             }
             Ok(ControlFlow::Break((answer.status(), text(answer, keep, until).await)))

@@ -1,12 +1,14 @@
 //! JWT logins through an edge, as Nomad's jobs use them. The issuer publishes its keys over HTTP.
 
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jsonwebtoken::jwk::{Jwk, JwkSet};
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, AgentSpec, Answer, App, Client, eventually};
+use crate::harness::{Agent, AgentSpec, Answer, App, Client, Process, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -108,4 +110,46 @@ fn jobs_log_in_by_their_own_identity_through_any_agent() {
         403 => Ok(()),
         status => Err(status.to_string()),
     });
+}
+
+/// Serves redirects to plain HTTP over TLS. Arguments: address, file with key and certificate.
+const REDIRECTING_ISSUER: &str = "
+import http.server, ssl, sys
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(302)
+        self.send_header('Location', f'http://{sys.argv[1]}:4647/keys')
+        self.end_headers()
+server = http.server.HTTPServer((sys.argv[1], 4646), Handler)
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+context.load_cert_chain(sys.argv[2])
+server.socket = context.wrap_socket(server.socket, server_side=True)
+server.serve_forever()
+";
+
+#[test]
+fn keys_are_not_fetched_without_tls_after_a_redirect_and_the_error_has_no_secret() {
+    let server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
+    let first = ok_json(&server.client().put("/v1/acl/bootstrap", "").unwrap());
+    let management = server.client().with_token(first["SecretID"].as_str().unwrap());
+    let ip = server.spec.loopback.0.to_string();
+    let identity = rcgen::generate_simple_self_signed([ip.clone()]).unwrap();
+    let pem = server.path("issuer.pem");
+    std::fs::write(&pem, identity.signing_key.serialize_pem() + &identity.cert.pem()).unwrap();
+    let mut python = Command::new("python3");
+    python.args(["-c", REDIRECTING_ISSUER, &ip]).arg(pem).stderr(Stdio::null());
+    let _issuer = Process::spawn(&mut python);
+    eventually("the issuer listens", TIMEOUT, || {
+        TcpStream::connect((&*ip, 4646)).map_err(|error| error.to_string())
+    });
+    let config = json!({
+        "JWKSURL": format!("https://{ip}:4646/keys?api_key=hidden"),
+        "JWKSCACert": identity.cert.pem(),
+        "BoundAudiences": ["consul.io"],
+    });
+    let method = json!({ "Name": "nomad-workloads", "Type": "jwt", "Config": config });
+    ok_json(&management.put("/v1/acl/auth-method", method.to_string()).unwrap());
+    let error = login(&server.client(), &Issuer::new().sign(&json!({}))).text();
+    assert!(error.contains("redirects to a URL without TLS"), "{error}");
+    assert!(!error.contains("hidden") && !server.log().contains("hidden"), "{error}");
 }

@@ -145,6 +145,6 @@ fn keys_come_only_from_a_source_that_the_auth_method_trusts() {
     let system = Config { jwks_url: "https://a.test".to_owned(), ..Config::default() };
     let private = Config { jwks_ca: "another authority".to_owned(), ..system.clone() };
     assert_ne!(Issuer::of(&system), Issuer::of(&private));
-    let url = "https://user:secret@a.test/keys";
-    assert_eq!(hide_credentials(&format!("Get {url}"), url), "Get https://a.test/keys");
+    let error = "Get https://user:secret@a.test/keys?key=secret failed";
+    assert_eq!(hide_credentials(error), "Get https://a.test/keys failed");
 }
