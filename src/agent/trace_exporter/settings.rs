@@ -156,13 +156,18 @@ fn headers(variables: &mut Variables) -> HashMap<String, String> {
     let name = variable.name.clone();
     let (valid, invalid): (Vec<_>, Vec<_>) =
         variables.pairs(Some(variable)).into_iter().partition(|(key, value)| {
-            key.parse::<HeaderName>().is_ok()
+            key.parse::<HeaderName>().is_ok_and(|name| !describes_body(&name))
                 && percent_decode(value).parse::<HeaderValue>().is_ok()
         });
     if !invalid.is_empty() {
-        variables.warn(format!("{name}: entries that are not valid HTTP headers are ignored"));
+        variables.warn(format!("{name}: invalid headers, and those about the body, are ignored"));
     }
     valid.into_iter().collect()
+}
+
+/// Returns whether the exporter has to set the header itself.
+fn describes_body(name: &HeaderName) -> bool {
+    name.as_str().starts_with("content-") || name == "transfer-encoding"
 }
 
 fn gzip(variables: &mut Variables) -> bool {

@@ -130,3 +130,11 @@ async fn the_span_queue_is_bounded_while_the_collector_stalls() {
     assert!((890..=900).contains(&dropped), "{dropped}");
     exporter.stop().await;
 }
+
+#[test]
+fn headers_about_the_body_are_ignored_with_a_warning() {
+    let config = config(Some("http://config/v1/traces"), None);
+    let (settings, warnings) = resolve(&config, "~HEADERS=a=1,Content-Length=1,content-type=x");
+    assert!(settings.contains(r#"headers: {"a": "1"}"#), "{settings}");
+    assert!(warnings.contains("about the body"), "{warnings}");
+}
