@@ -108,7 +108,8 @@ async fn fetch(
             if target.redirects
                 && let Some(next) = current.redirected(&answer)
             {
-                if downgrade == Downgrade::Refused && with.is_some() && next.url.scheme() != "https" {
+                if downgrade == Downgrade::Refused && with.is_some() && next.url.scheme() != "https"
+                {
                     return Err("it redirects to a URL without TLS".to_owned());
                 }
                 return Ok::<_, String>(ControlFlow::Continue(next));

@@ -57,6 +57,20 @@ fn each_request_is_logged_without_secrets() {
         "range": true, "status": status, "allowed": false});
     assert_eq!(last(&log, "/v3/kv/range"), nobody);
 
+    let accessor = token["AccessorID"].as_str().unwrap();
+    assert_eq!(last(&log, "/v1/acl/token")["targets"], json!([format!("token:{accessor}")]));
+    let instance = r#"{"Node": "n7", "Address": "127.0.0.9", "Service": {"Service": "pay"}}"#;
+    client.put("/v1/catalog/register", instance).unwrap();
+    client.put("/v1/agent/service/register", r#"{"Name": "web"}"#).unwrap();
+    client.post("/v3/auth/user/grant", r#"{"user": "ada", "role": "root"}"#).unwrap();
+    for (path, targets) in [
+        ("/v1/catalog/register", json!(["node:n7", "instance:n7/pay"])),
+        ("/v1/agent/service/register", json!(["instance:audited/web"])),
+        ("/v3/auth/user/grant", json!(["user:ada", "user-role:root"])),
+    ] {
+        assert_eq!(last(&log, path)["targets"], targets, "{path}");
+    }
+
     client.put("/v1/kv/id/%FF", "").unwrap();
     assert_eq!(last(&log, "/v1/kv/id/%FF")["keys"], json!(["id/\\xff"]));
 

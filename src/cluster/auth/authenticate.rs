@@ -1,6 +1,7 @@
 //! Authenticates callers. A server verifies credentials itself; an edge asks a server.
 
 mod audit;
+mod audit_targets;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,7 +120,6 @@ impl Cluster {
         command: Command,
     ) -> Result<(Outcome, Revision), ProposeError> {
         self.audit_command(&command);
-        AuditEntry::record(AuditEntry::set_proposed);
         let applied = self.apply(requester.on_behalf(command)).await?;
         if matches!(applied.0, Outcome::Refused(CommandRejected::Denied(_))) {
             AuditEntry::record(AuditEntry::deny);

@@ -169,6 +169,7 @@ impl Cluster {
     /// Proposes an operator's command. A rejected command is returned as an error.
     pub async fn decide(&self, command: Command) -> Result<Outcome, AdminError> {
         self.require_server()?;
+        self.audit_command(&command);
         match self.propose(command).await? {
             Outcome::Refused(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),

@@ -192,6 +192,7 @@ impl ConsulRequest<'_> {
 
     /// Checks that the caller may have this agent make these changes to its part of the catalog.
     pub fn may_change(&self, ops: &[CatalogOp]) -> Result<(), Failure> {
+        AuditEntry::record(|entry| entry.add_catalog_ops(ops));
         let state = self.frontend.cluster.snapshot();
         Ok(state.permits_catalog(&self.authorizer(&state)?, ops)?)
     }

@@ -6,8 +6,10 @@ use crate::cluster::Cluster;
 use crate::cluster::auth::login::caller_of_secret;
 use crate::model::KeyRange;
 use crate::net::http::AuditEntry;
-use crate::state::{Command, ConsulTxnOp, KeyOp, KvCommand, Txn, TxnOp};
+use crate::state::{CatalogOp, Command, ConsulTxnOp, KeyOp, KvCommand, Txn, TxnOp};
 use crate::telemetry::Redactor;
+
+use super::audit_targets::{catalog_target, targets};
 
 impl Cluster {
     /// Sets the caller in a request's line in the audit log.
@@ -39,8 +41,12 @@ impl Cluster {
         state.acl().held(digest, state.stamp()).map(|token| token.accessor.to_string())
     }
 
-    /// Adds the keys and leases that a command concerns to the current request's line.
-    pub(super) fn audit_command(&self, command: &Command) {
+    /// Records in the current request's line that a command is proposed, and what it concerns.
+    pub(in crate::cluster) fn audit_command(&self, command: &Command) {
+        AuditEntry::record(|entry| {
+            entry.set_proposed();
+            targets(command).into_iter().for_each(|target| entry.add_target(target));
+        });
         AuditEntry::record(|entry| match command {
             Command::Put(put) => {
                 entry.add_key(&put.key);
@@ -72,6 +78,11 @@ impl Cluster {
 }
 
 impl AuditEntry {
+    /// Adds the rows that a request has its agent change.
+    pub fn add_catalog_ops(&self, ops: &[CatalogOp]) {
+        ops.iter().for_each(|op| self.add_target(catalog_target(op)));
+    }
+
     /// Adds the keys of a transaction's conditions and of both its branches.
     pub fn add_etcd_txn(&self, txn: &Txn) {
         for op in txn.success.iter().chain(&txn.failure) {

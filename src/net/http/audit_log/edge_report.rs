@@ -29,7 +29,8 @@ pub(super) fn add_report(facts: &Facts, headers: &mut HeaderMap) {
     let mut report = Report { facts: facts.clone(), is_denied: facts.is_denied };
     let mut json = serde_json::to_vec(&report).unwrap_or_default();
     if json.len() > limits::AUDIT_REPORT {
-        *report.facts.keys_omitted.get_or_insert(0) += facts.keys.len();
+        *report.facts.keys_omitted.get_or_insert(0) += facts.keys.len() + facts.targets.len();
+        report.facts.targets.clear();
         report.facts.keys.clear();
         report.facts.leases.clear();
         json = serde_json::to_vec(&report).unwrap_or_default();

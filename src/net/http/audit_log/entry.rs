@@ -70,6 +70,9 @@ pub(super) struct Facts {
     pub range: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys_omitted: Option<usize>,
+    /// The objects other than keys that the request changes, each as `KIND:NAME`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub targets: Vec<Arc<str>>,
     /// Decimal, as in etcd's JSON API.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub leases: Vec<String>,
@@ -177,6 +180,13 @@ impl AuditEntry {
         }
     }
 
+    pub fn add_target(&self, target: String) {
+        let mut record = self.lock();
+        if record.reserve(target.len()) {
+            record.facts.targets.push(target.into());
+        }
+    }
+
     pub fn add_lease(&self, id: LeaseId) {
         let mut record = self.lock();
         if record.known_leases.len() >= limits::AUDIT_STREAM_LEASES {
@@ -278,7 +288,11 @@ impl Record {
                 && self.facts.login.is_none(),
             method: log.redactor.text(&self.head.method),
             path: audited_path(&self.head.path, &log.redactor),
-            facts: Facts { keys: redact(&self.facts.keys), ..self.facts.clone() },
+            facts: Facts {
+                keys: redact(&self.facts.keys),
+                targets: redact(&self.facts.targets),
+                ..self.facts.clone()
+            },
             attached_keys: redact(&self.attached_keys),
             status: self.progress.status.unwrap_or(NO_RESPONSE),
             grpc_status: self.progress.grpc_status,
