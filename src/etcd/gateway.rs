@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::access::Call;
 use crate::cluster::Credential;
 use crate::model::{check_json_size, limits};
-use crate::net::http::{BodyError, collect};
+use crate::net::http::{BodyError, collect, encode_body};
 use crate::telemetry::set_route;
 
 use super::auth_interceptor::{CallContext, credential_of_gateway};
@@ -269,7 +269,7 @@ where
 {
     let request = json::read(body, ctx.frontend.config.message_limit())?;
     let answer = handler(ctx, request).await?;
-    Ok(json_response(Body::from(serde_json::to_vec(&answer).unwrap_or_default())))
+    Ok(json_response(Body::from(encode(&answer, b""))))
 }
 
 /// Writes the responses, one per line. The headers are sent with the first one, which may be an
@@ -298,9 +298,15 @@ fn result_line<A: Serialize>(answer: &A) -> Bytes {
     struct Line<'a, A> {
         result: &'a A,
     }
-    let mut line = serde_json::to_vec(&Line { result: answer }).unwrap_or_default();
-    line.push(b'\n');
-    line.into()
+    encode(&Line { result: answer }, b"\n").into()
+}
+
+fn encode<A: Serialize>(answer: &A, end: &[u8]) -> Vec<u8> {
+    encode_body(|out| {
+        // Messages have string keys, and the writer cannot fail.
+        let _ = serde_json::to_writer(&mut *out, answer);
+        out.put(end);
+    })
 }
 
 fn body_failure(error: BodyError, most: usize) -> Failure {

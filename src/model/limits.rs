@@ -92,6 +92,8 @@ pub const RESPONSE_SMALL: usize = 64 * 1024;
 pub const RESPONSE_MEDIUM: usize = 2 * 1024 * 1024;
 /// Each budget for unsent responses is the memory that the process may use, divided by this.
 pub const RESPONSE_MEMORY_DIVISOR: usize = 8;
+/// Size above which a JSON response is measured before its memory is allocated.
+pub const RESPONSE_MEASURED: usize = 4 * 1024 * 1024;
 /// Size of the chunks in which a connection takes a response from its budget.
 pub const RESPONSE_CHUNK: usize = 16 * 1024;
 /// Bytes per second that a client must read to keep its response while the budget is used up.

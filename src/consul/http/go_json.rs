@@ -5,20 +5,22 @@ use std::io;
 use serde::Serialize;
 use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter, Serializer};
 
+use crate::net::http::{BodyWriter, encode_body};
+
 /// Encodes a value as JSON. Pretty JSON ends with a newline, compact JSON does not.
 pub fn to_vec<T: Serialize>(value: &T, pretty: bool) -> Vec<u8> {
-    let mut out = Vec::with_capacity(256);
-    if pretty {
-        let indented = Escaping(PrettyFormatter::with_indent(b"    "));
-        write(value, &mut Serializer::with_formatter(&mut out, indented));
-        out.push(b'\n');
-    } else {
-        write(value, &mut Serializer::with_formatter(&mut out, Escaping(CompactFormatter)));
-    }
-    out
+    encode_body(|out| {
+        if pretty {
+            let indented = Escaping(PrettyFormatter::with_indent(b"    "));
+            write(value, &mut Serializer::with_formatter(&mut *out, indented));
+            out.put(b"\n");
+        } else {
+            write(value, &mut Serializer::with_formatter(&mut *out, Escaping(CompactFormatter)));
+        }
+    })
 }
 
-fn write<T: Serialize, F: Formatter>(value: &T, into: &mut Serializer<&mut Vec<u8>, F>) {
+fn write<T: Serialize, F: Formatter>(value: &T, into: &mut Serializer<&mut BodyWriter, F>) {
     if let Err(error) = value.serialize(into) {
         unreachable!("responses have string keys, and writing to a Vec cannot fail: {error}");
     }

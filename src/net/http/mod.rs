@@ -32,6 +32,7 @@ pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
 pub use listener::{HttpListener, UnixSocketListener};
 pub use metrics::HttpMetrics;
 pub use origin_check::{HostRules, OriginVerdict};
+pub use response::encoder::{BodyWriter, encode_body};
 pub use server::{Limits, serve};
 pub use token::token;
 pub use traced::{Traced, known_method};

@@ -1,6 +1,7 @@
 //! Sends the responses of all listeners and tunnels within one memory budget.
 
 mod budget;
+pub(super) mod encoder;
 mod memory_limit;
 
 use std::io;

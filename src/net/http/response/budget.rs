@@ -16,7 +16,7 @@ use crate::model::limits;
 /// The body that produced a frame. It may refer to the frame's memory, so both are evicted.
 pub(super) type Source = Box<dyn Any + Send>;
 
-/// What happens to a frame that does not fit even without those of slow clients.
+/// The treatment of a frame that does not fit even without those of slow clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WhenFull {
     Refuse,
