@@ -17,7 +17,7 @@ use super::blocking::{self, Class};
 use super::catalog::json::KeyJson;
 use super::http::auth::AclFilter;
 use super::http::error::Failure;
-use super::http::go_json;
+use super::http::go_json::{self, TooLarge};
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, moved, whole};
 use super::http::response::{self, QueryMeta};
@@ -196,7 +196,8 @@ impl CacheableQuery for Keys {
             None => self.rows(acl_filter, &mut omitted),
         };
         Ok(match body {
-            Some(body) => CachedBody::Whole { body: body.into(), omitted },
+            Some(Ok(body)) => CachedBody::Whole { body: body.into(), omitted },
+            Some(Err(error)) => CachedBody::TooLarge(error),
             None if omitted == 0 => CachedBody::Nothing { omitted },
             None => CachedBody::Whole { body: Bytes::from_static(b"[]"), omitted },
         })
@@ -214,7 +215,11 @@ fn holds(state: &State, range: &KeyRange) -> Result<(), Failure> {
 
 impl Keys {
     /// Encodes all rows. Returns `None` if there are none.
-    fn rows(&self, acl_filter: &AclFilter<'_>, omitted: &mut u64) -> Option<Vec<u8>> {
+    fn rows(
+        &self,
+        acl_filter: &AclFilter<'_>,
+        omitted: &mut u64,
+    ) -> Option<Result<Vec<u8>, TooLarge>> {
         let mut rows = Vec::new();
         for (key, row) in acl_filter.keys_with_prefix(&self.prefix) {
             match std::str::from_utf8(key) {
@@ -231,7 +236,7 @@ impl Keys {
         acl_filter: &AclFilter<'_>,
         separator: &[u8],
         omitted: &mut u64,
-    ) -> Option<Vec<u8>> {
+    ) -> Option<Result<Vec<u8>, TooLarge>> {
         let mut names: BTreeSet<&str> = BTreeSet::new();
         for (key, _) in acl_filter.keys_with_prefix(&self.prefix) {
             match std::str::from_utf8(cut(key, self.prefix.len(), separator)) {

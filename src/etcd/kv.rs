@@ -7,6 +7,7 @@ use prost::Message as _;
 use crate::access::RequiredPermission;
 use crate::cluster::Consistency;
 use crate::model::{LeaseId, Revision};
+use crate::net::http::max_response_size;
 use crate::state::{
     Command, CommandRejected, DeleteRange, Key, KeyRange, KeyRow, Outcome, Put, RangeError,
     RangeQuery, RangeResult, SortBy, State, Txn, TxnAnswer, TxnOp,
@@ -165,7 +166,16 @@ pub(super) async fn range(
     request: RangeRequest,
 ) -> Result<RangeResponse, Failure> {
     let (result, header) = read_range(&ctx, &request).await?;
-    Ok(range_response(&result, request.keys_only, header))
+    let response = range_response(&result, request.keys_only, header);
+    let max = max_response_size();
+    if response.encoded_len() > max {
+        let message = format!(
+            "etcdserver: response is too large: this agent's memory allows at most {max} bytes; \
+             set a limit or narrow the range"
+        );
+        return Err(Failure::new(Code::ResourceExhausted, message));
+    }
+    Ok(response)
 }
 
 /// Reads a range. Returns it with the header of the response.

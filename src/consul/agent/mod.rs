@@ -154,7 +154,9 @@ pub(super) fn own<'a>(state: &'a State, node: &Folded, id: &str) -> Option<&'a A
 /// Returns a hash of an instance's definition. It is only stable within one release.
 fn content_hash(row: &InstanceRow, datacenter: &str) -> String {
     let mut hasher = DefaultHasher::new();
-    hasher.write(&go_json::to_vec(&AgentServiceJson::new(row, datacenter), false));
+    // One definition is far smaller than the largest response.
+    let json = go_json::to_vec(&AgentServiceJson::new(row, datacenter), false);
+    hasher.write(&json.unwrap_or_default());
     format!("{:016x}", hasher.finish())
 }
 

@@ -244,7 +244,7 @@ fn health_response<T: Serialize>(
     } else {
         response::json(report, call.pretty())
     };
-    *response.status_mut() = status;
+    response::set_status(&mut response, status);
     if let Ok(reason) = HeaderValue::from_str(reason) {
         response.headers_mut().insert(REASON, reason);
     }

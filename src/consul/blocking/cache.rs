@@ -12,6 +12,7 @@ use crate::state::State;
 use crate::telemetry::{Counter, Gauge, Metrics};
 
 use super::cache_entry::WaiterGuard;
+use super::cached_body::CachedBody;
 use super::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
 
 /// The capacity of one shard in bytes.
@@ -93,6 +94,18 @@ impl ResponseCache {
 
     /// Returns the response to a query in this state or a newer one.
     pub fn current(&self, entry: &CacheEntry, state: &State) -> Result<Arc<QueryResult>, Failure> {
+        let evaluated = self.get_or_evaluate(entry, state)?;
+        if let CachedBody::TooLarge(error) = evaluated.content {
+            return Err(error.into());
+        }
+        Ok(evaluated)
+    }
+
+    fn get_or_evaluate(
+        &self,
+        entry: &CacheEntry,
+        state: &State,
+    ) -> Result<Arc<QueryResult>, Failure> {
         if let Some(cached) = entry.valid_response(state)? {
             self.0.hits.inc();
             return Ok(cached);

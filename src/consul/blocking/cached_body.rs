@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::consul::http::go_json;
+use crate::consul::http::go_json::{self, TooLarge};
 
 /// The encoded result of a query.
 #[derive(Debug, Clone)]
@@ -16,18 +16,23 @@ pub enum CachedBody {
     Whole { body: Bytes, omitted: u64 },
     /// The raw value of a key.
     Raw(Bytes),
+    /// A refusal. It is cached, so that the waiters of a query do not each encode it again.
+    TooLarge(TooLarge),
 }
 
 impl CachedBody {
     pub fn json<T: Serialize>(value: &T, pretty: bool) -> CachedBody {
-        CachedBody::Whole { body: go_json::to_vec(value, pretty).into(), omitted: 0 }
+        match go_json::to_vec(value, pretty) {
+            Ok(body) => CachedBody::Whole { body: body.into(), omitted: 0 },
+            Err(error) => CachedBody::TooLarge(error),
+        }
     }
 
     /// Returns the size of the body in bytes.
     pub fn size(&self) -> usize {
         size_of::<CachedBody>()
             + match self {
-                CachedBody::Nothing { .. } => 0,
+                CachedBody::Nothing { .. } | CachedBody::TooLarge(_) => 0,
                 CachedBody::Whole { body, .. } | CachedBody::Raw(body) => body.len(),
             }
     }
@@ -40,6 +45,7 @@ impl CachedBody {
             CachedBody::Nothing { omitted } => (0, omitted).hash(&mut hasher),
             CachedBody::Whole { body, omitted } => (1, body, omitted).hash(&mut hasher),
             CachedBody::Raw(body) => (2, body).hash(&mut hasher),
+            CachedBody::TooLarge(error) => (3, error).hash(&mut hasher),
         }
         hasher.finish()
     }

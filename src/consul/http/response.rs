@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::consul::blocking::cached_query::CachedBody;
 
+use super::error::Failure;
 use super::go_json;
 
 pub const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -35,8 +36,19 @@ pub struct QueryMeta {
 }
 
 /// Encodes a value as compact JSON, or with an indentation of four spaces and a newline at the end.
+/// JSON that is too large becomes an error response.
 pub fn json<T: Serialize>(value: &T, pretty: bool) -> Response<Body> {
-    json_body(Body::from(go_json::to_vec(value, pretty)))
+    match go_json::to_vec(value, pretty) {
+        Ok(body) => json_body(Body::from(body)),
+        Err(error) => Failure::from(error).into_response(),
+    }
+}
+
+/// Sets the status of a response from [`json`], unless it is an error response.
+pub fn set_status(response: &mut Response<Body>, status: StatusCode) {
+    if response.status().is_success() {
+        *response.status_mut() = status;
+    }
 }
 
 pub fn json_body(body: Body) -> Response<Body> {
@@ -53,6 +65,7 @@ pub fn content(content: &CachedBody) -> Option<Response<Body>> {
         CachedBody::Nothing { .. } => return None,
         CachedBody::Whole { body, omitted } => (json_body(Body::from(body.clone())), *omitted),
         CachedBody::Raw(value) => (raw(value.clone()), 0),
+        CachedBody::TooLarge(error) => (Failure::from(*error).into_response(), 0),
     };
     add_omitted(response.headers_mut(), omitted);
     Some(response)

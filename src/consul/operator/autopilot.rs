@@ -195,7 +195,7 @@ pub(super) async fn health(call: &ConsulRequest<'_>) -> HttpResult {
     let shown = json!({ "Healthy": healthy, "FailureTolerance": tolerance, "Servers": rows });
     let mut response = response::json(&shown, call.pretty());
     if !healthy {
-        *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+        response::set_status(&mut response, StatusCode::TOO_MANY_REQUESTS);
     }
     Ok(response)
 }

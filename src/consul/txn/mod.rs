@@ -181,7 +181,7 @@ fn respond(
     };
     let mut response = response::json(&TxnResponse { results, errors, meta }, call.pretty());
     if done.is_err() {
-        *response.status_mut() = StatusCode::CONFLICT;
+        response::set_status(&mut response, StatusCode::CONFLICT);
     }
     response
 }

@@ -158,12 +158,13 @@ impl EventStream {
 
     fn send(&mut self, at: usize, evaluated: &QueryResult) {
         let Some(subscription) = self.subscriptions.get(at) else { return };
-        let name =
-            String::from_utf8_lossy(&go_json::to_vec(&subscription.name, false)).into_owned();
+        // A name is far smaller than the largest response.
+        let name = go_json::to_vec(&subscription.name, false).unwrap_or_default();
+        let name = String::from_utf8_lossy(&name);
         let (kind, index, id) = (subscription.kind.word(), evaluated.mark.index, self.sent);
         let omitted = match &evaluated.content {
             CachedBody::Nothing { omitted } | CachedBody::Whole { omitted, .. } => *omitted,
-            CachedBody::Raw(_) => 0,
+            CachedBody::Raw(_) | CachedBody::TooLarge(_) => 0,
         };
         let omitted = if omitted > 0 { format!("\"Omitted\":{omitted},") } else { String::new() };
         let head = format!(
@@ -172,7 +173,7 @@ impl EventStream {
         self.chunks.push_back(head.into());
         match &evaluated.content {
             CachedBody::Whole { body, .. } => self.chunks.push_back(body.clone()),
-            CachedBody::Nothing { .. } | CachedBody::Raw(_) => {
+            CachedBody::Nothing { .. } | CachedBody::Raw(_) | CachedBody::TooLarge(_) => {
                 self.chunks.push_back(Bytes::from_static(b"[]"));
             }
         }

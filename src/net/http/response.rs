@@ -19,7 +19,7 @@ use crate::model::limits;
 
 use super::GRPC_STATUS;
 use budget::{Reservation, ResponseBudget, WhenFull};
-use memory_limit::memory_limit;
+pub use memory_limit::memory_limit;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -30,7 +30,12 @@ static MEDIUM: LazyLock<ResponseBudget> = LazyLock::new(new_budget);
 static LARGE: LazyLock<ResponseBudget> = LazyLock::new(new_budget);
 
 fn new_budget() -> ResponseBudget {
-    ResponseBudget::new(memory_limit() / limits::RESPONSE_MEMORY_DIVISOR)
+    ResponseBudget::new(max_response_size())
+}
+
+/// Returns the size in bytes beyond which a response is not built: that of a whole budget.
+pub fn max_response_size() -> usize {
+    memory_limit() / limits::RESPONSE_MEMORY_DIVISOR
 }
 
 /// How a response is refused if there is no memory for it.

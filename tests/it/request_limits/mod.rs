@@ -7,6 +7,7 @@ mod http2;
 mod keys;
 mod load;
 mod queries;
+mod response_size;
 mod responses;
 
 use serde_json::Value;

@@ -4,24 +4,30 @@ use std::io::{self, Write};
 
 use crate::model::limits;
 
-/// Collects up to `max` bytes, and only counts those beyond.
+/// Collects up to `max` bytes, and only counts those beyond. Writing fails beyond `limit`.
 pub struct BodyWriter {
     bytes: Vec<u8>,
     len: usize,
     max: usize,
+    limit: usize,
 }
 
 /// Returns what `encode` writes. For a huge body it runs twice, first to measure: a buffer that
 /// doubles needs up to three times the size of its content.
 pub fn encode_body(encode: impl Fn(&mut BodyWriter)) -> Vec<u8> {
+    encode_body_within(usize::MAX, encode).unwrap_or_default()
+}
+
+/// Like [`encode_body`], but returns `None` for more than `limit` bytes, without allocating them.
+pub fn encode_body_within(limit: usize, encode: impl Fn(&mut BodyWriter)) -> Option<Vec<u8>> {
     let max = limits::RESPONSE_MEASURED;
-    let mut writer = BodyWriter { bytes: Vec::with_capacity(256), len: 0, max };
+    let mut writer = BodyWriter { bytes: Vec::with_capacity(256), len: 0, max, limit };
     encode(&mut writer);
-    if writer.len > max {
-        writer = BodyWriter { bytes: Vec::with_capacity(writer.len), len: 0, max: usize::MAX };
+    if writer.len > max && writer.len <= limit {
+        writer = BodyWriter { bytes: Vec::with_capacity(writer.len), len: 0, max: limit, limit };
         encode(&mut writer);
     }
-    writer.bytes
+    (writer.len <= limit).then_some(writer.bytes)
 }
 
 impl BodyWriter {
@@ -37,13 +43,16 @@ impl BodyWriter {
 impl Write for BodyWriter {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.put(bytes);
+        self.write_all(bytes)?;
         Ok(bytes.len())
     }
 
     #[inline]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.put(bytes);
+        if self.len > self.limit {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         Ok(())
     }
 
