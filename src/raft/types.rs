@@ -53,7 +53,8 @@ pub struct EncodedProposal(pub(super) Bytes);
 impl EncodedProposal {
     pub fn encode(proposal: &Proposal) -> EncodedProposal {
         match postcard::to_stdvec(proposal) {
-            Ok(bytes) => EncodedProposal(bytes.into()),
+            // The log stays in memory, and spare capacity would double the size of a large entry.
+            Ok(bytes) => EncodedProposal(bytes.into_boxed_slice().into()),
             Err(error) => unreachable!("a proposal is plain data: {error}"),
         }
     }
