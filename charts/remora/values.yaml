@@ -19,8 +19,8 @@ resources:
   limits: { memory: 512Mi }
 
 # `limits` of the servers' remora.yaml. `quota` bounds the size of all keys and their history. It is
-# read when the cluster bootstraps. Each server holds all of it in memory, and some of it twice, so set
-# at most a quarter of the memory limit.
+# read when the cluster bootstraps. Each server holds all of it in memory, and the log beside it. If
+# the keys may fill the quota and are rewritten, set at most an eighth of the memory limit.
 limits:
   quota: 128MiB
 
