@@ -314,6 +314,7 @@ fn body_failure(error: BodyError, most: usize) -> Failure {
         // The text has the size of the message, which base64 makes a third longer.
         BodyError::TooLarge { len, .. } => kv::too_long(len / 4 * 3, most),
         BodyError::Slow(_) => Failure::new(Code::Unavailable, error.to_string()),
+        BodyError::Busy(_) => Failure::new(Code::ResourceExhausted, error.to_string()),
         BodyError::Broken(_) => Failure::invalid(error.to_string()),
     }
 }

@@ -86,6 +86,11 @@ pub const HTTP_BODY: usize = 2 * 1024 * 1024;
 /// Maximum memory of all request bodies and gRPC messages that have arrived in part. Beyond it, the
 /// oldest ones are rejected.
 pub const INCOMPLETE_BODIES: usize = 128 * 1024 * 1024;
+/// Maximum size of a request body or gRPC message that the budget for requests does not count.
+pub const REQUEST_SMALL: usize = 16 * 1024;
+/// The budget for large requests in progress is the memory that the process may use, divided by
+/// this. Each request needs several times its size on its way into the log.
+pub const REQUEST_MEMORY_DIVISOR: usize = 32;
 /// Maximum size of a response, or a message of a stream, that no memory budget counts.
 pub const RESPONSE_SMALL: usize = 64 * 1024;
 /// Maximum size of a medium response. Medium and larger responses have separate budgets.

@@ -223,6 +223,7 @@ impl From<BodyError> for Failure {
                 format!("Request body({len} bytes) too large, max size: {max} bytes."),
             ),
             BodyError::Slow(_) => Failure::new(StatusCode::REQUEST_TIMEOUT, error.to_string()),
+            BodyError::Busy(_) => Failure::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
             BodyError::Broken(_) => Failure::bad(error.to_string()),
         }
     }

@@ -15,7 +15,7 @@ use tower::BoxError;
 use crate::etcd::error::Failure;
 use crate::etcd::txn;
 use crate::model::limits;
-use crate::net::http::collect;
+use crate::net::http::{BodyError, collect};
 
 /// A compression flag and the length precede each message.
 const PREFIX: usize = 5;
@@ -70,7 +70,10 @@ impl Reader {
     async fn read(&mut self, len: usize) -> Result<Bytes, BoxError> {
         self.left = len;
         let read = collect(self, len, limits::HTTP_BODY_TIMEOUT).await;
-        read.map_err(|error| Status::unavailable(error.to_string()).into())
+        read.map_err(|error| match error {
+            BodyError::Busy(_) => Status::resource_exhausted(error.to_string()).into(),
+            _ => Status::unavailable(error.to_string()).into(),
+        })
     }
 }
 

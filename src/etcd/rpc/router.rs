@@ -21,7 +21,7 @@ use tower::{BoxError, Service};
 
 use crate::access::Call;
 use crate::etcd::auth_interceptor::{LoopbackUrl, credential_of_rpc};
-use crate::etcd::error::Failure;
+use crate::etcd::error::{Code, Failure};
 use crate::etcd::forward::{self, ForwardedCall};
 use crate::etcd::proto::RangeRequest;
 use crate::etcd::proto::auth_server::AuthServer;
@@ -194,6 +194,7 @@ async fn read_range_request(
     let encoded =
         collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await.map_err(|error| match error {
             BodyError::TooLarge { len, .. } => kv::too_long(len, max),
+            BodyError::Busy(_) => Failure::new(Code::ResourceExhausted, error.to_string()),
             other => Failure::cut(&other.to_string()),
         })?;
     let decoder = ProstCodec::<RangeRequest, RangeRequest>::default().decoder();

@@ -1,6 +1,7 @@
 //! Reads a request body within a size and a time limit.
 
 mod budget;
+pub(super) mod in_progress;
 
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub enum BodyError {
     Slow(Cutoff),
     #[error("the body broke off: {0}")]
     Broken(String),
+    #[error("too many large requests are in progress on this agent (at most {0} bytes): try again")]
+    Busy(usize),
 }
 
 /// Why the agent stopped waiting for a body.
@@ -38,7 +41,8 @@ pub enum Cutoff {
     Memory(usize),
 }
 
-/// Returns the whole body. Fails if it has more than `max` bytes or takes longer than `within`.
+/// Returns the whole body. Fails if it has more than `max` bytes or takes longer than `within`,
+/// or if it is large and does not fit beside the other requests in progress.
 pub async fn collect<B>(body: B, max: usize, within: Duration) -> Result<Bytes, BodyError>
 where
     B: Body<Data = Bytes> + Unpin,
@@ -51,10 +55,10 @@ where
     if announced > max as u64 {
         return Err(BodyError::TooLarge { len: announced, max });
     }
-    match timeout(within, gather(body, max)).await {
-        Ok(gathered) => gathered,
-        Err(_) => Err(BodyError::Slow(Cutoff::Timeout(within))),
-    }
+    let gathered = timeout(within, gather(body, max)).await;
+    let whole = gathered.map_err(|_| BodyError::Slow(Cutoff::Timeout(within)))??;
+    in_progress::admit(whole.len())?;
+    Ok(whole)
 }
 
 /// Streams the body. Each chunk may take as long as `stall_timeout`.

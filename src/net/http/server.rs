@@ -27,6 +27,7 @@ use crate::net::Connection;
 use crate::net::tls::client_name::ClientName;
 
 use super::audit_log::{AuditEntry, AuditLog, AuditedClient};
+use super::body::in_progress::in_progress;
 use super::conn::detect_version::{DetectedVersion, Rewind, detect_version};
 use super::conn::drain_body::{DrainableBody, drain_body, drainable, not_drainable};
 use super::conn::h2_authority::is_placeholder;
@@ -319,7 +320,7 @@ where
     let expects_continue = head.headers.contains_key(EXPECT);
     let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
     let answering = match rejection(verdict) {
-        None => Either::Left(service.oneshot(Request::from_parts(head, body))),
+        None => Either::Left(in_progress(service.oneshot(Request::from_parts(head, body)))),
         Some(refused) => {
             drop(body);
             Either::Right(ready(Ok(refused)))

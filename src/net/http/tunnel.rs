@@ -22,6 +22,7 @@ use crate::lifecycle::Shutdown;
 use crate::model::limits;
 use crate::net::Connection;
 use crate::net::http::audit_log::{AuditLog, AuditedClient, request_report, take_report};
+use crate::net::http::body::in_progress::in_progress;
 use crate::net::http::response::{Refusal, budgeted};
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
@@ -133,7 +134,8 @@ pub async fn serve_tunnel<S, B>(
     let audit = AuditedClient { log: audit, from, is_edge: true };
     let answer = service_fn(move |request: Request<Incoming>| {
         let refusal = Refusal::of(&request);
-        let answering = audit.serve(request, |request| service.clone().oneshot(request));
+        let answering =
+            audit.serve(request, |request| in_progress(service.clone().oneshot(request)));
         answering.map_ok(move |response| budgeted(response, refusal))
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));

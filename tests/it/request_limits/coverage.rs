@@ -20,7 +20,8 @@ const WITHOUT_CASE: [(&str, &str); 6] = [
     ("needs a signed request; the unit tests of logins have it", "JWT"),
     (
         "has a test of its own here",
-        "CHECK_OUTPUT INCOMPLETE_BODIES RESPONSE_CACHE RESPONSE_MEDIUM RESPONSE_MEMORY_DIVISOR",
+        "CHECK_OUTPUT INCOMPLETE_BODIES RESPONSE_CACHE RESPONSE_MEDIUM RESPONSE_MEMORY_DIVISOR \
+         REQUEST_SMALL REQUEST_MEMORY_DIVISOR",
     ),
     (
         "limits the config or the log",

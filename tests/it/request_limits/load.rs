@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -98,6 +99,35 @@ fn stalled_bodies_are_evicted_and_other_clients_can_write() {
     let max = limits::INCOMPLETE_BODIES.to_string();
     assert!(response.starts_with("HTTP/1.1 408") && response.contains(&max), "{response}");
     assert_eq!(put(&agent, "/v1/kv/a", &json!(text(limits::KV_VALUE - 2))).0, 200);
+}
+
+#[test]
+fn concurrent_large_writes_succeed_or_are_rejected() {
+    let agent = Agent::start(capped());
+    let len = 500_000;
+    let head = format!(
+        "PUT /v1/kv/a?cas=99999 HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+         Content-Length: {len}\r\n\r\n"
+    );
+    let request = head + &text(len);
+    let connect = |_| TcpStream::connect(agent.spec.loopback.http()).unwrap();
+    let streams: Vec<TcpStream> = (0..250).map(connect).collect();
+    thread::scope(|scope| {
+        for mut stream in &streams {
+            let request = request.as_bytes();
+            scope.spawn(move || {
+                stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+                stream.write_all(request).unwrap();
+                let mut status = [0; 12];
+                stream.read_exact(&mut status).unwrap();
+                // 408: too many bodies were incomplete at once.
+                let status = String::from_utf8_lossy(&status[9..]);
+                assert!(["200", "408", "429"].contains(&&*status), "{status}");
+            });
+        }
+        assert_eq!(put(&agent, "/v1/kv/small", &json!(1)).0, 200);
+    });
+    assert_eq!(put(&agent, "/v1/kv/a", &json!(text(len))).0, 200);
 }
 
 #[test]
