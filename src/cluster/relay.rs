@@ -83,6 +83,7 @@ impl Relay {
             PeerRequest::CheckReachable(_)
             | PeerRequest::Join(_)
             | PeerRequest::Renew { .. }
+            | PeerRequest::CompareToken(_)
             | PeerRequest::FollowKeys { .. } => {
                 PeerResponse::Denied("only servers answer this request".to_owned())
             }

@@ -274,6 +274,7 @@ impl Server {
             // `PeerService` and `RequestAuthorizer` answer these requests.
             PeerRequest::ListUnreachable
             | PeerRequest::FollowKeys { .. }
+            | PeerRequest::CompareToken(_)
             | PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::Join(_) | PeerRequest::Renew { .. } => PeerResponse::Denied(
                 "join and renewal requests belong on the join channel".to_owned(),

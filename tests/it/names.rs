@@ -213,11 +213,60 @@ fn a_join_token_limits_the_services_of_its_edges() {
             answer.text()
         );
     }
+    let txn = json!([{ "Service": { "Verb": "set", "Node": "vm", "Service": service } }]);
+    let answer = server.client().put("/v1/txn", txn.to_string()).unwrap();
+    assert!(answer.status == 409 && answer.text().contains(denial), "{}", answer.text());
     assert_eq!(passing(&server, "db"), json!([]));
     for body in [json!({ "services": [""] }), json!({ "services": ["a"], "role": "relay" })] {
         let answer = server.client().post("/admin/join-token", body.to_string()).unwrap();
         assert!(answer.status == 400 && answer.text().contains("services"), "{}", answer.text());
     }
+}
+
+#[test]
+fn a_member_reports_a_join_token_with_other_restrictions_until_it_joins_again() {
+    let server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
+    let secret = server.client().put("/v1/acl/bootstrap", "").unwrap().json()["SecretID"].clone();
+    let manager = server.client().with_token(secret.as_str().unwrap());
+    let policy = json!({ "Name": "web", "Rules": r#"key_prefix "web/" { policy = "read" }"# });
+    assert_eq!(manager.put("/v1/acl/policy", policy.to_string()).unwrap().status, 200);
+    let create = |request: Value| {
+        let token = manager.post("/admin/join-token", request.to_string()).unwrap().json();
+        JoinToken::parse(token["token"].as_str().unwrap()).unwrap()
+    };
+    let token = create(json!({ "services": ["a", "b"] }));
+    let first = AgentSpec { token, ..spec(Kind::EdgeWithDisk, "vm", peers(&server), "a") };
+    let mut edge = Agent::start(first);
+    let at_edge = manager.at(&edge.spec.loopback.http());
+    let report = || at_edge.get("/status").unwrap().text().to_string();
+    let mut restart = |token: JoinToken, expected: &str| {
+        edge.stop();
+        edge.spec.token = token;
+        edge.start_again();
+        wait_for_text("the log names the token", expected, || edge.log());
+    };
+
+    let retired = create(json!({ "services": ["a"] }));
+    let path = format!("/admin/join-tokens/{}", retired.id());
+    assert_eq!(manager.delete(&path).unwrap().status, 200);
+    restart(retired, "the configured join token was retired");
+    assert!(!report().contains("do not apply"), "{}", report());
+    for request in
+        [json!({ "services": ["a"] }), json!({ "services": ["a", "b"], "policies": ["web"] })]
+    {
+        let token = create(request);
+        let warning = format!("({}) do not apply", token.id());
+        restart(token, &warning);
+        wait_for_text("the status has the steps", "remora revoke vm", report);
+    }
+
+    edge.stop();
+    assert_eq!(manager.post("/admin/revoke/vm", "").unwrap().status, 200);
+    edge.start_again();
+    wait_for_text("the new token applies", r#""key_policies":["web"]"#, || {
+        at_edge.get("/status").unwrap().json().to_string()
+    });
+    assert!(!report().contains("do not apply"), "{}", report());
 }
 
 #[test]

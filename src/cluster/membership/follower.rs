@@ -8,14 +8,15 @@ use crate::cluster::replication::{LocalNode, ReplicationReceiver};
 use crate::cluster::requests::read_batch::ReadBatcher;
 use crate::cluster::rpc::handler::MemberRole;
 use crate::cluster::{Backend, SUBJECT};
+use crate::identity::JoinToken;
 use crate::model::{NodeId, Role};
 use crate::replica::Writer;
 use crate::state::{Admission, SnapshotScope, State};
 use crate::telemetry::Counter;
 
-use super::deleted_policies;
 use super::rejoin::Rejoin;
 use super::startup::Startup;
+use super::{changed_token, deleted_policies};
 
 impl Startup {
     /// Runs the agent as an edge or relay, without a log.
@@ -73,15 +74,19 @@ impl Startup {
             admission: admission.clone(),
             status_board: context.status_board.clone(),
         };
+        // An agent without a data directory has just joined with its token.
+        let token = config.data_dir.and(agent_credentials.token().map(JoinToken::id));
         let tasks = context.tasks.clone();
         tasks.spawn("edge admission", async move {
             let addr = admission.peer_addr.ip();
+            let name = admission.name.clone();
             let membership = async {
                 tokio::join!(
                     rejoin.run(),
                     edge.stay_admitted(&agent_credentials, admission, context.clone()),
                     edge.keep_name(addr, &context.status_board),
                     deleted_policies::report(&edge, &context.status_board),
+                    changed_token::report(&edge, token, name.as_str(), &context.status_board),
                 )
             };
             // An agent that has released its name may serve clients for a while. It must not take

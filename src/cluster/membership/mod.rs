@@ -3,6 +3,7 @@
 pub mod bootstrap_expect;
 pub mod bootstrap_wait;
 pub mod cert_renewal;
+pub mod changed_token;
 pub mod credentials;
 pub mod damaged_log;
 pub mod deleted_policies;

@@ -95,7 +95,10 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
             RpcChannel::Control,
             RequestKind::Admin | RequestKind::CheckReachable | RequestKind::ReportChecksum,
         ) => caller == PeerKind::Server,
-        (RpcChannel::Control, RequestKind::FollowKeys | RequestKind::AdvanceView) => {
+        (
+            RpcChannel::Control,
+            RequestKind::FollowKeys | RequestKind::AdvanceView | RequestKind::CompareToken,
+        ) => {
             matches!(caller, PeerKind::Edge | PeerKind::Relay)
         }
         // Includes past revisions: edges and relays replicate every key anyway. `may_report`
@@ -131,6 +134,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::WaitReplicated => "a wait for replication",
         RequestKind::FollowKeys => "a request for keys",
         RequestKind::AdvanceView => "a request for the position of a view",
+        RequestKind::CompareToken => "a comparison with a join token",
         RequestKind::ResolveToken
         | RequestKind::Login
         | RequestKind::ReadTokenSecret

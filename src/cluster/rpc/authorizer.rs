@@ -7,10 +7,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 
+use crate::cluster::membership::changed_token;
 use crate::cluster::membership::credentials::AgentCredentials;
 use crate::cluster::membership::join_server::JoinServer;
 use crate::cluster::replication::{advance_view, changed_keys};
-use crate::model::{KeyRange, NodeId, Role};
+use crate::model::{KeyRange, NodeId, Role, TokenId};
 use crate::net::rpc::{NotHandled, PeerCaller, RpcChannel};
 use crate::replica::Replica;
 use crate::state::Outcome;
@@ -101,8 +102,22 @@ impl RequestAuthorizer {
                 let sent = advance_view(self.replica.clone(), edge, index);
                 sent.map(|sent| Ok(messages::encode(&PeerResponse::Replicated(sent)))).boxed()
             }
+            PeerRequest::CompareToken(token) => self.compare_token(caller, token),
             request => self.peer_service.answer(request),
         }
+    }
+
+    /// Tells a member whether a join token has its policies and services.
+    fn compare_token(&self, caller: PeerCaller, token: TokenId) -> Answer {
+        let server = match self.peer_service.server() {
+            Ok(server) => server.clone(),
+            Err(refused) => return ready(Err(refused)).boxed(),
+        };
+        let member = caller.peer.map(|peer| peer.id).unwrap_or_default();
+        let compare = async move {
+            Ok(messages::encode(&changed_token::compare(&server, member, token).await))
+        };
+        compare.boxed()
     }
 
     /// Answers an edge with the keys that its policies let it hold.

@@ -91,6 +91,8 @@ pub enum PeerRequest {
     /// Has the upstream of an edge with policies send its log position, once that has reached this
     /// index. Entries outside the edge's view are otherwise reported with the next heartbeat.
     AdvanceView(u64),
+    /// Compares the policies and services of a join token with those of the caller.
+    CompareToken(TokenId),
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -114,6 +116,7 @@ pub enum RequestKind {
     WaitReplicated,
     FollowKeys,
     AdvanceView,
+    CompareToken,
 }
 
 /// A secret, which debug output redacts.
@@ -165,6 +168,16 @@ pub enum PeerResponse {
     Replicated(bool),
     /// The keys that the edge may hold, and the log index at which they were read.
     Keys(u64, FollowedKeys),
+    TokenComparison(TokenComparison),
+}
+
+/// Result of comparing the restrictions of a join token with those of a member.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum TokenComparison {
+    Equal,
+    Different,
+    /// The cluster does not have the token.
+    Unknown,
 }
 
 /// The answer to an edge that follows keys.
