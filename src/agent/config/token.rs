@@ -55,7 +55,7 @@ fn join_token(
     };
     match read(&TokenSource { key, path, what: JOIN }) {
         Err(ConfigError::Missing { message, .. }) if is_member => {
-            tracing::warn!("{key}: {message}: this agent keeps its membership");
+            tracing::warn!("{key} is missing, but this agent keeps its membership: {message}");
             Ok(None)
         }
         text => parse(key, &text?).map(Some),
