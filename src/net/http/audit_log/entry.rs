@@ -224,8 +224,12 @@ impl AuditEntry {
 
 /// Returns a key as text. Bytes that are not UTF-8 become `\xNN`, so binary keys stay distinct.
 fn key_text(key: &[u8]) -> String {
-    let chunks = key.utf8_chunks();
-    chunks.map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect()
+    let mut text = String::with_capacity(key.len());
+    for chunk in key.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
 }
 
 impl Record {
