@@ -148,7 +148,12 @@ fn connection_lost() -> Failure {
 }
 
 /// Ends a forwarded gRPC response that breaks off with a status that makes clients retry.
-pub(super) fn with_final_status(body: Body) -> Body {
+pub(super) fn with_final_status(response: Response<Body>) -> Response<Body> {
+    let (head, body) = response.into_parts();
+    // An error has its status in the headers, which then have to end the stream.
+    if head.headers.contains_key(Status::GRPC_STATUS) {
+        return Response::from_parts(head, Body::empty());
+    }
     let frames = BodyStream::new(body).map(|frame| {
         Ok::<_, Infallible>(frame.unwrap_or_else(|_| {
             let mut trailers = HeaderMap::new();
@@ -157,5 +162,5 @@ pub(super) fn with_final_status(body: Body) -> Body {
             Frame::trailers(trailers)
         }))
     });
-    Body::new(StreamBody::new(frames))
+    Response::from_parts(head, Body::new(StreamBody::new(frames)))
 }

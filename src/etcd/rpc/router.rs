@@ -151,11 +151,11 @@ impl Rpc {
                 require_leader::check_leader(frontend)?;
             }
             if call != Call::Range {
-                return Ok(forwarded.send(body).await?.map(forward::with_final_status));
+                return Ok(forward::with_final_status(forwarded.send(body).await?));
             }
             let (range, encoded) = read_range_request(frontend, body).await?;
             if let Some(response) = forwarded.send_range(&range, &encoded).await? {
-                return Ok(response.map(forward::with_final_status));
+                return Ok(forward::with_final_status(response));
             }
             body = Body::from(encoded);
         }

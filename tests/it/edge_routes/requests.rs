@@ -178,7 +178,10 @@ impl Sample {
         let _ = body.send_data(Bytes::from(self.body.clone()), true);
         let (head, mut body) = response.await.unwrap().into_parts();
         let mut status = head.headers;
-        if !status.contains_key("grpc-status") {
+        if status.contains_key("grpc-status") {
+            let has_data = matches!(body.data().await, Some(Ok(_)));
+            assert!(!has_data, "{}: a status in the headers ends the call", self.target);
+        } else {
             if let Some(Ok(_)) = body.data().await {
                 return Outcome { status: 0, body: String::new() };
             }
