@@ -149,8 +149,6 @@ pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 pub const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
 /// Time for a client whose handshake was rejected to read the reason.
 pub const TLS_SHUTDOWN: Duration = Duration::from_secs(1);
-/// Maximum concurrent TLS handshakes. Further clients wait, within [`TLS_HANDSHAKE`].
-pub const TLS_HANDSHAKES: usize = 1024;
 /// Maximum clients that stream the log of one agent (`/v1/agent/monitor`).
 pub const MONITORS: usize = 16;
 /// Maximum log lines queued for each client of the log stream.
@@ -192,11 +190,11 @@ pub const PEER_IN_FLIGHT: usize = 8 * 1024;
 pub const RESOLVE: Duration = Duration::from_secs(3);
 /// Maximum open connections from peers.
 pub const PEER_CONNECTIONS: usize = 32 * 1024;
-/// Maximum peer connections that have not completed the handshake. Established connections without
-/// a certificate are counted separately, with the same limit.
+/// Maximum peer connections that have not completed the handshake. A further one evicts an older
+/// one. Established connections without a certificate are counted separately, with the same limit.
 pub const PEER_HANDSHAKES: usize = 1024;
-/// Per-address limit within [`PEER_HANDSHAKES`].
-pub const PEER_HANDSHAKES_PER_SOURCE: usize = 256;
+/// Maximum established peer connections without a certificate from one address.
+pub const PEER_UNAUTHENTICATED_PER_SOURCE: usize = 256;
 /// Maximum addresses with rejected joins that the join rate limit tracks.
 pub const REJECTED_JOINS: usize = 4096;
 /// Maximum number of rivals that are remembered for one name.

@@ -16,8 +16,9 @@ use tokio::time::{interval, sleep};
 
 use crate::lifecycle::{Shutdown, Tasks};
 use crate::model::limits;
-use crate::net::{Connection, PeerListener, SourcePermit};
+use crate::net::{Connection, PeerListener};
 
+use super::auth::handshakes::HandshakeSlot;
 use super::auth::tls::{PeerTls, is_not_known_yet};
 use super::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use super::stream::StreamSender;
@@ -58,10 +59,7 @@ pub fn serve(
                         continue;
                     }
                 };
-                let Some(handshake) = peer_tls.handshake(from.ip()) else {
-                    tracing::debug!(%from, "too many handshakes at once");
-                    continue;
-                };
+                let handshake = peer_tls.handshake(from.ip());
                 let (peer_tls, services, stop) = (peer_tls.clone(), services.clone(), stop.clone());
                 spawner.spawn("peer connection", async move {
                     connection(stream, &peer_tls, from, (handshake, &services), &stop).await;
@@ -77,14 +75,17 @@ async fn connection(
     stream: Connection,
     peer_tls: &PeerTls,
     from: SocketAddr,
-    (handshake, services): (SourcePermit, &BTreeMap<RpcChannel, Service>),
+    (handshake, services): (HandshakeSlot, &BTreeMap<RpcChannel, Service>),
     stop: &Shutdown,
 ) {
     let offers = |channel| services.contains_key(&channel);
-    let Some(accepted) = stop.or(frame::accept(stream, peer_tls, from, offers)).await else {
+    // Boxed, so that its memory is freed before the connection is served.
+    let accepting = Box::pin(frame::accept(stream, peer_tls, from, offers));
+    let Some(accepted) = stop.or(handshake.run(accepting)).await else { return };
+    let Some(accepted) = accepted else {
+        tracing::debug!(%from, "handshake evicted: too many at once");
         return;
     };
-    drop(handshake);
     let OpenConnection { caller, channel, guard, reader, writer } = match accepted {
         Ok(accepted) => accepted,
         // A client that only checks whether the port is open sends nothing.

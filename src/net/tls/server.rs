@@ -12,7 +12,6 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -54,7 +53,6 @@ pub struct ServerTls {
     /// The fingerprint of the files that were loaded first.
     opened: Fingerprint,
     current: Arc<Mutex<LoadedConfig>>,
-    handshakes: Arc<Semaphore>,
     tls_metrics: TlsMetrics,
 }
 
@@ -136,7 +134,6 @@ impl ServerTls {
             files: Arc::new(files),
             opened,
             current: Arc::new(Mutex::new(loaded)),
-            handshakes: Arc::new(Semaphore::new(limits::TLS_HANDSHAKES)),
             tls_metrics,
         })
     }
@@ -146,14 +143,15 @@ impl ServerTls {
     }
 
     /// Performs the TLS handshake. Returns the connection, and the client's name if its certificate
-    /// has one.
+    /// has one. Only the listener's connection limit bounds concurrent handshakes: with a smaller
+    /// limit, stalled clients would delay the others.
     pub async fn accept(
         &self,
         stream: TcpStream,
     ) -> Result<(TlsStream<TcpStream>, Option<ClientName>), HandshakeError> {
         let agreed = tokio::time::timeout(limits::TLS_HANDSHAKE, async {
-            // The semaphore is never closed, so this is always a permit.
-            let _permit = self.handshakes.acquire().await.ok();
+            // A silent client gets no TLS state. An error recurs in the handshake.
+            let _ = stream.readable().await;
             TlsAcceptor::from(self.current().config).accept(stream).into_fallible().await
         });
         let (outcome, result) = match agreed.await {

@@ -178,6 +178,26 @@ async fn a_silent_client_times_out_and_blocks_no_other() {
 }
 
 #[tokio::test]
+async fn a_handshake_does_not_wait_for_stalled_ones() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    // Nothing, and the start of a handshake record.
+    for sent in [&b""[..], &b"\x16\x03\x01"[..]] {
+        let site = Site::new(false).await;
+        let mut stalled = Vec::new();
+        for _ in 0..1100 {
+            let mut stream = TcpStream::connect(site.addr).await.unwrap();
+            stream.write_all(sent).await.unwrap();
+            stalled.push(stream);
+        }
+        assert_eq!(site.who(None).await.unwrap(), "nobody");
+        let metrics = site.metrics.encode();
+        assert!(!metrics.contains("outcome=\"late\""), "served only after a timeout: {metrics}");
+    }
+}
+
+#[tokio::test]
 async fn valid_files_are_reloaded_invalid_ones_are_not_and_connections_stay() {
     let site = Site::new(false).await;
     site.context.tasks.spawn("tls", site.tls.clone().follow(site.context.clone()));

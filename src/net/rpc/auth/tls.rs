@@ -16,6 +16,7 @@ use crate::net::rpc::{Binding, LocalCertificate, Peer, PeerAuthenticator, RpcCha
 use crate::net::{Connection, SourceLimit, SourcePermit};
 
 use super::connections::{ConnectionGuard, ConnectionRegistry};
+use super::handshakes::{HandshakeSlot, Handshakes};
 use super::verifier::{self, PeerVerifier};
 
 /// The exporter label that binds a join to its connection.
@@ -31,7 +32,7 @@ struct Shared {
     authenticator: Arc<dyn PeerAuthenticator>,
     provider: Arc<CryptoProvider>,
     registry: ConnectionRegistry,
-    handshakes: SourceLimit,
+    handshakes: Handshakes,
     /// Limits established connections without a certificate: they must not keep members out.
     unauthenticated: SourceLimit,
     /// Suppresses repeated log lines: a rejected peer reconnects.
@@ -56,7 +57,7 @@ impl PeerTls {
             authenticator,
             provider: Arc::new(aws_lc_rs::default_provider()),
             registry: ConnectionRegistry::default(),
-            handshakes: SourceLimit::new(limits::PEER_HANDSHAKES),
+            handshakes: Handshakes::new(limits::PEER_HANDSHAKES),
             unauthenticated: SourceLimit::new(limits::PEER_HANDSHAKES),
             repeats: Mutex::default(),
             certified_key: Mutex::default(),
@@ -90,14 +91,14 @@ impl PeerTls {
         repeats.is_new(&format!("{from} {error}"))
     }
 
-    /// Returns a permit for a connection during its handshake, if one is left.
-    pub fn handshake(&self, from: IpAddr) -> Option<SourcePermit> {
-        self.shared.handshakes.acquire(from, limits::PEER_HANDSHAKES_PER_SOURCE)
+    /// Returns the slot for the handshake of an accepted connection.
+    pub fn handshake(&self, from: IpAddr) -> HandshakeSlot {
+        self.shared.handshakes.begin(from)
     }
 
     /// Returns a permit for an established connection without a certificate, if one is left.
     pub fn admit_unauthenticated(&self, from: IpAddr) -> Option<SourcePermit> {
-        self.shared.unauthenticated.acquire(from, limits::PEER_HANDSHAKES_PER_SOURCE)
+        self.shared.unauthenticated.acquire(from, limits::PEER_UNAUTHENTICATED_PER_SOURCE)
     }
 
     /// Checks whether a caller may use the channel that it asks for.

@@ -131,7 +131,7 @@ async fn unauthenticated_peers_get_short_frames_and_few_connections() {
     let short = || Bytes::from_static(b"x");
     // Besides these connections, one more is accepted.
     let from = server.addr.ip();
-    let others = 1..limits::PEER_HANDSHAKES_PER_SOURCE;
+    let others = 1..limits::PEER_UNAUTHENTICATED_PER_SOURCE;
     let others: Vec<_> =
         others.map(|_| server.peer_tls.admit_unauthenticated(from).unwrap()).collect();
     let mut last = enter(&stranger).await.unwrap();
@@ -155,17 +155,16 @@ async fn unauthenticated_peers_get_short_frames_and_few_connections() {
 fn permits_are_limited_per_address_and_in_total() {
     let peer_tls = PeerTls::new(TestCredentials::with_certificate(&Authority::new(), None));
     let from = |n: usize| IpAddr::from(u32::try_from(n).unwrap().to_be_bytes());
-    let per = limits::PEER_HANDSHAKES_PER_SOURCE;
-    for acquire in [PeerTls::handshake, PeerTls::admit_unauthenticated] {
-        let mut held: Vec<_> = (0..per).map(|_| acquire(&peer_tls, from(1)).unwrap()).collect();
-        assert!(acquire(&peer_tls, from(1)).is_none());
-        held.extend(
-            (0..limits::PEER_HANDSHAKES - per).map(|n| acquire(&peer_tls, from(2 + n)).unwrap()),
-        );
-        assert!(acquire(&peer_tls, from(0)).is_none(), "no room at all");
-        held.remove(0);
-        assert!(acquire(&peer_tls, from(1)).is_some());
-    }
+    let per = limits::PEER_UNAUTHENTICATED_PER_SOURCE;
+    let acquire = PeerTls::admit_unauthenticated;
+    let mut held: Vec<_> = (0..per).map(|_| acquire(&peer_tls, from(1)).unwrap()).collect();
+    assert!(acquire(&peer_tls, from(1)).is_none());
+    held.extend(
+        (0..limits::PEER_HANDSHAKES - per).map(|n| acquire(&peer_tls, from(2 + n)).unwrap()),
+    );
+    assert!(acquire(&peer_tls, from(0)).is_none(), "no room at all");
+    held.remove(0);
+    assert!(acquire(&peer_tls, from(1)).is_some());
 }
 
 #[tokio::test]
@@ -278,9 +277,12 @@ async fn removed_members_are_disconnected_in_both_directions_and_others_are_not(
 async fn old_tls_garbage_and_slow_clients_block_no_peer() {
     let authority = Authority::new();
     let server = Server::start(TestCredentials::of(&authority, 1, Role::Server));
-    // Half-open connections, 8 fewer than one address may have.
+    // Stalled handshakes from the caller's own address hold every slot.
+    let from = server.addr.ip();
+    let _stalled: Vec<_> =
+        (0..limits::PEER_HANDSHAKES).map(|_| server.peer_tls.handshake(from)).collect();
     let mut slow = Vec::new();
-    for _ in 0..limits::PEER_HANDSHAKES_PER_SOURCE - 8 {
+    for _ in 0..50 {
         slow.push(TcpStream::connect(server.addr).await.unwrap());
     }
     let pool = pool_of(&TestCredentials::of(&authority, 7, Role::Edge));
