@@ -253,6 +253,9 @@ pub const SNAPSHOT_SECTION: usize = 4 * CONFIGURABLE_MAX;
 /// Maximum file size of a backup that can be restored. Servers stage the backup beside their state,
 /// so a snapshot may contain both.
 pub const BACKUP: usize = 2 * 1024 * 1024 * 1024;
+/// Maximum size of a backup after decompression. Keys, history and a staged restore fit into
+/// [`SNAPSHOT`]. The rest is room for what the quota does not count, such as the catalog.
+pub const BACKUP_UNPACKED: usize = 2 * SNAPSHOT;
 /// Maximum concurrent restores through Consul's `/v1/snapshot` on one agent.
 pub const RESTORES: usize = 2;
 /// Chunk size of a backup that is being restored. Each chunk is one command in the log.

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Applied, Index, Revision};
+use crate::model::{Applied, Index, Revision, limits};
 use crate::state::State;
 
 use super::format::{Decoder, SnapshotError, SnapshotScope};
@@ -65,6 +65,8 @@ pub enum BackupError {
     Checksum,
     #[error("the backup's content does not match the counts in its header")]
     Counts,
+    #[error("the backup is too large: it unpacks to more than {} bytes", limits::BACKUP_UNPACKED)]
+    TooLarge,
 }
 
 impl BackupHead {
@@ -144,11 +146,30 @@ pub struct BackupReader {
 }
 
 /// Receives the decompressed bytes.
-struct Body(Decoder);
+struct Body {
+    decoder: Decoder,
+    /// The number of bytes so far.
+    len: usize,
+}
+
+impl Body {
+    fn is_too_large(&self) -> bool {
+        self.len > limits::BACKUP_UNPACKED
+    }
+
+    /// Returns why unpacking failed after `read` bytes of the file.
+    fn error(&self, read: u64) -> BackupError {
+        if self.is_too_large() { BackupError::TooLarge } else { BackupError::Body(read) }
+    }
+}
 
 impl Write for Body {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.push(bytes).map_err(|error| io::Error::other(error.to_string()))?;
+        self.len += bytes.len();
+        if self.is_too_large() {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.decoder.push(bytes).map_err(|error| io::Error::other(error.to_string()))?;
         Ok(bytes.len())
     }
 
@@ -170,20 +191,20 @@ impl BackupReader {
     }
 
     fn unpack(&mut self, piece: &[u8]) -> Result<(), BackupError> {
-        let damaged = BackupError::Body(self.read);
+        let read = self.read;
         if let Some((_, unpacker)) = &mut self.body {
-            return unpacker.write_all(piece).map_err(|_| damaged);
+            return unpacker.write_all(piece).map_err(|_| unpacker.get_ref().error(read));
         }
         self.first.extend_from_slice(piece);
         let Some((head, rest)) = read_head(&self.first)? else { return Ok(()) };
-        let body = Body(Decoder::new(SnapshotScope::Server));
+        let body = Body { decoder: Decoder::new(SnapshotScope::Server), len: 0 };
         let Ok(mut unpacker) = zstd::stream::write::Decoder::new(body) else {
-            return Err(damaged);
+            return Err(BackupError::Body(read));
         };
-        let began = unpacker.write_all(rest);
+        let began = unpacker.write_all(rest).map_err(|_| unpacker.get_ref().error(read));
         self.body = Some((head, unpacker));
         self.first = Vec::new();
-        began.map_err(|_| damaged)
+        began
     }
 
     /// Returns the metadata, once it was read.
@@ -201,8 +222,8 @@ impl BackupReader {
         if sum != all.finalize().to_le_bytes() {
             return Err(BackupError::Checksum);
         }
-        unpacker.flush().map_err(|_| BackupError::Body(self.read))?;
-        let state = unpacker.into_inner().0.finish().map_err(|error| match error {
+        unpacker.flush().map_err(|_| unpacker.get_ref().error(self.read))?;
+        let state = unpacker.into_inner().decoder.finish().map_err(|error| match error {
             SnapshotError::Short(_) => short,
             _ => BackupError::Body(self.read),
         })?;
@@ -249,4 +270,50 @@ fn read_head(bytes: &[u8]) -> Result<Option<(BackupHead, &[u8])>, BackupError> {
     let head = postcard::from_bytes(head)
         .map_err(|_| BackupError::Head("this release cannot decode it".to_owned()))?;
     Ok(Some((head, rest)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{ClusterTime, NodeName};
+    use crate::state::{ClusterBootstrap, Command, Proposal};
+
+    /// Returns a state, the head of its backup, and the rest of the file.
+    fn split_backup() -> (State, Vec<u8>, Vec<u8>) {
+        let mut state = State::new(SnapshotScope::Server);
+        let bootstrap = ClusterBootstrap::unshared(NodeName::new("n1").unwrap());
+        let proposal = Proposal { stamp: ClusterTime(1), command: Command::Bootstrap(bootstrap) };
+        let (_, changes) = state.apply(Applied { term: 1, index: 1 }, &proposal);
+        state.apply_changes(&changes);
+        let mut file = Vec::new();
+        state.back_up(&mut file).unwrap();
+        let rest = read_head(&file).unwrap().unwrap().1.to_vec();
+        file.truncate(file.len() - rest.len());
+        (state, file, rest)
+    }
+
+    #[test]
+    fn the_unpacked_size_is_limited() {
+        let (state, head, rest) = split_backup();
+        let len = state.encode(SnapshotScope::Server).len();
+        for (room, expected) in [(len, None), (len - 1, Some(BackupError::TooLarge))] {
+            let mut reader = BackupReader::default();
+            reader.push(&head).unwrap();
+            reader.push(&rest[..TAIL]).unwrap();
+            // As if gigabytes had been unpacked already.
+            reader.body.as_mut().unwrap().1.get_mut().len = limits::BACKUP_UNPACKED - room;
+            let result = reader.push(&rest[TAIL..]).and_then(|()| reader.finish());
+            assert_eq!(result.err(), expected);
+        }
+    }
+
+    #[test]
+    fn data_after_the_last_section_is_not_buffered() {
+        let (state, mut file, _) = split_backup();
+        let mut content = state.encode(SnapshotScope::Server);
+        content.resize(content.len() + 4 * 1024 * 1024, 0);
+        file.extend(zstd::encode_all(content.as_slice(), LEVEL).unwrap());
+        file.extend([0; TAIL]);
+        assert!(matches!(BackupReader::default().push(&file), Err(BackupError::Body(_))));
+    }
 }

@@ -192,6 +192,10 @@ impl Decoder {
         bytes.drain(..at);
         self.offset += at as u64;
         self.rest = bytes;
+        // `finish` reports a few trailing bytes with their exact number. More must not pile up.
+        if self.ended && self.rest.len() > SECTION {
+            return Err(SnapshotError::TrailingBytes(self.rest.len()));
+        }
         Ok(())
     }
 
