@@ -28,7 +28,8 @@ fn check_forms(jwt: &str, pair: &KeyPair, jwk: Value) {
     let parts: Vec<&str> = jwt.split('.').collect();
     let claims = URL_SAFE_NO_PAD.encode(json!({ "iat": NOW, "sub": "root" }).to_string());
     let forged = [parts[0], claims.as_str(), parts[2]].join(".");
-    for pem in [pair.public_key_pem(), certificate] {
+    let marked = format!("\u{feff}{}", certificate.replace('\n', "\r\n"));
+    for pem in [pair.public_key_pem(), certificate, marked] {
         let config = store(json!({ "JWTValidationPubKeys": [pem] })).unwrap();
         assert_outcome(&verify(&config, jwt), "ok", jwt);
         assert_outcome(&verify(&config, &forged), "no known key", jwt);

@@ -44,6 +44,9 @@ pub struct Pem {
     owner: u32,
 }
 
+/// The UTF-8 byte order mark, with which some editors begin a file.
+const BOM: &[u8] = b"\xef\xbb\xbf";
+
 /// A section from `BEGIN` to `END`.
 struct Section {
     line: usize,
@@ -72,6 +75,12 @@ impl Pem {
             return Err(PemError::Large { setting, file, most });
         }
         Ok(Pem { setting: setting.to_owned(), file: file.to_owned(), text, mode, owner })
+    }
+
+    /// Wraps a text that is not from a file.
+    pub fn of_text(setting: &str, text: &str) -> Pem {
+        let text = Zeroizing::new(text.as_bytes().to_vec());
+        Pem { setting: setting.to_owned(), file: "text".into(), text, mode: 0, owner: 0 }
     }
 
     /// Returns an error if other users can read the file and it belongs to `user`, who can change
@@ -210,6 +219,8 @@ impl Pem {
         let mut found = Vec::new();
         let mut open: Option<(usize, Zeroizing<Vec<u8>>)> = None;
         for (i, line) in self.text.split(|byte| *byte == b'\n').enumerate() {
+            // On any line, because bundles are made by concatenating files.
+            let line = line.strip_prefix(BOM).unwrap_or(line);
             let begins = line.starts_with(b"-----BEGIN ");
             let ends = line.starts_with(b"-----END ");
             match &mut open {
@@ -288,6 +299,21 @@ mod tests {
         assert!(message.starts_with("k: /nonexistent: cannot be read: "), "{message}");
         let message = pem(&"x".repeat(limits::PEM_FILE)).1.certificates().unwrap_err();
         assert!(message.to_string().contains("holds no"), "{message}");
+    }
+
+    #[test]
+    fn byte_order_marks_and_crlf_are_accepted() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = rcgen::CertificateParams::new(vec!["a".to_owned()]).unwrap();
+        let certificate = certificate.self_signed(&key).unwrap().pem();
+        let list = "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n";
+        for (mark, newline) in [("\u{feff}", "\n"), ("", "\r\n"), ("\u{feff}", "\r\n")] {
+            let save = |text: &str| format!("{mark}{}", text.replace('\n', newline));
+            assert!(pem(&save(&key.serialize_pem())).1.private_key().is_ok());
+            assert_eq!(pem(&save(&certificate).repeat(2)).1.certificates().unwrap().len(), 2);
+            assert_eq!(pem(&save(list)).1.sections().unwrap().len(), 1);
+            assert!(Authorities::of_text(&save(&certificate)).is_ok());
+        }
     }
 
     #[test]

@@ -1,13 +1,19 @@
 //! The trusted certificate authorities.
 
-use rustls::pki_types::pem::PemObject as _;
+use std::path::Path;
+
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor};
 use rustls::{DistinguishedName, Error, RootCertStore};
 use x509_parser::prelude::X509Certificate;
 
+use crate::net::tls::pem::Pem;
+
 use super::der::Signed;
 use super::legacy::Normalized;
 use super::read;
+
+/// The environment variable that replaces the system's bundle of authorities.
+const CERT_FILE: &str = "SSL_CERT_FILE";
 
 /// Configured certificates: roots, and the intermediates below them.
 #[derive(Debug, Default)]
@@ -26,9 +32,19 @@ impl Authorities {
     /// Returns the authorities that this machine trusts, each as a root. A container image may have
     /// none: then every handshake fails and says so.
     pub fn system() -> Authorities {
-        let found = rustls_native_certs::load_native_certs();
+        let mut found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
             tracing::warn!(%error, "a certificate authority of the system cannot be read");
+        }
+        // The library skips a certificate that follows a byte order mark.
+        if let Some(file) = std::env::var_os(CERT_FILE)
+            && let Ok(pem) = Pem::read(CERT_FILE, Path::new(&file))
+        {
+            for (_, certificate) in pem.certificates().unwrap_or_default() {
+                if !found.certs.contains(&certificate) {
+                    found.certs.push(certificate);
+                }
+            }
         }
         let mut authorities = Authorities::default();
         for certificate in found.certs {
@@ -40,13 +56,9 @@ impl Authorities {
 
     /// Parses the authorities in a PEM text, at least one.
     pub fn of_text(pem: &str) -> Result<Authorities, Error> {
-        let certificates: Result<Vec<_>, _> =
-            CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-        let certificates = certificates.map_err(|error| Error::General(error.to_string()))?;
-        if certificates.is_empty() {
-            return Err(Error::General("there is no certificate".to_owned()));
-        }
-        Authorities::new(&certificates).map_err(|(_, error)| error)
+        Pem::of_text("authorities", pem)
+            .authorities()
+            .map_err(|error| Error::General(error.to_string()))
     }
 
     /// Sorts certificates into roots and intermediates. An error has the certificate's position.
