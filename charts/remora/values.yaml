@@ -16,7 +16,7 @@ storage:
 
 resources:
   requests: { cpu: 100m, memory: 64Mi }
-  limits: { memory: 512Mi }
+  limits: { memory: 1Gi }
 
 # `limits` of the servers' remora.yaml. `quota` bounds the size of all keys and their history. It is
 # read when the cluster bootstraps. Each server holds all of it in memory, and the log beside it. If
