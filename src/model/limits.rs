@@ -394,6 +394,10 @@ pub const RENDERED_FILE: usize = 16 * 1024 * 1024;
 pub const TEMPLATE_FUEL: u64 = 8_000_000;
 /// Maximum nesting of blocks and macro calls in a template, as the engine counts it.
 pub const TEMPLATE_DEPTH: usize = 200;
+/// Maximum nesting of a value that a Jinja template assigns to a `namespace`.
+pub const TEMPLATE_VALUE_DEPTH: usize = 64;
+/// Maximum namespaces to which one rendering assigns other namespaces.
+pub const TEMPLATE_NAMESPACE_PARENTS: usize = 8;
 /// Maximum distinct keys, prefixes and services that a template reads.
 pub const TEMPLATE_READS: usize = 16 * 1024;
 /// Maximum folder depth of keys that a template gets as nested maps.

@@ -7,7 +7,7 @@ use minijinja::machinery::{Instruction, get_compiled_template};
 use minijinja::{Environment, Error, ErrorKind, Template, Value};
 
 use super::dependencies::Session;
-use super::whitespace;
+use super::{namespaces, whitespace};
 
 /// The name prefix of an inline template, which has no file.
 pub const INLINE: &str = "contents for ";
@@ -57,7 +57,7 @@ pub(super) fn load_from_host(engine: &mut Environment<'static>, session: &Arc<Se
             return Ok(None);
         }
         match session.host.read_file(path) {
-            Ok(source) => Ok(Some(whitespace::prepare(&source))),
+            Ok(source) => Ok(Some(namespaces::guard(&whitespace::prepare(&source)))),
             Err(error) => Err(Error::new(ErrorKind::InvalidOperation, error)),
         }
     });

@@ -17,6 +17,7 @@ mod host;
 mod host_functions;
 mod include;
 mod names;
+mod namespaces;
 mod objects;
 mod output;
 mod replace;

@@ -15,8 +15,8 @@ use super::go::GoTemplate;
 use super::host::Host;
 use super::syntax::{Engine, Syntax};
 use super::{
-    Error, Place, collections, filters, formats, functions, host_functions, include, names, output,
-    whitespace,
+    Error, Place, collections, filters, formats, functions, host_functions, include, names,
+    namespaces, output, whitespace,
 };
 
 /// A compiled template. It is rendered again whenever something that it reads changes.
@@ -97,9 +97,11 @@ impl Template {
         filters::install(&mut engine);
         formats::install(&mut engine);
         collections::install(&mut engine);
+        namespaces::install(&mut engine);
         output::install(&mut engine);
         include::install(&mut engine);
-        engine.add_template_owned(name.to_owned(), whitespace::prepare(source)).map_err(fail)?;
+        let prepared = namespaces::guard(&whitespace::prepare(source));
+        engine.add_template_owned(name.to_owned(), prepared).map_err(fail)?;
         let (name, source) = (name.to_owned(), source.to_owned());
         Ok(Template { name, source, syntax: Syntax::default(), engine, go: None })
     }

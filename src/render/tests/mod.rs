@@ -8,6 +8,7 @@ mod functions;
 mod go;
 mod includes;
 mod lines;
+mod namespaces;
 mod reads;
 mod recorded;
 
