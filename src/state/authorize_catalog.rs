@@ -7,8 +7,21 @@ use crate::access::{Authorizer, Denied, Level, RequiredPermission, Resource};
 use crate::model::{CheckDef, Folded, ServiceDef};
 
 use super::State;
+use super::catalog::agent_health::PRESENCE_CHECK;
 use super::command::CatalogOp;
 use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef};
+
+/// Returns true if the check's id is reserved for the node or for an instance, and the check
+/// belongs to something else. Such a check takes the place of the real one.
+pub(super) fn has_foreign_id(def: &CheckDef) -> bool {
+    match def.id.strip_prefix(CheckDef::SERVICE_MAINTENANCE) {
+        Some(instance) => def.service_id.as_deref() != Some(instance),
+        None => {
+            def.service_id.is_some()
+                && [CheckDef::NODE_MAINTENANCE, PRESENCE_CHECK].contains(&&*def.id)
+        }
+    }
+}
 
 /// Authorizes catalog operations in order. Each check takes into account the services that earlier
 /// operations registered.
@@ -78,18 +91,33 @@ impl<'a> CatalogAuthorizer<'a> {
     }
 
     fn may_put_check(&self, node: &Folded, def: &CheckDef) -> Result<(), Denied> {
-        self.may_write_subject(node, def.service_id.as_deref())?;
+        self.may_write_check(node, def)?;
         match self.state.check(node, &def.id) {
             Some(old) if old.def.service_id != def.service_id => {
-                self.may_write_subject(node, old.def.service_id.as_deref())
+                self.may_write_check(node, &old.def)
             }
             _ => Ok(()),
         }
     }
 
     fn may_touch_check(&self, node: &Folded, id: &str) -> Result<(), Denied> {
-        let service = self.state.check(node, id).and_then(|row| row.def.service_id.clone());
-        self.may_write_subject(node, service.as_deref())
+        match self.state.check(node, id) {
+            Some(row) => self.may_write_check(node, &row.def),
+            None => self.may_write_subject(node, None),
+        }
+    }
+
+    /// Checks write access to what a check belongs to, and to what its id is reserved for.
+    fn may_write_check(&self, node: &Folded, def: &CheckDef) -> Result<(), Denied> {
+        self.may_write_subject(node, def.service_id.as_deref())?;
+        // Servers of older releases apply the same log, and do not know this rule.
+        if !self.state.has_claims() || !has_foreign_id(def) {
+            return Ok(());
+        }
+        // The check outlives the instance that its id refers to, and another service may register
+        // that instance next. So write access to its present service is not enough.
+        self.may_write_subject(node, None)?;
+        self.may_write_subject(node, def.id.strip_prefix(CheckDef::SERVICE_MAINTENANCE))
     }
 
     /// Checks write access to the service of the instance that a check belongs to, or to the node.

@@ -5,8 +5,9 @@ use http::StatusCode;
 use crate::consul::http::error::Failure;
 use crate::consul::http::request::{ConsulRequest, HttpResult};
 use crate::consul::http::{params, response};
-use crate::model::{CheckDef, CheckKind, Folded};
+use crate::model::{CheckDef, CheckKind, Folded, Health};
 use crate::registration::RegistrationError;
+use crate::state::CheckRow;
 
 use super::{done, own};
 
@@ -64,10 +65,23 @@ fn check(id: &str, subject: &str, call: &ConsulRequest<'_>) -> CheckDef {
 async fn set(call: &ConsulRequest<'_>, node: &Folded, enable: bool, def: CheckDef) -> HttpResult {
     call.may_check(&def)?;
     let registration = &call.frontend.registration;
-    let enabled = call.frontend.cluster.snapshot().check(node, &def.id).is_some();
-    match (enable, enabled) {
-        (true, false) => done(registration.register_check(def).await),
-        (false, true) => done(registration.deregister_check(&def.id).await),
-        _ => Ok(response::empty(StatusCode::OK)),
+    let known = call.frontend.cluster.snapshot().check(node, &def.id).cloned();
+    if let Some(known) = known {
+        if enable && is_in_effect(&known, &def) {
+            return Ok(response::empty(StatusCode::OK));
+        }
+        // Another check with this id is removed too: its replacement would inherit its status.
+        registration.deregister_check(&def.id).await?;
     }
+    if enable {
+        registration.register_check(def).await?;
+    }
+    Ok(response::empty(StatusCode::OK))
+}
+
+/// Returns whether the row keeps the subject of `def` out of service until it is removed.
+fn is_in_effect(row: &CheckRow, def: &CheckDef) -> bool {
+    matches!(row.def.kind, CheckKind::Maintenance | CheckKind::Static)
+        && row.def.service_id == def.service_id
+        && row.status == Health::Critical
 }

@@ -13,6 +13,7 @@ mod operator;
 mod paths;
 mod queries;
 mod registrations;
+mod reserved_checks;
 mod route_permissions;
 mod sessions;
 mod snapshots;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::model::{AclId, Folded, Member, NodeId, Role};
+use crate::model::{AclId, CheckDef, Folded, Member, NodeId, Role};
 use crate::state::State;
+use crate::state::authorize_catalog::has_foreign_id;
 use crate::state::change::Change;
 use crate::state::command::{Admission, CatalogOp, Command, CommandRejected, Outcome, TokenPut};
 use crate::state::names::{NameChange, ServiceNames};
@@ -113,8 +114,9 @@ impl State {
                 None => self.instances_on_node(&node).map(|row| row.def.name.clone()).collect(),
             }
         };
+        let of_def = |def: &CheckDef| of(def.service_id.as_ref().filter(|_| !has_foreign_id(def)));
         let of_check = |id: &str| match self.check(&node, id) {
-            Some(row) => of(row.def.service_id.as_ref()),
+            Some(row) => of_def(&row.def),
             None => Vec::new(),
         };
         match op {
@@ -126,9 +128,7 @@ impl State {
                 [vec![def.name.clone()], of(Some(&def.id))].concat()
             }
             CatalogOp::RemoveInstance { id, .. } => of(Some(id)),
-            CatalogOp::PutCheck { def, .. } => {
-                [of(def.service_id.as_ref()), of_check(&def.id)].concat()
-            }
+            CatalogOp::PutCheck { def, .. } => [of_def(def), of_check(&def.id)].concat(),
             CatalogOp::Report { check: id, .. } | CatalogOp::RemoveCheck { id, .. } => of_check(id),
         }
     }

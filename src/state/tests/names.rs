@@ -210,6 +210,7 @@ fn a_limited_edge_passes_on_no_change_of_another_service() {
         service_id: instance.map(Into::into),
         ..CheckDef::new("c", "c", CheckKind::Static)
     };
+    let reserved = |id: &str| CheckDef { id: id.into(), ..check_of(Some("web")) };
     let on_db = check("ext", check_of(Some("db")), Source::Catalog);
     let rows = vec![node("ext", None, "a"), instance("ext", "db", "db"), on_db.clone()];
     assert_eq!(store.apply(at(1), Command::Catalog(rows)), Outcome::Done);
@@ -225,6 +226,8 @@ fn a_limited_edge_passes_on_no_change_of_another_service() {
         on_db,
         check("ext", CheckDef::new("n", "n", CheckKind::Static), Source::Catalog),
         check("ext", check_of(Some("web")), Source::Catalog),
+        check("ext", reserved("_service_maintenance:db"), Source::Catalog),
+        check("ext", reserved("_node_maintenance"), Source::Catalog),
         node("ext", None, "b"),
         CatalogOp::Report { node: ext(), check: "c".into(), status, output: String::new() },
         CatalogOp::RemoveCheck { node: ext(), id: "c".into() },
