@@ -19,7 +19,7 @@ use super::catalog::user_events::EventDef;
 use super::mvcc::range::{KeyRange, RangeError};
 use super::names::{NAMES_LEVEL, NameCommand};
 use super::prepared_query::{QueryDef, QueryRejected};
-use super::rows::{Key, KeyRow, NodeDef, SessionDef, Settings};
+use super::rows::{Key, KeyRow, NodeDef, NodeRow, SessionDef, Settings};
 use super::snapshot::decode_depth;
 use super::txn_consul::{ConsulTxnOp, ConsulTxnResult};
 use super::txn_etcd::{Txn, TxnDone};
@@ -555,6 +555,15 @@ pub enum CommandRejected {
         passes = limits::TXN_SCAN_PASSES
     )]
     ScanTooLarge(u64),
+    #[error("the node ID {id} is in use by the node {holder}: each node needs its own ID")]
+    NodeIdTaken { id: Arc<str>, holder: Arc<str> },
+    /// The text is Consul's.
+    #[error(
+        "failed inserting node: Error while renaming Node ID: {id:?}: Node name {name} is reserved \
+         by node {} with name {} ({})",
+        .holder.def.uuid, .holder.def.name, .holder.def.address
+    )]
+    NodeNameReserved { id: Arc<str>, name: Arc<str>, holder: Arc<NodeRow> },
 }
 
 impl From<RangeError> for CommandRejected {

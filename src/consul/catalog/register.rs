@@ -14,7 +14,7 @@ use crate::model::catalog_limits::{self, LimitError};
 use crate::model::{
     CheckDef, CheckKind, Folded, Health, ServiceDef, Source, TaggedAddress, Weights, limits,
 };
-use crate::state::{CatalogOp, NodeDef, PRESENCE_CHECK, State};
+use crate::state::{CatalogOp, NodeDef, State};
 
 /// Decoding errors have Go's text. Consul explains only one unknown field: `Namespace`.
 fn undecodable(error: DecodeError) -> Failure {
@@ -44,12 +44,14 @@ pub fn register(body: &[u8], datacenter: &str, state: &State) -> Result<Vec<Cata
     let node = Folded::new(&entry.node.name);
     let mut ops = Vec::new();
     if !entry.node.uuid.is_empty() {
-        check_reserved(&entry.node, state)?;
-        // The node has been renamed: everything under its old name is removed.
-        let renamed = state.nodes().filter(|(name, row)| {
-            row.def.uuid.eq_ignore_ascii_case(&entry.node.uuid) && **name != node
-        });
-        ops.extend(renamed.map(|(name, _)| CatalogOp::RemoveNode(name.clone())));
+        state.check_node_name(&entry.node)?;
+        // The node has been renamed: everything under its old name is removed. The node of a live
+        // agent keeps its ID, so the registration is rejected.
+        for (name, row) in state.nodes_with_id(&entry.node.uuid) {
+            if name != node && (row.def.agent.is_none() || state.is_failed(&name)) {
+                ops.push(CatalogOp::RemoveNode(name));
+            }
+        }
     }
     if !entry.skip_node_update || state.node(node.as_str()).is_none() {
         let mut def = entry.node.clone();
@@ -168,22 +170,6 @@ impl Entry {
         }
         Ok(())
     }
-}
-
-/// Rejects a registration that takes the name of a node which is alive under another id.
-fn check_reserved(node: &NodeDef, state: &State) -> Result<(), Failure> {
-    let Some(known) = state.node(&node.name) else { return Ok(()) };
-    let id = &known.def.uuid;
-    let check = state.check(&Folded::new(&node.name), PRESENCE_CHECK);
-    let alive = check.is_some_and(|check| check.status != Health::Critical);
-    if !alive || id.is_empty() || id.eq_ignore_ascii_case(&node.uuid) {
-        return Ok(());
-    }
-    Err(Failure::internal(format!(
-        "failed inserting node: Error while renaming Node ID: {:?}: Node name {} is reserved by \
-         node {id} with name {} ({})",
-        node.uuid, node.name, known.def.name, known.def.address
-    )))
 }
 
 /// Returns the error in a node's id, if there is one.

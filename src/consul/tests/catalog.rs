@@ -298,6 +298,24 @@ async fn a_node_keeps_its_name_while_it_lives_and_its_id_when_it_moves() {
 }
 
 #[tokio::test]
+async fn no_client_takes_the_id_or_the_name_of_a_live_agent() {
+    let api = Api::with_presence().await;
+    let own = api.get("/v1/catalog/node/n1").await.json()["Node"]["ID"].clone();
+    let other = "adf4238a-882b-9ddc-4a9d-5b6758e4159e";
+    for (node, error) in [
+        (format!(r#"{{"ID":{own},"Node":"x","Address":"a"}}"#), "is in use by the node n1"),
+        (format!(r#"{{"ID":"{other}","Node":"n1","Address":"a"}}"#), "n1 is reserved by node"),
+    ] {
+        let txn = format!(r#"[{{"Node":{{"Verb":"set","Node":{node}}}}}]"#);
+        for (path, body, status) in [("/v1/catalog/register", node, 500), ("/v1/txn", txn, 409)] {
+            let response = api.put(path, body).await;
+            assert_eq!(response.status, status, "{path}: {}", response.body);
+            assert!(response.body.contains(error), "{path}: {}", response.body);
+        }
+    }
+}
+
+#[tokio::test]
 async fn one_registration_has_a_bounded_number_of_checks() {
     let api = Api::new();
     let register = async |count: usize| {

@@ -1,4 +1,4 @@
-//! Index of nodes and instances by IP address.
+//! Index of nodes and instances by IP address, and of nodes by ID.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ pub struct AddressIndex {
     instances: OrdSet<(IpAddr, InstanceKey)>,
     /// The suffixes of node names after each dot, with the number of nodes that have them.
     parent_domains: OrdMap<Folded, u32>,
+    /// The IDs and names of the nodes that have an ID.
+    node_ids: OrdSet<(Folded, Folded)>,
 }
 
 impl AddressIndex {
@@ -32,6 +34,15 @@ impl AddressIndex {
         if was != is {
             was.and_then(|ip| self.nodes.remove(&(ip, name.clone())));
             is.and_then(|ip| self.nodes.insert((ip, name.clone())));
+        }
+        let id = |row: &Arc<NodeRow>| {
+            (!row.def.uuid.is_empty()).then(|| (Folded::new(&row.def.uuid), name.clone()))
+        };
+        if let Some(entry) = old.and_then(id) {
+            self.node_ids.remove(&entry);
+        }
+        if let Some(entry) = new.and_then(id) {
+            self.node_ids.insert(entry);
         }
         if old.is_some() != new.is_some() {
             for (at, _) in name.as_str().match_indices('.') {
@@ -73,6 +84,16 @@ impl State {
         found
             .take_while(move |(at, _)| *at == ip)
             .filter_map(|(_, name)| self.catalog.nodes.get(name).map(|entry| &entry.row))
+    }
+
+    /// Returns the nodes with this ID, in upper or lower case. Older releases allowed several.
+    pub fn nodes_with_id(&self, id: &str) -> Vec<(Folded, Arc<NodeRow>)> {
+        let id = Folded::new(id);
+        let found = self.catalog.address_index.node_ids.range((id.clone(), Folded::new(""))..);
+        found
+            .take_while(|(other, _)| *other == id)
+            .filter_map(|(_, name)| Some((name.clone(), self.catalog.nodes.get(name)?.row.clone())))
+            .collect()
     }
 
     /// Returns the instances that have this address as their own, ordered by node and id.

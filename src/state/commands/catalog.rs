@@ -9,7 +9,7 @@ use crate::state::command::{CatalogOp, CommandRejected, Outcome};
 use crate::state::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef, NodeRow};
 
 use super::change_set::ChangeSet;
-use super::members;
+use super::{members, node_ids};
 
 pub(super) fn apply_op(
     change_set: &mut ChangeSet<'_>,
@@ -36,6 +36,7 @@ pub(super) fn apply_op(
 }
 
 fn put_node(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(), CommandRejected> {
+    node_ids::claim(change_set, def)?;
     let name = Folded::new(&def.name);
     let index = change_set.index();
     let state = change_set.state();

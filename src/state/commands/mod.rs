@@ -11,6 +11,7 @@ mod kv_etcd;
 mod leases;
 mod members;
 mod names;
+mod node_ids;
 mod prepared_queries;
 mod quota;
 mod response_budget;

@@ -15,7 +15,7 @@ use crate::state::snapshot::restore_staging::Piece;
 
 use super::catalog::{remove_check, remove_instance};
 use super::change_set::ChangeSet;
-use super::{acl, auth, members, sessions};
+use super::{acl, auth, members, node_ids, sessions};
 
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no id,
 /// revision or index is assigned twice.
@@ -202,7 +202,8 @@ fn catalog(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
             continue;
         }
         if !alive {
-            change_set.push(Change::Node(name.clone(), Some(node.row.clone())));
+            let row = node_ids::restored(base, &node.row, live);
+            change_set.push(Change::Node(name.clone(), Some(row)));
         }
         let theirs = |source: Source| !alive || source == Source::Catalog;
         for key in backup.catalog.instances_on(name) {

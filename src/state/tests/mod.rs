@@ -12,6 +12,7 @@ mod indexes;
 mod members;
 mod model;
 mod names;
+mod node_ids;
 mod queries;
 mod quota;
 mod recent_changes;
