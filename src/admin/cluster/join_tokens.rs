@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use bytes::Bytes;
 use http::Response;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::admin::AdminParts;
 use crate::cluster::{Cluster, Consistency};
@@ -36,11 +36,17 @@ pub(super) struct CreateRequest {
     ttl: Option<String>,
     uses: Option<u64>,
     /// Names of ACL policies. Edges and relays that join with the token hold only keys that the
-    /// policies let them read.
-    #[serde(default)]
-    policies: Vec<String>,
+    /// policies let them read. None: all keys.
+    #[serde(default, deserialize_with = "present")]
+    policies: Option<Vec<String>>,
     /// The only services that edges which join with the token may register. None: any.
+    #[serde(default, deserialize_with = "present")]
     services: Option<Vec<String>>,
+}
+
+/// Decodes a list that must not be null: only its absence lifts a restriction.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
+    Vec::deserialize(deserializer).map(Some)
 }
 
 fn edge() -> Role {
@@ -108,7 +114,6 @@ async fn create_token(
     let def = TokenDef { id: token.id(), role: request.role, public };
     check_token_limit(cluster)?;
     let put = TokenPut { def, ttl, uses };
-    let policies: Option<Arc<[AclId]>> = (!policies.is_empty()).then(|| policies.into());
     let command = match (services.clone(), policies) {
         (None, None) => Command::TokenPut(put),
         (None, Some(policies)) => Command::PolicyTokenPut(put, policies),
@@ -124,7 +129,7 @@ async fn create_token(
         token: token.reveal().to_string(),
         expires_in_s: ttl.map(|ttl| ttl.as_secs()),
         uses,
-        policies: request.policies,
+        policies: request.policies.unwrap_or_default(),
         services,
     })
 }
@@ -136,6 +141,9 @@ fn services(
 ) -> Result<Option<ServiceNames>, ApiError> {
     let Some(names) = &request.services else { return Ok(None) };
     let invalid = |why: String| ApiError::Request(format!("services: {why}"));
+    if names.is_empty() {
+        return Err(empty_list("services"));
+    }
     if request.role != Role::Edge {
         return Err(invalid("servers and relays write for other agents; use role edge".to_owned()));
     }
@@ -156,10 +164,21 @@ fn services(
     Ok(Some(names.into_iter().collect()))
 }
 
-/// Returns the policies that the request names.
-fn policies(state: &state::State, request: &CreateRequest) -> Result<Vec<AclId>, ApiError> {
-    if request.policies.is_empty() {
-        return Ok(Vec::new());
+fn empty_list(field: &str) -> ApiError {
+    ApiError::Request(format!(
+        "{field}: the list is empty; specify at least one name, or omit the field for a token \
+         without this restriction"
+    ))
+}
+
+/// Returns the policies to which the request limits the token, if it does.
+fn policies(
+    state: &state::State,
+    request: &CreateRequest,
+) -> Result<Option<Arc<[AclId]>>, ApiError> {
+    let Some(names) = &request.policies else { return Ok(None) };
+    if names.is_empty() {
+        return Err(empty_list("policies"));
     }
     if !request.role.follows() {
         let why = "policies: a server holds all keys; use role edge or relay";
@@ -173,7 +192,7 @@ fn policies(state: &state::State, request: &CreateRequest) -> Result<Vec<AclId>,
         let policy = state.acl().policy_named(name).map(|policy| policy.id);
         policy.ok_or_else(|| ApiError::Request(format!("policies: there is no policy {name:?}")))
     };
-    request.policies.iter().map(find).collect()
+    names.iter().map(find).collect::<Result<Arc<[AclId]>, _>>().map(Some)
 }
 
 /// Returns an error if the cluster already keeps `limits::JOIN_TOKENS` tokens. No token is removed

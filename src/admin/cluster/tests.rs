@@ -127,6 +127,10 @@ async fn ttl_and_uses_default_by_role_and_are_validated() {
         (r#"{"uses": 0}"#, "uses"),
         (r#"{"uses": -1}"#, "body"),
         (r#"{"use": 1}"#, "use"),
+        (r#"{"policies": []}"#, "policies: the list is empty"),
+        (r#"{"services": []}"#, "services: the list is empty"),
+        (r#"{"policies": null}"#, "null"),
+        (r#"{"services": null}"#, "null"),
         ("[", "body"),
     ] {
         let (status, response) = harness.ask("POST", "/admin/join-token", bad).await;
