@@ -17,7 +17,7 @@ use http_body::{Body, Frame, SizeHint};
 
 use crate::model::limits;
 
-use super::GRPC_STATUS;
+use super::{GRPC_STATUS, url};
 use budget::{Reservation, ResponseBudget, WhenFull};
 pub use memory_limit::memory_limit;
 
@@ -49,9 +49,11 @@ pub(super) enum Refusal {
 
 impl Refusal {
     pub(super) fn of<Q>(request: &Request<Q>) -> Refusal {
-        match request.uri().path() {
-            "/etcdserverpb.KV/Range" => Refusal::GrpcTrailers,
-            "/v3/kv/range" => Refusal::Status,
+        // The JSON gateway decodes its paths.
+        let path = url::decode(request.uri().path(), false).unwrap_or_default();
+        match &*path {
+            b"/etcdserverpb.KV/Range" => Refusal::GrpcTrailers,
+            b"/v3/kv/range" | b"/v3beta/kv/range" => Refusal::Status,
             _ if request.method() == Method::GET => Refusal::Status,
             _ => Refusal::Never,
         }
@@ -193,6 +195,24 @@ where
         match &self.state {
             State::Open(body) => body.size_hint(),
             _ => SizeHint::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_can_be_refused_at_each_of_its_paths() {
+        for (path, expected) in [
+            ("/v3/kv/range", Refusal::Status),
+            ("/v3beta/kv/range", Refusal::Status),
+            ("/v3/kv/%72ange", Refusal::Status),
+            ("/etcdserverpb.KV/Range", Refusal::GrpcTrailers),
+            ("/v3beta/kv/put", Refusal::Never),
+        ] {
+            assert!(Refusal::of(&Request::post(path).body(()).unwrap()) == expected, "{path}");
         }
     }
 }
