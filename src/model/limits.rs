@@ -423,12 +423,18 @@ pub const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 pub const BACKGROUND_PROCESSES: usize = 256;
 /// Maximum characters of a check's output that are logged when its status changes.
 pub const LOGGED_OUTPUT: usize = 200;
+/// Maximum length of a request's path or method in the audit log, the access log and traces.
+pub const LOGGED_TEXT: usize = 4 * 1024;
 /// Time for which a write waits for a stalled audit log, before it is refused.
 pub const AUDIT_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a server's report for the audit log of an edge. It has to fit into a header.
 pub const AUDIT_REPORT: usize = 32 * 1024;
 /// Maximum size of the keys in an audit line. It is above the size of the largest transaction.
 pub const AUDIT_KEY_BYTES: usize = 2 * 1024 * 1024;
+/// Maximum keys in the audit line of a denied or invalid request. Also limits targets and leases.
+pub const AUDIT_REJECTED_KEYS: usize = 32;
+/// Maximum length of a key or target in such a line.
+pub const AUDIT_REJECTED_KEY: usize = 256;
 /// Maximum leases that a stream remembers, so that it logs only the first renewal of each.
 pub const AUDIT_STREAM_LEASES: usize = 16 * 1024;
 /// Maximum audited writes whose outcome is awaited after their client has disconnected.

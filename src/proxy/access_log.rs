@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
+use crate::telemetry::excerpt;
+
 /// A request that has ended.
 pub(super) struct Access<'a> {
     pub client: IpAddr,
@@ -17,6 +19,8 @@ pub(super) struct Access<'a> {
 impl Access<'_> {
     pub(super) fn log(&self, service: &str) {
         let Access { client, request, status, instance, begun } = self;
+        let request = excerpt(request);
+        let request: &str = &request;
         let instance = instance.as_deref().unwrap_or("-");
         let ms = begun.elapsed().as_secs_f64() * 1000.0;
         tracing::info!(

@@ -1,5 +1,6 @@
 //! Logging, metrics and traces.
 
+mod excerpt;
 mod exposition;
 mod log_stream;
 mod log_target;
@@ -9,6 +10,7 @@ mod output;
 mod redactor;
 mod tracer;
 
+pub use excerpt::{excerpt, truncate};
 pub use exposition::{Format, Kind, Sample, prometheus, samples};
 pub use log_stream::{LogLine, LogWatch, Logs, Verbosity};
 pub use logging::{LogConfig, LogFormat, init_logging, print_error};

@@ -56,8 +56,13 @@ struct Queue {
     total: u64,
 }
 
+type Build = Box<dyn FnOnce() -> OutputMessage + Send>;
+
 struct Queued {
-    message: OutputMessage,
+    /// Built on first use, which is on the output's thread.
+    message: LazyLock<OutputMessage, Build>,
+    /// The bytes that the message holds while it is queued.
+    size: usize,
     since: Instant,
     is_required: bool,
 }
@@ -101,13 +106,21 @@ impl Output {
 
     /// Queues a message, or drops it if the queue is full.
     pub fn push(&self, message: impl Into<OutputMessage>) {
-        self.0.push(message.into(), false);
+        let message: OutputMessage = message.into();
+        self.0.push(message.text.len(), false, Box::new(move || message));
     }
 
-    /// Queues a line even if the queue is full, so the caller has to bound their number. A line
-    /// that cannot be written goes to the agent's log instead.
-    pub fn push_required(&self, line: Vec<u8>) {
-        self.0.push(line.into(), true);
+    /// Queues a line that the output's thread builds. `size` is the memory that `build` holds.
+    ///
+    /// A required line is queued even if the queue is full, so the caller has to bound their number.
+    /// If it cannot be written, it goes to the agent's log instead.
+    pub fn push_deferred(
+        &self,
+        size: usize,
+        is_required: bool,
+        build: impl FnOnce() -> Vec<u8> + Send + 'static,
+    ) {
+        self.0.push(size, is_required, Box::new(move || OutputMessage::from(build())));
     }
 
     pub fn queued_bytes(&self) -> usize {
@@ -145,15 +158,21 @@ impl Output {
 }
 
 impl Shared {
-    fn push(&self, message: OutputMessage, is_required: bool) {
+    fn push(&self, size: usize, is_required: bool, build: Build) {
         let mut queue = lock(&self.queue);
         if queue.bytes >= self.capacity && !is_required {
             self.dropped.inc();
             return;
         }
-        queue.bytes += message.text.len();
+        queue.bytes += size;
         queue.total += 1;
-        queue.messages.push_back(Arc::new(Queued { message, since: Instant::now(), is_required }));
+        let message = LazyLock::new(build);
+        queue.messages.push_back(Arc::new(Queued {
+            message,
+            size,
+            since: Instant::now(),
+            is_required,
+        }));
         drop(queue);
         self.pushed.notify_one();
     }
@@ -169,7 +188,7 @@ impl Shared {
             }
             let mut queue = lock(&self.queue);
             queue.messages.pop_front();
-            queue.bytes -= next.message.text.len();
+            queue.bytes -= next.size;
             drop(queue);
             self.popped.notify_all();
             self.done.send_modify(|done| *done += 1);
@@ -251,7 +270,7 @@ mod tests {
         for text in ["a", "b", "c"] {
             output.push(text.as_bytes().to_vec());
         }
-        output.push_required(b"d".to_vec());
+        output.push_deferred(1, true, || b"d".to_vec());
         assert_eq!((dropped.get(), output.queued_bytes()), (1, 3));
         assert!(output.flushed().now_or_never().is_none());
         output.flushed_or_stalled().await;
@@ -263,6 +282,18 @@ mod tests {
         output.push(b"e".to_vec());
         output.flushed().await;
         assert_eq!(dropped.get(), 2, "a failed write is counted");
+    }
+
+    #[test]
+    fn a_deferred_line_is_built_on_the_thread_of_the_output() {
+        let (writer, mut reader) = UnixStream::pair().unwrap();
+        let output = Output::to_fd("lazy", writer).unwrap();
+        output.push_deferred(4, false, || {
+            format!("{:4.4}", thread::current().name().unwrap()).into()
+        });
+        let mut name = [0; 4];
+        reader.read_exact(&mut name).unwrap();
+        assert_eq!(&name, b"lazy");
     }
 
     #[test]

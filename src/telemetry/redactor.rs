@@ -57,15 +57,16 @@ impl Redactor {
     /// Replaces every token in a text.
     pub fn text(&self, text: &str) -> String {
         let mut output = String::with_capacity(text.len());
-        let mut rest = text;
-        while let Some(first) = rest.chars().next() {
-            let secret = self.secret_len(rest);
-            match secret {
-                Some(_) => output.push_str(REDACTED),
-                None => output.push(first),
+        let mut copied = 0;
+        for start in candidates(text) {
+            let rest = text.get(start..).filter(|_| start >= copied);
+            if let Some(len) = rest.and_then(|rest| self.secret_len(rest)) {
+                output.push_str(text.get(copied..start).unwrap_or_default());
+                output.push_str(REDACTED);
+                copied = start + len;
             }
-            rest = rest.get(secret.unwrap_or(first.len_utf8())..).unwrap_or_default();
         }
+        output.push_str(text.get(copied..).unwrap_or_default());
         output
     }
 
@@ -82,6 +83,19 @@ impl Redactor {
         let len = word.clone().count();
         (len > 256 || word.filter(|b| *b == b'.').count() >= dots).then_some(len)
     }
+}
+
+/// Returns the positions at which a secret may begin, in ascending order.
+fn candidates(text: &str) -> Vec<usize> {
+    let uuids = text.match_indices('-').filter_map(|(dash, _)| dash.checked_sub(8));
+    let mut starts: Vec<usize> = uuids.collect();
+    for (prefix, _) in SIGNED_TOKENS {
+        // A search for a character uses `memchr`, and finds prefixes that overlap.
+        let Some(first) = prefix.chars().next() else { continue };
+        starts.extend(text.match_indices(first).map(|(start, _)| start));
+    }
+    starts.sort_unstable();
+    starts
 }
 
 fn is_uuid(text: &str) -> bool {

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use crate::edge_policies::RestrictedCluster;
@@ -84,6 +85,49 @@ fn each_request_is_logged_without_secrets() {
         if log.exists() { Ok(()) } else { Err("only the old one".to_owned()) }
     });
     assert_eq!(last(&log, "/v1/status/leader")["allowed"], true);
+}
+
+#[test]
+fn rejected_requests_have_short_lines_and_applied_writes_have_complete_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("audit.log");
+    let mut spec = AgentSpec::server("audited").with("acl: { enabled: true }");
+    spec.http = format!("listen: [\"{}\"], audit_log: {}", spec.loopback.http(), log.display());
+    let server = Agent::start(spec);
+    let management = "00000001-2222-3333-4444-555555555555";
+    let bootstrap = json!({ "BootstrapSecret": management }).to_string();
+    assert_eq!(server.client().put("/v1/acl/bootstrap", bootstrap).unwrap().status, 200);
+
+    // As text, the keys of etcd's transaction exceed the limit of a line. As bytes, they do not.
+    let key = |number: u8, len: usize| {
+        BASE64_STANDARD.encode([vec![0xff; len - 1], vec![number]].concat())
+    };
+    let puts = (0..60).map(|number| json!({"request_put": {"key": key(number, 10_000)}}));
+    let etcd = json!({ "success": puts.collect::<Value>() }).to_string();
+    let sets = (0..60).map(|number| {
+        json!({"KV": {"Verb": "set", "Key": format!("{number}{}", "x".repeat(1000)), "Value": ""}})
+    });
+    let consul = sets.collect::<Value>().to_string();
+    for (method, path, body, first) in [
+        ("POST", "/v3/kv/txn", &etcd, "\\xff".repeat(256) + "…(10000 bytes)"),
+        ("PUT", "/v1/txn", &consul, format!("0{}…(1001 bytes)", "x".repeat(255))),
+    ] {
+        server.client().request(method, path, Some(body.as_bytes())).unwrap();
+        let line = last(&log, path);
+        assert_eq!((&line["allowed"], &line["keys_omitted"]), (&json!(false), &json!(28)));
+        assert_eq!(line["keys"][0], first);
+        assert!(line.to_string().len() < 64 * 1024, "{path}");
+
+        let client = server.client().with_token(management);
+        assert_eq!(client.request(method, path, Some(body.as_bytes())).unwrap().status, 200);
+        let line = last(&log, path);
+        assert_eq!(line["keys"].as_array().unwrap().len(), 60, "{path}");
+        assert!(line["keys_omitted"].is_null() && !line.to_string().contains('…'), "{path}");
+    }
+
+    server.client().get(&format!("/v1/kv/{}", "x".repeat(30_000))).unwrap();
+    let line = last(&log, &format!("/v1/kv/{}…(30007 bytes)", "x".repeat(4096 - 7)));
+    assert_eq!(line["keys"], json!(["x".repeat(256) + "…(30000 bytes)"]));
 }
 
 #[test]

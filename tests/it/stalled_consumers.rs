@@ -93,9 +93,9 @@ fn assert_serves(agent: &Agent) {
 
 /// Sends long requests, each of which is logged, until a counter is above zero.
 fn overflow(agent: &Agent, counter: &str) {
-    let path = format!("/{}", "x".repeat(30_000));
+    let path = format!("/{}", "x".repeat(4000));
     eventually(counter, TIMEOUT, || {
-        for _ in 0..50 {
+        for _ in 0..400 {
             upstream(agent).get(&path)?;
         }
         let metrics = agent.client().get("/metrics")?.text();

@@ -4,10 +4,13 @@
 //! A write begins only once all earlier lines are written, and its response waits for its own line.
 //! So a stalled log stops writes. Reads and heartbeats continue; their lines are queued, and
 //! dropped when the queue is full.
+//!
+//! A request only copies its keys. The log's thread escapes, redacts and serializes them.
 
 mod destination;
 mod edge_report;
 mod entry;
+mod line;
 mod request_kind;
 mod service;
 

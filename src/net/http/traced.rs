@@ -8,7 +8,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response};
 use tower::Service;
 
-use crate::telemetry::{Redactor, Span, SpanKind, TRACEPARENT, Tracer};
+use crate::telemetry::{Redactor, Span, SpanKind, TRACEPARENT, Tracer, excerpt};
 
 use super::{grpc_status, url};
 
@@ -41,7 +41,7 @@ impl<S> Traced<S> {
         }
         let parent = request.headers().get(TRACEPARENT).and_then(|value| value.to_str().ok());
         let method = known_method(request.method().as_str());
-        let path = traced_path(path, &self.redactor);
+        let path = traced_path(&excerpt(path), &self.redactor);
         let span = match grpc_method(request) {
             Some(_) => {
                 let call = path.trim_start_matches('/');

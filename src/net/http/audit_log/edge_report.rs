@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::limits;
 
-use super::entry::{AuditEntry, Facts};
+use super::entry::{AuditEntry, Facts, Record};
+use super::line::{keys_size, range_text};
 
 /// In a request: asks for a report. In a response: the report, as JSON in base64.
 pub(super) const REPORT: HeaderName = HeaderName::from_static("x-remora-audit");
@@ -25,16 +26,24 @@ pub(in crate::net::http) fn request_report(headers: &mut HeaderMap) {
 }
 
 /// Adds the report to a server's response.
-pub(super) fn add_report(facts: &Facts, headers: &mut HeaderMap) {
-    let mut report = Report { facts: facts.clone(), is_denied: facts.is_denied };
-    let mut json = serde_json::to_vec(&report).unwrap_or_default();
-    if json.len() > limits::AUDIT_REPORT {
-        *report.facts.keys_omitted.get_or_insert(0) += facts.keys.len() + facts.targets.len();
-        report.facts.targets.clear();
-        report.facts.keys.clear();
-        report.facts.leases.clear();
-        json = serde_json::to_vec(&report).unwrap_or_default();
-    }
+pub(super) fn add_report(record: &Record, headers: &mut HeaderMap) {
+    let encode = |facts: Facts| {
+        serde_json::to_vec(&Report { facts, is_denied: record.facts.is_denied }).unwrap_or_default()
+    };
+    // This runs on a thread of the runtime, so keys that cannot fit are not converted.
+    let may_fit = keys_size(&record.keys) <= limits::AUDIT_REPORT
+        && record.facts.size() <= limits::AUDIT_REPORT;
+    let complete = may_fit.then(|| {
+        let keys = record.keys.iter().map(|range| range_text(range).into()).collect();
+        encode(Facts { keys, ..record.facts.clone() })
+    });
+    let json = complete.filter(|json| json.len() <= limits::AUDIT_REPORT).unwrap_or_else(|| {
+        let mut facts = record.facts.clone();
+        facts.omit(record.keys.len() + facts.targets.len() + facts.leases.len());
+        facts.targets.clear();
+        facts.leases.clear();
+        encode(facts)
+    });
     if let Ok(value) = HeaderValue::try_from(BASE64_STANDARD.encode(json)) {
         headers.insert(REPORT, value);
     }
@@ -52,12 +61,11 @@ pub(in crate::net::http) fn take_report(headers: &mut HeaderMap) {
         record.facts = Facts {
             user: facts.user.take().or(own.user),
             token: facts.token.take().or(own.token),
-            keys: own.keys,
             range: facts.range || own.range,
             is_denied: own.is_denied,
             ..facts
         };
-        keys.into_iter().for_each(|key| record.add_key(key));
+        keys.iter().for_each(|key| record.add_key(key.as_bytes()));
         drop(record);
         if is_denied {
             entry.deny();

@@ -1,19 +1,17 @@
-//! The audit record of one request, and the lines that are written for it.
+//! The audit record of one request, from which its lines are made.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::Not;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{KeyRange, LeaseId, limits};
-use crate::net::http::traced::audited_path;
 
 use super::AuditLog;
-
-/// The status of a request that has ended without a response, as in nginx's log.
-const NO_RESPONSE: u16 = 499;
+use super::line::PendingLine;
 
 tokio::task_local! {
     pub(super) static CURRENT: AuditEntry;
@@ -37,14 +35,17 @@ pub(super) struct RequestHead {
 pub(super) struct Record {
     /// None on a server without a log, which keeps the record only to report it to an edge.
     log: Option<AuditLog>,
-    head: RequestHead,
+    head: Arc<RequestHead>,
     time: SystemTime,
+    /// Copies, so that a queued line does not keep the buffer of its request alive.
+    pub keys: Vec<KeyRange>,
     pub facts: Facts,
     pub progress: Progress,
     /// The keys of a lease or session. No edge is told them: the caller may not be allowed to.
-    attached_keys: Vec<Arc<str>>,
+    attached_keys: Vec<KeyRange>,
     key_bytes: usize,
-    known_keys: HashSet<Arc<str>>,
+    /// Ordered, because a comparison of long keys costs far less than their hashes.
+    known_keys: BTreeSet<KeyRange>,
     known_leases: HashSet<i64>,
 }
 
@@ -63,6 +64,7 @@ pub(super) struct Facts {
     /// The accessor id of the token that a login has created.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub new_token: Option<String>,
+    /// The keys as text, in a line or a report. Until then they are in [`Record::keys`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<Arc<str>>,
     /// True if one of the keys is a range.
@@ -80,8 +82,23 @@ pub(super) struct Facts {
     pub is_denied: bool,
 }
 
+impl Facts {
+    /// Counts keys, targets or leases that are left out.
+    pub(super) fn omit(&mut self, count: usize) {
+        if count > 0 {
+            *self.keys_omitted.get_or_insert(0) += count;
+        }
+    }
+
+    /// Returns the bytes of the targets and leases.
+    pub(super) fn size(&self) -> usize {
+        let targets = self.targets.iter().map(|target| target.len());
+        targets.chain(self.leases.iter().map(String::len)).sum()
+    }
+}
+
 /// The stages that a request has reached.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(super) struct Progress {
     /// The request may change the state, so its line must not be dropped.
     pub may_write: bool,
@@ -95,39 +112,18 @@ pub(super) struct Progress {
     pub is_operation_over: bool,
 }
 
-#[derive(Serialize)]
-struct Line<'a> {
-    time: String,
-    from: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    certificate: Option<&'a str>,
-    #[serde(skip_serializing_if = "Not::not")]
-    default_token: bool,
-    method: String,
-    path: String,
-    #[serde(flatten)]
-    facts: Facts,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    attached_keys: Vec<Arc<str>>,
-    status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    grpc_status: Option<&'static str>,
-    #[serde(skip_serializing_if = "Not::not")]
-    abandoned: bool,
-    allowed: bool,
-}
-
 impl AuditEntry {
     pub(super) fn new(log: Option<AuditLog>, head: RequestHead) -> AuditEntry {
         AuditEntry(Arc::new(Mutex::new(Record {
             log,
-            head,
+            head: Arc::new(head),
             time: SystemTime::now(),
+            keys: Vec::new(),
             facts: Facts::default(),
             progress: Progress { is_unlogged: true, ..Progress::default() },
             attached_keys: Vec::new(),
             key_bytes: 0,
-            known_keys: HashSet::new(),
+            known_keys: BTreeSet::new(),
             known_leases: HashSet::new(),
         })))
     }
@@ -157,26 +153,21 @@ impl AuditEntry {
     }
 
     pub fn add_key(&self, key: &[u8]) {
-        self.lock().add_key(key_text(key).into());
+        self.lock().add_key(key);
     }
 
     /// Adds a key, or a range as `FIRST..END`.
     pub fn add_range(&self, range: &KeyRange) {
-        if range.end.is_empty() {
-            return self.add_key(&range.key);
-        }
-        let first = key_text(&range.key);
-        let end = key_text(&range.end);
         let mut record = self.lock();
-        record.facts.range = true;
-        record.add_key(format!("{first}..{end}").into());
+        record.facts.range |= !range.end.is_empty();
+        record.add_range(copy(&range.key, &range.end));
     }
 
     /// Adds a key that is deleted or released with the lease or session that the request ends.
     pub fn add_attached_key(&self, key: &[u8]) {
         let mut record = self.lock();
         if record.reserve(key.len()) {
-            record.attached_keys.push(key_text(key).into());
+            record.attached_keys.push(copy(key, &[]));
         }
     }
 
@@ -222,21 +213,19 @@ impl AuditEntry {
     }
 }
 
-/// Returns a key as text. Bytes that are not UTF-8 become `\xNN`, so binary keys stay distinct.
-fn key_text(key: &[u8]) -> String {
-    let mut text = String::with_capacity(key.len());
-    for chunk in key.utf8_chunks() {
-        text.push_str(chunk.valid());
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
+fn copy(key: &[u8], end: &[u8]) -> KeyRange {
+    KeyRange { key: Bytes::copy_from_slice(key), end: Bytes::copy_from_slice(end) }
 }
 
 impl Record {
-    pub(super) fn add_key(&mut self, key: Arc<str>) {
-        if !self.known_keys.contains(&key) && self.reserve(key.len()) {
-            self.known_keys.insert(key.clone());
-            self.facts.keys.push(key);
+    pub(super) fn add_key(&mut self, key: &[u8]) {
+        self.add_range(copy(key, &[]));
+    }
+
+    fn add_range(&mut self, range: KeyRange) {
+        if !self.known_keys.contains(&range) && self.reserve(range.key.len() + range.end.len()) {
+            self.known_keys.insert(range.clone());
+            self.keys.push(range);
             self.progress.is_unlogged = true;
         }
     }
@@ -244,7 +233,7 @@ impl Record {
     /// Returns whether the line has room for a key. If not, the key is counted.
     fn reserve(&mut self, len: usize) -> bool {
         if self.key_bytes + len > limits::AUDIT_KEY_BYTES {
-            *self.facts.keys_omitted.get_or_insert(0) += 1;
+            self.facts.omit(1);
             return false;
         }
         self.key_bytes += len;
@@ -257,18 +246,21 @@ impl Record {
             return;
         }
         if let Some(log) = &self.log {
-            let mut text = serde_json::to_vec(&self.line(log)).unwrap_or_default();
-            text.push(b'\n');
-            if self.progress.may_write {
-                log.output.push_required(text);
-            } else {
-                log.output.push(text);
-            }
+            let line = PendingLine {
+                head: self.head.clone(),
+                time: self.time,
+                facts: self.facts.clone(),
+                keys: self.keys.clone(),
+                attached_keys: self.attached_keys.clone(),
+                progress: self.progress.clone(),
+            };
+            line.queue(log);
         }
         self.facts.leases.clear();
         if std::mem::take(&mut self.progress.is_operation_over) {
             let Facts { user, token, .. } = std::mem::take(&mut self.facts);
             self.facts = Facts { user, token, ..Facts::default() };
+            self.keys.clear();
             self.key_bytes = 0;
             self.known_keys.clear();
         }
@@ -277,31 +269,5 @@ impl Record {
     /// Sets the time of a stream's next line, which is not the time when the stream began.
     pub(super) fn set_time(&mut self) {
         self.time = SystemTime::now();
-    }
-
-    fn line(&self, log: &AuditLog) -> Line<'_> {
-        let redact = |keys: &[Arc<str>]| -> Vec<Arc<str>> {
-            keys.iter().map(|key| log.redactor.key(key).into()).collect()
-        };
-        Line {
-            time: humantime::format_rfc3339_millis(self.time).to_string(),
-            from: &self.head.from,
-            certificate: self.head.certificate.as_deref(),
-            default_token: self.facts.token.is_some()
-                && !self.head.has_token
-                && self.facts.login.is_none(),
-            method: log.redactor.text(&self.head.method),
-            path: audited_path(&self.head.path, &log.redactor),
-            facts: Facts {
-                keys: redact(&self.facts.keys),
-                targets: redact(&self.facts.targets),
-                ..self.facts.clone()
-            },
-            attached_keys: redact(&self.attached_keys),
-            status: self.progress.status.unwrap_or(NO_RESPONSE),
-            grpc_status: self.progress.grpc_status,
-            abandoned: self.progress.is_abandoned || self.progress.status.is_none(),
-            allowed: !self.facts.is_denied,
-        }
     }
 }

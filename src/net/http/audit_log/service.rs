@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::model::limits;
 use crate::net::http::traced::grpc_method;
 use crate::net::http::{ClientName, grpc_status, token, url};
+use crate::telemetry::excerpt;
 
 use super::AuditLog;
 use super::edge_report::{REPORT, add_report, take_report};
@@ -73,8 +74,8 @@ impl AuditedClient {
         let head = RequestHead {
             from: self.from.clone(),
             certificate: request.extensions().get::<ClientName>().map(|name| name.0.clone()),
-            method: request.method().to_string(),
-            path: request.uri().path().to_owned(),
+            method: excerpt(request.method().as_str()).into_owned(),
+            path: excerpt(request.uri().path()).into_owned(),
             has_token: token.is_some(),
         };
         let entry = AuditEntry::new(self.log.clone(), head);
@@ -151,7 +152,7 @@ impl Exchange {
         let mut record = entry.lock();
         record.progress.status = Some(response.status().as_u16());
         if self.reports {
-            add_report(&record.facts, response.headers_mut());
+            add_report(&record, response.headers_mut());
         }
         // The line of a stream follows its first message, which has the keys.
         if self.kind != RequestKind::Stream || record.progress.grpc_status.is_some() {
@@ -245,7 +246,7 @@ impl<B: Body + Unpin> Body for AuditedBody<B> {
                 CURRENT.sync_scope(entry.clone(), || take_report(trailers));
                 let record = entry.lock();
                 if *reports && record.facts.is_denied {
-                    add_report(&record.facts, trailers);
+                    add_report(&record, trailers);
                 }
                 drop(record);
                 record_grpc_status(entry, trailers);
