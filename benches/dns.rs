@@ -16,12 +16,9 @@ use std::time::{Duration, Instant};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use remora::dns::{Channel, Config, Rcode, Responder, ResponseKind, StateAge};
-use remora::model::{Applied, ClusterTime, Folded, NodeName, ServiceDef, Source, Weights};
-use remora::replica;
-use remora::state::{
-    CatalogOp, ClusterBootstrap, Command, NodeDef, Proposal, SnapshotScope, State,
-};
+use remora_dns::{Channel, Config, Rcode, Responder, ResponseKind, StateAge};
+use remora_model::{Applied, ClusterTime, Folded, NodeName, ServiceDef, Source, Weights};
+use remora_state::{CatalogOp, ClusterBootstrap, Command, NodeDef, Proposal, SnapshotScope, State};
 
 /// Number of services, of instances for each of them, and of nodes.
 #[derive(Clone, Copy)]
@@ -177,7 +174,7 @@ fn query(nth: usize, qtype: u16) -> Vec<u8> {
 }
 
 fn build_state(size: Size, weight: fn(usize) -> u16) -> Result<Arc<State>, Box<dyn Error>> {
-    let (mut writer, replica) = replica::new(SnapshotScope::Server);
+    let (mut writer, replica) = remora_replica::new(SnapshotScope::Server);
     let name = |nth: usize| format!("node-{nth}");
     let nodes = (0..size.nodes).map(|nth| {
         CatalogOp::PutNode(NodeDef {

@@ -2,7 +2,7 @@
 //! from servers in other processes. Edges reach the relays through memory, with TLS as always.
 //!
 //! `scripts/bench-views` starts the servers, runs this and changes a service:
-//! `cargo bench --bench edges -- JOIN EDGES SERVICE`.
+//! `cargo bench -p remora-benches --bench edges -- JOIN EDGES SERVICE`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,14 +13,14 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use remora::cluster::{self, Cluster, Config, ConfiguredRole, Environment};
-use remora::identity::JoinToken;
-use remora::lifecycle::{Gate, TaskContext};
-use remora::model::{Folded, NodeName};
-use remora::net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
-use remora::registration::{self, Registration};
-use remora::replica::Topic;
-use remora::telemetry::Metrics;
+use remora_cluster::{Cluster, Config, ConfiguredRole, Environment};
+use remora_identity::JoinToken;
+use remora_lifecycle::{Gate, TaskContext};
+use remora_model::{Folded, NodeName};
+use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
+use remora_registration::Registration;
+use remora_state::Topic;
+use remora_telemetry::Metrics;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -115,8 +115,8 @@ async fn start(
     let (node, context, metrics) =
         (NodeName::new(&name)?, TaskContext::default(), Metrics::default());
     let config = Config { name: node.clone(), join: vec![join], ..config };
-    let cluster = cluster::start(config, context.clone(), &metrics).await?;
-    let config = registration::Config {
+    let cluster = remora_cluster::start(config, context.clone(), &metrics).await?;
+    let config = remora_registration::Config {
         node,
         node_id: None,
         address: Ipv4Addr::LOCALHOST.to_string(),
@@ -127,7 +127,8 @@ async fn start(
         exec_checks: false,
         data_dir: None,
     };
-    let registration = registration::start(config, cluster.clone(), context.clone(), &metrics)?;
+    let registration =
+        remora_registration::start(config, cluster.clone(), context.clone(), &metrics)?;
     let registered = timeout(TIMEOUT, context.readiness_gates.wait(Gate::Registered)).await;
     ensure!(registered.is_ok(), "{name} has not registered: {:?}", context.status_board.entries());
     Ok((cluster, registration))

@@ -2,7 +2,7 @@
 //! another process. The benchmark keeps leases alive through both servers.
 //!
 //! `scripts/bench-edges` starts the leader, runs this and measures the leader's load:
-//! `cargo bench --bench leases -- JOIN BIND BIND LEASES SECONDS`.
+//! `cargo bench -p remora-benches --bench leases -- JOIN BIND BIND LEASES SECONDS`.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures::{StreamExt, TryStreamExt, stream};
-use remora::cluster::{self, Cluster, Config, ConfiguredRole, KeepAlive, TtlStatus};
-use remora::identity::JoinToken;
-use remora::lifecycle::TaskContext;
-use remora::model::{LeaseId, NodeName};
-use remora::state::Command;
-use remora::telemetry::Metrics;
+use remora_cluster::{Cluster, Config, ConfiguredRole, KeepAlive, TtlStatus};
+use remora_identity::JoinToken;
+use remora_lifecycle::TaskContext;
+use remora_model::{LeaseId, NodeName};
+use remora_state::Command;
+use remora_telemetry::Metrics;
 use tokio::time::sleep;
 
 const TTL: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ async fn main() -> anyhow::Result<()> {
         return Ok(());
     };
     let (leases, seconds): (i64, u64) = (leases.parse()?, seconds.parse()?);
-    let dir = tempfile::tempdir_in(Path::new(env!("CARGO_MANIFEST_DIR")).join("target"))?;
+    let dir = tempfile::tempdir_in(Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"))?;
     let context = TaskContext::default();
     let mut servers = Vec::new();
     for (bind, name) in [(one, "leases-1"), (other, "leases-2")] {
@@ -77,7 +77,7 @@ async fn server(
     config.join = vec![join.to_owned()];
     let token = std::env::var("REMORA_JOIN_TOKEN").context("REMORA_JOIN_TOKEN is not set")?;
     config.token = Some(JoinToken::parse(token.trim())?);
-    let cluster = cluster::start(config, context.clone(), &Metrics::default()).await?;
+    let cluster = remora_cluster::start(config, context.clone(), &Metrics::default()).await?;
     for _ in 0..600 {
         let cluster_status = cluster.cluster_status();
         if cluster_status.synced && cluster_status.voters.contains(&cluster_status.id) {

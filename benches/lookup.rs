@@ -2,7 +2,7 @@
 //! change. It also measures what waiting queries cost while other services change.
 //!
 //! `scripts/bench-lookup` starts the server and runs this:
-//! `cargo bench --bench lookup -- ADDRESS WAITERS SECONDS`.
+//! `cargo bench -p remora-benches --bench lookup -- ADDRESS WAITERS SECONDS`.
 //! It prints a line before each phase, and then waits for a line on standard input. Meanwhile the
 //! script can measure the server. The client uses plain HTTP/1.1 with one request per connection,
 //! and leaves connections open as other clients do.

@@ -1,19 +1,19 @@
 //! Benchmark of the replicated state. It measures writes, reads, snapshots and the pruning of
-//! history. Run it with `cargo bench --bench state`.
+//! history. Run it with `cargo bench -p remora-benches --bench state`.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use remora::model::{
+use remora_model::{
     Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeName, Role, ServiceDef,
     Source,
 };
-use remora::replica::{self, Replica, Topic, Writer};
-use remora::state::{
+use remora_replica::{Replica, Writer};
+use remora_state::{
     Admission, CatalogOp, ClusterBootstrap, Command, KvCommand, NodeDef, Proposal, Put, Settings,
-    SnapshotScope, State,
+    SnapshotScope, State, Topic,
 };
 
 const KEYS: usize = 100_000;
@@ -171,7 +171,7 @@ fn put(key: Bytes) -> Command {
 }
 
 fn bootstrapped() -> (Writer, Replica) {
-    let (mut writer, replica) = replica::new(SnapshotScope::Server);
+    let (mut writer, replica) = remora_replica::new(SnapshotScope::Server);
     let name = NodeName::new("node-0").unwrap_or_else(|error| unreachable!("{error}"));
     let founder = Admission {
         name,
@@ -180,7 +180,7 @@ fn bootstrapped() -> (Writer, Replica) {
         peer_addr: ([127, 0, 0, 1], 8300).into(),
         client_urls: Vec::new(),
         version: String::new(),
-        level: remora::state::LEVEL,
+        level: remora_state::LEVEL,
         token: None,
     };
     let settings = Settings::default();

@@ -1,7 +1,7 @@
 //! Benchmark of the Raft log. It measures durable entries per second with 1 writer and with 64
 //! writers. It also measures plain writes with a sync each, for comparison.
 //!
-//! `cargo bench --bench wal [DIR]`. Only the figures of a real disk are meaningful.
+//! `cargo bench -p remora-benches --bench wal [DIR]`. Only the figures of a real disk are meaningful.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use remora::raft::RealDisk;
-use remora::raft::wal::{Position, Record, Wal};
+use remora_raft::RealDisk;
+use remora_raft::wal::{Position, Record, Wal};
 
 const TIME: Duration = Duration::from_secs(3);
 const ENTRY: usize = 128;
@@ -22,7 +22,7 @@ fn main() -> anyhow::Result<()> {
     let dir = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
     let base = match dir {
         Some(dir) => PathBuf::from(dir),
-        None => Path::new(env!("CARGO_MANIFEST_DIR")).join("target"),
+        None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"),
     };
     let dir = tempfile::tempdir_in(base)?;
     println!("one write and fdatasync, {ENTRY} bytes: {:>9.0} a second", plain(dir.path())?);

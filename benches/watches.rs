@@ -2,7 +2,7 @@
 //! watches slow down the writes. It also measures how many events arrive, and how late.
 //!
 //! `scripts/bench-watches` starts the server and runs this:
-//! `cargo bench --bench watches -- AUTHORITY WATCHES WRITES SECONDS`.
+//! `cargo bench -p remora-benches --bench watches -- AUTHORITY WATCHES WRITES SECONDS`.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;

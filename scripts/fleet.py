@@ -42,7 +42,7 @@ def bench(name):
     """Returns the command that runs benches/NAME.rs: the program in $NAME, or else a new build."""
     if program := os.environ.get(name.upper()):
         return [os.path.abspath(program)]
-    build = ["cargo", "bench", "--locked", "--no-run", "--message-format", "json", "--bench", name]
+    build = ["cargo", "bench", "-p", "remora-benches", "--locked", "--no-run", "--message-format", "json", "--bench", name]
     lines = subprocess.run(build, cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout.splitlines()
     return [built["executable"] for built in map(json.loads, lines) if built.get("target", {}).get("kind") == ["bench"]]
 

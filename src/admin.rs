@@ -25,12 +25,12 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::access::Caller;
-use crate::cluster::{Cluster, Credential};
-use crate::forward::{Forwarder, FromEdge, NOT_FORWARDED};
-use crate::lifecycle::TaskContext;
-use crate::net::http::HttpMetrics;
-use crate::telemetry::{Format, Metrics, prometheus};
+use remora_access::Caller;
+use remora_cluster::{Cluster, Credential};
+use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
+use remora_lifecycle::TaskContext;
+use remora_net::http::HttpMetrics;
+use remora_telemetry::{Format, Metrics, prometheus};
 
 pub use agent::{Frontends, InstanceName};
 pub use probes::closed_reason;

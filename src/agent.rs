@@ -22,19 +22,21 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use crate::admin::ListenerInfo;
-use crate::cluster::{self, Cluster};
-use crate::files::{self, Files};
-use crate::forward::Forwarder;
-use crate::lifecycle::{
+use remora_cluster::Cluster;
+use remora_files::Files;
+use remora_forward::Forwarder;
+use remora_lifecycle::{
     AgentControl, Gate, PendingRequest, TaskContext, orphans, process, run_blocking,
 };
-use crate::model::Source;
-use crate::net::http::HttpMetrics;
-use crate::proxy::{self, Listen, Proxy};
-use crate::registration::Registration;
-use crate::telemetry::{Logs, Metrics, register_output_metrics};
-use crate::{admin, consul, dns, etcd, net, registration, ui};
+use remora_model::Source;
+use remora_net::http::HttpMetrics;
+use remora_proxy::{Listen, Proxy};
+use remora_registration::Registration;
+use remora_telemetry::{Logs, Metrics, register_output_metrics};
+
+use crate::admin;
+use crate::admin::ListenerInfo;
+use crate::ui;
 
 use config::Resolved;
 use frontends::Frontends;
@@ -133,15 +135,18 @@ impl Agent {
         let http = Listeners::bind(resolved.http, &metrics)?;
         // Sockets are bound early, so that connections of local apps wait while the agent restarts
         // instead of being refused.
-        let shared = proxy::ListenerResources::of_this_process(http.tls(), tracer.clone());
-        let upstreams = proxy::bind(resolved.proxy, shared)?;
+        let shared = remora_proxy::ListenerResources::of_this_process(http.tls(), tracer.clone());
+        let upstreams = remora_proxy::bind(resolved.proxy, shared)?;
 
-        let cluster = cluster::start(resolved.cluster, core.clone(), &metrics).await?;
+        let cluster = remora_cluster::start(resolved.cluster, core.clone(), &metrics).await?;
         let (own, context) = (cluster.clone(), frontends.clone());
-        let registration = registration::start(resolved.registration, own, context, &metrics)?;
-        let dns = dns::start(resolved.dns, cluster.clone(), frontends.clone(), &metrics).await?;
-        let upstreams = proxy::start(upstreams, cluster.clone(), frontends.clone(), &metrics);
-        let files = files::start(resolved.files, &cluster, &frontends, &metrics)?;
+        let registration =
+            remora_registration::start(resolved.registration, own, context, &metrics)?;
+        let dns =
+            remora_dns::start(resolved.dns, cluster.clone(), frontends.clone(), &metrics).await?;
+        let upstreams =
+            remora_proxy::start(upstreams, cluster.clone(), frontends.clone(), &metrics);
+        let files = remora_files::start(resolved.files, &cluster, &frontends, &metrics)?;
 
         let exposed = InsecureListeners::new(&core.status_board, &metrics);
         let listeners = ListenerStatus::new(peer, &http, &dns.addrs, exposed, &upstreams);
@@ -161,7 +166,7 @@ impl Agent {
         };
         let (agent_control, control_requests) = AgentControl::new();
         let consul = with_addresses(resolved.consul, &http, &dns);
-        let handles = consul::Handles {
+        let handles = remora_consul::Handles {
             cluster: cluster.clone(),
             forwarder,
             registration: registration.clone(),
@@ -171,7 +176,7 @@ impl Agent {
             agent_control,
             context: frontends.clone(),
         };
-        let router = api_router(consul::router(consul, handles), resolved.etcd, pages);
+        let router = api_router(remora_consul::router(consul, handles), resolved.etcd, pages);
         http.serve(&router, &cluster, &tracer, &frontends);
         tracing::info!(node = %cluster.name(), "agent is listening");
         Ok(Agent {
@@ -309,8 +314,7 @@ impl ListenerStatus {
     fn publish(&mut self, upstreams: &Proxy) {
         let mut all = self.fixed.clone();
         for (i, listen) in upstreams.listeners().iter().enumerate() {
-            let insecure =
-                matches!(listen, Listen::Tcp(addr) | Listen::Udp(addr) if !net::is_loopback(*addr));
+            let insecure = matches!(listen, Listen::Tcp(addr) | Listen::Udp(addr) if !remora_net::is_loopback(*addr));
             all.push(ListenerInfo::new(&format!("upstreams[{i}]"), listen.to_string(), insecure));
         }
         self.exposed.announce(&all);
@@ -320,7 +324,11 @@ impl ListenerStatus {
 }
 
 /// Adds this agent's listen addresses to the config, because Consul clients can query them.
-fn with_addresses(config: consul::Config, http: &Listeners, dns: &dns::Handle) -> consul::Config {
+fn with_addresses(
+    config: remora_consul::Config,
+    http: &Listeners,
+    dns: &remora_dns::Handle,
+) -> remora_consul::Config {
     let mut config = config;
     config.agent_settings.http = http.infos().map(|listener| listener.address).collect();
     config.agent_settings.dns.clone_from(&dns.addrs);
@@ -328,8 +336,12 @@ fn with_addresses(config: consul::Config, http: &Listeners, dns: &dns::Handle) -
 }
 
 /// Adds etcd's API, the agent's own endpoints and, unless it is disabled, the web UI.
-fn api_router(consul: Router, etcd: etcd::Config, parts: admin::AdminParts) -> etcd::GrpcRouter {
-    let (gateway, rpc) = etcd::routers(
+fn api_router(
+    consul: Router,
+    etcd: remora_etcd::Config,
+    parts: admin::AdminParts,
+) -> remora_etcd::GrpcRouter {
+    let (gateway, rpc) = remora_etcd::routers(
         etcd,
         parts.cluster.clone(),
         parts.forwarder.clone(),
@@ -343,5 +355,5 @@ fn api_router(consul: Router, etcd: etcd::Config, parts: admin::AdminParts) -> e
 
 /// Returns a listener without TLS.
 fn plaintext_listener(name: &str, addr: SocketAddr) -> ListenerInfo {
-    ListenerInfo::new(name, addr.to_string(), !net::is_loopback(addr))
+    ListenerInfo::new(name, addr.to_string(), !remora_net::is_loopback(addr))
 }

@@ -52,8 +52,8 @@ use std::process::{ExitCode, ExitStatus};
 
 use clap::{Parser, Subcommand};
 
-use crate::lifecycle::process;
-use crate::telemetry::{flush_outputs, print_error};
+use remora_lifecycle::process;
+use remora_telemetry::{flush_outputs, print_error};
 
 /// The exit code: 0 for success, 1 for a failure, 2 for a usage or config error. `Command` holds
 /// any other code, such as that of a child process, or 128 plus the number of an interrupting
@@ -269,7 +269,7 @@ mod tests {
 
     use anyhow::Context as _;
 
-    use crate::identity::IdentityError;
+    use remora_identity::IdentityError;
 
     #[test]
     fn an_error_message_has_each_cause_once() {

@@ -15,7 +15,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
-use crate::net::http::HttpMetrics;
+use remora_net::http::HttpMetrics;
 
 /// The content security policy: no resources of other origins, no inline code, and no framing.
 const SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
@@ -37,7 +37,7 @@ struct Asset {
 
 macro_rules! assets {
     ($($name:literal $kind:ident)*) => {
-        [$(Asset { name: $name, kind: $kind, text: include_str!(concat!("assets/", $name)) }),*]
+        [$(Asset { name: $name, kind: $kind, text: include_str!(concat!("ui/assets/", $name)) }),*]
     };
 }
 

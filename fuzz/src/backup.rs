@@ -1,7 +1,7 @@
 //! Backups, and the snapshot format inside them. Checksums are repaired, so that damage reaches
 //! the code behind them.
 
-use remora::state::{BackupError, BackupReader, SnapshotScope, State, backup_end};
+use remora_state::{BackupError, BackupReader, SnapshotScope, State, backup_end};
 
 use super::sample_state::STATE;
 use super::{SEPARATOR, Target, piece_size, split_parts};

@@ -7,8 +7,8 @@ use hickory_proto::rr::rdata::{A, CNAME, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use remora::dns::fuzzing::forward_answer;
-use remora::dns::{Channel, Config, Responder, ResponseKind, StateAge, Zone};
+use remora_dns::fuzzing::forward_answer;
+use remora_dns::{Channel, Config, Responder, ResponseKind, StateAge, Zone};
 
 use super::sample_state::{STATE, agent};
 use super::{SEPARATOR, Target, split_part};

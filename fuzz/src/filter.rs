@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use remora::filter::{self, Datum, Fields, Kind, Row};
-use remora::state::{GoRegex, PatternBudget};
+use remora_filter::{Datum, Fields, Kind, Row};
+use remora_state::{GoRegex, PatternBudget};
 
 use super::{Target, split_part, text_seeds};
 
@@ -55,13 +55,13 @@ impl Row for &Instance {
 }
 
 fn evaluate(input: &[u8]) -> Option<()> {
-    let tree = filter::parse(str::from_utf8(input).ok()?).ok()?;
+    let tree = remora_filter::parse(str::from_utf8(input).ok()?).ok()?;
     let meta = BTreeMap::from([("zone".to_owned(), "a".to_owned())]);
     let row = &Instance { tags: vec!["v1".into()], meta };
-    let holds = filter::typecheck(&tree, FIELDS).ok()?.holds(&row);
+    let holds = remora_filter::typecheck(&tree, FIELDS).ok()?.holds(&row);
     // The printed form may be longer or deeper than the limits allow, but not mean anything else.
-    let printed = filter::parse(&tree.to_string()).ok()?;
-    assert_eq!(filter::typecheck(&printed, FIELDS).unwrap().holds(&row), holds, "{tree}");
+    let printed = remora_filter::parse(&tree.to_string()).ok()?;
+    assert_eq!(remora_filter::typecheck(&printed, FIELDS).unwrap().holds(&row), holds, "{tree}");
     Some(())
 }
 

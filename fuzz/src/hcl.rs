@@ -1,8 +1,8 @@
 //! HCL: the syntax, ACL policies, and files of service definitions.
 
-use remora::access::{AclCommand, PolicyPut, When, check_rules, hcl};
-use remora::consul::definitions;
-use remora::model::{AclId, ClusterTime};
+use remora_access::{AclCommand, PolicyPut, When, check_rules, hcl};
+use remora_consul::definitions;
+use remora_model::{AclId, ClusterTime};
 
 use super::sample_state::STATE;
 use super::{Target, text_seeds};

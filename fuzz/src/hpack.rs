@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use remora::net::http::fuzzing::rewrite_authorities;
+use remora_net::http::fuzzing::rewrite_authorities;
 use tokio::io::AsyncWriteExt;
 
 use super::{SEPARATOR, Target, piece_size, split_parts};

@@ -1,4 +1,5 @@
 //! The fuzz targets. Each feeds one parser, and panics if a property of the result is violated.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic is a finding")]
 
 mod backup;
 mod dns;
@@ -9,6 +10,8 @@ mod http1;
 mod peer;
 mod sample_state;
 mod template;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 

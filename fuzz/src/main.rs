@@ -4,14 +4,12 @@
 //! writes each target's seeds and dictionary below a directory, and prints the targets' names.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic is a finding")]
 
-mod targets;
-
 use std::ffi::{CString, c_char, c_int};
 use std::path::Path;
 use std::sync::OnceLock;
 use std::{env, fs, io, process, ptr, slice};
 
-use targets::{TARGETS, Target};
+use remora_fuzz::{TARGETS, Target};
 
 static CHOSEN: OnceLock<&Target> = OnceLock::new();
 

@@ -3,9 +3,8 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use remora::net::rpc::fuzzing::echo_frames;
-use remora::state::{Command, SnapshotScope, State};
-use remora::{cluster, raft};
+use remora_net::rpc::fuzzing::echo_frames;
+use remora_state::{Command, SnapshotScope, State};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::{Builder, Runtime};
 
@@ -27,12 +26,12 @@ type Codec = fn(&[u8]) -> Option<Bytes>;
 
 /// The first byte of an input selects one of these.
 const CODECS: [Codec; 6] = [
-    cluster::fuzzing::recode_request,
-    cluster::fuzzing::recode_response,
-    cluster::fuzzing::recode_replication_request,
-    cluster::fuzzing::recode_replication_frame,
-    raft::fuzzing::recode_request,
-    raft::fuzzing::recode_response,
+    remora_cluster::fuzzing::recode_request,
+    remora_cluster::fuzzing::recode_response,
+    remora_cluster::fuzzing::recode_replication_request,
+    remora_cluster::fuzzing::recode_replication_frame,
+    remora_raft::fuzzing::recode_request,
+    remora_raft::fuzzing::recode_response,
 ];
 
 static RUNTIME: LazyLock<Runtime> =

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use remora::access::{AclCommand, DefaultPolicy};
-use remora::model::{
+use remora_access::{AclCommand, DefaultPolicy};
+use remora_model::{
     Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, NodeName, QueryId, ServiceDef,
     Source,
 };
-use remora::state::{
+use remora_state::{
     CatalogOp, ClusterBootstrap, Command, KvCommand, NodeDef, Outcome, Proposal, QueryDef,
     QueryTarget, QueryTemplate, SnapshotScope, State,
 };

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use remora::model::limits;
-use remora::render::{Engine, Host, NoHost, Outcome, Syntax, Template};
+use remora_model::limits;
+use remora_render::{Engine, Host, NoHost, Outcome, Syntax, Template};
 
 use super::sample_state::STATE;
 use super::{Target, text_seeds};

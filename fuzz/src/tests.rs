@@ -1,10 +1,6 @@
 //! Runs the fuzz targets over their seeds, so that they keep compiling and reaching their parsers.
-#![cfg(debug_assertions)]
 
-#[path = "../../fuzz/targets/mod.rs"]
-mod targets;
-
-use targets::TARGETS;
+use crate::TARGETS;
 
 #[test]
 fn every_target_accepts_most_of_its_seeds() {

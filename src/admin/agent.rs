@@ -17,7 +17,7 @@ use http::{HeaderMap, Request, Response};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::access::{Level, RequiredPermission, Resource, Visibility};
+use remora_access::{Level, RequiredPermission, Resource, Visibility};
 
 use super::cluster::{ApiError, parse, respond};
 use super::credentials::TokenParam;

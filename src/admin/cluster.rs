@@ -22,8 +22,8 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::access::{Denied, RequiredPermission};
-use crate::cluster::{
+use remora_access::{Denied, RequiredPermission};
+use remora_cluster::{
     AdminError, AuthenticatedCaller, Consistency, Credential, ProposeError, ReadError,
 };
 

@@ -3,8 +3,8 @@
 use http::HeaderMap;
 use serde::Deserialize;
 
-use crate::cluster::Credential;
-use crate::net::http::token;
+use remora_cluster::Credential;
+use remora_net::http::token;
 
 /// The parameter `?token=`, as Consul's clients send it. It takes precedence over headers.
 #[derive(Deserialize)]

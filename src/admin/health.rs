@@ -14,9 +14,8 @@ use axum::routing::get;
 use http::{HeaderMap, Response};
 use serde::Serialize;
 
-use crate::access::Visibility;
-use crate::model::Folded;
-use crate::state;
+use remora_access::Visibility;
+use remora_model::Folded;
 
 use super::credentials::TokenParam;
 use super::{AdminParts, json};
@@ -74,7 +73,11 @@ async fn list_services(
     json(&pages.parts, &summaries.collect::<Vec<_>>())
 }
 
-fn summary(state: &state::State, name: &Folded, sees: &Visibility) -> Option<ServiceSummary> {
+fn summary(
+    state: &remora_state::State,
+    name: &Folded,
+    sees: &Visibility,
+) -> Option<ServiceSummary> {
     let mut summary = ServiceSummary::default();
     let mut nodes = BTreeSet::new();
     for view in state.instances(name.as_str()).filter(|view| sees.node(&view.node.def.name)) {
@@ -115,7 +118,7 @@ async fn list_changes(
 
 async fn visibility(
     parts: &AdminParts,
-    state: &state::State,
+    state: &remora_state::State,
     token_param: &TokenParam,
     headers: &HeaderMap,
 ) -> Visibility {

@@ -9,10 +9,10 @@ use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use serde::Serialize;
 
-use crate::access::{Caller, Level, RequiredPermission, Resource};
-use crate::forward::{Lifetime, Subject};
-use crate::model::{KeyRange, Revision, lease_of_lock_key};
-use crate::state::{self, Key, KeyRow};
+use remora_access::{Caller, Level, RequiredPermission, Resource};
+use remora_forward::{Lifetime, Subject};
+use remora_model::{KeyRange, Revision, lease_of_lock_key};
+use remora_state::{Key, KeyRow};
 
 use super::credentials::TokenParam;
 use super::{AdminParts, TEXT, build_response, json};
@@ -62,12 +62,12 @@ pub async fn list(
     json(&parts, &locks)
 }
 
-fn may_read(state: &state::State, caller: &Caller, key: &Key) -> bool {
+fn may_read(state: &remora_state::State, caller: &Caller, key: &Key) -> bool {
     let range = KeyRange::one(key.clone());
     state.authorize(caller, RequiredPermission::Read(&range)).is_ok()
 }
 
-fn may_read_sessions(state: &state::State, caller: &Caller, node: &str) -> bool {
+fn may_read_sessions(state: &remora_state::State, caller: &Caller, node: &str) -> bool {
     let need = RequiredPermission::Rule(Resource::Session, node, Level::Read);
     state.authorize(caller, need).is_ok()
 }
@@ -76,7 +76,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn of_sessions(state: &state::State, caller: &Caller) -> Vec<LockSummary> {
+fn of_sessions(state: &remora_state::State, caller: &Caller) -> Vec<LockSummary> {
     let held = state.sessions().flat_map(|session| {
         let keys = state.session_keys(session.def.id).filter(|key| may_read(state, caller, key));
         keys.map(|key| {
@@ -97,7 +97,7 @@ fn of_sessions(state: &state::State, caller: &Caller) -> Vec<LockSummary> {
 
 /// Returns the queues of etcd's locks and elections. Their keys are `NAME/LEASE`, and the oldest
 /// key holds the lock.
-fn of_leases(state: &state::State, caller: &Caller) -> Vec<LockSummary> {
+fn of_leases(state: &remora_state::State, caller: &Caller) -> Vec<LockSummary> {
     let mut queues: BTreeMap<&[u8], BTreeMap<Revision, &Arc<KeyRow>>> = BTreeMap::new();
     for lease in state.leases() {
         for key in state.lease_keys(lease.id) {

@@ -8,9 +8,9 @@ use axum::extract::{Path, State};
 use http::header::{ALLOW, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 
-use crate::cluster::{Cluster, Consistency, ReadError};
-use crate::lifecycle::{Gate, Level, TaskContext};
-use crate::state::AlarmKind;
+use remora_cluster::{Cluster, Consistency, ReadError};
+use remora_lifecycle::{Gate, Level, TaskContext};
+use remora_state::AlarmKind;
 
 use super::{AdminParts, TEXT, build_response};
 

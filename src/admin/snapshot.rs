@@ -9,9 +9,9 @@ use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::cluster::{AuthenticatedCaller, Backup, ProposeError, RestoreError, Restored};
-use crate::model::limits;
-use crate::net::http::{BodyError, pieces};
+use remora_cluster::{AuthenticatedCaller, Backup, ProposeError, RestoreError, Restored};
+use remora_model::limits;
+use remora_net::http::{BodyError, pieces};
 
 use super::{AdminParts, TEXT, build_response};
 

@@ -11,11 +11,10 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::access::{self, RequiredPermission, Resource, Visibility};
-use crate::cluster::{ClusterStatus, Credential, RaftRole};
-use crate::lifecycle::{Gate, Level};
-use crate::model::{NodeId, Role};
-use crate::state;
+use remora_access::{RequiredPermission, Resource, Visibility};
+use remora_cluster::{ClusterStatus, Credential, RaftRole};
+use remora_lifecycle::{Gate, Level};
+use remora_model::{NodeId, Role};
 
 use super::credentials::TokenParam;
 use super::{AdminParts, CLUSTER, ListenerInfo, build_response};
@@ -95,7 +94,7 @@ struct HeldData {
     /// The names of the join token's policies. A deleted policy is not listed, and allows nothing.
     key_policies: Vec<String>,
     /// The only services that the join token lets this agent register. None: any.
-    allowed_services: Option<state::names::ServiceNames>,
+    allowed_services: Option<remora_state::names::ServiceNames>,
 }
 
 #[derive(Serialize)]
@@ -145,7 +144,7 @@ pub(super) async fn write_page<T>(
     let read = RequiredPermission::Rule(
         Resource::Agent,
         parts.cluster.name().as_str(),
-        access::Level::Read,
+        remora_access::Level::Read,
     );
     let may_read_agent = state.authorize(&caller, read).is_ok();
     let members = state.members().filter(|member| visibility.node(member.name.as_str()));
@@ -193,7 +192,7 @@ fn date(at: SystemTime) -> String {
     humantime::format_rfc3339_seconds(at).to_string()
 }
 
-fn cluster(state: &state::State, cluster_status: &ClusterStatus) -> Cluster {
+fn cluster(state: &remora_state::State, cluster_status: &ClusterStatus) -> Cluster {
     Cluster {
         cluster_id: format!("{:032x}", state.identity().cluster),
         leader: cluster_status.leader.map(|id| id.0),
@@ -209,7 +208,7 @@ fn cluster(state: &state::State, cluster_status: &ClusterStatus) -> Cluster {
     }
 }
 
-fn held(state: &state::State, id: NodeId) -> HeldData {
+fn held(state: &remora_state::State, id: NodeId) -> HeldData {
     let policies = state.policies_of(id).into_iter().flat_map(|policies| policies.iter());
     let names = policies.filter_map(|id| state.acl().policy(*id)).map(|row| row.name.to_string());
     HeldData {
@@ -221,10 +220,10 @@ fn held(state: &state::State, id: NodeId) -> HeldData {
 }
 
 fn describe<'a>(
-    state: &state::State,
+    state: &remora_state::State,
     cluster_status: &ClusterStatus,
     silent: &BTreeSet<NodeId>,
-    member: &'a crate::model::Member,
+    member: &'a remora_model::Member,
 ) -> Member<'a> {
     Member {
         id: member.id.0,

@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::{Map, Value};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use crate::cluster::Credential;
+use remora_cluster::Credential;
 
 use super::credentials::TokenParam;
 use super::{AdminParts, build_response, status};

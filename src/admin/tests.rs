@@ -11,13 +11,14 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
+use remora_cluster::Cluster;
+use remora_lifecycle::{Gate, Level, TaskContext};
+use remora_model::{LeaseId, NodeName, lock_key};
+use remora_net::http::HttpMetrics;
+use remora_state::{Command, Put};
+use remora_telemetry::Metrics;
+
 use super::agent::tests::Recorder;
-use crate::cluster::Cluster;
-use crate::lifecycle::{Gate, Level, TaskContext};
-use crate::model::{LeaseId, NodeName, lock_key};
-use crate::net::http::HttpMetrics;
-use crate::state::{Command, Put};
-use crate::telemetry::Metrics;
 
 pub(super) fn solo() -> Cluster {
     Cluster::solo(NodeName::new("n1").expect("a node name"))
@@ -37,7 +38,7 @@ pub(super) fn pages_with(cluster: Cluster, frontends: Recorder) -> (Router, Task
     let listener = super::ListenerInfo::new("http", "127.0.0.1:8500".to_owned(), false);
     let parts = super::AdminParts {
         datacenter: "dc1".to_owned(),
-        forwarder: crate::forward::Forwarder::new(&cluster, &context),
+        forwarder: remora_forward::Forwarder::new(&cluster, &context),
         cluster,
         context: context.clone(),
         requests: HttpMetrics::new(&metrics),

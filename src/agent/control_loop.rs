@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-use crate::cluster::OwnToken;
-use crate::files;
-use crate::lifecycle::{ControlRequest, Gate, Level, TaskContext};
+use remora_cluster::OwnToken;
+use remora_lifecycle::{ControlRequest, Gate, Level, TaskContext};
 
 use super::Agent;
 use super::config::{self, Advertise, File, Flags};
@@ -137,7 +136,7 @@ impl Agent {
         };
         let resolved = config::resolve(file.clone(), &flags).map_err(|error| error.to_string())?;
         // The steps that can fail without having changed anything come first.
-        files::check(&resolved.files).map_err(|error| error.to_string())?;
+        remora_files::check(&resolved.files).map_err(|error| error.to_string())?;
         let upstreams = self.upstreams.bind(resolved.proxy).map_err(|error| error.to_string())?;
         let services = resolved.registration.services;
         self.registration.configure(services).await.map_err(|error| error.to_string())?;

@@ -5,11 +5,12 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::Value;
 
+use remora_dns::ServiceAnswers;
+use remora_files::{Files, Renders};
+use remora_proxy::Proxy;
+use remora_registration::Registration;
+
 use crate::admin::{self, InstanceName};
-use crate::dns::{self, ServiceAnswers};
-use crate::files::{Files, Renders};
-use crate::proxy::Proxy;
-use crate::registration::Registration;
 
 /// Handles of the frontends that the admin endpoints call.
 pub(super) struct Frontends {
@@ -24,7 +25,7 @@ impl Frontends {
         upstreams: &Proxy,
         files: &Files,
         registration: &Registration,
-        dns: &dns::Handle,
+        dns: &remora_dns::Handle,
     ) -> Frontends {
         Frontends {
             upstreams: upstreams.clone(),

@@ -1,8 +1,9 @@
 //! Reports listeners that other hosts reach without TLS: in the log, in the status and as a metric.
 
+use remora_lifecycle::{Level, StatusBoard};
+use remora_telemetry::{Family, Gauge, Labels, Metrics};
+
 use crate::admin::ListenerInfo;
-use crate::lifecycle::{Level, StatusBoard};
-use crate::telemetry::{Family, Gauge, Labels, Metrics};
 
 /// Reporter of the listeners that other hosts reach without TLS.
 pub(super) struct InsecureListeners {

@@ -4,18 +4,16 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, anyhow};
 
-use crate::admin::ListenerInfo;
-use crate::cluster::Cluster;
-use crate::etcd::GrpcRouter;
-use crate::forward;
-use crate::lifecycle::{Gate, TaskContext};
-use crate::net;
-use crate::net::http::{
+use remora_cluster::Cluster;
+use remora_etcd::GrpcRouter;
+use remora_lifecycle::{Gate, TaskContext};
+use remora_net::http::{
     AuditLog, HostRules, HttpListener, Limits, ServerTls, Traced, UnixSocketListener, serve,
 };
-use crate::telemetry::{Metrics, Tracer};
+use remora_telemetry::{Metrics, Tracer};
 
 use super::config::{HttpConfig, HttpListen};
+use crate::admin::ListenerInfo;
 
 const SETTING: &str = "http.listen";
 
@@ -50,7 +48,7 @@ impl Listeners {
                     secure(addr, &all, tls)?
                 }
                 HttpListen::Unix(path) => {
-                    let listener = net::bind_unix(SETTING, &path)?;
+                    let listener = remora_net::bind_unix(SETTING, &path)?;
                     let address = format!("unix:{}", path.display());
                     BoundListener {
                         socket: HttpListener::Unix(UnixSocketListener::new(listener, path)),
@@ -92,7 +90,7 @@ impl Listeners {
             })
         });
         let for_edges = Traced::new(tracer.clone(), cluster.redactor(), "https", router.clone());
-        forward::serve_edges(cluster, for_edges, audit.clone(), context);
+        remora_forward::serve_edges(cluster, for_edges, audit.clone(), context);
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));
         }
@@ -116,21 +114,21 @@ impl Listeners {
 }
 
 fn plain(addr: SocketAddr, all: &[SocketAddr]) -> Result<BoundListener> {
-    let listener = net::bind_tcp(SETTING, addr, all)?;
+    let listener = remora_net::bind_tcp(SETTING, addr, all)?;
     let addr = listener.local_addr()?;
     Ok(BoundListener {
         socket: HttpListener::Plain(listener),
-        listener: ListenerInfo::new("http", addr.to_string(), !net::is_loopback(addr)),
-        loopback: net::is_loopback(addr),
+        listener: ListenerInfo::new("http", addr.to_string(), !remora_net::is_loopback(addr)),
+        loopback: remora_net::is_loopback(addr),
     })
 }
 
 fn secure(addr: SocketAddr, all: &[SocketAddr], tls: ServerTls) -> Result<BoundListener> {
-    let listener = net::bind_tcp(SETTING, addr, all)?;
+    let listener = remora_net::bind_tcp(SETTING, addr, all)?;
     let addr = listener.local_addr()?;
     Ok(BoundListener {
         socket: HttpListener::Secure(listener, tls),
         listener: ListenerInfo::new("http", format!("https://{addr}"), false),
-        loopback: net::is_loopback(addr),
+        loopback: remora_net::is_loopback(addr),
     })
 }

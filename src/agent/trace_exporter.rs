@@ -26,9 +26,9 @@ use opentelemetry_sdk::trace::{
     SpanExporter as Exporter, SpanProcessor,
 };
 
-use crate::lifecycle::run_blocking;
-use crate::net::ClientFiles;
-use crate::telemetry::{Counter, Metrics, Tracer};
+use remora_lifecycle::run_blocking;
+use remora_net::ClientFiles;
+use remora_telemetry::{Counter, Metrics, Tracer};
 
 use collector::Collector;
 use settings::Settings;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::cluster::AclReset;
+use remora_cluster::AclReset;
 
 use super::Result;
 use super::output::{self, CommonArgs};

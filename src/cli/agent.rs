@@ -3,17 +3,16 @@
 use std::io;
 use std::path::PathBuf;
 
+use remora_cluster::ClusterError;
+use remora_model::NodeName;
+use remora_net::BindError;
+use remora_telemetry::{LogConfig, LogFormat, init_logging};
+
+use super::{Exit, Failure, Result};
 use crate::agent::config::{
     self, Advertise, ConfigError, File, Flags, HttpListen, Listen, Resolved, RoleSetting,
 };
 use crate::agent::{self, ConfigSource};
-use crate::cluster::ClusterError;
-use crate::dns;
-use crate::model::NodeName;
-use crate::net::BindError;
-use crate::telemetry::{LogConfig, LogFormat, init_logging};
-
-use super::{Exit, Failure, Result};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -55,7 +54,7 @@ pub(super) struct Args {
 /// The logging flags.
 #[derive(clap::Args)]
 pub(super) struct LogArgs {
-    /// Log filter, for example `warn` or `info,remora::raft=debug`
+    /// Log filter, for example `warn` or `info,remora_raft=debug`
     #[arg(long, value_name = "FILTER", env = "REMORA_LOG", default_value = "info")]
     log: String,
     /// Write the log as JSON lines
@@ -100,7 +99,7 @@ pub(super) fn add_flag_hint(error: anyhow::Error) -> anyhow::Error {
         _ => None,
     };
     let of_dns = || match error.downcast_ref() {
-        Some(dns::Error::Bind(bind)) => Some(bind),
+        Some(remora_dns::Error::Bind(bind)) => Some(bind),
         _ => None,
     };
     let bind = error.downcast_ref::<BindError>().or_else(of_cluster).or_else(of_dns);

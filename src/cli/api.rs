@@ -12,8 +12,8 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::de::DeserializeOwned;
 
-use crate::model::{bare, decode_text, limits};
-use crate::net::{ClientFiles, is_not_http, is_not_tls, tls_error_text};
+use remora_model::{bare, decode_text, limits};
+use remora_net::{ClientFiles, is_not_http, is_not_tls, tls_error_text};
 
 use super::progress::Progress;
 use super::signals::{Signals, interrupted};

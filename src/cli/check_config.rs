@@ -4,10 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::Error;
 
-use crate::agent::config::{self, Flags};
-use crate::files;
-
 use super::{Failure, Result};
+use crate::agent::config::{self, Flags};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -30,7 +28,7 @@ pub(super) fn run(args: &Args) -> Result {
     resolved.registration.check().map_err(|error| invalid(error.into()))?;
     resolved.dns.check(&resolved.registration.node).map_err(|error| invalid(error.into()))?;
     config::check_host(&resolved).map_err(|error| invalid(error.into()))?;
-    files::check(&resolved.files).map_err(|error| invalid(error.into()))?;
+    remora_files::check(&resolved.files).map_err(|error| invalid(error.into()))?;
     println!("{}: valid", args.file.display());
     Ok(())
 }

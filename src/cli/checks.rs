@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::model::{CheckDef, Health};
+use remora_model::{CheckDef, Health};
 
 use super::Result;
 use super::api::{Api, escape};

@@ -3,12 +3,12 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
-use crate::agent::config::{self, File, Flags, HttpListen, Listen};
-use crate::agent::{self, Agent, ConfigSource, Signals};
-use crate::telemetry::Output;
+use remora_telemetry::Output;
 
 use super::Result;
 use super::agent::{LogArgs, add_flag_hint};
+use crate::agent::config::{self, File, Flags, HttpListen, Listen};
+use crate::agent::{self, Agent, ConfigSource, Signals};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -4,7 +4,7 @@ use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::model::Health;
+use remora_model::Health;
 
 use super::Result;
 use super::api::{Api, escape};

@@ -6,11 +6,12 @@ use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use remora_identity::{JoinToken, OfflineTokens};
+use remora_model::TokenId;
+
 use super::api::escape;
 use super::output::{self, CommonArgs};
 use super::{Failure, Result};
-use crate::identity::{JoinToken, OfflineTokens};
-use crate::model::TokenId;
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]

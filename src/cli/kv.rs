@@ -10,8 +10,8 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::model::limits;
-use crate::net::http::url::clean;
+use remora_model::limits;
+use remora_net::http::url::clean;
 
 use super::api::{Api, escape, escape_path, fits_in_url};
 use super::input::read_value;

@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use crate::identity::Sha256;
-use crate::model::{LeaseId, lease_of_lock_key, lock_key};
+use remora_identity::Sha256;
+use remora_model::{LeaseId, lease_of_lock_key, lock_key};
 
 use super::api::{Api, Reply, escape_path};
 use super::held_lock::HeldLock;

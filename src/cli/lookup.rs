@@ -3,7 +3,7 @@
 use anyhow::anyhow;
 use serde_json::json;
 
-use crate::model::Health;
+use remora_model::Health;
 
 use super::Result;
 use super::api::ApiArgs;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::CheckDef;
+use remora_model::CheckDef;
 
 use super::Result;
 use super::api::{Api, escape};

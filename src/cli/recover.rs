@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 
+use remora_cluster::ForceRecovery;
+
 use super::{Failure, Result, output};
-use crate::cluster::ForceRecovery;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -5,15 +5,16 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
+use remora_consul::Definition;
+use remora_model::{
+    CheckDef, CheckKind, Locality, NamedPort, ServiceDef, Target, TlsTarget, given_meta, limits,
+};
+
 use super::api::ApiArgs;
 use super::input::read_file;
 use super::output::{self, OutputArgs};
 use super::{Failure, Result};
 use crate::agent::config;
-use crate::consul::Definition;
-use crate::model::{
-    CheckDef, CheckKind, Locality, NamedPort, ServiceDef, Target, TlsTarget, given_meta, limits,
-};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

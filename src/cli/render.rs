@@ -8,10 +8,10 @@ use std::{fs, io};
 use anyhow::{Context as _, anyhow};
 use similar::TextDiff;
 
-use crate::files::{LocalHost, environment};
-use crate::model::{Applied, ClusterTime, NodeName};
-use crate::render::{Engine, Host, Outcome, Syntax, Template};
-use crate::state::{
+use remora_files::{LocalHost, environment};
+use remora_model::{Applied, ClusterTime, NodeName};
+use remora_render::{Engine, Host, Outcome, Syntax, Template};
+use remora_state::{
     BackupReader, ClusterBootstrap, Command, KvCommand, Proposal, SnapshotScope, State,
 };
 

@@ -6,13 +6,13 @@ use anyhow::anyhow;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::agent::config::{
-    self, Argv, ChangeAction, Flags, RunSection, Service, Span, StepSection, TemplateSection,
-};
-use crate::lifecycle::Signal;
+use remora_lifecycle::Signal;
 
 use super::lease_lock::parse_time;
 use super::{Exit, Failure, Result};
+use crate::agent::config::{
+    self, Argv, ChangeAction, Flags, RunSection, Service, Span, StepSection, TemplateSection,
+};
 
 #[derive(clap::Args)]
 // The agent's flattened `Args` already form a clap group of this name.

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use crate::model::Health;
+use remora_model::Health;
 
 use super::Result;
 use super::api::Api;

@@ -4,7 +4,7 @@ use anyhow::anyhow;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::lifecycle::process;
+use remora_lifecycle::process;
 
 use super::{Exit, Failure, Result};
 

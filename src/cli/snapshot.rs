@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow};
 use serde::{Deserialize, Serialize};
 
+use remora_cluster::TrailerStripper;
+use remora_state::{BackupHead, BackupReader};
+
 use super::api::ApiArgs;
 use super::output::{self, OutputArgs};
 use super::progress::{Progress, Unit};
 use super::target::{Target, in_memory, is_stdio};
 use super::{Failure, Result};
-use crate::cluster::TrailerStripper;
-use crate::state::{BackupHead, BackupReader};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

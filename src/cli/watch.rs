@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use crate::lifecycle::Backoff;
-use crate::model::Health;
+use remora_lifecycle::Backoff;
+use remora_model::Health;
 
 use super::api::{Api, escape};
 use super::health_entries::Entry;

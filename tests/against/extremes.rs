@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::channel::mpsc;
-use remora::model::limits;
+use remora_model::limits;
 use serde_json::{Value, json};
 
 use crate::etcd::Etcd;

@@ -6,8 +6,8 @@ use std::net::{TcpStream, UdpSocket};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora::identity::JoinToken;
-use remora::model::Role;
+use remora_identity::JoinToken;
+use remora_model::Role;
 
 use crate::harness::{Agent, AgentSpec, Loopback, dig, tokens};
 

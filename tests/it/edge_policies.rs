@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use remora::identity::JoinToken;
+use remora_identity::JoinToken;
 use serde_json::{Value, json};
 
 use crate::harness::{Agent, AgentSpec, Client, Process, eventually, run};

@@ -8,7 +8,8 @@ const WRITE: &str = "REMORA_GENERATE";
 
 #[test]
 fn the_generated_etcd_code_matches_the_proto_files() {
-    let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/etcd/proto");
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/etcd-proto");
+    let proto = package.join("proto");
     let packages = ["etcdserverpb", "mvccpb", "authpb", "v3lockpb", "v3electionpb"];
     let out = tempfile::TempDir::new().unwrap();
     let files = [
@@ -47,7 +48,7 @@ fn the_generated_etcd_code_matches_the_proto_files() {
     // The JSON gateway doesn't serve gRPC's health service, so there is no serde code for it.
     let health = ["grpc.health.v1.rs".to_owned()];
     for name in names.as_flattened().iter().chain(&health) {
-        let committed: PathBuf = proto.join("generated").join(name);
+        let committed: PathBuf = package.join("src/generated").join(name);
         let fresh = fs::read_to_string(out.path().join(name)).unwrap();
         if std::env::var_os(WRITE).is_some() {
             fs::create_dir_all(committed.parent().unwrap()).unwrap();

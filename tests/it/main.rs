@@ -23,7 +23,6 @@ mod etcd_auth;
 mod etcd_maintenance;
 mod examples;
 mod exposure;
-mod fuzz_seeds;
 mod generated;
 mod grpc;
 mod harness;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use remora::identity::JoinToken;
+use remora_identity::JoinToken;
 use serde_json::{Value, json};
 
 use crate::harness::{Agent, AgentSpec, Cluster, eventually, run, tokens};

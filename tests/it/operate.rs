@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use remora::identity::JoinToken;
+use remora_identity::JoinToken;
 use serde_json::Value;
 
 use crate::harness::{Agent, AgentSpec, Client, Cluster, eventually, run};

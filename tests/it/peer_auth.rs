@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use remora::identity::{JoinToken, OfflineTokens};
+use remora_identity::{JoinToken, OfflineTokens};
 
 use crate::harness::{Agent, AgentSpec, Cluster, eventually, run, tokens};
 

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use regex::Regex;
-use remora::model::limits;
+use remora_model::limits;
 
 use crate::harness::{Agent, AgentSpec, dig, eventually, run};
 
@@ -580,7 +580,7 @@ fn the_documented_limits_match_the_program() {
         ACL_AUTH_METHODS ACL_BINDING_RULES ACL_LINKS ACL_RULES ACL_DESCRIPTION ACL_POLICY_NAME
         ACL_ROLE_NAME ACL_TTL JWT
     });
-    let source = fs::read_to_string(root().join("src/model/limits.rs")).unwrap();
+    let source = fs::read_to_string(root().join("crates/model/src/limits.rs")).unwrap();
     let constants = Regex::new("pub const ([A-Z0-9_]+):").unwrap();
     let mut missing: BTreeSet<&str> =
         constants.captures_iter(&source).map(|found| found.get(1).unwrap().as_str()).collect();

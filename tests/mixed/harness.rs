@@ -11,17 +11,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use remora::access::{AclCommand, DefaultPolicy, READ_ONLY};
-use remora::cluster::{self, Cluster, Config, ConfiguredRole, Environment};
-use remora::forward::{self, Forwarder};
-use remora::identity::{JoinToken, OfflineTokens};
-use remora::lifecycle::{AgentControl, Gate, TaskContext};
-use remora::model::{NodeName, Role};
-use remora::net::http::HttpMetrics;
-use remora::replica::{Topic, Watch};
-use remora::state::{Command, KeyRow, Outcome, TokenDef, TokenPut};
-use remora::telemetry::{Logs, Metrics};
-use remora::{consul, etcd, registration};
+use remora_access::{AclCommand, DefaultPolicy, READ_ONLY};
+use remora_cluster::{Cluster, Config, ConfiguredRole, Environment};
+use remora_forward::Forwarder;
+use remora_identity::{JoinToken, OfflineTokens};
+use remora_lifecycle::{AgentControl, Gate, TaskContext};
+use remora_model::{NodeName, Role};
+use remora_net::http::HttpMetrics;
+use remora_replica::Watch;
+use remora_state::{Command, KeyRow, Outcome, TokenDef, TokenPut, Topic};
+use remora_telemetry::{Logs, Metrics};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -86,8 +85,8 @@ impl Agent {
 
     async fn launch(config: Config) -> Agent {
         let (context, metrics) = (TaskContext::default(), Metrics::default());
-        let cluster = cluster::start(config, context.clone(), &metrics).await.unwrap();
-        let config = registration::Config {
+        let cluster = remora_cluster::start(config, context.clone(), &metrics).await.unwrap();
+        let config = remora_registration::Config {
             node_id: None,
             node: cluster.name().clone(),
             address: "127.0.0.1".to_owned(),
@@ -99,10 +98,10 @@ impl Agent {
             data_dir: None,
         };
         let registration =
-            registration::start(config, cluster.clone(), context.clone(), &metrics).unwrap();
+            remora_registration::start(config, cluster.clone(), context.clone(), &metrics).unwrap();
         let requests = HttpMetrics::new(&metrics);
         let forwarder = Forwarder::new(&cluster, &context);
-        let handles = consul::Handles {
+        let handles = remora_consul::Handles {
             forwarder: forwarder.clone(),
             cluster: cluster.clone(),
             registration,
@@ -113,9 +112,9 @@ impl Agent {
             agent_control: AgentControl::new().0,
             context: context.clone(),
         };
-        let consul = consul::router(consul::Config::default(), handles);
-        let (etcd, _) = etcd::routers(
-            etcd::Config::default(),
+        let consul = remora_consul::router(remora_consul::Config::default(), handles);
+        let (etcd, _) = remora_etcd::routers(
+            remora_etcd::Config::default(),
             cluster.clone(),
             forwarder,
             requests,
@@ -123,7 +122,7 @@ impl Agent {
             context.clone(),
         );
         let router = consul.merge(etcd);
-        forward::serve_edges(&cluster, router.clone(), None, &context);
+        remora_forward::serve_edges(&cluster, router.clone(), None, &context);
         Agent { router, cluster, context }
     }
 

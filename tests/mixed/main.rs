@@ -16,7 +16,7 @@ mod views;
 
 use std::thread::JoinHandle;
 
-use remora::lifecycle::rng;
+use remora_lifecycle::rng;
 use tokio::runtime::Builder;
 
 use harness::Harness;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use remora::net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
+use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 use tokio::io::duplex;
 use tokio::sync::mpsc;
 

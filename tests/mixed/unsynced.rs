@@ -1,7 +1,7 @@
 //! An edge that has no state yet, as the clients of both APIs see it.
 
-use remora::lifecycle::rng;
-use remora::model::limits::LEADER_TIMEOUT;
+use remora_lifecycle::rng;
+use remora_model::limits::LEADER_TIMEOUT;
 use tokio::time::Instant;
 
 use super::harness::Harness;

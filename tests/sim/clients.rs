@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
-use remora::cluster::{Cluster, Consistency, ProposeError};
-use remora::lifecycle::rng::Rng;
-use remora::state::{Command, DeleteRange, KeyRange, KvCommand, Outcome, Put, State};
+use remora_cluster::{Cluster, Consistency, ProposeError};
+use remora_lifecycle::rng::Rng;
+use remora_state::{Command, DeleteRange, KeyRange, KvCommand, Outcome, Put, State};
 
 use super::clock::{Now, micros};
 use super::history::{Action, History, Micros, OpResult, Pending, ReadResult, Revision};

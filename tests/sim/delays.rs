@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use remora::lifecycle::rng::Rng;
+use remora_lifecycle::rng::Rng;
 
 use super::disk::QUICK;
 

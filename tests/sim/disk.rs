@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use remora::raft::{Disk, DiskFile};
+use remora_raft::{Disk, DiskFile};
 
 /// Unit in which a write survives or is lost when the power fails.
 const SECTOR: usize = 512;

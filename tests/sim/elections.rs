@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use remora::model::LeaseId;
+use remora_model::LeaseId;
 
 use super::delays::Delays;
 use super::faults::{self, Fault};

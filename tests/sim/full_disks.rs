@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use remora::cluster::{Cluster, KeepAlive, TtlStatus};
-use remora::model::LeaseId;
-use remora::state::{Command, Outcome};
+use remora_cluster::{Cluster, KeepAlive, TtlStatus};
+use remora_model::LeaseId;
+use remora_state::{Command, Outcome};
 use tokio::time::sleep;
 
 use super::clock::{Now, micros, now};

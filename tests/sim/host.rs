@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use remora::cluster::{self, Cluster, ClusterStatus, Config, ConfiguredRole, Environment};
-use remora::identity::{JoinToken, OfflineTokens};
-use remora::lifecycle::{TaskContext, rng};
-use remora::model::{NodeName, Role};
-use remora::raft::LogSizes;
-use remora::state::Settings;
-use remora::telemetry::Metrics;
+use remora_cluster::{Cluster, ClusterStatus, Config, ConfiguredRole, Environment};
+use remora_identity::{JoinToken, OfflineTokens};
+use remora_lifecycle::{TaskContext, rng};
+use remora_model::{NodeName, Role};
+use remora_raft::LogSizes;
+use remora_state::Settings;
+use remora_telemetry::Metrics;
 use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::time::{Instant, advance, sleep};
 
@@ -126,7 +126,7 @@ impl Host {
         let slot: Arc<OnceLock<_>> = Arc::clone(&cluster);
         let (own, registry) = (context.clone(), metrics.clone());
         runtime.spawn(async move {
-            let started = cluster::start(config, own, &registry).await;
+            let started = remora_cluster::start(config, own, &registry).await;
             let _ = slot.set(started.map_err(|error| error.to_string()));
         });
         self.paused = false;

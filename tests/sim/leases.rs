@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rand::RngExt;
-use remora::cluster::{KeepAlive, TtlStatus};
-use remora::lifecycle::rng::Rng;
-use remora::model::{LeaseId, SessionId};
-use remora::state::{Behavior, CatalogOp, Command, NodeDef, Outcome, SessionDef, Settings, State};
+use remora_cluster::{KeepAlive, TtlStatus};
+use remora_lifecycle::rng::Rng;
+use remora_model::{LeaseId, SessionId};
+use remora_state::{Behavior, CatalogOp, Command, NodeDef, Outcome, SessionDef, Settings, State};
 
 use super::clock::{Now, micros};
 use super::history::{Lease, Micros};

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use remora::net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
+use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use remora::cluster::RaftRole;
-use remora::model::LeaseId;
+use remora_cluster::RaftRole;
+use remora_model::LeaseId;
 
 use super::faults;
 use super::run::World;

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rand::RngExt;
-use remora::cluster::{Cluster, RaftRole};
-use remora::identity::OfflineTokens;
-use remora::lifecycle::rng;
-use remora::lifecycle::rng::Rng;
-use remora::model::{LeaseId, NodeId, Role};
-use remora::state::{Command, Outcome, SnapshotScope, State};
+use remora_cluster::{Cluster, RaftRole};
+use remora_identity::OfflineTokens;
+use remora_lifecycle::rng;
+use remora_lifecycle::rng::Rng;
+use remora_model::{LeaseId, NodeId, Role};
+use remora_state::{Command, Outcome, SnapshotScope, State};
 
 use super::clients::{Clients, at};
 use super::clock::{self, Now};

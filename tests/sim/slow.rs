@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use remora::cluster::ConfiguredRole;
-use remora::model::LeaseId;
+use remora_cluster::ConfiguredRole;
+use remora_model::LeaseId;
 
 use super::faults::{self, Fault};
 use super::run::World;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use remora::model::LeaseId;
-use remora::state::Command;
+use remora_model::LeaseId;
+use remora_state::Command;
 use tokio::time::sleep;
 
 use super::faults::{self, Fault};

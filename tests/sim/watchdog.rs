@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Once;
 use std::time::Duration;
 
-use remora::cluster::RaftRole;
-use remora::state::SnapshotScope;
+use remora_cluster::RaftRole;
+use remora_state::SnapshotScope;
 
 use super::clock::Now;
 use super::host::Host;

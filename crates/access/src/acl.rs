@@ -6,7 +6,7 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{AclId, ClusterTime, Digest, Index, KeyRange};
+use remora_model::{AclId, ClusterTime, Digest, Index, KeyRange};
 
 use super::auth_methods::{AuthMethodChange, AuthMethods};
 use super::effective_rules::EffectiveRules;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{AclId, ClusterTime, Digest, Index, limits};
+use remora_model::{AclId, ClusterTime, Digest, Index, limits};
 
 use super::acl::{
     ANONYMOUS, Acl, AclChange, AclPolicy, AclRole, AclSwitch, AclToken, DefaultPolicy, Links,

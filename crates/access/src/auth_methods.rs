@@ -7,7 +7,7 @@ use std::time::Duration;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{AclId, Index, limits};
+use remora_model::{AclId, Index, limits};
 
 use super::acl::{Acl, AclChange};
 use super::acl_commands::{

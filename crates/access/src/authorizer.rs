@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{AclId, ClusterTime, Digest, KeyRange};
+use remora_model::{AclId, ClusterTime, Digest, KeyRange};
 
 use super::acl::Acl;
 use super::effective_rules::EffectiveRules;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::model::{AclId, Role};
+use remora_model::{AclId, Role};
 
 use super::acl::Acl;
 use super::effective_rules::EffectiveRules;

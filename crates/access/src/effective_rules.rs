@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::model::{AclId, KeyRange};
+use remora_model::{AclId, KeyRange};
 
 use super::route_permission::Area;
 use super::rule::{Level, Resource, Rules, more_specific};

@@ -17,7 +17,7 @@ mod policy_check;
 mod range_coverage;
 mod route_permission;
 mod rule;
-pub(crate) mod table_diff;
+pub mod table_diff;
 #[cfg(test)]
 mod tests;
 mod user_commands;

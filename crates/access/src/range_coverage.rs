@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::model::KeyRange;
+use remora_model::KeyRange;
 
 /// Returns whether every key of the range lies in one of the granted ranges. A range that can
 /// contain no key is treated as its first key, so that a caller who may not read that key learns

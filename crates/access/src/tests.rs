@@ -4,7 +4,7 @@ mod acl;
 
 use std::sync::Arc;
 
-use crate::model::{ClusterTime, KeyRange};
+use remora_model::{ClusterTime, KeyRange};
 
 use super::{
     Acl, Caller, Denied, Kind, PasswordHash, Permission, RequiredPermission, Scope,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{KeyRange, limits};
+use remora_model::{KeyRange, limits};
 
 use super::users::{AuthSwitch, Permission, ROOT, Role, User, UserChange, UserTable};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::model::KeyRange;
+use remora_model::KeyRange;
 
 use super::range_coverage;
 use super::table_diff::changes;

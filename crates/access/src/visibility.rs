@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::model::{AclId, Index};
+use remora_model::{AclId, Index};
 
 use super::authorizer::{Caller, Scope};
 use super::effective_rules::EffectiveRules;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::access::{Acl, BindType, BindingRule, Links, NodeIdentity, ServiceIdentity, is_name};
-use crate::model::AclId;
-use crate::state::interpolation::{Piece, fill, pieces};
+use remora_access::{Acl, BindType, BindingRule, Links, NodeIdentity, ServiceIdentity, is_name};
+use remora_model::AclId;
+use remora_state::interpolation::{Piece, fill, pieces};
 
 use super::claims::Claims;
 use super::config::Config;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::filter::{Datum, Fields, Kind, Row};
+use remora_filter::{Datum, Fields, Kind, Row};
 
 use super::config::Config;
 

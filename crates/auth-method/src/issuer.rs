@@ -7,8 +7,8 @@ use serde_json::Value;
 use tokio::time::timeout;
 use url::Url;
 
-use crate::health::document;
-use crate::model::limits;
+use remora_health::document;
+use remora_model::limits;
 
 use super::config::Config;
 use super::key::Key;

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::config::Config;
 use super::key::{Key, is_supported};

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::jwt::{Jwt, JwtRejected};
 use super::key::Key;

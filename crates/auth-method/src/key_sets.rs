@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use serde_json::{Map, Value};
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::config::Config;
 use super::issuer::Issuer;

@@ -3,7 +3,7 @@
 //! As in SQL, such a test is unknown, and so is its negation. A selector matches only if it is true
 //! whatever its unknown tests would be. The one way to ask for absence is `"NAME" not in value`.
 
-use crate::filter::{Expression, Match, Operator, parse, typecheck};
+use remora_filter::{Expression, Match, Operator, parse, typecheck};
 
 use super::claims::{Claims, FIELDS};
 use super::config::Config;

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::access::AclCommand;
-use crate::identity::{JoinToken, Lifetimes};
-use crate::model::{NodeName, Role, limits};
-use crate::net::{PeerNetwork, Tcp};
-use crate::raft::{Disk, LogSizes, RealDisk};
-use crate::state::{LEVEL, Settings};
-use crate::telemetry::Tracer;
+use remora_access::AclCommand;
+use remora_identity::{JoinToken, Lifetimes};
+use remora_model::{NodeName, Role, limits};
+use remora_net::{PeerNetwork, Tcp};
+use remora_raft::{Disk, LogSizes, RealDisk};
+use remora_state::{LEVEL, Settings};
+use remora_telemetry::Tracer;
 
 use super::{ClusterError, ConfiguredSettings, OwnTokens};
 

@@ -14,12 +14,12 @@ use rand::seq::SliceRandom;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::access::Caller;
-use crate::lifecycle::{Backoff, Level, Repeats, Shutdown, TaskContext, rng};
-use crate::model::{Member, NodeId, Role, limits};
-use crate::net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
-use crate::replica::{Replica, Topic};
-use crate::state::{Admission, Command, HistoryPage, HistoryQuery, Outcome, State};
+use remora_access::Caller;
+use remora_lifecycle::{Backoff, Level, Repeats, Shutdown, TaskContext, rng};
+use remora_model::{Member, NodeId, Role, limits};
+use remora_net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
+use remora_replica::Replica;
+use remora_state::{Admission, Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
 
 use super::membership::credentials::AgentCredentials;
 use super::membership::discovery::JoinRejection;

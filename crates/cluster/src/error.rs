@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::identity::IdentityError;
-use crate::net::BindError;
-use crate::raft;
+use remora_identity::IdentityError;
+use remora_net::BindError;
 
 /// Why an agent cannot join or bootstrap a cluster. Fatal at the start.
 #[derive(Debug, thiserror::Error)]
@@ -21,10 +20,10 @@ pub enum ClusterError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
-    Log(#[from] raft::OpenError),
+    Log(#[from] remora_raft::OpenError),
     /// The log is damaged, and no other server is known that could have a copy.
     #[error("{0}; put the file back, or restore a backup into an empty data_dir")]
-    Damaged(raft::OpenError),
+    Damaged(remora_raft::OpenError),
     #[error("cannot bootstrap the cluster: {0}")]
     Bootstrap(String),
     #[error("the cluster rejected this agent: {0}")]

@@ -7,10 +7,9 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tokio::time::{Instant, sleep};
 
-use crate::lifecycle::{Level, StatusBoard, TaskContext};
-use crate::model::{Member, NodeId, Role};
-use crate::replica::Topic;
-use crate::state::State;
+use remora_lifecycle::{Level, StatusBoard, TaskContext};
+use remora_model::{Member, NodeId, Role};
+use remora_state::{State, Topic};
 
 use super::liveness::{PeerContacts, silent};
 use super::server::{LEADERLESS, Server};

@@ -6,7 +6,7 @@ mod config;
 mod edge;
 mod error;
 mod event_log;
-#[cfg(debug_assertions)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod leader;
 mod liveness;
@@ -19,8 +19,7 @@ mod server;
 mod server_stability;
 mod server_tasks;
 mod settings_drift;
-// The tests of other packages use it, for which `test` is not set.
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "test-util"))]
 mod single_node;
 mod status;
 #[cfg(test)]
@@ -32,9 +31,9 @@ use std::time::{Duration, SystemTime};
 use futures::FutureExt;
 use tokio::time::timeout;
 
-use crate::model::{LeaseId, NodeId, NodeName, Revision, SessionId, limits};
-use crate::replica::{Replica, Topic, Watch};
-use crate::state::{Command, HistoryPage, HistoryQuery, Outcome, State};
+use remora_model::{LeaseId, NodeId, NodeName, Revision, SessionId, limits};
+use remora_replica::{Replica, Watch};
+use remora_state::{Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
 
 use auth::login::Authenticator;
 use backup::export::ScanLimiter;
@@ -45,6 +44,7 @@ use server_stability::ServerStability;
 
 pub use auth::acl_bootstrap::AclReset;
 pub use auth::agent_tokens::{OwnToken, OwnTokens};
+pub use auth::authenticate::audit::AuditOps;
 pub use auth::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};
 pub use auth::login::{AuthenticatedCaller, Credential, LoginError};
 pub use backup::etcd_trailer::{TrailerStripper, padding};
@@ -112,7 +112,7 @@ pub struct Cluster {
 enum Backend {
     Server(Arc<server::Server>),
     Edge(Arc<edge::Edge>),
-    #[cfg(debug_assertions)]
+    #[cfg(any(test, feature = "test-util"))]
     SingleNode(Arc<single_node::SingleNode>),
 }
 
@@ -124,7 +124,7 @@ impl Backend {
                 server_tasks::synced(server).await;
             }
             Backend::Edge(edge) => edge.until_synced().await,
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Backend::SingleNode(_) => {}
         }
     }
@@ -153,7 +153,7 @@ impl Cluster {
             return if self.is_synced() { Ok(self.snapshot()) } else { Err(ReadError::NotSynced) };
         }
         match self.backend_slot.backend() {
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(solo)) => {
                 solo.turn().await;
                 Ok(self.snapshot())
@@ -182,7 +182,7 @@ impl Cluster {
         match self.backend_slot.backend() {
             Some(Backend::Server(server)) => server.is_synced(),
             Some(Backend::Edge(edge)) => edge.is_synced(),
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(_)) => true,
             None => false,
         }
@@ -217,7 +217,7 @@ impl Cluster {
             Some(Backend::Edge(edge)) => {
                 requests::retry::propose_and_wait(&**edge, &self.replica, &command).boxed().await
             }
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(solo)) => {
                 Ok(solo.propose(self.authenticator.seal(command)).await)
             }
@@ -253,7 +253,7 @@ impl Cluster {
             Some(Backend::Edge(edge)) => {
                 requests::retry::keep_alive(&**edge, heartbeat(edge.id())).boxed().await
             }
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(solo)) => Ok(solo.keep_alive(heartbeat(NodeId(1)))),
             None => Err(ReadError::NotSynced),
         }
@@ -291,7 +291,7 @@ impl Cluster {
         match self.backend_slot.backend() {
             Some(Backend::Server(server)) => server.header_info(),
             Some(Backend::Edge(edge)) => edge.header_info(),
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(_)) => HeaderInfo { id: NodeId(1), term: 1 },
             None => HeaderInfo { id: NodeId(0), term: 0 },
         }
@@ -302,7 +302,7 @@ impl Cluster {
         match self.backend_slot.backend() {
             Some(Backend::Server(server)) => server.cluster_status(),
             Some(Backend::Edge(edge)) => edge.cluster_status(),
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(solo)) => solo.cluster_status(),
             None => self.backend_slot.cluster_status(),
         }

@@ -9,8 +9,8 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::model::{Member, NodeId, Role};
-use crate::state::State;
+use remora_model::{Member, NodeId, Role};
+use remora_state::State;
 
 use super::membership::discovery::hello;
 use super::server::{LEADERLESS, Server};

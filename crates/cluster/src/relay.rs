@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::model::{NodeId, limits};
-use crate::net::SourceLimit;
-use crate::replica::Replica;
+use remora_model::{NodeId, limits};
+use remora_net::SourceLimit;
+use remora_replica::Replica;
 
 use super::edge::Edge;
 use super::replication::UpstreamState;

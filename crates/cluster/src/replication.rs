@@ -5,7 +5,7 @@ mod checksum;
 mod downstream;
 mod exposed_ranges;
 mod followed_keys;
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "test-util"))]
 pub(super) mod fuzzing;
 mod heartbeat_interval;
 mod local_node;

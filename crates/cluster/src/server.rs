@@ -11,14 +11,14 @@ use futures::FutureExt;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
-use crate::identity::LocalMember;
-use crate::lifecycle::TaskContext;
-use crate::model::{NodeId, Role};
-use crate::net::rpc::{CallError, ConnectionPool, NotHandled};
-use crate::raft::{self, RaftHandle};
-use crate::replica::Replica;
-use crate::state::{Command, CommandRejected, Effect};
-use crate::telemetry::Metrics;
+use remora_identity::LocalMember;
+use remora_lifecycle::TaskContext;
+use remora_model::{NodeId, Role};
+use remora_net::rpc::{CallError, ConnectionPool, NotHandled};
+use remora_raft::RaftHandle;
+use remora_replica::Replica;
+use remora_state::{Command, CommandRejected, Effect};
+use remora_telemetry::Metrics;
 
 use super::auth::login::Authenticator;
 use super::leader::consistency_check;
@@ -297,17 +297,21 @@ impl Server {
             Err(error) => error,
         };
         match error {
-            raft::ProposeError::NotLeader { .. } => ProposeAttempt::NotYet,
-            raft::ProposeError::NoQuorum => ProposeAttempt::Failed(ProposeError::NoQuorum),
-            raft::ProposeError::Busy(_) => {
+            remora_raft::ProposeError::NotLeader { .. } => ProposeAttempt::NotYet,
+            remora_raft::ProposeError::NoQuorum => ProposeAttempt::Failed(ProposeError::NoQuorum),
+            remora_raft::ProposeError::Busy(_) => {
                 ProposeAttempt::Failed(ProposeError::Busy(error.to_string()))
             }
-            raft::ProposeError::DiskFull => ProposeAttempt::Failed(ProposeError::NoSpace),
-            raft::ProposeError::TooLarge { len, max } => {
+            remora_raft::ProposeError::DiskFull => ProposeAttempt::Failed(ProposeError::NoSpace),
+            remora_raft::ProposeError::TooLarge { len, max } => {
                 ProposeAttempt::Failed(ProposeError::TooLarge { len, max })
             }
-            raft::ProposeError::Unknown(why) => ProposeAttempt::Failed(ProposeError::Unknown(why)),
-            raft::ProposeError::Stopped(why) => ProposeAttempt::Failed(ProposeError::Stopped(why)),
+            remora_raft::ProposeError::Unknown(why) => {
+                ProposeAttempt::Failed(ProposeError::Unknown(why))
+            }
+            remora_raft::ProposeError::Stopped(why) => {
+                ProposeAttempt::Failed(ProposeError::Stopped(why))
+            }
         }
     }
 
@@ -320,7 +324,7 @@ impl Server {
         let answer = traced::call(&self.pool, addr, request, FORWARD_TIMEOUT);
         let mut status = self.raft.status();
         let deposed = async move {
-            let other = |now: &raft::Status| now.leader.is_some_and(|now| now != leader);
+            let other = |now: &remora_raft::Status| now.leader.is_some_and(|now| now != leader);
             let _ = status.wait_for(other).await;
             sleep(DEPOSED_LEADER_GRACE).await;
         };
@@ -337,10 +341,9 @@ impl Server {
         heartbeats: Vec<Heartbeat>,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
         let index = self.raft.read_index().await.map_err(|error| match error {
-            raft::ReadIndexError::NoQuorum => ReadIndexUnavailable::NoQuorum,
-            raft::ReadIndexError::NotLeader { .. } | raft::ReadIndexError::Stopped(_) => {
-                ReadIndexUnavailable::NotYet
-            }
+            remora_raft::ReadIndexError::NoQuorum => ReadIndexUnavailable::NoQuorum,
+            remora_raft::ReadIndexError::NotLeader { .. }
+            | remora_raft::ReadIndexError::Stopped(_) => ReadIndexUnavailable::NotYet,
         })?;
         let verdicts = if heartbeats.is_empty() {
             Vec::new()
@@ -389,7 +392,7 @@ impl Server {
     /// Returns the time since the leader was last heard from, or any server if there is no leader.
     /// On the leader itself, a quorum counts. Returns `None` if there was no message since the
     /// start: the leader that Raft remembers from before may be gone.
-    fn since_leader_contact(&self, status: &raft::Status) -> Option<Duration> {
+    fn since_leader_contact(&self, status: &remora_raft::Status) -> Option<Duration> {
         if status.leader == Some(self.me.node) {
             return Some(reported_silence(status.quorum_silence(Instant::now())));
         }
@@ -414,7 +417,7 @@ impl Server {
         let heard = self.since_leader_contact(&status);
         let leader = status.leader.filter(|_| heard.is_some_and(|ago| ago < LEADERLESS));
         let role = match status.role {
-            raft::Role::Leader => RaftRole::Leader,
+            remora_raft::Role::Leader => RaftRole::Leader,
             _ if status.voters.contains(&self.me.node) => RaftRole::Voter,
             _ => RaftRole::Learner,
         };
@@ -466,7 +469,7 @@ impl Server {
             let handed = async {
                 self.raft.transfer_leader(transferee).await?;
                 let _ = status.wait_for(|status| !status.leads()).await;
-                Ok::<(), raft::MembershipError>(())
+                Ok::<(), remora_raft::MembershipError>(())
             };
             match tokio::time::timeout(TRANSFER_TIMEOUT, handed).await {
                 Ok(Ok(())) => {}
@@ -497,7 +500,7 @@ impl LeaderClient for Server {
         let mut status = self.raft.status();
         let before = status.borrow().leader;
         async move {
-            let other = |now: &raft::Status| now.leader.is_some() && now.leader != before;
+            let other = |now: &remora_raft::Status| now.leader.is_some() && now.leader != before;
             if status.wait_for(other).await.is_err() {
                 // Raft has ended: there will be no new leader.
                 pending().await

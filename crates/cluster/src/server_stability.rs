@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use crate::model::NodeId;
-use crate::replica::{Replica, Topic};
-use crate::state::State;
+use remora_model::NodeId;
+use remora_replica::Replica;
+use remora_state::{State, Topic};
 
 use super::liveness::PeerContacts;
 
@@ -66,10 +66,11 @@ impl ServerStability {
 mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
+    use remora_model::{Health, NodeName, Source};
+    use remora_state::{CatalogOp, Command, NodeDef, presence_check};
+
     use super::super::Cluster;
     use super::*;
-    use crate::model::{Health, NodeName, Source};
-    use crate::state::{CatalogOp, Command, NodeDef, presence_check};
 
     async fn report(cluster: &Cluster, status: Health) {
         let node = cluster.name().folded();

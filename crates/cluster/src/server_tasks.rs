@@ -7,12 +7,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use crate::lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext, Tasks, run_blocking};
-use crate::model::{NodeId, limits};
-use crate::raft::Role;
-use crate::replica::Topic;
-use crate::state::{Admission, Command, State};
-use crate::telemetry::Gauge;
+use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext, Tasks, run_blocking};
+use remora_model::{NodeId, limits};
+use remora_raft::Role;
+use remora_state::{Admission, Command, State, Topic};
+use remora_telemetry::Gauge;
 
 use super::SUBJECT;
 use super::config::RaftTimings;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::lifecycle::{Level, StatusBoard};
-use crate::replica::{Replica, Topic};
-use crate::state::Settings;
+use remora_lifecycle::{Level, StatusBoard};
+use remora_replica::Replica;
+use remora_state::{Settings, Topic};
 
 const SUBJECT: &str = "cluster/settings";
 

@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::OwnedMutexGuard;
 
-use crate::model::{Applied, ClusterTime, NodeId, NodeName, Revision, Role};
-use crate::replica::{self, Writer};
-use crate::state::{
+use remora_model::{Applied, ClusterTime, NodeId, NodeName, Revision, Role};
+use remora_replica::Writer;
+use remora_state::{
     Admission, ClusterBootstrap, Command, Outcome, Proposal, Settings, SnapshotScope, Trust,
 };
-use crate::telemetry::Metrics;
+use remora_telemetry::Metrics;
 
 use super::auth::login::Authenticator;
 use super::backup::export::ScanLimiter;
@@ -113,7 +113,7 @@ impl Cluster {
             peer_addr: ([127, 0, 0, 1], 8300).into(),
             client_urls: vec!["http://127.0.0.1:2379".to_owned()],
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            level: crate::state::LEVEL,
+            level: remora_state::LEVEL,
             token: None,
         };
         let settings = Settings::default();
@@ -157,7 +157,7 @@ impl Cluster {
     }
 
     fn blank(name: NodeName) -> (Cluster, Writer) {
-        let (writer, replica) = replica::new(SnapshotScope::Server);
+        let (writer, replica) = remora_replica::new(SnapshotScope::Server);
         let config = Config::new(name.clone(), None);
         let backend_slot = Arc::new(BackendSlot::new(&config, &Metrics::default()));
         let authenticator = Arc::new(Authenticator::new(None));

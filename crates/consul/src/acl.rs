@@ -15,11 +15,10 @@ use serde::Serialize;
 use serde_json::json;
 use uuid::Uuid;
 
-use crate::access::{Acl, AclCommand, AclError, AclRow, Denied};
-use crate::cluster::OwnToken;
-use crate::model::{AclId, limits};
-use crate::replica::Topic;
-use crate::state::{Command, Outcome, State};
+use remora_access::{Acl, AclCommand, AclError, AclRow, Denied};
+use remora_cluster::OwnToken;
+use remora_model::{AclId, limits};
+use remora_state::{Command, Outcome, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
 use super::blocking::{self, Class, QueryIndex, View};
@@ -142,7 +141,7 @@ fn id_of(path: Option<&str>, given: &str, kind: &str) -> Result<AclId, Failure> 
 /// Returns a random id, which also serves as a secret.
 fn draw() -> AclId {
     use rand::RngExt as _;
-    let bytes = crate::lifecycle::rng::Rng.random();
+    let bytes = remora_lifecycle::rng::Rng.random();
     AclId(uuid::Builder::from_random_bytes(bytes).into_uuid().as_u128())
 }
 

@@ -19,12 +19,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::{HeaderName, HeaderValue, StatusCode};
 
-use crate::access::{Level, RequiredPermission, Resource};
-use crate::cluster::Consistency;
-use crate::model::{Folded, Health, Source, limits};
-use crate::registration::{RegistrationError, name_checks};
-use crate::replica::Topic;
-use crate::state::{CatalogOp, Command, InstanceRow, State};
+use remora_access::{Level, RequiredPermission, Resource};
+use remora_cluster::Consistency;
+use remora_model::{Folded, Health, Source, limits};
+use remora_registration::{RegistrationError, name_checks};
+use remora_state::{CatalogOp, Command, InstanceRow, State, Topic};
 
 use super::blocking;
 use super::catalog::json::{AgentServiceJson, CheckJson};

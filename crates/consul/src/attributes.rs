@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{self, Locality, Meta, ServiceDef, given_meta, limits};
+use remora_model::{Locality, Meta, ServiceDef, given_meta, limits};
 
 use super::http::decode::{DecodeError, Fields};
 
@@ -90,11 +90,11 @@ impl RawLocality {
     }
 }
 
-fn checked(given: Vec<NamedPort>) -> Result<Vec<model::NamedPort>, String> {
+fn checked(given: Vec<NamedPort>) -> Result<Vec<remora_model::NamedPort>, String> {
     if given.len() > limits::SERVICE_PORTS {
         return Err(format!("Ports: at most {} are allowed", limits::SERVICE_PORTS));
     }
-    let mut ports: Vec<model::NamedPort> = Vec::new();
+    let mut ports: Vec<remora_model::NamedPort> = Vec::new();
     for NamedPort { name, port: number, default } in given {
         let Some(port) = u16::try_from(number).ok().filter(|port| *port != 0) else {
             return Err(format!("Ports.Port must be from 1 to 65535, not {number}"));
@@ -111,7 +111,7 @@ fn checked(given: Vec<NamedPort>) -> Result<Vec<model::NamedPort>, String> {
         if default && ports.iter().any(|known| known.default) {
             return Err("Only one port can be marked as default".to_owned());
         }
-        ports.push(model::NamedPort { name, port, default });
+        ports.push(remora_model::NamedPort { name, port, default });
     }
     match &mut ports[..] {
         [only] => only.default = true,
@@ -136,7 +136,7 @@ pub struct PortJson {
 pub fn ports(def: &ServiceDef) -> Vec<PortJson> {
     let ports = def.ports().into_iter();
     ports
-        .map(|model::NamedPort { name, port, default }| PortJson {
+        .map(|remora_model::NamedPort { name, port, default }| PortJson {
             name,
             port,
             is_default: default,

@@ -20,10 +20,10 @@ use http::Response;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::{Cluster, Consistency, ReadError};
-use crate::model::{Index, limits};
-use crate::replica::{Topic, Watch};
-use crate::state::State;
+use remora_cluster::{Cluster, Consistency, ReadError};
+use remora_model::{Index, limits};
+use remora_replica::Watch;
+use remora_state::{State, Topic};
 
 use super::ConsulContext;
 use super::http::error::Failure;

@@ -11,9 +11,8 @@ use std::sync::Arc;
 use axum::body::Body;
 use serde::Serialize;
 
-use crate::model::{Folded, limits};
-use crate::replica::Topic;
-use crate::state::{Command, InstanceRow, InstanceView, NodeRow, State};
+use remora_model::{Folded, limits};
+use remora_state::{Command, InstanceRow, InstanceView, NodeRow, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use super::filter::rows::{Node, Service, ServiceNode};

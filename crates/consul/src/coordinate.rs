@@ -4,9 +4,9 @@ use axum::body::Body;
 use http::StatusCode;
 use serde_json::json;
 
-use crate::access::{Level, RequiredPermission, Resource};
-use crate::model::limits;
-use crate::state::State;
+use remora_access::{Level, RequiredPermission, Resource};
+use remora_model::limits;
+use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex, respond};
 use super::http::decode::{self, DecodeError};

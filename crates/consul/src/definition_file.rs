@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
-use crate::access::hcl::{self, Item, SyntaxError};
-use crate::model::{CheckDef, ServiceDef, limits};
+use remora_access::hcl::{self, Item, SyntaxError};
+use remora_model::{CheckDef, ServiceDef, limits};
 
 use super::agent::definition::{self, DefinitionError};
 use super::http::decode::{self, DecodeError, Fields, Lines, UNKNOWN_KEY, item_path, member_path};
@@ -159,8 +159,9 @@ fn value(
 
 #[cfg(test)]
 mod tests {
+    use remora_model::{CheckKind, Locality};
+
     use super::*;
-    use crate::model::{CheckKind, Locality};
 
     fn names(text: &str) -> Vec<String> {
         let definitions = definitions(text).unwrap_or_else(|error| panic!("{text}: {error}"));

@@ -7,14 +7,14 @@ mod tests;
 
 use http::StatusCode;
 
-use crate::filter::{CheckedFilter, Fields, parse, typecheck_within};
-use crate::model::limits;
-use crate::state::PatternBudget;
+use remora_filter::{CheckedFilter, Fields, parse, typecheck_within};
+use remora_model::limits;
+use remora_state::PatternBudget;
 
 use super::http::error::Failure;
 use super::http::params::Params;
 
-pub use crate::filter::{Datum, Row};
+pub use remora_filter::{Datum, Row};
 
 const ERROR_PREFIX: &str = "Failed to create boolean expression evaluator: ";
 

@@ -6,11 +6,10 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 
-use crate::access::RequiredPermission;
-use crate::model::{Revision, SessionId};
-use crate::net::http::url;
-use crate::replica::Topic;
-use crate::state::{Command, Key, KeyRange, KvCommand, Outcome, State};
+use remora_access::RequiredPermission;
+use remora_model::{Revision, SessionId};
+use remora_net::http::url;
+use remora_state::{Command, Key, KeyRange, KvCommand, Outcome, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use super::blocking::{self, Class};

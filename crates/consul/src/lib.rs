@@ -34,13 +34,13 @@ use std::time::{Duration, SystemTime};
 use axum::Router;
 use tokio::sync::Semaphore;
 
-use crate::cluster::Cluster;
-use crate::forward::Forwarder;
-use crate::lifecycle::{AgentControl, Shutdown, TaskContext};
-use crate::model::limits;
-use crate::net::http::HttpMetrics;
-use crate::registration::Registration;
-use crate::telemetry::{Gauge, Logs, Metrics};
+use remora_cluster::Cluster;
+use remora_forward::Forwarder;
+use remora_lifecycle::{AgentControl, Shutdown, TaskContext};
+use remora_model::limits;
+use remora_net::http::HttpMetrics;
+use remora_registration::Registration;
+use remora_telemetry::{Gauge, Logs, Metrics};
 
 use agent::user_events::UserEvents;
 use blocking::cached_query::ResponseCache;

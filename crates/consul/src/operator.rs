@@ -8,9 +8,9 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::cluster::{AdminError, AdminRequest};
-use crate::model::{Member, NodeId};
-use crate::state::State;
+use remora_cluster::{AdminError, AdminRequest};
+use remora_model::{Member, NodeId};
+use remora_state::State;
 
 use super::blocking;
 use super::http::error::Failure;

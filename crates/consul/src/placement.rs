@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use http::Method;
 
-use crate::forward::Subject;
-use crate::model::KeyRange;
+use remora_forward::Subject;
+use remora_model::KeyRange;
 
 use super::agent::AgentEndpoint as Agent;
 use super::http::request::ConsulRequest;

@@ -12,12 +12,11 @@ use rand::seq::SliceRandom as _;
 use serde::Serialize;
 use uuid::Builder;
 
-use crate::access::{Level, RequiredPermission, Resource};
-use crate::filter::parse_bool;
-use crate::lifecycle::rng::Rng;
-use crate::model::{Folded, QueryId, limits};
-use crate::replica::Topic;
-use crate::state::{self, Command, CommandRejected, Outcome, QueryRejected, QueryRow, State};
+use remora_access::{Level, RequiredPermission, Resource};
+use remora_filter::parse_bool;
+use remora_lifecycle::rng::Rng;
+use remora_model::{Folded, QueryId, limits};
+use remora_state::{Command, CommandRejected, Outcome, QueryRejected, QueryRow, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
 use super::blocking::{self, Class, QueryIndex, View, respond};
@@ -272,7 +271,7 @@ fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
 /// Returns the node to sort by. The request takes precedence over the query.
 fn near(call: &ConsulRequest<'_>, wanted: &str) -> Option<Folded> {
     let asked = call.params.get("near").filter(|near| !near.is_empty());
-    state::near(asked.unwrap_or(wanted), call.frontend.cluster.name())
+    remora_state::near(asked.unwrap_or(wanted), call.frontend.cluster.name())
 }
 
 /// Parses the limit. A number that is not above zero means no limit.

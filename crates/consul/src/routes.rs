@@ -2,8 +2,8 @@
 
 use http::Method;
 
-use crate::access::{Level, NameSource, Resource, RoutePermission};
-use crate::model::Health;
+use remora_access::{Level, NameSource, Resource, RoutePermission};
+use remora_model::Health;
 
 use super::acl::{self, Path as P};
 use super::agent::AgentEndpoint;

@@ -3,10 +3,10 @@
 use axum::body::Body;
 use http::StatusCode;
 
-use crate::access::DefaultPolicy;
-use crate::filter::Fields;
-use crate::model::{QueryId, limits};
-use crate::state::State;
+use remora_access::DefaultPolicy;
+use remora_filter::Fields;
+use remora_model::{QueryId, limits};
+use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex};
 use super::filter::Filter;

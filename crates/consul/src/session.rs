@@ -11,11 +11,10 @@ use rand::RngExt as _;
 use serde::Serialize;
 use uuid::{Builder, Uuid};
 
-use crate::cluster::{Consistency, KeepAlive, TtlStatus};
-use crate::lifecycle::rng::Rng;
-use crate::model::{Folded, SessionId, limits};
-use crate::replica::Topic;
-use crate::state::{Command, CommandRejected, Outcome, SessionRow, State};
+use remora_cluster::{Consistency, KeepAlive, TtlStatus};
+use remora_lifecycle::rng::Rng;
+use remora_model::{Folded, SessionId, limits};
+use remora_state::{Command, CommandRejected, Outcome, SessionRow, State, Topic};
 
 use super::blocking::Class;
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};

@@ -4,10 +4,10 @@ use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Method, Response, StatusCode};
 
-use crate::cluster::{Backup, Consistency, ExportError, RestoreError};
-use crate::model::limits;
-use crate::net::http::pieces;
-use crate::state::State;
+use remora_cluster::{Backup, Consistency, ExportError, RestoreError};
+use remora_model::limits;
+use remora_net::http::pieces;
+use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex};
 use super::http::error::Failure;

@@ -30,12 +30,11 @@ use http_body_util::BodyExt as _;
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{AgentControl, Gate, Shutdown, TaskContext};
-use crate::model::NodeName;
-use crate::net::http::HttpMetrics;
-use crate::registration;
-use crate::telemetry::{Logs, Metrics};
+use remora_cluster::Cluster;
+use remora_lifecycle::{AgentControl, Gate, Shutdown, TaskContext};
+use remora_model::NodeName;
+use remora_net::http::HttpMetrics;
+use remora_telemetry::{Logs, Metrics};
 
 use super::http::request;
 use super::{ConsulContext, Handles};
@@ -105,8 +104,8 @@ impl Api {
 
     fn configured(config: super::Config, cluster: Cluster, context: TaskContext) -> Api {
         let metrics = Metrics::default();
-        let presence = registration::start(
-            registration::Config {
+        let presence = remora_registration::start(
+            remora_registration::Config {
                 node_id: None,
                 node: cluster.name().clone(),
                 address: "127.0.0.1".to_owned(),
@@ -128,7 +127,7 @@ impl Api {
             config,
             Handles {
                 cluster: cluster.clone(),
-                forwarder: crate::forward::Forwarder::new(&cluster, &context),
+                forwarder: remora_forward::Forwarder::new(&cluster, &context),
                 registration: presence,
                 requests,
                 metrics: metrics.clone(),

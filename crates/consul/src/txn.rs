@@ -7,10 +7,10 @@ use axum::body::Body;
 use http::{Response, StatusCode};
 use serde::Serialize;
 
-use crate::access::Denied;
-use crate::cluster::Consistency;
-use crate::net::http::AuditEntry;
-use crate::state::{
+use remora_access::Denied;
+use remora_cluster::{AuditOps, Consistency};
+use remora_net::http::AuditEntry;
+use remora_state::{
     Command, CommandRejected, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State,
 };
 

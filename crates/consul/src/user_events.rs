@@ -7,12 +7,11 @@ use rand::RngExt as _;
 use serde::Serialize;
 use uuid::{Builder, Uuid};
 
-use crate::access::Resource;
-use crate::cluster::Consistency;
-use crate::lifecycle::rng::Rng;
-use crate::model::limits;
-use crate::replica::Topic;
-use crate::state::{Command, CommandRejected, EventDef, Outcome, PatternBudget, State};
+use remora_access::Resource;
+use remora_cluster::Consistency;
+use remora_lifecycle::rng::Rng;
+use remora_model::limits;
+use remora_state::{Command, CommandRejected, EventDef, Outcome, PatternBudget, State, Topic};
 
 use super::agent::user_events::NumberedEvent;
 use super::blocking;

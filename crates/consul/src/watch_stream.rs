@@ -13,7 +13,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Response};
 use tokio::time::Instant;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::blocking::rights::RightsWatch;
 use super::blocking::{self, Class, cached_query};

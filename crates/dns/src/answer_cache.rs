@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
-use crate::model::{Index, fold, limits};
-use crate::state::State;
+use remora_model::{Index, fold, limits};
+use remora_state::State;
 
 use super::lookup::Found;
 use super::name::NameTarget;

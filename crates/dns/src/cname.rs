@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use crate::model::{host_of, limits};
+use remora_model::{host_of, limits};
 
 use super::lookup::{Lookup, wanted};
 use super::name::{self, Labels, NameTarget};

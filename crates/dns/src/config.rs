@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::model::NodeName;
-use crate::net::is_loopback;
+use remora_model::NodeName;
+use remora_net::is_loopback;
 
 use super::Error;
 use super::zone::{Domain, ServiceTtl, Soa, Zone, seconds};

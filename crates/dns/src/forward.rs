@@ -14,8 +14,8 @@ use hickory_proto::rr::{Name, RecordType};
 use hickory_proto::serialize::binary::BinDecodable;
 use tokio::time::timeout;
 
-use crate::model::limits;
-use crate::net::{
+use remora_model::limits;
+use remora_net::{
     AskError, HostDns, NameServers, QueryTimeouts, SourceLimit, is_listener, is_loopback,
 };
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::Message;
 use hickory_proto::rr::{Name, RData, RecordType};
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// A forwarded question. Names compare without case.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -10,7 +10,7 @@ mod config;
 mod forward;
 mod forward_cache;
 mod forward_response;
-#[cfg(debug_assertions)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod lookup;
 mod message;
@@ -40,11 +40,11 @@ use std::sync::Arc;
 
 use tokio::net::{TcpListener, UdpSocket};
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{Level, TaskContext};
-use crate::net::{BindError, bind_tcp, bind_udp};
-use crate::state::State;
-use crate::telemetry::Metrics;
+use remora_cluster::Cluster;
+use remora_lifecycle::{Level, TaskContext};
+use remora_net::{BindError, bind_tcp, bind_udp};
+use remora_state::State;
+use remora_telemetry::Metrics;
 
 use forward::Forwarder;
 use metrics::DnsMetrics;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::access::Visibility;
-use crate::model::Folded;
-use crate::state::{InstanceRow, InstanceView, NodeRow, State};
+use remora_access::Visibility;
+use remora_model::Folded;
+use remora_state::{InstanceRow, InstanceView, NodeRow, State};
 
 use super::cname::{Aliases, Host};
 use super::name::NameTarget;

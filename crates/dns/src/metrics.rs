@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use crate::telemetry::{
+use remora_telemetry::{
     Counter, Family, Gauge, Histogram, Labels, Metrics, latencies, short_times,
 };
 

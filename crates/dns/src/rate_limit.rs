@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// Slots in which a source may be stored.
 const WAYS: usize = 4;

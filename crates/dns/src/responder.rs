@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rand::rngs::SmallRng;
 
-use crate::access::{Caller, Visibility};
-use crate::state::State;
+use remora_access::{Caller, Visibility};
+use remora_state::State;
 
 use super::answer_cache::AnswerCache;
 use super::lookup::{Found, Lookup};

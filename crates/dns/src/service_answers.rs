@@ -8,7 +8,7 @@ use hickory_proto::serialize::binary::BinDecodable as _;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
-use crate::cluster::OwnToken;
+use remora_cluster::OwnToken;
 
 use super::DnsContext;
 use super::responder::{Channel, Responder};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use crate::model::{Folded, Health};
-use crate::state::{self, InstanceView, NodeRow};
+use remora_model::{Folded, Health};
+use remora_state::{InstanceView, NodeRow};
 
 use super::cname::{Aliases, Host};
 use super::lookup::{Found, Lookup, texts, wanted};
@@ -57,7 +57,7 @@ impl<'a> Lookup<'a> {
             return Found::Absent;
         }
         let mut first = 0;
-        if let Some(near) = state::near(&def.target.near, &self.zone.agent) {
+        if let Some(near) = remora_state::near(&def.target.near, &self.zone.agent) {
             views.sort_by_key(|view| view.instance.node != near);
             first = views.partition_point(|view| view.instance.node == near);
         }

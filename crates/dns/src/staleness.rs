@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{Level, TaskContext};
-use crate::model::limits;
+use remora_cluster::Cluster;
+use remora_lifecycle::{Level, TaskContext};
+use remora_model::limits;
 
 use super::metrics::DnsMetrics;
 

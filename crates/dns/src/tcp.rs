@@ -15,10 +15,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::cluster::OwnToken;
-use crate::lifecycle::{Backoff, TaskContext};
-use crate::model::limits;
-use crate::net::{SourceLimit, SourcePermit, is_loopback};
+use remora_cluster::OwnToken;
+use remora_lifecycle::{Backoff, TaskContext};
+use remora_model::limits;
+use remora_net::{SourceLimit, SourcePermit, is_loopback};
 
 use super::DnsContext;
 use super::forward::ClientQuery;

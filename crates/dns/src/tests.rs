@@ -20,9 +20,9 @@ use hickory_proto::rr::{Name, Record, RecordType};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use crate::cluster::Cluster;
-use crate::model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef, Source, Weights};
-use crate::state::{CatalogOp, Command, NodeDef, Outcome, QueryDef};
+use remora_cluster::Cluster;
+use remora_model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef, Source, Weights};
+use remora_state::{CatalogOp, Command, NodeDef, Outcome, QueryDef};
 
 use super::{Channel, Config, Responder, ResponseKind, StateAge};
 

@@ -8,9 +8,9 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::net::UdpSocket;
 
-use crate::cluster::OwnToken;
-use crate::lifecycle::TaskContext;
-use crate::net::is_loopback;
+use remora_cluster::OwnToken;
+use remora_lifecycle::TaskContext;
+use remora_net::is_loopback;
 
 use super::DnsContext;
 use super::forward::ClientQuery;

@@ -11,7 +11,7 @@ use nix::{cmsg_space, libc};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// Smallest batch. Its size doubles with the datagrams that arrive.
 const MIN_BATCH: usize = 4;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::NodeName;
+use remora_model::NodeName;
 
 use super::wire::WireName;
 

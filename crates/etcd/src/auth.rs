@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
-use crate::access::{Kind, Permission, RequiredPermission, Role, User, UserCommand, UserError};
-use crate::cluster::Consistency;
-use crate::model::KeyRange;
-use crate::state::{Command, State};
+use remora_access::{Kind, Permission, RequiredPermission, Role, User, UserCommand, UserError};
+use remora_cluster::Consistency;
+use remora_model::KeyRange;
+use remora_state::{Command, State};
+
+use remora_etcd_proto::*;
 
 use super::auth_interceptor::CallContext;
 use super::error::Failure;
 use super::kv::{header, header_now, write};
-use super::proto::*;
 
 /// Has the leader apply a change of users, roles or permissions.
 async fn change(ctx: &CallContext, command: UserCommand) -> Result<ResponseHeader, Failure> {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use http::{Extensions, HeaderMap};
 
-use crate::access::{Authorizer, Call, CallPermission, Denied, RequiredPermission};
-use crate::cluster::{AuthenticatedCaller, Consistency, Credential};
-use crate::net::http::{AuditEntry, ClientName};
-use crate::state::State;
+use remora_access::{Authorizer, Call, CallPermission, Denied, RequiredPermission};
+use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
+use remora_net::http::{AuditEntry, ClientName};
+use remora_state::State;
 
 use super::EtcdContext;
 use super::error::{Code, Failure};

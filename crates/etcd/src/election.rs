@@ -2,21 +2,21 @@
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 
-use crate::access::RequiredPermission;
-use crate::cluster::Consistency;
-use crate::model::{LeaseId, Revision};
-use crate::replica::Topic;
-use crate::state::{Command, Key, KeyRange, Outcome, Txn};
+use remora_access::RequiredPermission;
+use remora_cluster::Consistency;
+use remora_model::{LeaseId, Revision};
+use remora_state::{Command, Key, KeyRange, Outcome, Topic, Txn};
+
+use remora_etcd_proto::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, Failure};
 use super::kv::{header, header_at, key_value, range_of, unexpected, write};
 use super::lock_queue::{
     self, created_at, grant_lease, leave, queue, queue_holder, queue_prefix, without_code,
-};
-use super::proto::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
-    ProclaimResponse, ResignRequest, ResignResponse,
 };
 
 /// Returns once the caller is the leader of the election.

@@ -9,10 +9,10 @@ use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Response, StatusCode};
 use serde::Serialize;
 
-use crate::access::{Denied, UserError};
-use crate::cluster::{ExportError, LoginError, ProposeError, ReadError};
-use crate::net::http::AuditEntry;
-use crate::state::{CommandRejected, RangeError};
+use remora_access::{Denied, UserError};
+use remora_cluster::{ExportError, LoginError, ProposeError, ReadError};
+use remora_net::http::AuditEntry;
+use remora_state::{CommandRejected, RangeError};
 
 /// gRPC status codes, as far as etcd uses them here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

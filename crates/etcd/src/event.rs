@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use crate::model::{Revision, limits};
-use crate::state::{HistoryEvent, Key, KeyEvent};
+use remora_model::{Revision, limits};
+use remora_state::{HistoryEvent, Key, KeyEvent};
+
+use remora_etcd_proto::KeyValue;
+use remora_etcd_proto::event::Event;
 
 use super::kv::key_value;
-use super::proto::KeyValue;
-use super::proto::event::Event;
 
 /// The newest events that were sent to watches. Bounded: the oldest revisions are evicted first.
 #[derive(Default)]
@@ -63,9 +64,10 @@ mod tests {
     use prost::Message as _;
     use serde_json::json;
 
+    use remora_model::LeaseId;
+    use remora_state::KeyRow;
+
     use super::*;
-    use crate::model::LeaseId;
-    use crate::state::KeyRow;
 
     fn row(value: &str) -> Arc<KeyRow> {
         let value = value.to_owned().into();

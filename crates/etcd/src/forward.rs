@@ -12,14 +12,15 @@ use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use tonic::Status;
 
-use crate::access::{Call, Caller};
-use crate::cluster::{Credential, ReadError};
-use crate::forward::{ForwardError, FromEdge, Lifetime, NOT_FORWARDED, Subject};
-use crate::net::http::AuditEntry;
+use remora_access::{Call, Caller};
+use remora_cluster::{Credential, ReadError};
+use remora_forward::{ForwardError, FromEdge, Lifetime, NOT_FORWARDED, Subject};
+use remora_net::http::AuditEntry;
+
+use remora_etcd_proto::RangeRequest;
 
 use super::auth_interceptor::default_token;
 use super::error::{Code, Failure};
-use super::proto::RangeRequest;
 use super::{EtcdContext, kv, watch};
 
 const GRPC_WATCH: &str = "/etcdserverpb.Watch/Watch";

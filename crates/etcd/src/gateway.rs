@@ -16,11 +16,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::access::Call;
-use crate::cluster::Credential;
-use crate::model::{check_json_size, limits};
-use crate::net::http::{BodyError, collect, encode_body};
-use crate::telemetry::set_route;
+use remora_access::Call;
+use remora_cluster::Credential;
+use remora_model::{check_json_size, limits};
+use remora_net::http::{BodyError, collect, encode_body};
+use remora_telemetry::set_route;
 
 use super::auth_interceptor::{CallContext, credential_of_gateway};
 use super::error::{Code, Failure};

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::net::http::url;
+use remora_net::http::url;
 
 /// The result of parsing a request's path.
 #[derive(Debug, PartialEq, Eq)]

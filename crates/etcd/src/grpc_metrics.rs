@@ -4,8 +4,8 @@ use std::sync::{Arc, LazyLock};
 
 use futures::stream::{BoxStream, StreamExt as _};
 
-use crate::access::Call;
-use crate::telemetry::{Counter, Family, Labels, Metrics};
+use remora_access::Call;
+use remora_telemetry::{Counter, Family, Labels, Metrics};
 
 use super::error::{Code, Failure};
 use super::gateway::ROUTES;

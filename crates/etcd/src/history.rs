@@ -1,7 +1,7 @@
 //! Reads at past revisions on an agent without history.
 
-use crate::cluster::{Cluster, ReadError};
-use crate::state::{
+use remora_cluster::{Cluster, ReadError};
+use remora_state::{
     EventsPage, EventsQuery, HistoryPage, HistoryQuery, RangeQuery, RangeResult, Txn, TxnAnswer,
     TxnDone, TxnOp,
 };

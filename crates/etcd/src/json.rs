@@ -140,7 +140,7 @@ fn whole(number: f64) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::proto::{RangeRequest, TxnRequest};
+    use remora_etcd_proto::{RangeRequest, TxnRequest};
 
     use super::*;
 

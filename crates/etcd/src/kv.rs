@@ -4,21 +4,22 @@ use std::sync::Arc;
 
 use prost::Message as _;
 
-use crate::access::RequiredPermission;
-use crate::cluster::Consistency;
-use crate::model::{LeaseId, Revision};
-use crate::net::http::max_response_size;
-use crate::state::{
+use remora_access::RequiredPermission;
+use remora_cluster::{AuditOps, Consistency};
+use remora_model::{LeaseId, Revision};
+use remora_net::http::max_response_size;
+use remora_state::{
     Command, CommandRejected, DeleteRange, Key, KeyRange, KeyRow, Outcome, Put, RangeError,
     RangeQuery, RangeResult, SortBy, State, Txn, TxnAnswer, TxnOp,
 };
 
-use super::auth_interceptor::CallContext;
-use super::error::{Code, Failure};
-use super::proto::{
+use remora_etcd_proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
+
+use super::auth_interceptor::CallContext;
+use super::error::{Code, Failure};
 use super::{EtcdContext, history, members, txn};
 
 /// Bytes that etcd's log adds to a request.

@@ -6,20 +6,21 @@ use futures::future::ready;
 use futures::stream::{BoxStream, StreamExt as _};
 use rand::RngExt as _;
 
-use crate::access::RequiredPermission;
-use crate::cluster::{Consistency, KeepAlive, TtlStatus};
-use crate::lifecycle::rng::Rng;
-use crate::model::{LeaseId, limits};
-use crate::state::{Command, CommandRejected, KeyRight};
+use remora_access::RequiredPermission;
+use remora_cluster::{Consistency, KeepAlive, TtlStatus};
+use remora_lifecycle::rng::Rng;
+use remora_model::{LeaseId, limits};
+use remora_state::{Command, CommandRejected, KeyRight};
 
-use super::auth_interceptor::CallContext;
-use super::error::{Code, Failure};
-use super::kv::{header, write};
-use super::proto::{
+use remora_etcd_proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+
+use super::auth_interceptor::CallContext;
+use super::error::{Code, Failure};
+use super::kv::{header, write};
 
 /// Attempts to draw an unused lease id.
 const ID_ATTEMPTS: usize = 8;

@@ -1,5 +1,8 @@
 //! The etcd v3 API over gRPC and through the JSON gateway.
 
+// tonic's and axum's layers nest deeper than the default allows.
+#![recursion_limit = "256"]
+
 mod auth;
 mod auth_interceptor;
 mod election;
@@ -30,18 +33,17 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
-use remora_etcd_proto as proto;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::any;
 
-use crate::cluster::Cluster;
-use crate::forward::Forwarder;
-use crate::lifecycle::TaskContext;
-use crate::model::limits;
-use crate::net::http::HttpMetrics;
-use crate::telemetry::Metrics;
+use remora_cluster::Cluster;
+use remora_forward::Forwarder;
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
+use remora_net::http::HttpMetrics;
+use remora_telemetry::Metrics;
 
 use event::Events;
 use metrics::EtcdMetrics;

@@ -1,12 +1,13 @@
 //! etcd's Lock service.
 
-use crate::state::{Command, DeleteRange};
+use remora_state::{Command, DeleteRange};
+
+use remora_etcd_proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 use super::auth_interceptor::CallContext;
 use super::error::Failure;
 use super::kv::{header_now, range_of, write};
 use super::lock_queue::{queue, without_code};
-use super::proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 /// Returns once the lock is held. The caller holds it while the lease lives, or until it unlocks.
 pub(super) async fn lock(ctx: CallContext, request: LockRequest) -> Result<LockResponse, Failure> {

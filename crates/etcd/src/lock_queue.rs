@@ -10,20 +10,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
-use crate::access::RequiredPermission;
-use crate::cluster::{Consistency, KeepAlive, TtlStatus};
-use crate::model::{LeaseId, Revision, lease_of_lock_key, lock_key};
-use crate::replica::Topic;
-use crate::state::{
+use remora_access::RequiredPermission;
+use remora_cluster::{Consistency, KeepAlive, TtlStatus};
+use remora_model::{LeaseId, Revision, lease_of_lock_key, lock_key};
+use remora_state::{
     Command, Compare, DeleteRange, Key, KeyRange, KeyRow, Outcome, Put, Relation, State, Target,
-    Txn, TxnOp,
+    Topic, Txn, TxnOp,
 };
+
+use remora_etcd_proto::LeaseGrantRequest;
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, Failure};
 use super::kv::{propose, unexpected};
 use super::lease;
-use super::proto::LeaseGrantRequest;
 
 /// TTL of a lease that is granted to a caller without one.
 const LEASE: Duration = Duration::from_secs(60);

@@ -3,20 +3,21 @@
 mod downgrade;
 mod snapshot;
 
-use crate::access::RequiredPermission;
-use crate::cluster::{AdminError, AdminRequest, ClusterStatus, Consistency, RaftRole};
-use crate::state::{Alarm, AlarmKind, Command, Outcome, SnapshotScope, State};
+use remora_access::RequiredPermission;
+use remora_cluster::{AdminError, AdminRequest, ClusterStatus, Consistency, RaftRole};
+use remora_state::{Alarm, AlarmKind, Command, Outcome, SnapshotScope, State};
+
+use remora_etcd_proto::alarm_request::AlarmAction;
+use remora_etcd_proto::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    DowngradeInfo, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
+    MoveLeaderResponse, StatusRequest, StatusResponse,
+};
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, Failure};
 use super::kv::{count, header, header_at, header_now, unexpected, write};
 use super::members::{id_of, member_of};
-use super::proto::alarm_request::AlarmAction;
-use super::proto::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    DowngradeInfo, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
-    MoveLeaderResponse, StatusRequest, StatusResponse,
-};
 use super::{ETCD_VERSION, EtcdContext};
 
 pub(super) use downgrade::{downgrade, without_action};

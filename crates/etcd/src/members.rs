@@ -3,20 +3,21 @@
 //! Servers join by themselves, with a token, so `MemberAdd` always fails. `MemberRemove` and
 //! `MemberPromote` are admin requests, which only a server can handle.
 
-use crate::cluster::{AdminError, AdminRequest, Consistency};
-use crate::model::{NodeId, Role};
-use crate::state::State;
+use remora_cluster::{AdminError, AdminRequest, Consistency};
+use remora_model::{NodeId, Role};
+use remora_state::State;
+
+use remora_etcd_proto::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+};
 
 use super::EtcdContext;
 use super::auth_interceptor::{CallContext, LoopbackUrl};
 use super::error::{Code, Failure};
 use super::kv::header_at;
 use super::maintenance::needs_server;
-use super::proto::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
-};
 
 /// Returns the member id for etcd's clients. The ids of agents are small numbers, which
 /// `remora servers` prints in decimal and etcdctl reads as hex: `10` would be server 16. An id as

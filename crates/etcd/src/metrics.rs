@@ -2,11 +2,12 @@
 
 use std::sync::atomic::AtomicI64;
 
-use crate::telemetry::{Counter, Gauge, Metrics};
+use remora_telemetry::{Counter, Gauge, Metrics};
+
+use remora_etcd_proto::TxnResponse;
+use remora_etcd_proto::response_op::Response;
 
 use super::grpc_metrics::GrpcMetrics;
-use super::proto::TxnResponse;
-use super::proto::response_op::Response;
 
 /// Metrics of etcd's API. Clones share their counters.
 #[derive(Clone, Default)]

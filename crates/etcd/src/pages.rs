@@ -6,12 +6,13 @@ use std::vec::IntoIter;
 
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 
-use crate::state::{Key, KeyRow, RangeResult};
+use remora_state::{Key, KeyRow, RangeResult};
+
+use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, Failure};
 use super::kv::{count, key_value, read_range};
-use super::proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 
 /// A piece ends once it has this many bytes of keys and values.
 const PIECE: usize = 256 * 1024;
@@ -84,14 +85,14 @@ fn piece(rows: &mut Peekable<IntoIter<(Key, Arc<KeyRow>)>>, keys_only: bool) -> 
 mod tests {
     use prost::Message as _;
 
-    use super::super::proto::PutRequest;
-    use super::super::{Config, EtcdContext, EtcdMetrics, kv};
-    use crate::cluster::{AuthenticatedCaller, Cluster};
-    use crate::lifecycle::TaskContext;
-    use crate::model::NodeName;
-    use crate::net::http::HttpMetrics;
-    use crate::telemetry::Metrics;
+    use remora_cluster::{AuthenticatedCaller, Cluster};
+    use remora_etcd_proto::PutRequest;
+    use remora_lifecycle::TaskContext;
+    use remora_model::NodeName;
+    use remora_net::http::HttpMetrics;
+    use remora_telemetry::Metrics;
 
+    use super::super::{Config, EtcdContext, EtcdMetrics, kv};
     use super::*;
 
     fn ctx() -> CallContext {
@@ -99,7 +100,7 @@ mod tests {
         let requests = HttpMetrics::new(&Metrics::default());
         let (config, counts, context) =
             (Config::default(), EtcdMetrics::default(), TaskContext::default());
-        let forwarder = crate::forward::Forwarder::new(&cluster, &context);
+        let forwarder = remora_forward::Forwarder::new(&cluster, &context);
         let frontend = EtcdContext::new(config, cluster, forwarder, requests, counts, context);
         CallContext { frontend, requester: AuthenticatedCaller::nobody(), via: None, entry: None }
     }

@@ -13,7 +13,7 @@ use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{BoxStream, StreamExt as _};
 use tonic::{Code as RpcCode, Request, Response, Status, Streaming};
 
-use crate::access::Call;
+use remora_access::Call;
 
 use super::EtcdContext;
 use super::auth_interceptor::{CallContext, credential_of_rpc};

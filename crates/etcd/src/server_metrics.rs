@@ -1,7 +1,7 @@
 //! The metrics that etcd's operators alert on, under etcd's names.
 
-use crate::cluster::{Cluster, RaftRole};
-use crate::telemetry::{Family, Gauge, Labels, Metrics, Reading, Value};
+use remora_cluster::{Cluster, RaftRole};
+use remora_telemetry::{Family, Gauge, Labels, Metrics, Reading, Value};
 
 use super::{ETCD_VERSION, EtcdMetrics};
 

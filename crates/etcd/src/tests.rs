@@ -13,12 +13,13 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
+use remora_cluster::Cluster;
+use remora_lifecycle::TaskContext;
+use remora_model::NodeName;
+use remora_net::http::HttpMetrics;
+use remora_telemetry::Metrics;
+
 use super::GrpcRouter;
-use crate::cluster::Cluster;
-use crate::lifecycle::TaskContext;
-use crate::model::NodeName;
-use crate::net::http::HttpMetrics;
-use crate::telemetry::Metrics;
 
 fn api() -> GrpcRouter {
     api_of(Cluster::solo(NodeName::new("n1").expect("a node name")))
@@ -31,7 +32,7 @@ fn api_of(cluster: Cluster) -> GrpcRouter {
 fn api_with_context(cluster: Cluster, context: TaskContext) -> GrpcRouter {
     let metrics = Metrics::default();
     let requests = HttpMetrics::new(&metrics);
-    let forwarder = crate::forward::Forwarder::new(&cluster, &context);
+    let forwarder = remora_forward::Forwarder::new(&cluster, &context);
     let (router, rpc) =
         super::routers(super::Config::default(), cluster, forwarder, requests, &metrics, context);
     rpc.before(router)

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::{LeaseId, Revision, limits};
-use crate::state::{Compare, Key, Relation, Target, Txn, TxnAnswer, TxnDone, TxnOp};
+use remora_model::{LeaseId, Revision, limits};
+use remora_state::{Compare, Key, Relation, Target, Txn, TxnAnswer, TxnDone, TxnOp};
+
+use remora_etcd_proto::compare::TargetUnion;
+use remora_etcd_proto::request_op::Request;
+use remora_etcd_proto::response_op::Response;
+use remora_etcd_proto::{
+    self as proto, DeleteRangeRequest, DeleteRangeResponse, PutResponse, RequestOp, ResponseHeader,
+    ResponseOp, TxnRequest, TxnResponse,
+};
 
 use super::error::Failure;
 use super::kv;
-use super::proto::compare::TargetUnion;
-use super::proto::request_op::Request;
-use super::proto::response_op::Response;
-use super::proto::{
-    self, DeleteRangeRequest, DeleteRangeResponse, PutResponse, RequestOp, ResponseHeader,
-    ResponseOp, TxnRequest, TxnResponse,
-};
 
 /// Returns the requested transaction after checks of both branches. It may have at most `most`
 /// operations.

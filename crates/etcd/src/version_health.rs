@@ -7,7 +7,7 @@ use axum::extract::State;
 use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 
-use crate::cluster::Consistency;
+use remora_cluster::Consistency;
 
 use super::error::Failure;
 use super::{ETCD_VERSION, EtcdContext};

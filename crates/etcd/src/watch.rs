@@ -22,25 +22,26 @@ use rand::RngExt as _;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::access::RequiredPermission;
-use crate::cluster::Cluster;
-use crate::lifecycle::Backoff;
-use crate::lifecycle::rng::Rng;
-use crate::model::Revision;
-use crate::net::http::AuditEntry;
-use crate::replica::{Topic, Watch};
-use crate::state::{CommandRejected, EventsQuery, HistoryPage, KeyRange, State};
+use remora_access::RequiredPermission;
+use remora_cluster::Cluster;
+use remora_lifecycle::Backoff;
+use remora_lifecycle::rng::Rng;
+use remora_model::Revision;
+use remora_net::http::AuditEntry;
+use remora_replica::Watch;
+use remora_state::{CommandRejected, EventsQuery, HistoryPage, KeyRange, State, Topic};
+
+use quota::{WatchPermit, WatchQuota};
+use remora_etcd_proto::event::Event;
+use remora_etcd_proto::watch_request::RequestUnion;
+use remora_etcd_proto::{WatchCreateRequest, WatchRequest, WatchResponse};
+use watcher::{Next, WatchRejected, Watcher};
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, Failure};
 use super::history;
 use super::kv::{header, header_at};
 use super::metrics::GaugeGuard;
-use super::proto::event::Event;
-use super::proto::watch_request::RequestUnion;
-use super::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
-use quota::{WatchPermit, WatchQuota};
-use watcher::{Next, WatchRejected, Watcher};
 
 pub(super) use forwarded::audit_watches;
 

@@ -48,7 +48,7 @@ fn find(name: &str, accounts: &str) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use crate::files::accounts::*;
+    use crate::accounts::*;
 
     #[test]
     fn an_account_name_must_match_exactly() {

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::lifecycle::process;
-use crate::model::limits;
+use remora_lifecycle::process;
+use remora_model::limits;
 
 use super::error::CommandError;
 

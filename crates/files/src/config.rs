@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::lifecycle::Signal;
-use crate::render::Syntax;
+use remora_lifecycle::Signal;
+use remora_render::Syntax;
 
 /// A program and its arguments, run without a shell. Never empty.
 pub type Argv = Vec<String>;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use remora_render::{Host, INLINE, Template};
+
 use super::config::{Config, PrefixSpec, TemplateSource, TemplateSpec};
 use super::error::Error;
 use super::host::LocalHost;
-use crate::render::{Host, INLINE, Template};
 
 /// A template or prefix. Equal definitions do the same: editing a template's source makes it
 /// differ.

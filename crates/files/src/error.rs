@@ -3,9 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::lifecycle::Signal;
-use crate::net::os_error_text;
-use crate::render;
+use remora_lifecycle::Signal;
+use remora_net::os_error_text;
 
 /// An invalid configuration of templates or files.
 #[derive(Debug, thiserror::Error)]
@@ -13,7 +12,7 @@ pub enum Error {
     #[error("templates: cannot read the source {}: {}", path.display(), os_error_text(error))]
     Source { path: PathBuf, error: io::Error },
     #[error("templates: {0}")]
-    Template(#[from] render::Error),
+    Template(#[from] remora_render::Error),
     #[error("{}: two entries of templates or files write it", path.display())]
     SharedDestination { path: PathBuf },
     #[error("{key}: {} names no file", path.display())]

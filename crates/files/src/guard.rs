@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use crate::model::{Folded, Health};
-use crate::render::Dependency;
-use crate::state::State;
+use remora_model::{Folded, Health};
+use remora_render::Dependency;
+use remora_state::State;
 
 use super::config::ShrinkLimit;
 
@@ -65,7 +65,7 @@ impl ShrinkLimit {
 mod tests {
     use std::time::Duration;
 
-    use crate::files::guard::*;
+    use crate::guard::*;
 
     const MINUTE: Duration = Duration::from_secs(60);
 

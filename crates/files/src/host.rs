@@ -9,10 +9,9 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::lifecycle::process;
-use crate::model::limits;
-use crate::net;
-use crate::render::{Host, HostAddress};
+use remora_lifecycle::process;
+use remora_model::limits;
+use remora_render::{Host, HostAddress};
 
 /// Interval at which the files that a template has read are checked for changes.
 const FILE_POLL: Duration = Duration::from_secs(2);
@@ -54,7 +53,7 @@ impl Host for LocalHost {
     fn read_file(&self, path: &str) -> Result<String, String> {
         self.note(Path::new(path));
         read(Path::new(path))
-            .map_err(|error| format!("cannot read {path}: {}", net::reason(&error)))
+            .map_err(|error| format!("cannot read {path}: {}", remora_net::reason(&error)))
     }
 
     fn exists(&self, path: &str) -> bool {
@@ -72,13 +71,16 @@ impl Host for LocalHost {
             return Err(format!("there is no time zone {name:?}"));
         }
         fs::read(Path::new(TIME_ZONES).join(name)).map_err(|error| {
-            format!("cannot read the time zone {name} in {TIME_ZONES}: {}", net::reason(&error))
+            format!(
+                "cannot read the time zone {name} in {TIME_ZONES}: {}",
+                remora_net::reason(&error)
+            )
         })
     }
 
     fn addresses(&self) -> Result<Vec<HostAddress>, String> {
-        let default = net::default_route_ip().ok();
-        let all = net::interface_addresses().map_err(|error| error.to_string())?;
+        let default = remora_net::default_route_ip().ok();
+        let all = remora_net::interface_addresses().map_err(|error| error.to_string())?;
         let address = |(interface, ip, prefix_len): (String, IpAddr, u8)| HostAddress {
             interface,
             ip,
@@ -92,8 +94,8 @@ impl Host for LocalHost {
         let program = argv.first().map_or("", String::as_str);
         let most = limits::RENDERED_FILE;
         let ended = blocking(process::output(argv, limits::CHECK_TIMEOUT, most))?;
-        let ended =
-            ended.map_err(|error| format!("cannot run {program}: {}", net::reason(&error)))?;
+        let ended = ended
+            .map_err(|error| format!("cannot run {program}: {}", remora_net::reason(&error)))?;
         match ended.status {
             Some(status) if status.success() && !ended.said.is_cut() => Ok(ended.said.into_text()),
             Some(status) if status.success() => {
@@ -106,7 +108,7 @@ impl Host for LocalHost {
 
     fn lookup(&self, name: &str) -> Result<Vec<IpAddr>, String> {
         let host = if name.contains(':') { format!("[{name}]:0") } else { format!("{name}:0") };
-        let found = blocking(net::resolve(&host))?.map_err(|error| error.to_string())?;
+        let found = blocking(remora_net::resolve(&host))?.map_err(|error| error.to_string())?;
         Ok(found.into_iter().map(|address| address.ip()).collect())
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::atomic_write::NAME_MAX;
 

@@ -36,10 +36,10 @@ use std::sync::Arc;
 
 use tokio::sync::{oneshot, watch};
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{Shutdown, TaskContext, process};
-use crate::render::{OWN_DATACENTER, OWN_NODE};
-use crate::telemetry::Metrics;
+use remora_cluster::Cluster;
+use remora_lifecycle::{Shutdown, TaskContext, process};
+use remora_render::{OWN_DATACENTER, OWN_NODE};
+use remora_telemetry::Metrics;
 
 use definition::{Definition, definitions};
 use metrics::FileMetrics;

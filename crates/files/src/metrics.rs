@@ -1,6 +1,6 @@
 //! Metrics per file.
 
-use crate::telemetry::{Counter, Family, Gauge, Histogram, Labels, Metrics, short_times};
+use remora_telemetry::{Counter, Family, Gauge, Histogram, Labels, Metrics, short_times};
 
 /// The metric families of all files.
 #[derive(Clone)]

@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::identity::Sha256;
+use remora_identity::Sha256;
 
 use super::atomic_write::directory_of;
 use super::error::WriteError;

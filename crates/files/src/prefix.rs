@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::lifecycle::Shutdown;
-use crate::model::{KeyRange, limits};
-use crate::replica::Topic;
-use crate::state::{NotHeld, State};
+use remora_lifecycle::Shutdown;
+use remora_model::{KeyRange, limits};
+use remora_state::{NotHeld, State, Topic};
 
 use super::atomic_write::RequiredAttributes;
 use super::command;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::lifecycle::{Gate, ReadinessGates, Shutdown};
+use remora_lifecycle::{Gate, ReadinessGates, Shutdown};
 
 /// Counts the templates and prefixes that have not succeeded yet.
 #[derive(Clone)]

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{Backoff, Level, StatusBoard, TaskContext, rng};
+use remora_cluster::Cluster;
+use remora_lifecycle::{Backoff, Level, StatusBoard, TaskContext, rng};
 
 use super::config::{ReloadAction, ReloadSpec};
 use super::error::CommandError;

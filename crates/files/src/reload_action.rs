@@ -6,7 +6,7 @@ use std::{fs, io};
 use rustix::io::Errno;
 use rustix::process::{Pid, kill_process};
 
-use crate::lifecycle::Signal;
+use remora_lifecycle::Signal;
 
 use super::command;
 use super::config::{ReloadAction, ReloadSpec};

@@ -34,7 +34,7 @@ impl ReloadSchedule {
 
 #[cfg(test)]
 mod tests {
-    use crate::files::reload_schedule::*;
+    use crate::reload_schedule::*;
 
     const SECOND: Duration = Duration::from_secs(1);
 

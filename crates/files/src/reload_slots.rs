@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::cluster::{Cluster, Consistency, KeepAlive, OwnToken, TtlStatus};
-use crate::lifecycle::rng;
-use crate::model::{KeyRange, LeaseId, lease_of_lock_key, lock_key};
-use crate::replica::Topic;
-use crate::state::{Command, Key, NotHeld, Outcome, Put, State};
+use remora_cluster::{Cluster, Consistency, KeepAlive, OwnToken, TtlStatus};
+use remora_lifecycle::rng;
+use remora_model::{KeyRange, LeaseId, lease_of_lock_key, lock_key};
+use remora_state::{Command, Key, NotHeld, Outcome, Put, State, Topic};
 
 use super::config::Slots;
 

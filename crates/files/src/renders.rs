@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use serde::Serialize;
 use tokio::sync::Notify;
 
-use crate::replica::Topic;
+use remora_state::Topic;
 
 /// The render state of all files of this agent, by path.
 #[derive(Clone, Default)]

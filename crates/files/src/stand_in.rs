@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf, absolute};
 use std::{fs, io};
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::atomic_write::directory_of;
 

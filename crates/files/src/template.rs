@@ -7,11 +7,10 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::lifecycle::Shutdown;
-use crate::model::limits;
-use crate::render::{Dependency, Host, Outcome, Template};
-use crate::replica::Topic;
-use crate::state::State;
+use remora_lifecycle::Shutdown;
+use remora_model::limits;
+use remora_render::{Dependency, Host, Outcome, Template};
+use remora_state::{State, Topic};
 
 use super::atomic_write::{self, RequiredAttributes, StagedFile, WriteMethod};
 use super::command;

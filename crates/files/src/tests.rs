@@ -23,16 +23,17 @@ use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use tempfile::TempDir;
 
+use remora_cluster::Cluster;
+use remora_lifecycle::{Gate, Level, TaskContext};
+use remora_model::NodeName;
+use remora_render::Syntax;
+use remora_state::{Command, KvCommand};
+use remora_telemetry::Metrics;
+
 use super::{
     Argv, Attributes, Config, Files, Guard, PrefixSpec, ReloadAction, ReloadSpec, TemplateSource,
     TemplateSpec, Wait, start,
 };
-use crate::cluster::Cluster;
-use crate::lifecycle::{Gate, Level, TaskContext};
-use crate::model::NodeName;
-use crate::render::Syntax;
-use crate::state::{Command, KvCommand};
-use crate::telemetry::Metrics;
 
 /// A directory, a cluster, and the agent's context, which `restart` renews.
 struct World {

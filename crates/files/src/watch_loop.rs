@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::cluster::{Cluster, Consistency};
-use crate::lifecycle::{Backoff, Gate, Level, ReadinessGates, Shutdown, StatusBoard};
-use crate::model::Folded;
-use crate::registration::have_probes_run;
-use crate::replica::{Topic, Watch};
-use crate::state::State;
+use remora_cluster::{Cluster, Consistency};
+use remora_lifecycle::{Backoff, Gate, Level, ReadinessGates, Shutdown, StatusBoard};
+use remora_model::Folded;
+use remora_registration::have_probes_run;
+use remora_replica::Watch;
+use remora_state::{State, Topic};
 
 use super::Wait;
 use super::debounce::Debounce;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::model::{TaggedAddress, given_meta};
+use remora_model::{TaggedAddress, given_meta};
 
 use super::typecheck::{CheckedFilter, FieldTest, Test};
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::ast::{Expression, Match, Operator};
 use super::quoting::unquote;

@@ -1,6 +1,6 @@
 //! Checks a filter against the fields of a row.
 
-use crate::state::{Pattern, PatternBudget, PatternError};
+use remora_state::{Pattern, PatternBudget, PatternError};
 
 use super::ast::{Expression, Match, Operator};
 use super::kind::{Fields, Kind};

@@ -17,9 +17,9 @@ use http::uri::{Authority, Scheme};
 use http::{Extensions, HeaderName, Request, Response, Uri, Version};
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, OwnToken, ReadError};
-use crate::lifecycle::TaskContext;
-use crate::model::{KeyRange, limits};
+use remora_cluster::{Cluster, OwnToken, ReadError};
+use remora_lifecycle::TaskContext;
+use remora_model::{KeyRange, limits};
 
 use tunnel::Tunnel;
 

@@ -8,10 +8,10 @@ use futures::FutureExt as _;
 use http::{Request, Response};
 use tower::{Service, ServiceExt as _};
 
-use crate::cluster::Cluster;
-use crate::lifecycle::TaskContext;
-use crate::model::NodeId;
-use crate::net::http::{AuditLog, serve_tunnel};
+use remora_cluster::Cluster;
+use remora_lifecycle::TaskContext;
+use remora_model::NodeId;
+use remora_net::http::{AuditLog, serve_tunnel};
 
 /// The extension of a request that an edge has forwarded. Frontends do not apply this server's
 /// default token to it, and reject it if the edge should have served the route itself.

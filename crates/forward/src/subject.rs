@@ -1,6 +1,6 @@
 //! The data that a request depends on, and whether an agent holds it. Pure.
 
-use crate::state::State;
+use remora_state::State;
 
 /// Data that an agent with policies may lack.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,10 +10,10 @@ use http_body_util::BodyExt as _;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, ServerConnection};
-use crate::lifecycle::{Backoff, TaskContext};
-use crate::model::limits;
-use crate::net::http::TunnelSender;
+use remora_cluster::{Cluster, ServerConnection};
+use remora_lifecycle::{Backoff, TaskContext};
+use remora_model::limits;
+use remora_net::http::TunnelSender;
 
 use super::ForwardError;
 

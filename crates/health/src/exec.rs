@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use crate::lifecycle::process;
-use crate::model::Health;
+use remora_lifecycle::process;
+use remora_model::Health;
 
 /// The exit code for a warning. 0 is passing, every other code is critical.
 const WARNING: i32 = 1;
@@ -45,6 +45,6 @@ fn spawn_error(argv: &[String], error: &io::Error) -> String {
         io::ErrorKind::NotFound if searched => {
             format!("exec: {program:?}: executable file not found in $PATH")
         }
-        _ => format!("fork/exec {program}: {}", crate::net::os_error_text(error)),
+        _ => format!("fork/exec {program}: {}", remora_net::os_error_text(error)),
     }
 }

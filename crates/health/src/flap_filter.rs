@@ -1,6 +1,6 @@
 //! Debounces check results by counting consecutive ones.
 
-use crate::model::{Flaps, Health};
+use remora_model::{Flaps, Health};
 
 /// Derives the status of a check from its results. Passing and warning are good results, critical
 /// is a bad one.

@@ -18,10 +18,10 @@ use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, timeout_at};
 use url::Url;
 
-use crate::lifecycle::process::Tail;
-use crate::model::{Health, HttpTarget};
-use crate::net::http::url::decode;
-use crate::net::os_error_text;
+use remora_lifecycle::process::Tail;
+use remora_model::{Health, HttpTarget};
+use remora_net::http::url::decode;
+use remora_net::os_error_text;
 
 use super::address::with_default_host;
 use super::tcp_udp::{Tls, while_driven};

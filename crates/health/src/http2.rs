@@ -5,7 +5,7 @@ use h2::client::{self, Connection, SendRequest};
 use h2::{Ping, RecvStream};
 use http::{HeaderMap, Request, header};
 
-use crate::model::{Health, TlsTarget};
+use remora_model::{Health, TlsTarget};
 
 use super::address::normalize;
 use super::tcp_udp::{Io, Tls, while_driven};

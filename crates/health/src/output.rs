@@ -1,6 +1,6 @@
 //! Truncates the output of checks.
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// Truncates the note of an app's TTL update to its beginning, and appends the total size (Consul's
 /// format).

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::model::{CheckDef, CheckKind, Health, Target};
+use remora_model::{CheckDef, CheckKind, Health, Target};
 
 use super::{HealthError, exec, http, http2, tcp_udp};
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
-use crate::lifecycle::{Shutdown, TaskContext, Tasks};
-use crate::model::{CheckDef, Health, limits};
-use crate::telemetry::{Counter, Metrics};
+use remora_lifecycle::{Shutdown, TaskContext, Tasks};
+use remora_model::{CheckDef, Health, limits};
+use remora_telemetry::{Counter, Metrics};
 
 use super::HealthError;
 use super::flap_filter::{FlapFilter, FlapOutcome};

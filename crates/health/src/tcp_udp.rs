@@ -11,14 +11,14 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::model::TlsTarget;
-use crate::net::pki_types::ServerName;
-use crate::net::{self, ConnectError, Trust, client_tls, os_error_text, tls_error_text};
+use remora_model::TlsTarget;
+use remora_net::{ConnectError, Trust, client_tls, os_error_text, tls_error_text};
+use rustls::pki_types::ServerName;
 
 use super::address::normalize;
 
 /// A connection to an app, with or without TLS.
-pub(super) type Io = net::Connection;
+pub(super) type Io = remora_net::Connection;
 
 /// The payload of a UDP probe. The target need not understand it.
 const HELLO: &[u8] = b"remora health check\n";
@@ -27,7 +27,7 @@ const NO_TLS: &str = "tls: first record does not look like a TLS handshake";
 const ERROR_WAIT: f64 = 0.9;
 
 pub(super) async fn tcp(address: &str) -> Result<TcpStream, String> {
-    let connected = net::connect(&resolve(address).await?).await;
+    let connected = remora_net::connect(&resolve(address).await?).await;
     connected.map_err(|ConnectError { addr, source }| {
         format!("dial tcp {addr}: connect: {}", os_error_text(&source))
     })
@@ -63,7 +63,7 @@ async fn probe_udp(to: SocketAddr, until: Instant) -> Result<(), String> {
 }
 
 async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
-    let found = net::resolve(address).await.map_err(|error| format!("dial tcp: {error}"))?;
+    let found = remora_net::resolve(address).await.map_err(|error| format!("dial tcp: {error}"))?;
     match found.is_empty() {
         true => Err(format!("dial tcp: lookup {address}: no such host")),
         false => Ok(found),

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use rcgen::{CertificateParams, DistinguishedName};
 use webpki::EndEntityCert;
 
-use crate::net::pki_types::CertificateDer;
-use crate::net::validity;
+use remora_net::validity;
+use rustls::pki_types::CertificateDer;
 
 use super::IdentityError;
 use super::key::{Key, digest_of};

@@ -10,8 +10,8 @@ use rcgen::{
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::model::{Digest, NodeId, Role, limits};
-use crate::net::pki_types::CertificateSigningRequestDer;
+use remora_model::{Digest, NodeId, Role, limits};
+use rustls::pki_types::CertificateSigningRequestDer;
 
 use super::join_token::JoinToken;
 use super::key::{Key, random, sha256};

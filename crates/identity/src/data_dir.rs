@@ -8,8 +8,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::model::{Digest, NodeId, NodeName};
-use crate::raft::{Disk, LogMark};
+use remora_model::{Digest, NodeId, NodeName};
+use remora_raft::{Disk, LogMark};
 
 use super::{AgentCertificate, CertificateAuthority, IdentityError, Key};
 

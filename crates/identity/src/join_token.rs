@@ -4,7 +4,7 @@ use std::fmt;
 
 use zeroize::Zeroizing;
 
-use crate::model::{Digest, Role, TokenId, bare};
+use remora_model::{Digest, Role, TokenId, bare};
 
 use super::IdentityError;
 use super::key::Key;

@@ -12,8 +12,8 @@ use rand::RngExt;
 use rcgen::{PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey};
 use zeroize::Zeroizing;
 
-use crate::lifecycle::rng::{self, Rng};
-use crate::model::Digest;
+use remora_lifecycle::rng::{self, Rng};
+use remora_model::Digest;
 
 use super::IdentityError;
 use super::key_derivation::Secret;

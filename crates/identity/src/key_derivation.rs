@@ -6,7 +6,7 @@ use aws_lc_rs::agreement::{ECDH_P256, PrivateKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
 use zeroize::Zeroizing;
 
-use crate::model::unhex;
+use remora_model::unhex;
 
 use super::IdentityError;
 use super::key::{Key, random};

@@ -7,7 +7,7 @@ use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::IdentityError;
 use super::ca::CertificateAuthority;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::model::{NodeId, Role, unhex};
+use remora_model::{NodeId, Role, unhex};
 
 const SCHEME: &str = "spiffe://";
 

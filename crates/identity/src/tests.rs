@@ -9,8 +9,8 @@ mod verification;
 
 use std::time::{Duration, SystemTime};
 
-use crate::lifecycle::rng;
-use crate::model::{NodeId, Role};
+use remora_lifecycle::rng;
+use remora_model::{NodeId, Role};
 
 use super::{AgentCertificate, CertificateAuthority, Key, Lifetimes, OfflineTokens};
 

@@ -4,9 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use webpki::{EndEntityCert, Error, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
-use crate::model::{Digest, limits};
-use crate::net::pki_types::{CertificateDer, UnixTime};
-use crate::net::validity;
+use remora_model::{Digest, limits};
+use remora_net::validity;
+use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::key::digest_of;
 use super::spiffe::Holder;

@@ -2,7 +2,7 @@
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// An operator's request to the running agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,8 +16,9 @@ use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::sync::Semaphore;
 
+use remora_model::limits;
+
 use super::orphans;
-use crate::model::limits;
 
 /// Variables that hold join tokens and ACL tokens. They are hidden from programs and templates.
 pub const SECRETS: [&str; 3] = ["REMORA_JOIN_TOKEN", "REMORA_TOKEN", "CONSUL_HTTP_TOKEN"];

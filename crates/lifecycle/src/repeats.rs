@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// A message that did not occur for this long is new when it occurs again.
 const FORGET_AFTER: Duration = Duration::from_secs(60);

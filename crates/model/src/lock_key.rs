@@ -19,7 +19,7 @@ pub fn lease_of_lock_key(key: &[u8]) -> Option<LeaseId> {
 
 #[cfg(test)]
 mod tests {
-    use crate::model::lock_key::*;
+    use crate::lock_key::*;
 
     #[test]
     fn lock_key_round_trips_its_lease() {

@@ -81,7 +81,7 @@ mod tests {
 
     use tokio::time::Instant;
 
-    use crate::net::connect::*;
+    use crate::connect::*;
 
     /// Returns which host was reached or why none was, and when each was tried, in milliseconds.
     /// Host 1 never responds, 2 refuses, 3 accepts after 100 ms, 4 after 400 ms.

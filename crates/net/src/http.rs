@@ -4,7 +4,7 @@ mod audit_log;
 mod blocking_body;
 mod body;
 mod conn;
-#[cfg(debug_assertions)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod grpc_status;
 mod listener;

@@ -32,6 +32,5 @@ pub use tls::pem::PemError;
 
 pub use os_error::{is_not_http, is_not_tls, os_error_text, reason, tls_error_text};
 /// Data types of keys and certificates, independent of any TLS session.
-pub use rustls::pki_types;
 pub use tls::certificate::{expiry_warning, validity};
 pub use tls::client::{Trust, client_tls};

@@ -9,7 +9,7 @@ mod auth;
 mod connection;
 mod dedicated;
 mod frame;
-#[cfg(debug_assertions)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod network;
 mod pool;
@@ -21,7 +21,7 @@ mod tests;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use crate::net::Connection;
+use crate::Connection;
 
 pub use auth::identity::{
     Binding, LocalCertificate, Peer, PeerAuthenticator, PeerCaller, PeerRejected, VerifiedPeer,

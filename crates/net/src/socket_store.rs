@@ -21,8 +21,8 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tokio::net::TcpListener;
 
-use crate::model::limits;
-use crate::telemetry::{Output, OutputMessage, dropped_output};
+use remora_model::limits;
+use remora_telemetry::{Output, OutputMessage, dropped_output};
 
 const NOTIFY_FAILED: &str = "cannot notify the service manager about a socket";
 

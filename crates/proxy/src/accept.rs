@@ -8,7 +8,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsStream;
 
-use crate::net::http::{ServerTls, UnixSocketListener};
+use remora_net::http::{ServerTls, UnixSocketListener};
 
 use super::config::Listen;
 use super::connect::ClientAddr;

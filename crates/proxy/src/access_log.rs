@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
-use crate::telemetry::excerpt;
+use remora_telemetry::excerpt;
 
 /// A request that has ended.
 pub(super) struct Access<'a> {

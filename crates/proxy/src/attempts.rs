@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::connect::{Alpn, ClientAddr};
 use super::endpoint::EndpointTarget;

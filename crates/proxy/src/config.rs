@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use remora_model::limits;
+use remora_net::ClientFiles;
+
 use crate::balance::Policy;
-use crate::model::limits;
-use crate::net::ClientFiles;
 
 /// The configuration of the proxy.
 #[derive(Debug, Clone, Default)]

@@ -11,8 +11,8 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 
-use crate::model::{Endpoint, limits};
-use crate::net::{TlsConnector, connect, os_error_text, resolve};
+use remora_model::{Endpoint, limits};
+use remora_net::{TlsConnector, connect, os_error_text, resolve};
 
 use super::endpoint::address;
 use super::stream::Stream;

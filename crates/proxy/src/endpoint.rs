@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::balance::{PassiveHealth, PeakEwma, SetMember};
-use crate::lifecycle::Shutdown;
-use crate::model::Endpoint;
+use remora_lifecycle::Shutdown;
+use remora_model::Endpoint;
 
 use super::http2::Http2Pool;
 use super::metrics::InstanceMetrics;
 use super::pool::Pool;
+use crate::balance::{PassiveHealth, PeakEwma, SetMember};
 
 /// An instance that connections are made to. It lives as long as the instance is in the set,
 /// whatever else changes there, and as long as a request to it is in flight.

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use crate::balance::Distance;
-use crate::cluster::Cluster;
-use crate::lifecycle::{Level, Shutdown, StatusBoard, TaskContext};
-use crate::model::{CheckKind, Endpoint, Folded, Health, Locality};
-use crate::replica::{Topic, Watch};
-use crate::state::{InstanceKey, State};
+use remora_cluster::Cluster;
+use remora_lifecycle::{Level, Shutdown, StatusBoard, TaskContext};
+use remora_model::{CheckKind, Endpoint, Folded, Health, Locality};
+use remora_replica::Watch;
+use remora_state::{InstanceKey, State, Topic};
 
 use super::config;
 use super::failure::Failure;
 use super::starter::Starter;
 use super::upstream::{Instances, Upstream};
+use crate::balance::Distance;
 
 /// Interval at which the watch polls for the agent's sync.
 const SYNC_POLL: Duration = Duration::from_millis(100);

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::net::{BindError, PemError, UnixBindError};
+use remora_net::{BindError, PemError, UnixBindError};
 
 /// Why the upstreams of a config cannot be started.
 #[derive(Debug, thiserror::Error)]

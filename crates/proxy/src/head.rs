@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use httparse::Header;
 
-use crate::telemetry::Span;
+use remora_telemetry::Span;
 
 use super::body::Body;
 use super::config::HashOn;

@@ -20,8 +20,8 @@ use http::{HeaderMap, Method, Request, header};
 use http_body::Body as _;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::model::limits;
-use crate::net::http::Rewind;
+use remora_model::limits;
+use remora_net::http::Rewind;
 
 use super::connect::ClientAddr;
 use super::idle_timeout::{ActivityStream, IdleTimeout};

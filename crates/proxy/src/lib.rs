@@ -12,6 +12,7 @@
 mod accept;
 mod access_log;
 mod attempts;
+mod balance;
 mod body;
 mod config;
 mod connect;
@@ -20,7 +21,7 @@ mod endpoint_watch;
 mod error;
 mod exchange;
 mod failure;
-#[cfg(debug_assertions)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod hash_key;
 mod head;
@@ -47,6 +48,7 @@ mod traced;
 mod udp;
 mod upstream;
 
+pub use balance::Policy;
 pub use config::{
     Config, EVERY_SERVICE, HashOn, InstanceTls, Listen, Protocol, Timeouts, UpstreamConfig,
 };

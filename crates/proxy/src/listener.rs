@@ -11,9 +11,9 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use crate::lifecycle::{Shutdown, TaskContext};
-use crate::model::limits;
-use crate::telemetry::Tracer;
+use remora_lifecycle::{Shutdown, TaskContext};
+use remora_model::limits;
+use remora_telemetry::Tracer;
 
 use super::accept::{Accepted, ListeningSocket};
 use super::config::Protocol;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::balance::RecentRequests;
-use crate::model::Endpoint;
-use crate::telemetry::{Counter, Family, Gauge, Histogram, Labels, Metrics, latencies};
+use remora_model::Endpoint;
+use remora_telemetry::{Counter, Family, Gauge, Histogram, Labels, Metrics, latencies};
 
 use super::endpoint::address;
+use crate::balance::RecentRequests;
 
 /// The metric families of all upstreams.
 pub(super) struct ProxyMetrics {

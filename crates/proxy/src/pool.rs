@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::stream::Stream;
 

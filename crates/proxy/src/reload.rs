@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{Shutdown, TaskContext};
-use crate::net::http::{ServerTls, UnixSocketListener};
-use crate::net::{self, SocketStore, TlsConnector};
-use crate::telemetry::{Metrics, Tracer};
+use remora_cluster::Cluster;
+use remora_lifecycle::{Shutdown, TaskContext};
+use remora_net::http::{ServerTls, UnixSocketListener};
+use remora_net::{SocketStore, TlsConnector};
+use remora_telemetry::{Metrics, Tracer};
 
 use super::accept::ListeningSocket;
 use super::config::{Config, Listen, UpstreamConfig};
@@ -98,7 +98,7 @@ fn bind_beside(
         let setting = format!("upstreams[{position}].listen");
         let listen = &config.listen;
         if let Listen::Tcp(addr) | Listen::Udp(addr) = *listen
-            && !net::is_loopback(addr)
+            && !remora_net::is_loopback(addr)
             && !config.insecure
         {
             return Err(Error::Insecure { setting, addr });
@@ -124,11 +124,11 @@ fn open_socket(
         if let Some(inherited) = shared.sockets.take(addr) {
             return Ok(inherited);
         }
-        Ok(net::bind_tcp(setting, addr, &all)?)
+        Ok(remora_net::bind_tcp(setting, addr, &all)?)
     };
     Ok(OpenSocket::Stream(match listen {
         Listen::Udp(addr) => {
-            return Ok(OpenSocket::Udp(net::bind_udp(setting, *addr, &all, false)?));
+            return Ok(OpenSocket::Udp(remora_net::bind_udp(setting, *addr, &all, false)?));
         }
         Listen::Tcp(addr) => ListeningSocket::Tcp(open(*addr)?),
         Listen::Tls(addr) => {
@@ -137,7 +137,7 @@ fn open_socket(
             ListeningSocket::Tls(open(*addr)?, tls)
         }
         Listen::Unix(path) => {
-            let socket = net::bind_unix(setting, path)?;
+            let socket = remora_net::bind_unix(setting, path)?;
             ListeningSocket::Unix(UnixSocketListener::new(socket, path.clone()))
         }
     }))

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::config::{self, Listen};
 use super::failure::Failure;

@@ -11,7 +11,7 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 use tokio::time::timeout;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::idle_timeout::IdleTimeout;
 use super::stream::Stream;

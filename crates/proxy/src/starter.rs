@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{Shutdown, TaskContext};
-use crate::net::TlsConnector;
+use remora_cluster::Cluster;
+use remora_lifecycle::{Shutdown, TaskContext};
+use remora_net::TlsConnector;
 
 use super::config::{self, Listen};
 use super::connect::Connector;

@@ -24,11 +24,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::cluster::Cluster;
-use crate::lifecycle::TaskContext;
-use crate::model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef, Source};
-use crate::state::{CatalogOp, Command, NodeDef, Outcome};
-use crate::telemetry::Metrics;
+use remora_cluster::Cluster;
+use remora_lifecycle::TaskContext;
+use remora_model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef, Source};
+use remora_state::{CatalogOp, Command, NodeDef, Outcome};
+use remora_telemetry::Metrics;
 
 use super::*;
 

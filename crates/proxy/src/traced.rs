@@ -3,8 +3,8 @@
 
 use http::{HeaderValue, Request};
 
-use crate::net::http::known_method;
-use crate::telemetry::{Span, SpanKind, TRACEPARENT, Tracer};
+use remora_net::http::known_method;
+use remora_telemetry::{Span, SpanKind, TRACEPARENT, Tracer};
 
 /// Begins the span of an HTTP/1 request, and puts it into the request's head.
 pub(super) fn begin(tracer: &Tracer, service: &str, head: &mut Vec<u8>) -> Option<Span> {

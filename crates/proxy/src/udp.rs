@@ -11,7 +11,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::task::JoinSet;
 
-use crate::model::Endpoint;
+use remora_model::Endpoint;
 
 use super::connect::addresses;
 use super::hash_key;

@@ -9,9 +9,8 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::balance::{Distance, InFlight, LocalitySet, RetryBudget, SlowestResponse, most_ejected};
-use crate::lifecycle::Shutdown;
-use crate::model::Endpoint;
+use remora_lifecycle::Shutdown;
+use remora_model::Endpoint;
 
 use super::config;
 use super::connect::Connector;
@@ -19,6 +18,7 @@ use super::endpoint::{EndpointKey, EndpointTarget, WeightedTarget};
 use super::failure::Failure;
 use super::metrics::UpstreamMetrics;
 use super::retry::Repeatable;
+use crate::balance::{Distance, InFlight, LocalitySet, RetryBudget, SlowestResponse, most_ejected};
 
 /// Interval at which a client that connects during the agent's start checks for an instance.
 const STARTUP_POLL: Duration = Duration::from_millis(20);

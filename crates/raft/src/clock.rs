@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-use crate::model::ClusterTime;
+use remora_model::ClusterTime;
 
 /// The state's time when the first entry of a term was applied, and the local time of that moment.
 #[derive(Debug, Clone, Copy)]

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::model::{NodeId, limits};
-use crate::state::LEVEL;
+use remora_model::{NodeId, limits};
+use remora_state::LEVEL;
 
 use super::storage::log_marker::{LogMark, Marker};
 

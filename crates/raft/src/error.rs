@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::model::NodeId;
+use remora_model::NodeId;
 
 use super::storage::wal::WalError;
 

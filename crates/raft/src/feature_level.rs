@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::state::{CommandRejected, State};
+use remora_state::{CommandRejected, State};
 
 /// Detects that the state has a feature level which this release does not support. Applying more
 /// commands to such a state would corrupt it.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 
-use crate::lifecycle::run_blocking;
-use crate::model::{Applied, NodeId};
-use crate::state::{Command, Outcome, Proposal, SnapshotScope, State};
+use remora_lifecycle::run_blocking;
+use remora_model::{Applied, NodeId};
+use remora_state::{Command, Outcome, Proposal, SnapshotScope, State};
 
 use super::config::Config;
 use super::error::OpenError;

@@ -16,11 +16,11 @@ use openraft::{ChangeMembers, EmptyNode, ReadPolicy};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::lifecycle::run_blocking;
-use crate::model::{Applied, ClusterTime, NodeId, limits};
-use crate::replica::Writer;
-use crate::state::{Command, Effect};
-use crate::telemetry::{Gauge, Metrics};
+use remora_lifecycle::run_blocking;
+use remora_model::{Applied, ClusterTime, NodeId, limits};
+use remora_replica::Writer;
+use remora_state::{Command, Effect};
+use remora_telemetry::{Gauge, Metrics};
 
 use super::clock::ClusterClock;
 use super::config::Config;
@@ -416,7 +416,8 @@ impl RaftHandle {
     }
 
     /// Changes this server's state so that it differs from the log.
-    #[cfg(test)]
+    #[cfg(feature = "test-util")]
+    #[expect(clippy::unwrap_used, reason = "for tests only")]
     pub async fn corrupt(&self, key: &'static [u8]) {
         let corrupted = self.inner.core.with_state_machine(move |machine| {
             machine.corrupt(key);

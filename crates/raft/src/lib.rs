@@ -11,7 +11,7 @@ mod election_turns;
 mod error;
 mod feature_level;
 mod force_recovery;
-#[cfg(debug_assertions)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod handle;
 mod maintenance;

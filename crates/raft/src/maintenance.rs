@@ -7,10 +7,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::lifecycle::run_blocking;
-use crate::model::NodeId;
-use crate::net::rpc::RpcChannel;
-use crate::telemetry::Gauge;
+use remora_lifecycle::run_blocking;
+use remora_model::NodeId;
+use remora_net::rpc::RpcChannel;
+use remora_telemetry::Gauge;
 
 use super::config::LogSizes;
 use super::handle::Core;

@@ -6,8 +6,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::replica::Replica;
-use crate::telemetry::{Counter, Gauge, Metrics};
+use remora_replica::Replica;
+use remora_telemetry::{Counter, Gauge, Metrics};
 
 use super::handle::Core;
 use super::status::{Role, Status};

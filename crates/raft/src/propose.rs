@@ -9,10 +9,10 @@ use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftErr
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::access::Caller;
-use crate::model::{Applied, ClusterTime, NodeId, limits};
-use crate::replica::Replica;
-use crate::state::{Command, Effect, Proposal};
+use remora_access::Caller;
+use remora_model::{Applied, ClusterTime, NodeId, limits};
+use remora_replica::Replica;
+use remora_state::{Command, Effect, Proposal};
 
 use super::clock::ClusterClock;
 use super::error::ProposeError;

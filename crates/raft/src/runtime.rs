@@ -11,8 +11,8 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{self, Instant, Sleep, Timeout, error::Elapsed};
 
-use crate::lifecycle::rng::Rng;
-use crate::lifecycle::run_blocking;
+use remora_lifecycle::rng::Rng;
+use remora_lifecycle::run_blocking;
 
 use super::channels::{OneshotChannel, Queue, WatchChannel};
 

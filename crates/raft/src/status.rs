@@ -7,7 +7,7 @@ use openraft::ServerState;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use tokio::time::Instant;
 
-use crate::model::{Applied, NodeId};
+use remora_model::{Applied, NodeId};
 
 use super::types::{LogId, Types, applied, node_ids};
 

@@ -6,8 +6,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use crate::model::limits;
-use crate::state::Command;
+use remora_model::limits;
+use remora_state::Command;
 
 /// One signal, in the order of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]

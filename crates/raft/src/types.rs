@@ -7,8 +7,8 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::{EmptyNode, alias};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Applied, NodeId};
-use crate::state::{Effect, Proposal};
+use remora_model::{Applied, NodeId};
+use remora_state::{Effect, Proposal};
 
 use super::runtime::Runtime;
 use super::storage::wal::Position;

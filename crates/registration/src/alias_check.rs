@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::model::{CheckDef, CheckKind, Folded, Health};
-use crate::state::{CheckRow, State};
+use remora_model::{CheckDef, CheckKind, Folded, Health};
+use remora_state::{CheckRow, State};
 
 /// Returns the node that an alias refers to; none if the check is no alias.
 pub(super) fn subject(def: &CheckDef, own: &Folded) -> Option<Folded> {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::model::{CheckDef, CheckKind, limits};
+use remora_model::{CheckDef, CheckKind, limits};
 
 use super::plan::runs_program;
 
@@ -57,8 +57,9 @@ impl ApprovedChecks {
 mod tests {
     use std::time::Duration;
 
+    use remora_model::Target;
+
     use super::*;
-    use crate::model::Target;
 
     fn probe(id: &str, target: Target) -> CheckDef {
         let second = Duration::from_secs(1);

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::model::{Folded, limits};
-use crate::state::{CatalogOp, NodeDef, State};
+use remora_model::{Folded, limits};
+use remora_state::{CatalogOp, NodeDef, State};
 
 use super::RegistrationError;
 use super::handle::Answer;

@@ -1,6 +1,6 @@
 //! Ids and names of checks.
 
-use crate::model::{CheckDef, ServiceDef};
+use remora_model::{CheckDef, ServiceDef};
 
 /// Assigns the checks to their service. The default id is `service:<id>`, or `service:<id>:<n>`
 /// (from 1) if the service has several checks. The default name is `Service '<name>' check`.

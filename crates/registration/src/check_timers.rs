@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::health::Deadlines;
-use crate::model::{CheckKind, Health};
+use remora_health::Deadlines;
+use remora_model::{CheckKind, Health};
 
 use super::deferred_output::DeferredOutput;
 use super::local_state::Check;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use crate::model::{CheckDef, Health, NodeName, ServiceDef, Source};
-use crate::state::{NodeDef, PRESENT, presence_check};
+use remora_model::{CheckDef, Health, NodeName, ServiceDef, Source};
+use remora_state::{NodeDef, PRESENT, presence_check};
 
 use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, Service};

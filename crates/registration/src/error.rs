@@ -1,7 +1,7 @@
 //! Errors of registrations.
 
-use crate::cluster::ProposeError;
-use crate::state::CommandRejected;
+use remora_cluster::ProposeError;
+use remora_state::CommandRejected;
 
 /// Why a registration, deregistration or status report failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,7 +33,7 @@ pub enum RegistrationError {
     #[error("the catalog rejected the change: {0}")]
     Refused(CommandRejected),
     #[error("the probes cannot be set up: {0}")]
-    Probes(#[from] crate::health::HealthError),
+    Probes(#[from] remora_health::HealthError),
     #[error("the saved registrations cannot be read: {0}")]
     Disk(String),
     #[error("this agent has left the cluster")]

@@ -1,7 +1,7 @@
 //! Detects whether the probes of a node have run since its agent started.
 
-use crate::model::{CheckKind, Folded, Health};
-use crate::state::{CheckRow, State};
+use remora_model::{CheckKind, Folded, Health};
+use remora_state::{CheckRow, State};
 
 use super::sync::NOT_CHECKED_YET;
 

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// The ids of the latest former instances since the start of this agent.
 #[derive(Debug, Clone, Default)]

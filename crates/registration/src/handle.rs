@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::cluster::ProposeError;
-use crate::health::{ProbeTime, ProbeTimes, truncate_note};
-use crate::lifecycle::{Backoff, Gate, ReadinessGates};
-use crate::model::{CheckDef, Health, ServiceDef};
+use remora_cluster::ProposeError;
+use remora_health::{ProbeTime, ProbeTimes, truncate_note};
+use remora_lifecycle::{Backoff, Gate, ReadinessGates};
+use remora_model::{CheckDef, Health, ServiceDef};
 
 use super::RegistrationError;
 use super::deferred_output::DeferredOutput;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::cluster::{Cluster, KeepAlive, TtlStatus};
-use crate::lifecycle::{Backoff, Level, TaskContext};
-use crate::telemetry::Counter;
+use remora_cluster::{Cluster, KeepAlive, TtlStatus};
+use remora_lifecycle::{Backoff, Level, TaskContext};
+use remora_telemetry::Counter;
 
 const SUBJECT: &str = "presence/heartbeat";
 

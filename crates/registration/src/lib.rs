@@ -29,11 +29,11 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, mpsc};
 
-use crate::cluster::Cluster;
-use crate::health::Runner;
-use crate::lifecycle::TaskContext;
-use crate::model::limits;
-use crate::telemetry::Metrics;
+use remora_cluster::Cluster;
+use remora_health::Runner;
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
+use remora_telemetry::Metrics;
 
 pub use check_ids::name_checks;
 pub use config::Config;

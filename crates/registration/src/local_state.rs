@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use crate::model::{CheckDef, CheckKind, Folded, Health, Index, NodeId, Role, ServiceDef, Source};
-use crate::state::{CatalogOp, NodeDef};
+use remora_model::{CheckDef, CheckKind, Folded, Health, Index, NodeId, Role, ServiceDef, Source};
+use remora_state::{CatalogOp, NodeDef};
 
 use super::approved_checks::ApprovedChecks;
 use super::former_instances::FormerInstances;

@@ -1,6 +1,6 @@
 //! Metrics of registrations.
 
-use crate::telemetry::{Counter, Gauge, Metrics};
+use remora_telemetry::{Counter, Gauge, Metrics};
 
 /// Metrics of this agent's instances, catalog updates and heartbeats.
 #[derive(Clone)]

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::identity::{DataDir, IdentityError};
-use crate::lifecycle::{Backoff, Tasks, run_blocking};
-use crate::model::{CheckDef, CheckKind, Index, ServiceDef, Source};
-use crate::raft::RealDisk;
+use remora_identity::{DataDir, IdentityError};
+use remora_lifecycle::{Backoff, Tasks, run_blocking};
+use remora_model::{CheckDef, CheckKind, Index, ServiceDef, Source};
+use remora_raft::RealDisk;
 
 use super::approved_checks::ApprovedChecks;
 use super::local_state::{Check, Edit, LocalState, Service};

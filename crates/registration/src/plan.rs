@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::model::{CheckDef, CheckKind, Folded, Health, ServiceDef, Source, Target};
-use crate::state::{CatalogOp, LEFT, State};
+use remora_model::{CheckDef, CheckKind, Folded, Health, ServiceDef, Source, Target};
+use remora_state::{CatalogOp, LEFT, State};
 
 use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, SERVERS, Service};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::model::{CheckDef, ServiceDef, Source};
-use crate::state::State;
+use remora_model::{CheckDef, ServiceDef, Source};
+use remora_state::State;
 
 use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, Service};

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::model::{CheckKind, Health, Source};
-use crate::state::{CatalogOp, CheckRow, CommandRejected, State};
+use remora_model::{CheckKind, Health, Source};
+use remora_state::{CatalogOp, CheckRow, CommandRejected, State};
 
 use super::local_state::{Check, Edit, LocalState, Service};
 use super::plan::{has_dependent_session, runs_program};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::lifecycle::{Backoff, Repeats};
+use remora_lifecycle::{Backoff, Repeats};
 
 use super::handle::Answer;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::catalog_limits::{self, LimitError};
-use crate::model::{CheckDef, CheckKind, ServiceDef, given_meta, limits, validate_service_name};
+use remora_model::catalog_limits::{self, LimitError};
+use remora_model::{CheckDef, CheckKind, ServiceDef, given_meta, limits, validate_service_name};
 
 use super::RegistrationError;
 use super::local_state::SERVERS;

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, ProposeError};
-use crate::health::{CheckUpdate, Runner, expired, log_status_change};
-use crate::lifecycle::{Gate, Level, TaskContext};
-use crate::model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
-use crate::replica::{Topic, Watch};
-use crate::state::{CatalogOp, CommandRejected, Outcome, State};
+use remora_cluster::{Cluster, ProposeError};
+use remora_health::{CheckUpdate, Runner, expired, log_status_change};
+use remora_lifecycle::{Gate, Level, TaskContext};
+use remora_model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
+use remora_replica::Watch;
+use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 
 use super::catalog_update::{CatalogUpdate, Pending};
 use super::check_timers::CheckTimers;

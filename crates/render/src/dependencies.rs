@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use crate::model::{Folded, KeyRange, limits};
-use crate::state::{NotHeld, State};
+use remora_model::{Folded, KeyRange, limits};
+use remora_state::{NotHeld, State};
 
 use super::host::Host;
 

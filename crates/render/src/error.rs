@@ -5,7 +5,7 @@ use std::fmt;
 
 use minijinja::ErrorKind;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// A line of a template.
 #[derive(Debug, Clone, PartialEq, Eq)]

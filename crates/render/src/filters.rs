@@ -7,7 +7,7 @@ use minijinja::{Environment, Error, ErrorKind, State as Engine, Value};
 use minijinja_contrib::pycompat::unknown_method_callback;
 use regex::{Regex, RegexBuilder};
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::digests;
 use super::replace::replace_matches;

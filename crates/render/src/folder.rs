@@ -6,8 +6,8 @@ use std::sync::Arc;
 use minijinja::Value;
 use minijinja::value::{Enumerator, Object};
 
-use crate::model::limits;
-use crate::state::KeyRow;
+use remora_model::limits;
+use remora_state::KeyRow;
 
 /// The keys of one folder. Texts are created on access: the values are shared with the state, as
 /// those below a prefix may not fit into memory twice.

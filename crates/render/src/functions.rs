@@ -6,8 +6,8 @@ use bytes::Bytes;
 use minijinja::value::Kwargs;
 use minijinja::{Environment, Error, ErrorKind, State as Engine, Value};
 
-use crate::model::{Folded, Health};
-use crate::state::{InstanceView, KeyRow};
+use remora_model::{Folded, Health};
+use remora_state::{InstanceView, KeyRow};
 
 use super::dependencies::{Dependency, Session};
 use super::folder::Folder;

@@ -22,7 +22,7 @@ mod types;
 mod value;
 mod yaml;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::dependencies::Session;
 use super::syntax::{Engine, Syntax};

@@ -12,7 +12,7 @@ use minijinja::tests::is_sameas;
 use minijinja::value::{Rest, Tuple, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, State as Engine, Value};
 
-use crate::model::limits;
+use remora_model::limits;
 
 const FILTER: &str = "_check_assignment";
 /// The number of checked values that cost one step.

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use minijinja::value::{Enumerator, Object, ObjectRepr};
 use minijinja::{Value, context};
 
-use crate::model::{Health, Meta, given_meta};
-use crate::state::{CheckRow, InstanceRow, InstanceView, KeyRow, NodeRow};
+use remora_model::{Health, Meta, given_meta};
+use remora_state::{CheckRow, InstanceRow, InstanceView, KeyRow, NodeRow};
 
 /// A row of `services()`: `name`, `tags`.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 
 use regex::Regex;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// Replaces every match. `$1` in the replacement is the first group. Returns none if the result
 /// would exceed `limits::RENDERED_FILE`.

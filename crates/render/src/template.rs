@@ -7,8 +7,8 @@ use std::sync::Arc;
 use minijinja::syntax::SyntaxConfig;
 use minijinja::{AutoEscape, Environment, UndefinedBehavior};
 
-use crate::model::limits;
-use crate::state::{SnapshotScope, State};
+use remora_model::limits;
+use remora_state::{SnapshotScope, State};
 
 use super::dependencies::{Dependency, Session};
 use super::go::GoTemplate;

@@ -15,10 +15,10 @@ mod recorded;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::model::{
+use remora_model::{
     Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, NodeName, ServiceDef, Source,
 };
-use crate::state::{
+use remora_state::{
     CatalogOp, ClusterBootstrap, Command, KvCommand, NodeDef, Outcome as Applying, Proposal,
     SnapshotScope, State,
 };

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 
-use crate::model::{Applied, limits};
+use remora_model::{Applied, limits};
 
 use super::feed::{Feed, Fetch, Published};
 

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::model::{Applied, limits};
-use crate::state::Changes;
+use remora_model::{Applied, limits};
+use remora_state::Changes;
 
 /// Changes of one log entry, encoded at most once for all receivers.
 #[derive(Debug)]

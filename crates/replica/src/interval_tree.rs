@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use crate::state::KeyRange;
+use remora_state::KeyRange;
 
 /// A treap of key ranges, which finds all ranges that contain a key.
 #[derive(Debug)]

@@ -22,13 +22,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::access::WallClock;
-use crate::model::{Applied, KeyRange};
-use crate::state::{Changes, HeldKeys, Outcome, Proposal, SnapshotScope, State, ViewChanges};
+use remora_access::WallClock;
+use remora_model::{Applied, KeyRange};
+use remora_state::{
+    Changes, HeldKeys, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges,
+};
 
 use subscriptions::Subscriptions;
 
-pub use crate::state::Topic;
 pub use backlog::Backlog;
 pub use feed::{Feed, Fetch, Published, SentPosition};
 pub use subscriptions::Watch;
@@ -191,7 +192,7 @@ impl Writer {
     }
 
     /// Corrupts a row of this replica.
-    #[cfg(test)]
+    #[cfg(feature = "test-util")]
     pub fn corrupt(&mut self, key: &[u8]) {
         self.state.corrupt(key);
         self.shared.root.store(self.copy_for_readers());

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, watch};
 
-use crate::model::{KeyRange, Revision};
-use crate::state::Topic;
+use remora_model::{KeyRange, Revision};
+use remora_state::Topic;
 
 use super::interval_tree::IntervalTree;
 

@@ -5,8 +5,8 @@ mod topics;
 
 use bytes::Bytes;
 
-use crate::model::{Applied, ClusterTime, Folded, LeaseId, NodeName, Role, ServiceDef, Source};
-use crate::state::{
+use remora_model::{Applied, ClusterTime, Folded, LeaseId, NodeName, Role, ServiceDef, Source};
+use remora_state::{
     Admission, CatalogOp, ClusterBootstrap, Command, NodeDef, Outcome, Proposal, Put, Settings,
     SnapshotScope,
 };
@@ -22,7 +22,7 @@ pub(super) fn bootstrapped() -> (Writer, Replica) {
         peer_addr: ([127, 0, 0, 1], 8300).into(),
         client_urls: Vec::new(),
         version: "1".to_owned(),
-        level: crate::state::LEVEL,
+        level: remora_state::LEVEL,
         token: None,
     };
     let settings = Settings::default();

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::access::CatalogRights;
-use crate::model::{AclId, NodeId, Role};
-use crate::state::{State, StateDiff, View};
+use remora_access::CatalogRights;
+use remora_model::{AclId, NodeId, Role};
+use remora_state::{State, StateDiff, View};
 
 /// An agent's id and a sequence number. The agent's old stream may still be open when it
 /// reconnects.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::NodeId;
+use remora_model::NodeId;
 
 use super::State;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::access::{EncryptedSecret, PasswordHash};
-use crate::model::{AclId, LeaseId, NodeId, Revision, Role, TokenId};
+use remora_access::{EncryptedSecret, PasswordHash};
+use remora_model::{AclId, LeaseId, NodeId, Revision, Role, TokenId};
 
 use super::State;
 use super::change::{Change, Changes};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::access::{
+use remora_access::{
     AclCommand, AuthMethodCommand, Authorizer, Caller, Denied, Level, RequiredPermission, Resource,
     Scope, Visibility,
 };
-use crate::model::{KeyRange, LeaseId, SessionId};
+use remora_model::{KeyRange, LeaseId, SessionId};
 
 use super::State;
 use super::command::{Command, DeleteRange, KvCommand, Put};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::access::{Authorizer, Denied, Level, RequiredPermission, Resource};
-use crate::model::{CheckDef, Folded, ServiceDef};
+use remora_access::{Authorizer, Denied, Level, RequiredPermission, Resource};
+use remora_model::{CheckDef, Folded, ServiceDef};
 
 use super::State;
 use super::catalog::agent_health::PRESENCE_CHECK;

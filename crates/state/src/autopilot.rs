@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::Index;
+use remora_model::Index;
 
 use super::State;
 

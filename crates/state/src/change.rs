@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::{AclChange, EncryptedSecret, PasswordHash, UserChange};
-use crate::model::{
+use remora_access::{AclChange, EncryptedSecret, PasswordHash, UserChange};
+use remora_model::{
     AclId, Applied, ClusterTime, Folded, Index, LeaseId, Member, NodeId, QueryId, Revision,
     SessionId, TokenId,
 };

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{AclCommand, AclError, AclRow, Caller, Denied, UserCommand, UserError};
-use crate::model::{
+use remora_access::{AclCommand, AclError, AclRow, Caller, Denied, UserCommand, UserError};
+use remora_model::{
     AclId, CheckDef, ClusterTime, Digest, Folded, Health, Index, LeaseId, NodeId, NodeName,
     QueryId, Revision, Role, ServiceDef, SessionId, Source, TokenId, limits,
 };

@@ -22,8 +22,8 @@ mod txn_consul;
 mod txn_etcd;
 mod user_events;
 
-use crate::access::Denied;
-use crate::model::Applied;
+use remora_access::Denied;
+use remora_model::Applied;
 
 use super::State;
 use super::change::{Change, Changes};

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use regex::{Regex, RegexBuilder};
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// A compiled pattern of a template. Matching takes time linear in the text, whatever the pattern
 /// is. Patterns that clients send are compiled with a [`super::PatternBudget`] instead.

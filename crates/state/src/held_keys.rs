@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{AclId, KeyRange, NodeId, Revision, TokenId, limits};
+use remora_model::{AclId, KeyRange, NodeId, Revision, TokenId, limits};
 
 use super::State;
 use super::mvcc::quota_usage;

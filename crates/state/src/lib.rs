@@ -34,8 +34,8 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::access::{Acl, EncryptedSecret, PasswordHash, UserTable};
-use crate::model::{
+use remora_access::{Acl, EncryptedSecret, PasswordHash, UserTable};
+use remora_model::{
     AclId, Applied, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, Role, TokenId,
 };
 
@@ -344,6 +344,7 @@ impl State {
     }
 
     /// Flips a bit of a key or a node, as a memory error would. For tests of the checksums.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn corrupt(&mut self, key: &[u8]) {
         if let Some(row) = self.keys.get_mut(key) {
             Arc::make_mut(row).flags ^= 1;

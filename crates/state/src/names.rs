@@ -12,7 +12,7 @@ use std::time::Duration;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{
+use remora_model::{
     AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId, limits,
 };
 

@@ -11,7 +11,7 @@ use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{self, NFA, State, WhichCaptures};
 use regex_automata::util::syntax;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::go_regex::{BadRegex, Translated, translate};
 

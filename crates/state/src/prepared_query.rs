@@ -10,8 +10,8 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use crate::access::Caller;
-use crate::model::{Digest, Index, QueryId, SessionId, limits};
+use remora_access::Caller;
+use remora_model::{Digest, Index, QueryId, SessionId, limits};
 
 use super::State;
 use super::pattern::{Pattern, PatternBudget};

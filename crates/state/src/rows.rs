@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{
+use remora_model::{
     CheckDef, ClusterTime, Digest, Folded, Health, Index, LeaseId, NodeId, Revision, ServiceDef,
     SessionId, Source, TokenId, limits,
 };

@@ -29,7 +29,7 @@ mod views;
 
 use std::sync::Arc;
 
-use crate::model::{Applied, ClusterTime, Digest, LeaseId, NodeName, Role, TokenId};
+use remora_model::{Applied, ClusterTime, Digest, LeaseId, NodeName, Role, TokenId};
 
 use super::{
     Admission, Changes, ClusterBootstrap, Command, KeyRow, Outcome, Proposal, Put, Settings,

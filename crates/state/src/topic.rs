@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::model::{Folded, Index, NodeId};
+use remora_model::{Folded, Index, NodeId};
 
 use super::mvcc::range::KeyRange;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::access::Denied;
-use crate::model::{CheckDef, Folded, Health, Index, Revision, ServiceDef, SessionId};
+use remora_access::Denied;
+use remora_model::{CheckDef, Folded, Health, Index, Revision, ServiceDef, SessionId};
 
 use super::command::CommandRejected;
 use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, Key, KeyRow, NodeDef, NodeRow};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{LeaseId, Revision};
+use remora_model::{LeaseId, Revision};
 
 use super::State;
 use super::command::{CommandRejected, DeleteRange, Put};

@@ -10,8 +10,8 @@ mod diff;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::access::CatalogRights;
-use crate::model::{AclId, Folded, Member, NodeId, Role};
+use remora_access::CatalogRights;
+use remora_model::{AclId, Folded, Member, NodeId, Role};
 
 use super::State;
 use super::catalog::Catalog;

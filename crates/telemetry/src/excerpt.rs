@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// Returns a path or another part of a request's head, truncated for logs and traces.
 pub fn excerpt(text: &str) -> Cow<'_, str> {

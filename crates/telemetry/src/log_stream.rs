@@ -11,9 +11,8 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use crate::model::limits;
+use remora_model::limits;
 
-use super::log_target;
 use super::logging::QUIET;
 use super::metrics::Counter;
 use super::output::dropped_output;
@@ -228,8 +227,11 @@ impl<S: Subscriber> Layer<S> for Tap {
     }
 }
 
+/// Returns a logger name in the style of Consul, such as `raft.storage`.
 fn module(meta: &Metadata<'_>) -> String {
-    log_target::display_name(meta.target()).trim_start_matches("remora::").replace("::", ".")
+    let target = meta.target();
+    let name = target.strip_prefix("remora::").or_else(|| target.strip_prefix("remora_"));
+    name.unwrap_or(target).replace("::", ".")
 }
 
 /// The message and the fields of an event. Long texts are truncated.
@@ -267,7 +269,7 @@ mod tests {
         tracing::info!("nobody watches yet");
         let mut debug_watch = logs.watch(Verbosity::Debug).unwrap();
         let mut warn_watch = logs.watch(Verbosity::Warn).unwrap();
-        tracing::debug!(target: "remora::cluster::roster", a = 1, b = "two", "hello");
+        tracing::debug!(target: "remora_cluster::roster", a = 1, b = "two", "hello");
         tracing::trace!("too much for both");
         tracing::warn!("mind this");
         let line = debug_watch.next().await.unwrap();

@@ -1,52 +1,43 @@
-//! Maps log targets, so that a module has one name in the log, whichever package it is compiled in.
+//! Accepts the module names of earlier releases in log filters.
 
-use std::borrow::Cow;
-
-/// The modules of the packages beside `remora`. The compiler calls them `remora_backend::net`.
-const PACKAGES: [(&str, &[&str]); 3] = [
-    (
-        "remora_backend",
-        &[
-            "auth_method",
-            "cluster",
-            "forward",
-            "health",
-            "identity",
-            "lifecycle",
-            "net",
-            "raft",
-            "registration",
-            "replica",
-            "telemetry",
-        ],
-    ),
-    ("remora_consul", &["consul"]),
-    ("remora_etcd", &["etcd"]),
+/// Prefixes of targets in earlier releases, each with the prefixes that its code has now. The
+/// first match counts, so a module precedes its parent.
+const RENAMED: &[(&str, &[&str])] = &[
+    ("remora::auth_method", &["remora_auth_method"]),
+    ("remora::cluster", &["remora_cluster"]),
+    ("remora::consul", &["remora_consul"]),
+    ("remora::dns", &["remora_dns"]),
+    ("remora::etcd", &["remora_etcd"]),
+    ("remora::files", &["remora_files"]),
+    ("remora::forward", &["remora_forward"]),
+    ("remora::health", &["remora_health"]),
+    ("remora::identity", &["remora_identity"]),
+    ("remora::lifecycle", &["remora_lifecycle"]),
+    ("remora::net", &["remora_net"]),
+    ("remora::presence", &["remora_registration"]),
+    ("remora::proxy", &["remora_proxy"]),
+    ("remora::raft", &["remora_raft"]),
+    ("remora::registration", &["remora_registration"]),
+    ("remora::replica", &["remora_replica"]),
+    ("remora::telemetry", &["remora_telemetry"]),
+    ("remora::web", &["remora::admin"]),
 ];
 
-/// Replaces the packages' names in a log text: `remora_backend::net` becomes `remora::net`.
-pub fn display_name(text: &str) -> Cow<'_, str> {
-    let mut text = Cow::Borrowed(text);
-    for (package, _) in PACKAGES {
-        let prefix = format!("{package}::");
-        if text.contains(&prefix) {
-            text = text.replace(&prefix, "remora::").into();
-        }
-    }
-    text
+/// Replaces old targets in a filter: `remora::raft=debug` becomes `remora_raft=debug`.
+pub fn upgrade_filter(filter: &str) -> String {
+    let directives: Vec<String> = filter.split(',').map(upgrade_directive).collect();
+    directives.join(",")
 }
 
-/// Replaces the module names in a log filter by the compiler's: `remora::net` becomes
-/// `remora_backend::net`.
-pub fn compiled(filter: &str) -> String {
-    let mut filter = filter.to_owned();
-    for (package, modules) in PACKAGES {
-        for module in modules {
-            let path = format!("remora::{module}");
-            filter = filter.replace(&path, &format!("{package}::{module}"));
+fn upgrade_directive(directive: &str) -> String {
+    for (old, current) in RENAMED {
+        if let Some(rest) = directive.trim_start().strip_prefix(old) {
+            let directives: Vec<String> =
+                current.iter().map(|new| format!("{new}{rest}")).collect();
+            return directives.join(",");
         }
     }
-    filter
+    directive.to_owned()
 }
 
 #[cfg(test)]
@@ -54,22 +45,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_module_of_the_backend_has_its_name() {
-        let modules = include_str!("../backend.rs").lines();
-        let modules: Vec<&str> =
-            modules.filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';')).collect();
-        assert_eq!(modules, PACKAGES[0].1);
+    fn old_targets_are_replaced() {
+        let cases = [
+            ("info,remora::raft=debug", "info,remora_raft=debug"),
+            ("remora::net::tls=trace,remora::dns", "remora_net::tls=trace,remora_dns"),
+            ("remora::presence=warn", "remora_registration=warn"),
+            ("remora::web=off", "remora::admin=off"),
+        ];
+        for (old, new) in cases {
+            assert_eq!(upgrade_filter(old), new);
+        }
     }
 
     #[test]
-    fn a_name_from_the_log_works_as_a_filter() {
-        let here = module_path!();
-        assert_eq!(display_name(here), "remora::telemetry::log_target::tests");
-        assert_eq!(compiled(&display_name(here)), here);
-        assert_eq!(display_name("remora::dns: x"), "remora::dns: x");
-        assert_eq!(
-            compiled("info,remora=debug,remora::dns=warn"),
-            "info,remora=debug,remora::dns=warn"
-        );
+    fn current_targets_are_unchanged() {
+        let filter = "warn,remora=debug,remora::agent=info,remora::access=off,remora_raft=trace";
+        assert_eq!(upgrade_filter(filter), filter);
     }
 }

@@ -39,15 +39,10 @@ pub(super) const QUIET: &str = concat!(
     "hyper=warn,h2=warn,hickory_proto=warn"
 );
 
-/// Modules that had another name in earlier releases: filters with the old names still work.
-const RENAMED: [(&str, &str); 2] =
-    [("remora::presence", "remora::registration"), ("remora::web", "remora::admin")];
-
 /// Sets up logging for the process. A second call changes nothing.
 pub fn init_logging(config: &LogConfig) -> Result<(), String> {
     let wanted = if config.filter.is_empty() { "info" } else { config.filter.as_str() };
-    let renamed = RENAMED.iter().fold(wanted.to_owned(), |text, (old, new)| text.replace(old, new));
-    let filter = EnvFilter::try_new(format!("{QUIET},{}", log_target::compiled(&renamed)))
+    let filter = EnvFilter::try_new(format!("{QUIET},{}", log_target::upgrade_filter(wanted)))
         .map_err(|error| format!("log filter {wanted:?}: {error}"))?;
     let stderr = start_stderr().map_err(|error| format!("cannot start logging: {error}"))?;
     let stderr_layer = tracing_subscriber::fmt::layer()
@@ -98,13 +93,12 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
     }
 }
 
-/// A writer to standard error that rewrites module names. It gets each log line in one call.
+/// A writer to standard error that never blocks. It gets each log line in one call.
 struct StandardError(Output);
 
 impl Write for StandardError {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = String::from_utf8_lossy(line);
-        self.0.push(log_target::display_name(&text).into_owned().into_bytes());
+        self.0.push(line.to_vec());
         Ok(line.len())
     }
 

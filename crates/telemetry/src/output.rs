@@ -12,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tokio::sync::watch;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::metrics::{Counter, Family, Labels, Metrics};
 

@@ -2,11 +2,11 @@
 
 use zeroize::Zeroizing;
 
-use crate::access::{
+use remora_access::{
     AclCommand, AclTokenPut, DefaultPolicy, Links, MANAGEMENT, PolicyPut, SecretId, UserCommand,
 };
-use crate::model::AclId;
-use crate::state::{Command, Outcome};
+use remora_model::AclId;
+use remora_state::{Command, Outcome};
 
 use super::endpoints;
 use super::tests::{Harness, harness};

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use http::Response;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{AclCommand, DefaultPolicy};
-use crate::admin::AdminParts;
-use crate::cluster::Consistency;
-use crate::state::Command;
+use remora_access::{AclCommand, DefaultPolicy};
+use remora_cluster::Consistency;
+use remora_state::Command;
 
 use super::{ApiError, parse, respond};
+use crate::admin::AdminParts;
 
 #[derive(Serialize)]
 struct AclSettings {

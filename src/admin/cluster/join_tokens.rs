@@ -10,14 +10,14 @@ use bytes::Bytes;
 use http::Response;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::admin::AdminParts;
-use crate::cluster::{Cluster, Consistency};
-use crate::identity::JoinToken;
-use crate::model::{AclId, ClusterTime, Folded, Role, TokenId, limits, validate_service_name};
-use crate::state::names::{NameCommand, ServiceNames};
-use crate::state::{self, Command, TokenDef, TokenPut, TokenRow};
+use remora_cluster::{Cluster, Consistency};
+use remora_identity::JoinToken;
+use remora_model::{AclId, ClusterTime, Folded, Role, TokenId, limits, validate_service_name};
+use remora_state::names::{NameCommand, ServiceNames};
+use remora_state::{Command, TokenDef, TokenPut, TokenRow};
 
 use super::{ApiError, parse, respond};
+use crate::admin::AdminParts;
 
 /// Default TTL of a server's join token, which is meant to be used soon.
 const SERVER_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -108,7 +108,7 @@ async fn create_token(
             "this cluster uses no certificates, so it needs no join tokens".to_owned(),
         )
     })?;
-    let failed = |error: crate::identity::IdentityError| ApiError::Failed(error.to_string());
+    let failed = |error: remora_identity::IdentityError| ApiError::Failed(error.to_string());
     let token = JoinToken::generate(request.role, root).map_err(failed)?;
     let public = token.key().map_err(failed)?.public().to_vec().into();
     let def = TokenDef { id: token.id(), role: request.role, public };
@@ -136,7 +136,7 @@ async fn create_token(
 
 /// Returns the services to which the request limits the token, if it does.
 fn services(
-    state: &state::State,
+    state: &remora_state::State,
     request: &CreateRequest,
 ) -> Result<Option<ServiceNames>, ApiError> {
     let Some(names) = &request.services else { return Ok(None) };
@@ -173,7 +173,7 @@ fn empty_list(field: &str) -> ApiError {
 
 /// Returns the policies to which the request limits the token, if it does.
 fn policies(
-    state: &state::State,
+    state: &remora_state::State,
     request: &CreateRequest,
 ) -> Result<Option<Arc<[AclId]>>, ApiError> {
     let Some(names) = &request.policies else { return Ok(None) };
@@ -254,7 +254,7 @@ async fn list_tokens(parts: &AdminParts) -> Result<Vec<TokenSummary>, ApiError> 
 }
 
 fn describe(
-    state: &state::State,
+    state: &remora_state::State,
     row: &TokenRow,
     now: ClusterTime,
     founding: Option<TokenId>,

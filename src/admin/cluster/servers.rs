@@ -9,12 +9,12 @@ use bytes::Bytes;
 use http::Response;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::{AdminParts, status};
-use crate::cluster::{AdminRequest, Consistency};
-use crate::model::{NodeId, Role, limits};
-use crate::state::{Command, Settings};
+use remora_cluster::{AdminRequest, Consistency};
+use remora_model::{NodeId, Role, limits};
+use remora_state::{Command, Settings};
 
 use super::{ApiError, parse, respond};
+use crate::admin::{AdminParts, status};
 
 #[derive(Serialize)]
 struct Servers {

@@ -7,14 +7,15 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
+use remora_cluster::Cluster;
+use remora_identity::{JoinToken, OfflineTokens};
+use remora_lifecycle::TaskContext;
+use remora_model::{Digest, NodeName, Role, TokenId, limits};
+use remora_net::http::HttpMetrics;
+use remora_state::{Admission, Command, Outcome, TokenDef, TokenPut, Trust};
+use remora_telemetry::Metrics;
+
 use crate::admin;
-use crate::cluster::Cluster;
-use crate::identity::{JoinToken, OfflineTokens};
-use crate::lifecycle::TaskContext;
-use crate::model::{Digest, NodeName, Role, TokenId, limits};
-use crate::net::http::HttpMetrics;
-use crate::state::{Admission, Command, Outcome, TokenDef, TokenPut, Trust};
-use crate::telemetry::Metrics;
 
 const ROOT: Digest = Digest([9; 32]);
 
@@ -38,7 +39,7 @@ pub(super) fn harness() -> Harness {
     let parts = admin::AdminParts {
         datacenter: "dc1".to_owned(),
         cluster: cluster.clone(),
-        forwarder: crate::forward::Forwarder::new(&cluster, &context),
+        forwarder: remora_forward::Forwarder::new(&cluster, &context),
         context,
         requests: HttpMetrics::new(&metrics),
         metrics,
@@ -75,7 +76,7 @@ impl Harness {
             peer_addr: ([127, 0, 0, 1], 8301).into(),
             client_urls: Vec::new(),
             version: "1".to_owned(),
-            level: crate::state::LEVEL,
+            level: remora_state::LEVEL,
             token: Some(token.id()),
         };
         self.cluster.propose(Command::AddMember(admission)).await.expect("an outcome")

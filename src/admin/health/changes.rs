@@ -7,10 +7,9 @@ use std::time::{Duration, SystemTime};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::cluster::Cluster;
-use crate::model::{Folded, Health, limits};
-use crate::replica::Topic;
-use crate::state::{CheckRow, InstanceView, State};
+use remora_cluster::Cluster;
+use remora_model::{Folded, Health, limits};
+use remora_state::{CheckRow, InstanceView, State, Topic};
 
 /// Minimum interval between two comparisons of the catalog, so that a burst of changes is batched.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);

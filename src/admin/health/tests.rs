@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use remora_cluster::Cluster;
+use remora_model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef, Source};
+use remora_state::{CatalogOp, Command, NodeDef};
+
 use crate::admin::tests::{get, pages_of};
-use crate::cluster::Cluster;
-use crate::model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef, Source};
-use crate::state::{CatalogOp, Command, NodeDef};
 
 async fn write(cluster: &Cluster, ops: Vec<CatalogOp>) {
     cluster.propose(Command::Catalog(ops)).await.expect("a cluster of one accepts it");

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Cluster;
-use crate::lifecycle::rng;
-use crate::replica::Watch;
+use remora_cluster::Cluster;
+use remora_lifecycle::rng;
+use remora_replica::Watch;
 
 use super::AppSpec;
 use super::environment::{holds, topics, variables};

@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::lifecycle::{orphans, process};
+use remora_lifecycle::{orphans, process};
 
 use super::{AppSpec, StopSettings};
 

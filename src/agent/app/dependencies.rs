@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use remora_cluster::Cluster;
+use remora_lifecycle::{Gate, Level, TaskContext};
+use remora_model::{Folded, validate_service_name};
+use remora_state::Topic;
+
 use crate::admin;
-use crate::cluster::Cluster;
-use crate::lifecycle::{Gate, Level, TaskContext};
-use crate::model::{Folded, validate_service_name};
-use crate::net;
-use crate::replica::Topic;
 
 /// Timeout of one attempt to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -115,8 +115,8 @@ impl Dependency {
 
 async fn accepts(address: &str) -> bool {
     let connected = async {
-        let addrs = net::resolve(address).await.ok()?;
-        net::connect(&addrs).await.ok()
+        let addrs = remora_net::resolve(address).await.ok()?;
+        remora_net::connect(&addrs).await.ok()
     };
     matches!(timeout(CONNECT_TIMEOUT, connected).await, Ok(Some(_)))
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::cluster::Cluster;
-use crate::model::KeyRange;
-use crate::replica::{Topic, Watch};
-use crate::state::{NotHeld, State};
+use remora_cluster::Cluster;
+use remora_model::KeyRange;
+use remora_replica::Watch;
+use remora_state::{NotHeld, State, Topic};
 
 /// Returns the keys below the prefixes as variables: `app/db-host` below `app/` is `DB_HOST`.
 pub(super) fn variables(state: &State, prefixes: &[String]) -> BTreeMap<String, String> {

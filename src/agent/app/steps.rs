@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use crate::lifecycle::{Backoff, Gate, ReadinessGates};
+use remora_lifecycle::{Backoff, Gate, ReadinessGates};
 
 use super::command::RunningCommand;
 use super::{AppSpec, ServiceWatch, Step};

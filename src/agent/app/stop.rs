@@ -7,13 +7,13 @@ use anyhow::Result;
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
-use crate::agent::{Agent, ConfigSource, Signals};
-use crate::lifecycle::process;
-use crate::model::Source;
+use remora_lifecycle::process;
+use remora_model::Source;
 
 use super::AppSpec;
 use super::steps::watch_services;
 use super::supervisor::{Supervisor, Termination};
+use crate::agent::{Agent, ConfigSource, Signals};
 
 /// How long to wait until all agents know that the app is out of service. It takes milliseconds.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

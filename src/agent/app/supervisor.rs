@@ -7,16 +7,16 @@ use anyhow::{Context as _, Error, Result};
 use rustix::process::Signal;
 use tokio::sync::watch;
 
-use crate::agent::Agent;
-use crate::cluster::Cluster;
-use crate::lifecycle::{Level, TaskContext, process};
-use crate::replica::Watch;
+use remora_cluster::Cluster;
+use remora_lifecycle::{Level, TaskContext, process};
+use remora_replica::Watch;
 
 use super::changes::Changes;
 use super::command::RunningCommand;
 use super::environment::{topics, variables, wait_until_held};
 use super::forwarded_signals::ForwardedSignals;
 use super::{AppSpec, OnChange, SUBJECT, Step, dependencies};
+use crate::agent::Agent;
 
 const NOT_STARTED: &str = "the command was not started";
 

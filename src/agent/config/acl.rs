@@ -5,9 +5,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 
-use crate::access::{AclCommand, DefaultPolicy};
-use crate::cluster::{OwnToken, OwnTokens};
-use crate::model::{bare, limits};
+use remora_access::{AclCommand, DefaultPolicy};
+use remora_cluster::{OwnToken, OwnTokens};
+use remora_model::{bare, limits};
 
 use super::load::ConfigError;
 use super::schema::{AclSection, File};

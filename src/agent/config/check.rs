@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target, TlsTarget, limits};
+use remora_model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target, TlsTarget, limits};
 
 use super::value_types::Period;
 

@@ -5,8 +5,8 @@ use std::{fs, io};
 
 use serde_json::{Map, Value};
 
-use crate::consul::{self, DecodeError, Definition, UNKNOWN_KEY};
-use crate::model::CheckDef;
+use remora_consul::{DecodeError, Definition, UNKNOWN_KEY};
+use remora_model::CheckDef;
 
 use super::load::{self, ConfigError};
 use super::service::{Service, parse_service};
@@ -22,7 +22,7 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<Vec<Definition>, Con
         key: String::new(),
         message: error.text,
     };
-    let consuls = consul::definitions(text).map_err(wrong);
+    let consuls = remora_consul::definitions(text).map_err(wrong);
     if known_extension(file) == Some("hcl") {
         return consuls;
     }
@@ -36,7 +36,7 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<Vec<Definition>, Con
         Err(_) if !is_json => {
             // Consul's keys in YAML.
             let root = load::parse_as::<Map<String, Value>>(file, text);
-            root.and_then(|root| consul::definitions_in(root).map_err(wrong))
+            root.and_then(|root| remora_consul::definitions_in(root).map_err(wrong))
         }
         read => read,
     };

@@ -2,8 +2,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::dns;
-
 use super::load::ConfigError;
 use super::resolve::check_exposure;
 use super::schema::{DnsSection, ForwardSetting, SoaSection};
@@ -13,8 +11,8 @@ pub(super) fn dns(
     section: DnsSection,
     flags: &[Listen],
     datacenter: String,
-) -> Result<dns::Config, ConfigError> {
-    let default = dns::Config::default();
+) -> Result<remora_dns::Config, ConfigError> {
+    let default = remora_dns::Config::default();
     let written = if flags.is_empty() { section.listen.as_deref() } else { Some(flags) };
     let listen = match written {
         Some(written) => written.iter().map(|listen| listen.0).collect(),
@@ -37,7 +35,7 @@ pub(super) fn dns(
         return Err(ConfigError::setting("dns.weight_scale", "from 1 to 65535 are allowed"));
     }
     let ttl = section.ttl;
-    Ok(dns::Config {
+    Ok(remora_dns::Config {
         listen,
         insecure: section.insecure,
         domains: section.domains.unwrap_or_else(|| default.domains.clone()),
@@ -56,9 +54,10 @@ pub(super) fn dns(
     })
 }
 
-fn soa(section: SoaSection, default: dns::Soa) -> dns::Soa {
-    let seconds = |span: Option<Span>, default| span.map_or(default, |span| dns::seconds(span.0));
-    dns::Soa {
+fn soa(section: SoaSection, default: remora_dns::Soa) -> remora_dns::Soa {
+    let seconds =
+        |span: Option<Span>, default| span.map_or(default, |span| remora_dns::seconds(span.0));
+    remora_dns::Soa {
         refresh: seconds(section.refresh, default.refresh),
         retry: seconds(section.retry, default.retry),
         expire: seconds(section.expire, default.expire),
@@ -66,17 +65,19 @@ fn soa(section: SoaSection, default: dns::Soa) -> dns::Soa {
     }
 }
 
-fn forward(setting: Option<ForwardSetting>) -> Result<dns::Forward, ConfigError> {
+fn forward(setting: Option<ForwardSetting>) -> Result<remora_dns::Forward, ConfigError> {
     let invalid = |what: &str| {
         let message = format!("{what:?} is neither `system`, `off` nor a list of IP addresses");
         ConfigError::setting("dns.forward", message)
     };
     let servers = match setting {
-        None => return Ok(dns::Forward::Off),
-        Some(ForwardSetting::Switch(false)) => return Ok(dns::Forward::Off),
+        None => return Ok(remora_dns::Forward::Off),
+        Some(ForwardSetting::Switch(false)) => return Ok(remora_dns::Forward::Off),
         Some(ForwardSetting::Switch(true)) => return Err(invalid("on")),
-        Some(ForwardSetting::Word(word)) if word == "off" => return Ok(dns::Forward::Off),
-        Some(ForwardSetting::Word(word)) if word == "system" => return Ok(dns::Forward::System),
+        Some(ForwardSetting::Word(word)) if word == "off" => return Ok(remora_dns::Forward::Off),
+        Some(ForwardSetting::Word(word)) if word == "system" => {
+            return Ok(remora_dns::Forward::System);
+        }
         Some(ForwardSetting::Word(word)) => return Err(invalid(&word)),
         Some(ForwardSetting::Servers(servers)) => servers,
     };
@@ -86,5 +87,5 @@ fn forward(setting: Option<ForwardSetting>) -> Result<dns::Forward, ConfigError>
         let ip = || server.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, 53));
         addresses.push(addr.or_else(ip).ok_or_else(|| invalid(server))?);
     }
-    Ok(dns::Forward::Servers(addresses))
+    Ok(remora_dns::Forward::Servers(addresses))
 }

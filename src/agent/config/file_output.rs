@@ -9,13 +9,13 @@ use std::time::Duration;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::{Deserialize, Deserializer, de};
 
-use crate::files::{
+use remora_files::{
     Account, Attributes, Config, Guard, PrefixSpec, ReloadAction, ReloadSpec, ShrinkLimit, Slots,
     TemplateSource, TemplateSpec, Wait,
 };
-use crate::lifecycle::Signal;
-use crate::model::limits;
-use crate::render::Format;
+use remora_lifecycle::Signal;
+use remora_model::limits;
+use remora_render::Format;
 
 use super::load::ConfigError;
 use super::template_syntax::{self, TemplateEngine};

@@ -4,8 +4,8 @@ use std::env;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::files::{Argv, ReloadAction, ReloadSpec};
-use crate::model::{CheckKind, Target};
+use remora_files::{Argv, ReloadAction, ReloadSpec};
+use remora_model::{CheckKind, Target};
 
 use super::load::ConfigError;
 use super::resolve::Resolved;

@@ -6,8 +6,8 @@ use std::{fs, io};
 
 use serde::de::DeserializeOwned;
 
-use crate::model::read_text;
-use crate::net::RouteError;
+use remora_model::read_text;
+use remora_net::RouteError;
 
 use super::definitions::services_in;
 use super::schema::File;

@@ -1,6 +1,6 @@
 //! The agent's node name: from the config, the previous run, or the host name.
 
-use crate::model::NodeName;
+use remora_model::NodeName;
 
 use super::load::ConfigError;
 use super::previous_run::PreviousRun;
@@ -30,9 +30,10 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    use remora_identity::{DataDir, Identity};
+    use remora_raft::RealDisk;
+
     use super::*;
-    use crate::identity::{DataDir, Identity};
-    use crate::raft::RealDisk;
 
     #[test]
     fn an_agent_keeps_its_name_when_its_host_has_another() {

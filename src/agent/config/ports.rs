@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::cluster::ConfiguredRole;
+use remora_cluster::ConfiguredRole;
 
 use super::load::ConfigError;
 use super::resolve::Resolved;

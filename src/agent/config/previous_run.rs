@@ -4,11 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::ConfiguredRole;
-use crate::identity::{DataDir, Identity, Trust, verify_chain};
-use crate::model::{NodeName, Role};
-use crate::net;
-use crate::raft::RealDisk;
+use remora_cluster::ConfiguredRole;
+use remora_identity::{DataDir, Identity, Trust, verify_chain};
+use remora_model::{NodeName, Role};
+use remora_raft::RealDisk;
 
 /// The identity that a previous run left in the data directory.
 pub(super) struct PreviousRun {
@@ -37,7 +36,7 @@ impl PreviousRun {
 
     /// Returns whether agents on other hosts have to reach this one.
     pub fn has_peers(&self) -> bool {
-        self.identity.peers.iter().any(|peer| !net::is_loopback(*peer))
+        self.identity.peers.iter().any(|peer| !remora_net::is_loopback(*peer))
     }
 
     /// Returns the role of an edge or a relay, according to its certificate; none for another

@@ -5,16 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::agent::app::AppSpec;
-use crate::agent::trace_exporter::TracesConfig;
-use crate::cluster::{self, ConfiguredRole};
-use crate::identity::Lifetimes;
-use crate::model::{NodeName, limits};
-use crate::net::http::TlsFiles;
-use crate::raft::LogSizes;
-use crate::state::{LEVEL, Settings};
-use crate::telemetry::Tracer;
-use crate::{consul, dns, etcd, files, net, proxy, registration};
+use remora_cluster::ConfiguredRole;
+use remora_identity::Lifetimes;
+use remora_model::{NodeName, limits};
+use remora_net::http::TlsFiles;
+use remora_raft::LogSizes;
+use remora_state::{LEVEL, Settings};
+use remora_telemetry::Tracer;
 
 use super::file_output::{TemplateSection, file_outputs};
 use super::load::ConfigError;
@@ -27,6 +24,8 @@ use super::service::Service;
 use super::upstream::{UpstreamSection, upstreams};
 use super::value_types::{Advertise, HttpListen, Listen};
 use super::{acl, client_urls, token};
+use crate::agent::app::AppSpec;
+use crate::agent::trace_exporter::TracesConfig;
 
 /// The default address for other agents. It is on all interfaces, because each peer has to
 /// authenticate with a certificate of the cluster.
@@ -61,14 +60,14 @@ pub struct Flags {
 /// The config of every module, validated and consistent with each other.
 #[derive(Debug)]
 pub struct Resolved {
-    pub cluster: cluster::Config,
-    pub registration: registration::Config,
+    pub cluster: remora_cluster::Config,
+    pub registration: remora_registration::Config,
     pub http: HttpConfig,
-    pub consul: consul::Config,
-    pub etcd: etcd::Config,
-    pub dns: dns::Config,
-    pub proxy: proxy::Config,
-    pub files: files::Config,
+    pub consul: remora_consul::Config,
+    pub etcd: remora_etcd::Config,
+    pub dns: remora_dns::Config,
+    pub proxy: remora_proxy::Config,
+    pub files: remora_files::Config,
     /// The trace export. `None` if tracing is off.
     pub traces: TracesConfig,
     pub app: Option<AppSpec>,
@@ -104,24 +103,24 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     let resolved = Resolved {
         app: super::run::app(file.run.take(), flags.run.clone(), &http.listen)?,
         registration,
-        consul: consul::Config {
+        consul: remora_consul::Config {
             datacenter: datacenter.clone(),
             kv_value_limit: file.limits.value.map_or(limits::KV_VALUE, |size| size.0),
             txn_body_limit: file.limits.txn.map_or(limits::KV_TXN, |size| size.0),
             txn_ops: etcd.txn_ops,
             session_ttl_min: session_ttl_min(&file)?,
             blocked: blocked(&file.http)?,
-            agent_settings: consul::AgentSettings {
+            agent_settings: remora_consul::AgentSettings {
                 data_dir: flags.data_dir.clone().or_else(|| file.data_dir.clone()),
                 domain: dns.domains.first().cloned().unwrap_or_default(),
                 peer: cluster.advertise,
-                ..consul::AgentSettings::default()
+                ..remora_consul::AgentSettings::default()
             },
         },
         etcd,
         dns,
-        proxy: proxy::Config { upstreams: upstreams(file.upstreams)? },
-        files: files::Config {
+        proxy: remora_proxy::Config { upstreams: upstreams(file.upstreams)? },
+        files: remora_files::Config {
             data_dir: data_dir.cloned(),
             datacenter: Some(datacenter.clone()),
             ..file_outputs(file.templates, file.files, file.reloads)?
@@ -134,15 +133,15 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     Ok(resolved)
 }
 
-fn etcd(section: &LimitsSection) -> Result<etcd::Config, ConfigError> {
-    let default = etcd::Config::default();
+fn etcd(section: &LimitsSection) -> Result<remora_etcd::Config, ConfigError> {
+    let default = remora_etcd::Config::default();
     let txn_ops = section.txn_ops.unwrap_or(default.txn_ops);
     if txn_ops == 0 || txn_ops > limits::TXN_OPS_MAX {
         let message = format!("from 1 to {} operations are allowed", limits::TXN_OPS_MAX);
         return Err(ConfigError::setting("limits.txn_ops", message));
     }
     let request_limit = section.request.map_or(default.request_limit, |size| size.0);
-    Ok(etcd::Config { request_limit, txn_ops })
+    Ok(remora_etcd::Config { request_limit, txn_ops })
 }
 
 /// Returns the paths of Consul's API that are blocked.
@@ -199,7 +198,7 @@ pub(super) fn check_exposure(
     insecure: bool,
     allow: &str,
 ) -> Result<(), ConfigError> {
-    if insecure || net::is_loopback(addr) {
+    if insecure || remora_net::is_loopback(addr) {
         return Ok(());
     }
     Err(ConfigError::setting(key, format!("{addr} is beyond loopback and not secured; {allow}")))
@@ -223,17 +222,17 @@ fn peer(
     flags: &Flags,
     join: &[String],
     alone: bool,
-    route: impl FnOnce() -> Result<IpAddr, net::RouteError>,
+    route: impl FnOnce() -> Result<IpAddr, remora_net::RouteError>,
 ) -> Result<(SocketAddr, SocketAddr), ConfigError> {
     let configured = flags.bind.or(section.bind).map(|listen| listen.0);
     let bind = configured.unwrap_or(PEER);
     let is_here = |target: &String| {
-        target.starts_with("localhost:") || target.parse().is_ok_and(net::is_loopback)
+        target.starts_with("localhost:") || target.parse().is_ok_and(remora_net::is_loopback)
     };
     let ip = match flags.advertise.clone().or(section.advertise.clone()) {
         Some(Advertise::Addr(addr)) => return Ok((bind, addr)),
         Some(Advertise::Ip(ip)) => ip,
-        Some(Advertise::Interface(name)) => net::interface_ip(&name)?,
+        Some(Advertise::Interface(name)) => remora_net::interface_ip(&name)?,
         // If all agents to join are on this host, loopback is enough.
         None if configured.is_none() && !join.is_empty() && join.iter().all(is_here) => {
             Ipv4Addr::LOCALHOST.into()
@@ -271,14 +270,14 @@ fn members(
     flags: &Flags,
     node: NodeName,
     previous: Option<&PreviousRun>,
-) -> Result<(cluster::Config, registration::Config), ConfigError> {
+) -> Result<(remora_cluster::Config, remora_registration::Config), ConfigError> {
     let section = &file.cluster;
     let join = if flags.join.is_empty() { &section.join } else { &flags.join };
     join_names(join)?;
     // The agent that bootstraps a cluster names no agent to join. It is not alone once others have
     // joined.
     let alone = join.is_empty() && !previous.is_some_and(PreviousRun::has_peers);
-    let (bind, advertise) = peer(section, flags, join, alone, net::default_route_ip)?;
+    let (bind, advertise) = peer(section, flags, join, alone, remora_net::default_route_ip)?;
     let data_dir = flags.data_dir.clone().or(file.data_dir.clone());
     let is_member = previous.is_some_and(PreviousRun::is_member);
     let token = token::find(flags.token_file.as_ref(), section.token_file.as_ref(), is_member)?;
@@ -298,7 +297,7 @@ fn members(
     }
     let services =
         file.services.iter().map(|service| (service.def.clone(), service.checks.clone()));
-    let registration = registration::Config {
+    let registration = remora_registration::Config {
         node: node.clone(),
         node_id: file.node_id.map(|id| id.0),
         address: advertise.ip().to_string(),
@@ -309,7 +308,7 @@ fn members(
         exec_checks: file.exec_checks,
         data_dir: data_dir.clone(),
     };
-    let cluster = cluster::Config {
+    let cluster = remora_cluster::Config {
         name: node,
         data_dir,
         role,
@@ -323,14 +322,14 @@ fn members(
         settings: settings(file)?,
         acl: acl::enable_command(&file.acl),
         own: acl::own_tokens(file)?,
-        configured_settings: cluster::ConfiguredSettings {
+        configured_settings: remora_cluster::ConfiguredSettings {
             quota: file.limits.quota.map(|quota| quota.0),
             history: file.limits.history.map(|period| period.0),
         },
         level: LEVEL,
         timings: timings(section)?,
         sizes: LogSizes::default(),
-        environment: cluster::Environment::default(),
+        environment: remora_cluster::Environment::default(),
         tracer: Tracer::default(),
     };
     Ok((cluster, registration))
@@ -349,8 +348,8 @@ fn expect(section: &ClusterSection, join: &[String]) -> Result<u32, ConfigError>
     Ok(expect)
 }
 
-fn timings(section: &ClusterSection) -> Result<cluster::RaftTimings, ConfigError> {
-    let default = cluster::RaftTimings::default();
+fn timings(section: &ClusterSection) -> Result<remora_cluster::RaftTimings, ConfigError> {
+    let default = remora_cluster::RaftTimings::default();
     let replace_after = section.replace_after.map_or(default.replace_after, |period| period.0);
     let retire_after = section.retire_after.map_or(default.retire_after, |period| period.0);
     if replace_after < Duration::from_secs(1) {
@@ -364,7 +363,7 @@ fn timings(section: &ClusterSection) -> Result<cluster::RaftTimings, ConfigError
         );
         return Err(ConfigError::setting("cluster.retire_after", message));
     }
-    Ok(cluster::RaftTimings { replace_after, retire_after, ..default })
+    Ok(remora_cluster::RaftTimings { replace_after, retire_after, ..default })
 }
 
 /// Returns the lifetimes of certificates. The grace period for a renewal is as long as the TTL.
@@ -449,7 +448,8 @@ mod tests {
 
     #[test]
     fn only_an_agent_without_peers_starts_without_a_route() {
-        let route = || Err(net::RouteError::NoRoute(io::ErrorKind::NetworkUnreachable.into()));
+        let route =
+            || Err(remora_net::RouteError::NoRoute(io::ErrorKind::NetworkUnreachable.into()));
         let (section, flags) = (ClusterSection::default(), Flags::default());
         let (_, advertise) = peer(&section, &flags, &[], true, route).unwrap();
         assert_eq!(advertise, SocketAddr::from((Ipv4Addr::LOCALHOST, 8300)));

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, de};
 
-use crate::agent::app::{AppSpec, Dependency, OnChange, ServiceWatch, Step, StopSettings};
-use crate::lifecycle::Signal;
-use crate::model::validate_service_name;
+use remora_lifecycle::Signal;
+use remora_model::validate_service_name;
 
 use super::load::ConfigError;
 use super::value_types::{Argv, HttpListen, Span, given, texts};
+use crate::agent::app::{AppSpec, Dependency, OnChange, ServiceWatch, Step, StopSettings};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Default of `run.drain`. With `GRACE`, it fits into the 10 s that `docker stop` allows.
@@ -215,9 +215,8 @@ fn own_api(http: &[HttpListen]) -> Option<String> {
 mod tests {
     use std::path::Path;
 
-    use crate::agent::config::load::parse;
-
     use super::*;
+    use crate::agent::config::load::parse;
 
     fn resolved(yaml: &str, flags: Option<RunSection>) -> Result<Option<AppSpec>, String> {
         let file = parse(Path::new("c.yaml"), yaml).map_err(|error| error.to_string())?;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use crate::cluster::ConfiguredRole;
-use crate::consul::RawLocality;
-use crate::model::NodeName;
+use remora_cluster::ConfiguredRole;
+use remora_consul::RawLocality;
+use remora_model::NodeName;
 
 use super::acl::DefaultSetting;
 use super::file_output::{FilesSection, ReloadSection, ReloadSetting, TemplateSection};

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use crate::consul::{Attributes, NamedPort, RawLocality};
-use crate::model::{
+use remora_consul::{Attributes, NamedPort, RawLocality};
+use remora_model::{
     CheckDef, ServiceDef, TaggedAddress, Weights, catalog_limits, host_of, validate_service_name,
 };
 

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::render::{Delimiters, Engine, Syntax};
+use remora_render::{Delimiters, Engine, Syntax};
 
 use super::file_output::TemplateSection;
 use super::load::ConfigError;

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use crate::identity::JoinToken;
-use crate::model::{bare, decode_text};
-use crate::net::os_error_text;
+use remora_identity::JoinToken;
+use remora_model::{bare, decode_text};
+use remora_net::os_error_text;
 
 use super::load::ConfigError;
 
@@ -96,8 +96,9 @@ pub(super) fn read(source: &TokenSource<'_>) -> Result<Zeroizing<String>, Config
 
 #[cfg(test)]
 mod tests {
+    use remora_model::{Digest, Role};
+
     use super::*;
-    use crate::model::{Digest, Role};
 
     #[test]
     fn the_flag_wins_over_the_environment_and_that_over_the_file() {

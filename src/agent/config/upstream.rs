@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::balance::Policy;
-use crate::model::limits;
-use crate::net::ClientFiles;
-use crate::proxy::{self, EVERY_SERVICE, HashOn, InstanceTls, Protocol};
+use remora_model::limits;
+use remora_net::ClientFiles;
+use remora_proxy::Policy;
+use remora_proxy::{EVERY_SERVICE, HashOn, InstanceTls, Protocol};
 
 use super::load::ConfigError;
 use super::resolve::check_exposure;
@@ -86,12 +86,12 @@ pub struct InstanceTlsSection {
 
 pub(super) fn upstreams(
     sections: Vec<UpstreamSection>,
-) -> Result<Vec<proxy::UpstreamConfig>, ConfigError> {
+) -> Result<Vec<remora_proxy::UpstreamConfig>, ConfigError> {
     sections.into_iter().enumerate().map(|(i, section)| section.resolve(i)).collect()
 }
 
 impl UpstreamSection {
-    fn resolve(self, i: usize) -> Result<proxy::UpstreamConfig, ConfigError> {
+    fn resolve(self, i: usize) -> Result<remora_proxy::UpstreamConfig, ConfigError> {
         self.check().map_err(|(key, message)| {
             ConfigError::setting(format!("upstreams[{i}].{key}"), message)
         })?;
@@ -106,15 +106,15 @@ impl UpstreamSection {
                     format!("https:// secures it, `upstreams[{i}].insecure: true` allows it");
                 check_exposure(&format!("upstreams[{i}].listen"), addr, self.insecure, &allow)?;
                 match protocol {
-                    Protocol::Udp => proxy::Listen::Udp(addr),
-                    Protocol::Tcp | Protocol::Http => proxy::Listen::Tcp(addr),
+                    Protocol::Udp => remora_proxy::Listen::Udp(addr),
+                    Protocol::Tcp | Protocol::Http => remora_proxy::Listen::Tcp(addr),
                 }
             }
-            HttpListen::Secure(addr) => proxy::Listen::Tls(addr),
-            HttpListen::Unix(path) => proxy::Listen::Unix(path),
+            HttpListen::Secure(addr) => remora_proxy::Listen::Tls(addr),
+            HttpListen::Unix(path) => remora_proxy::Listen::Unix(path),
         };
         let tls = self.tls.map(|tls| tls.resolve(i)).transpose()?;
-        let default = proxy::UpstreamConfig::new(&self.service, listen, protocol);
+        let default = remora_proxy::UpstreamConfig::new(&self.service, listen, protocol);
         let period =
             |set: Option<Period>, default: Duration| set.map_or(default, |period| period.0);
         let idle = match protocol {
@@ -122,7 +122,7 @@ impl UpstreamSection {
             Protocol::Udp => UDP_IDLE,
             Protocol::Tcp | Protocol::Http => default.timeouts.idle,
         };
-        let timeouts = proxy::Timeouts {
+        let timeouts = remora_proxy::Timeouts {
             response: period(self.timeout, default.timeouts.response),
             attempt: self.try_timeout.map(|period| period.0),
             connect: period(self.connect_timeout, default.timeouts.connect),
@@ -130,7 +130,7 @@ impl UpstreamSection {
             drain: self.drain.map_or(default.timeouts.drain, |span| span.0),
             ..default.timeouts
         };
-        Ok(proxy::UpstreamConfig {
+        Ok(remora_proxy::UpstreamConfig {
             tag: self.tag,
             balance: self.balance.policy(),
             hash_on,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, de};
 use uuid::Uuid;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// Deserializes a value. A key without a value is treated as missing, because the value may just be
 /// commented out.

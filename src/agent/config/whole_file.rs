@@ -1,6 +1,6 @@
 //! Entries of `files` that write a whole prefix or key into one file. They become templates.
 
-use crate::render::{Format, key_as_is};
+use remora_render::{Format, key_as_is};
 
 use super::file_output::{FilesSection, TemplateSection};
 use super::load::ConfigError;
@@ -43,9 +43,10 @@ pub(super) fn template_of(
 mod tests {
     use std::path::Path;
 
+    use remora_files::TemplateSource;
+
     use crate::agent::config::file_output::file_outputs;
     use crate::agent::config::load::parse;
-    use crate::files::TemplateSource;
 
     /// Returns the template that an entry becomes.
     fn contents(entry: &str) -> Result<String, String> {

@@ -2,7 +2,7 @@
 
 use serde_saphyr::Error;
 
-use crate::consul::UNKNOWN_KEY;
+use remora_consul::UNKNOWN_KEY;
 
 /// Returns the message for a parser error. `text` is the whole file.
 pub(super) fn explain(error: &Error, text: &str) -> String {

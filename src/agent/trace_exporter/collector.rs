@@ -10,8 +10,8 @@ use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse
 use prost::Message as _;
 use tokio::runtime::Handle;
 
-use crate::net::{is_not_http, tls_error_text};
-use crate::telemetry::Counter;
+use remora_net::{is_not_http, tls_error_text};
+use remora_telemetry::Counter;
 
 use super::settings::Settings;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use http::{HeaderName, HeaderValue};
 use opentelemetry_sdk::trace::Sampler;
 
-use crate::model::limits;
-use crate::net::ClientFiles;
+use remora_model::limits;
+use remora_net::ClientFiles;
 
 use super::variables::{Variable, Variables, percent_decode};
 use super::{TRACES_PATH, TracesConfig, parse_collector_url};

@@ -2,8 +2,9 @@
 
 use std::net::TcpListener;
 
+use remora_telemetry::SpanKind;
+
 use super::*;
-use crate::telemetry::SpanKind;
 
 /// Parses `NAME=value` words. Each name gets the prefix `OTEL_`, and `~` is `EXPORTER_OTLP_`.
 fn variables(words: &str) -> Variables {

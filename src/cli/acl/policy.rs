@@ -2,13 +2,13 @@
 
 use anyhow::anyhow;
 
-use crate::cli::input::read_value;
-use crate::cli::output::CommonArgs;
-use crate::cli::{Failure, Result};
-use crate::model::{decode_text, limits};
+use remora_model::{decode_text, limits};
 
 use super::entries::{Entry, Kind, Name};
 use super::links::add_text;
+use crate::cli::input::read_value;
+use crate::cli::output::CommonArgs;
+use crate::cli::{Failure, Result};
 
 const POLICY: Kind =
     Kind { name: "policy", list: "policies", id: "ID", columns: &["Name", "ID", "Description"] };

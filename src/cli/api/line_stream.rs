@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::anyhow;
 use http::Method;
 
-use crate::cli::Result;
-use crate::model::limits;
+use remora_model::limits;
 
 use super::{Api, Reply, transport_failure};
+use crate::cli::Result;
 
 /// Effectively no timeout: a stream lasts until its reader drops it.
 const NO_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);

@@ -11,14 +11,14 @@ use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use remora_model::{decode_text, limits};
+
+use super::{add_limit_hint, prefix_path, prefix_range};
 use crate::cli::api::Api;
 use crate::cli::input::read_file;
 use crate::cli::output::{self, CommonArgs};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::{Failure, Result};
-use crate::model::{decode_text, limits};
-
-use super::{add_limit_hint, prefix_path, prefix_range};
 
 /// Maximum number of concurrent writes of an import.
 const MAX_CONCURRENT_WRITES: usize = 32;

@@ -14,11 +14,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use remora_lifecycle::Backoff;
+
 use super::{format_value, prefix_range};
 use crate::cli::api::{Api, Lines};
 use crate::cli::output::{self, CommonArgs};
 use crate::cli::{Failure, Result, exit_result};
-use crate::lifecycle::Backoff;
 
 use key_revisions::{KeyRevisions, list, value};
 

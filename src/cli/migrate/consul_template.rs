@@ -1,6 +1,6 @@
 //! Translates the settings of consul-template.
 
-use crate::access::hcl::Value;
+use remora_access::hcl::Value;
 
 use super::exec::Exec;
 use super::output::{Map, Migrated, Yaml};

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, anyhow};
 
-use crate::access::hcl::{self, Item, Value};
+use remora_access::hcl::{self, Item, Value};
 
 /// A block of settings. Reading a setting removes it, so that the untranslated rest can be listed.
 pub(super) struct Block {

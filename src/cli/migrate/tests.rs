@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use remora_access::hcl::Value;
+
 use super::consul_template::mode;
 use super::settings::Block;
 use super::translate;
-use crate::access::hcl::Value;
 
 /// Returns the config, and the notes.
 fn migrated(files: &[(&str, &str)], path: &str) -> (String, Vec<String>) {

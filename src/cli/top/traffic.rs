@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::telemetry::{Kind, Sample, samples};
+use remora_telemetry::{Kind, Sample, samples};
 
 /// The agent's counters for each upstream, cumulative since its start.
 #[derive(Debug, Default)]

@@ -60,7 +60,7 @@ fn suffixes(path: &str, session: &str) -> Vec<String> {
 
 pub fn consul(session: &str) -> Vec<Sample> {
     let mut samples = Vec::new();
-    for (path, methods) in remora::consul::route_table() {
+    for (path, methods) in remora_consul::route_table() {
         for method in methods.split(',').filter(|method| *method != "OPTIONS") {
             let body = match (method, path) {
                 ("GET" | "DELETE", _) => "",
@@ -77,7 +77,7 @@ pub fn consul(session: &str) -> Vec<Sample> {
 
 pub fn gateway() -> Vec<Sample> {
     let mut samples = Vec::new();
-    for path in remora::etcd::gateway_paths() {
+    for path in remora_etcd::gateway_paths() {
         for (prefix, key) in [("v3", "web/color"), ("v3beta", "db/password")] {
             let key = BASE64_STANDARD.encode(key);
             let body = match path {
@@ -98,7 +98,8 @@ pub fn gateway() -> Vec<Sample> {
 /// Returns a call of each method that the `.proto` files declare.
 pub fn grpc() -> Vec<Sample> {
     let mut samples = Vec::new();
-    let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/etcd/proto")).unwrap();
+    let files =
+        fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/crates/etcd-proto/proto")).unwrap();
     let files = files.map(|file| file.unwrap().path());
     for file in files.filter(|file| file.extension().is_some_and(|kind| kind == "proto")) {
         let mut package = "";

@@ -6,7 +6,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use remora::identity::{JoinToken, OfflineTokens};
+use remora_identity::{JoinToken, OfflineTokens};
 use tempfile::TempDir;
 
 use super::client::Client;

@@ -3,13 +3,12 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use remora::model::limits;
+use remora_model::limits;
 use serde_json::{Value, json};
-
-use crate::harness::Agent;
 
 use super::http2::{self, field, grpc};
 use super::{Case, Outcome, capped, case, get, outcome, padded, post, put, run_cases, text};
+use crate::harness::Agent;
 
 #[test]
 fn limits_of_keys_and_transactions_hold() {

@@ -7,15 +7,14 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use remora::model::limits;
+use remora_model::limits;
 use serde_json::json;
 use tokio::runtime::Runtime;
-
-use crate::harness::Agent;
 
 use super::access::start_with_acls;
 use super::queries::large_pattern;
 use super::{capped, encode, get, http2, put, text};
+use crate::harness::Agent;
 
 const MIB: usize = 1024 * 1024;
 

@@ -3,14 +3,13 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
-use remora::model::limits;
+use remora_model::limits;
 use serde_json::json;
-
-use crate::harness::Agent;
 
 use super::{
     Case, Outcome, capped, case, encode, get, outcome, padded, post, put, run_cases, text,
 };
+use crate::harness::Agent;
 
 #[test]
 fn limits_of_filters_hold() {

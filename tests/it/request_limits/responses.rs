@@ -7,12 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::client::SendRequest;
-use remora::model::limits;
+use remora_model::limits;
 use tokio::runtime::Runtime;
 
-use crate::harness::Agent;
-
 use super::{capped, get, http2, outcome, text};
+use crate::harness::Agent;
 
 const KEYS: usize = 32;
 /// Their responses together are larger than the agent's memory.

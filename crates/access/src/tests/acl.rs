@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::access::acl_commands::AclTokenPut;
-use crate::access::{
+use remora_model::{AclId, ClusterTime, Digest};
+
+use super::{range, user, user_table};
+use crate::acl_commands::AclTokenPut;
+use crate::{
     ANONYMOUS, Acl, AclChange, AclCommand as C, AclError as E, AclRow, Caller, DefaultPolicy,
     Denied, EncryptedSecret, Level, Links, MANAGEMENT, NodeIdentity, PolicyPut, READ_ONLY,
     RequiredPermission, Resource as R, RolePut, Scope, SecretId, ServiceIdentity, UserTable,
     Visibility, When,
 };
-use crate::model::{AclId, ClusterTime, Digest};
-
-use super::{range, user, user_table};
 
 const NOW: When = When { index: 7, stamp: ClusterTime(1_000) };
 

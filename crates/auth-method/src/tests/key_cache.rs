@@ -9,12 +9,11 @@ use futures::future::join_all;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use crate::auth_method::jwt::Jwt;
-use crate::auth_method::key::Key;
-use crate::auth_method::key_cache::{CACHE_TTL, KeyCache};
-use crate::auth_method::{Config, JwtRejected};
-
 use super::Signer;
+use crate::jwt::Jwt;
+use crate::key::Key;
+use crate::key_cache::{CACHE_TTL, KeyCache};
+use crate::{Config, JwtRejected};
 
 const LATENCY: Duration = Duration::from_millis(10);
 

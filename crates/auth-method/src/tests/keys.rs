@@ -9,12 +9,11 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 
-use crate::auth_method::Config;
-use crate::auth_method::issuer::{Issuer, hide_credentials, parse_discovery, parse_key_set};
-use crate::auth_method::jwt::Jwt;
-use crate::auth_method::key::{Key, KeyError};
-
 use super::{NOW, Signer, assert_outcome, encode_message, merge, store, verify};
+use crate::Config;
+use crate::issuer::{Issuer, hide_credentials, parse_discovery, parse_key_set};
+use crate::jwt::Jwt;
+use crate::key::{Key, KeyError};
 
 fn is_signed(jwt: &str, members: &[Value]) -> bool {
     let keys = parse_key_set(&json!({ "keys": members }).to_string()).unwrap();

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::access::{Acl, AclChange, AuthMethodChange, BindType, BindingRule};
-use crate::auth_method::{Claims, Config, bind, rule_error};
-use crate::model::{AclId, Index};
+use remora_access::{Acl, AclChange, AuthMethodChange, BindType, BindingRule};
+use remora_model::{AclId, Index};
 
 use super::{assert_outcome, store};
+use crate::{Claims, Config, bind, rule_error};
 
 fn config() -> Config {
     let config = json!({

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::auth_method::jwt::Jwt;
-use crate::auth_method::{Claims, Config};
-
 use super::{NOW, Signer, assert_outcome, merge, store, verify};
+use crate::jwt::Jwt;
+use crate::{Claims, Config};
 
 /// Checks rows of settings, claims and the outcome of a login.
 fn check_logins(table: &[(Value, Value, &str)]) {

@@ -4,13 +4,14 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::access::{AclCommand, AclTokenPut, SecretId};
-use crate::cluster::membership::credentials::AgentCredentials;
-use crate::cluster::{AuthenticatedCaller, Backend, Cluster, ClusterError, ProposeError};
-use crate::identity::{self, DataDir, IdentityError};
-use crate::lifecycle::run_blocking;
-use crate::raft::RealDisk;
-use crate::state::{Command, Outcome};
+use remora_access::{AclCommand, AclTokenPut, SecretId};
+use remora_identity::{DataDir, IdentityError};
+use remora_lifecycle::run_blocking;
+use remora_raft::RealDisk;
+use remora_state::{Command, Outcome};
+
+use crate::membership::credentials::AgentCredentials;
+use crate::{AuthenticatedCaller, Backend, Cluster, ClusterError, ProposeError};
 
 impl Cluster {
     /// Creates a management token. The first caller gets the first token. Any later one needs the
@@ -52,7 +53,8 @@ impl Cluster {
         match run_blocking(move || dir.load_reset()).await {
             // Compares digests, so that the time it takes reveals nothing about the secret.
             Ok(Ok(Some(left))) => {
-                identity::digest_of_secret(&left) == identity::digest_of_secret(presented)
+                remora_identity::digest_of_secret(&left)
+                    == remora_identity::digest_of_secret(presented)
             }
             Ok(Ok(None)) | Err(_) => false,
             Ok(Err(error)) => {

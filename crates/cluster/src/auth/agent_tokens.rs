@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::access::Caller;
-use crate::cluster::Cluster;
+use remora_access::Caller;
 
 use super::login;
+use crate::Cluster;
 
 /// The purpose of one of the agent's own tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

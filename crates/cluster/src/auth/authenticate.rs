@@ -1,6 +1,6 @@
 //! Authenticates callers. A server verifies credentials itself; an edge asks a server.
 
-mod audit;
+pub mod audit;
 mod audit_targets;
 
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use futures::FutureExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use zeroize::Zeroizing;
 
-use crate::access::{Caller, Level, PasswordHash, RequiredPermission, Resource};
-use crate::cluster::edge::Edge;
-use crate::cluster::requests::retry;
-use crate::cluster::rpc::messages::{PeerRequest, PeerResponse, Secret};
-use crate::cluster::server::Server;
-use crate::cluster::{Backend, Cluster, Consistency, ProposeError, ReadError};
-use crate::lifecycle::Backoff;
-use crate::model::{AclId, Revision, limits};
-use crate::net::http::AuditEntry;
-use crate::state::{Command, CommandRejected, Outcome};
+use remora_access::{Caller, Level, PasswordHash, RequiredPermission, Resource};
+use remora_lifecycle::Backoff;
+use remora_model::{AclId, Revision, limits};
+use remora_net::http::AuditEntry;
+use remora_state::{Command, CommandRejected, Outcome};
 
 use super::login::{self, AuthenticatedCaller, Credential, LoginError};
+use crate::edge::Edge;
+use crate::requests::retry;
+use crate::rpc::messages::{PeerRequest, PeerResponse, Secret};
+use crate::server::Server;
+use crate::{Backend, Cluster, Consistency, ProposeError, ReadError};
 
 /// The user name with which etcd's clients send the secret of an ACL token as their password.
 const TOKEN: &str = "token";
@@ -178,7 +178,7 @@ impl Cluster {
                     .map(|token| token.0.to_string())
             }
             Some(Backend::Server(server)) => server.login(name, password).boxed().await,
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(_)) => {
                 self.authenticator.login(&self.snapshot(), name, password).await
             }
@@ -208,7 +208,7 @@ impl Cluster {
     ) -> Option<Zeroizing<String>> {
         match (self.backend_slot.backend()?, &requester.sent) {
             (Backend::Server(server), _) => server.reveal(accessor, &requester.caller),
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             (Backend::SingleNode(_), _) => {
                 let state = self.snapshot();
                 state.secret(accessor).and_then(|sealed| self.authenticator.open(sealed))

@@ -9,17 +9,18 @@ use tokio::time::{Instant, timeout_at};
 use uuid::Builder;
 use zeroize::Zeroizing;
 
-use crate::access::{
+use remora_access::{
     AclCommand, AclRow, AclToken, AclTokenPut, AuthMethod, AuthMethodCommand, SecretId,
 };
-use crate::auth_method::{Binding, Claims, Config, JwtRejected, bind};
-use crate::cluster::requests::retry;
-use crate::cluster::rpc::messages::{PeerRequest, PeerResponse, Secret};
-use crate::cluster::server::Server;
-use crate::cluster::{Backend, Cluster};
-use crate::lifecycle::rng;
-use crate::model::{AclId, limits};
-use crate::state::{Command, Outcome};
+use remora_auth_method::{Binding, Claims, Config, JwtRejected, bind};
+use remora_lifecycle::rng;
+use remora_model::{AclId, limits};
+use remora_state::{Command, Outcome};
+
+use crate::requests::retry;
+use crate::rpc::messages::{PeerRequest, PeerResponse, Secret};
+use crate::server::Server;
+use crate::{Backend, Cluster};
 
 /// A request to log in with a JWT.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -87,7 +88,7 @@ impl Cluster {
                     _ => Err(JwtLoginError::NoLeader),
                 }
             }
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(_)) => Err(JwtLoginError::NoMethod),
         }?;
         let deadline = Instant::now() + limits::LEADER_TIMEOUT;

@@ -9,17 +9,18 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use crate::access::{
+use remora_access::{
     ANONYMOUS_SECRET, AclCommand, AuthMethodCommand, Caller, EncryptedSecret, PasswordHash,
     SecretId,
 };
-use crate::auth_method::KeySets;
-use crate::cluster::membership::credentials::AgentCredentials;
-use crate::cluster::{ProposeError, ReadError};
-use crate::identity::{self, LoginToken, LoginTokenKey, SealingKey};
-use crate::lifecycle::{rng, run_blocking};
-use crate::model::limits;
-use crate::state::{Command, State};
+use remora_auth_method::KeySets;
+use remora_identity::{LoginToken, LoginTokenKey, SealingKey};
+use remora_lifecycle::{rng, run_blocking};
+use remora_model::limits;
+use remora_state::{Command, State};
+
+use crate::membership::credentials::AgentCredentials;
+use crate::{ProposeError, ReadError};
 
 /// How a client authenticates.
 #[derive(Clone, PartialEq, Eq)]
@@ -202,7 +203,7 @@ impl Authenticator {
         let SecretId::Open(text) = &secret else { return secret };
         let sealed = self.sealing().ok().and_then(|key| key.seal(text, rng::random()).ok());
         let sealed = EncryptedSecret(sealed.unwrap_or_default().into());
-        SecretId::Sealed { digest: identity::digest_of_secret(text), sealed }
+        SecretId::Sealed { digest: remora_identity::digest_of_secret(text), sealed }
     }
 
     pub fn now(&self) -> SystemTime {
@@ -260,9 +261,11 @@ impl Authenticator {
             return Err(LoginError::NoPassword);
         }
         let hash = state.password(name).filter(|_| user.is_some());
-        let stored_hash = hash.map_or_else(|| identity::dummy_hash().into(), |hash| hash.0.clone());
+        let stored_hash =
+            hash.map_or_else(|| remora_identity::dummy_hash().into(), |hash| hash.0.clone());
         let _permit = self.hash_permit().await?;
-        let is_correct = run_blocking(move || identity::is_password(&password, &stored_hash)).await;
+        let is_correct =
+            run_blocking(move || remora_identity::is_password(&password, &stored_hash)).await;
         let is_correct = is_correct.map_err(|error| LoginError::Failed(error.to_string()))?;
         let (Some(user), Some(_), true) = (user, hash, is_correct) else {
             return Err(LoginError::Wrong);
@@ -278,9 +281,9 @@ impl Authenticator {
         if len > max {
             return Err(LoginError::TooLong { len, max });
         }
-        let salt: identity::Salt = rng::random();
+        let salt: remora_identity::Salt = rng::random();
         let _permit = self.hash_permit().await?;
-        let hash = run_blocking(move || identity::hash_password(&password, &salt)).await;
+        let hash = run_blocking(move || remora_identity::hash_password(&password, &salt)).await;
         match hash {
             Ok(Some(hash)) => Ok(PasswordHash(hash.into())),
             Ok(None) => Err(LoginError::Failed("not enough memory".to_owned())),
@@ -333,7 +336,7 @@ impl Authenticator {
 pub fn caller_of_secret(token: &str) -> Caller {
     match token {
         ANONYMOUS_SECRET => Caller::Nobody,
-        token => Caller::TokenHash(identity::digest_of_secret(token)),
+        token => Caller::TokenHash(remora_identity::digest_of_secret(token)),
     }
 }
 

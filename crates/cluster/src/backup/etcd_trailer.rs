@@ -1,8 +1,8 @@
 //! Computes and strips the trailer of an etcd snapshot: the padding and SHA-256 that
 //! `etcdctl snapshot save` expects after a backup. Pure.
 
-use crate::identity::Sha256;
-use crate::state::{BackupError, backup_end};
+use remora_identity::Sha256;
+use remora_state::{BackupError, backup_end};
 
 const SECTOR: usize = 512;
 /// More than a trailer and the end of the backup take up together.

@@ -9,12 +9,13 @@ use futures::stream::{BoxStream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::access::Caller;
-use crate::cluster::{AuthenticatedCaller, Backend, Cluster, Consistency, ReadError};
-use crate::lifecycle::run_blocking;
-use crate::model::{Revision, limits};
-use crate::net::http::written;
-use crate::state::{CommandRejected, KeyHash, State};
+use remora_access::Caller;
+use remora_lifecycle::run_blocking;
+use remora_model::{Revision, limits};
+use remora_net::http::written;
+use remora_state::{CommandRejected, KeyHash, State};
+
+use crate::{AuthenticatedCaller, Backend, Cluster, Consistency, ReadError};
 
 pub use super::export_server::export_service;
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt as _};
 use tokio::time::timeout;
 
-use crate::cluster::ReadError;
-use crate::cluster::edge::Edge;
-use crate::cluster::rpc::messages;
-use crate::model::limits;
-use crate::net::rpc::{RpcChannel, StreamReceiver};
-use crate::state::KeyHash;
+use remora_model::limits;
+use remora_net::rpc::{RpcChannel, StreamReceiver};
+use remora_state::KeyHash;
 
 use super::export::{Backup, ExportError, Frame, Request};
+use crate::ReadError;
+use crate::edge::Edge;
+use crate::rpc::messages;
 
 pub async fn key_hash(edge: &Edge, request: &Request) -> Result<KeyHash, ExportError> {
     match begin(edge, request).await? {

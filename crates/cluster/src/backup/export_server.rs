@@ -7,18 +7,18 @@ use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::timeout;
 
-use crate::access::{Caller, RequiredPermission};
-use crate::cluster::ReadError;
-use crate::cluster::edge::Edge;
-use crate::cluster::requests::retry;
-use crate::cluster::rpc::handler::{MemberRole, PeerService};
-use crate::cluster::rpc::messages;
-use crate::cluster::server::Server;
-use crate::model::limits;
-use crate::net::rpc::{RpcChannel, StreamSender, Streamer};
-use crate::state::{CommandRejected, State};
+use remora_access::{Caller, RequiredPermission};
+use remora_model::limits;
+use remora_net::rpc::{RpcChannel, StreamSender, Streamer};
+use remora_state::{CommandRejected, State};
 
 use super::export::{ExportError, ExportKind, Frame, Request, ScanLimiter};
+use crate::ReadError;
+use crate::edge::Edge;
+use crate::requests::retry;
+use crate::rpc::handler::{MemberRole, PeerService};
+use crate::rpc::messages;
+use crate::server::Server;
 
 /// Exports the state to agents that replicate from this one.
 pub fn export_service(peer_service: Arc<PeerService>, scans: ScanLimiter) -> Streamer {

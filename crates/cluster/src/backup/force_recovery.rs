@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::cluster::ClusterError;
-use crate::identity::{DataDir, LocalMember};
-use crate::lifecycle::rng;
-use crate::model::{NodeId, NodeName, Role};
-use crate::raft::{self, Disk, RealDisk, RecoveredLog};
-use crate::state::{Command, State};
+use remora_identity::{DataDir, LocalMember};
+use remora_lifecycle::rng;
+use remora_model::{NodeId, NodeName, Role};
+use remora_raft::{Disk, RealDisk, RecoveredLog};
+use remora_state::{Command, State};
+
+use crate::ClusterError;
 
 /// A stopped server that can become a cluster of its own. Its data directory is locked against
 /// other processes.
@@ -33,7 +34,7 @@ impl ForceRecovery {
         let Some(me) = identity.admitted else {
             return Err(nobody("its server was never admitted to a cluster"));
         };
-        let mut config = raft::Config::new(me.node, data_dir);
+        let mut config = remora_raft::Config::new(me.node, data_dir);
         config.mark = identity.log;
         let remains = RecoveredLog::open(&disk, &config)?;
         let state = remains.state();

@@ -8,10 +8,11 @@ use std::pin::pin;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 
-use crate::cluster::{AuthenticatedCaller, Cluster, ProposeError, TrailerStripper};
-use crate::lifecycle::rng;
-use crate::model::{Revision, limits};
-use crate::state::{BackupError, BackupReader, Command, CommandRejected, Outcome};
+use remora_lifecycle::rng;
+use remora_model::{Revision, limits};
+use remora_state::{BackupError, BackupReader, Command, CommandRejected, Outcome};
+
+use crate::{AuthenticatedCaller, Cluster, ProposeError, TrailerStripper};
 
 /// The reason why a backup was not restored. Only an unknown outcome may have changed anything.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -7,18 +7,18 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::membership::discovery::hello;
-use crate::cluster::requests::retry;
-use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
-use crate::cluster::rpc::traced;
-use crate::cluster::server::Server;
-use crate::cluster::{Backend, Cluster, ProposeError};
-use crate::model::{ClusterTime, Member, NodeId, Role, limits};
-use crate::raft::MembershipError;
-use crate::state::{Command, CommandRejected, Outcome};
+use remora_model::{ClusterTime, Member, NodeId, Role, limits};
+use remora_raft::MembershipError;
+use remora_state::{Command, CommandRejected, Outcome};
 
 use super::removal_plan::{self, RemovalPlan, Servers};
 use super::voters::is_caught_up;
+use crate::membership::discovery::hello;
+use crate::requests::retry;
+use crate::rpc::messages::{self, PeerRequest, PeerResponse};
+use crate::rpc::traced;
+use crate::server::Server;
+use crate::{Backend, Cluster, ProposeError};
 
 /// Timeout for the transferee to become the leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -80,7 +80,7 @@ impl Cluster {
         if matches!(self.backend_slot.backend(), Some(Backend::Server(_))) {
             return Ok(());
         }
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "test-util"))]
         if matches!(self.backend_slot.backend(), Some(Backend::SingleNode(_))) {
             return Ok(());
         }
@@ -105,7 +105,7 @@ impl Cluster {
         self.require_server()?;
         match self.backend_slot.backend() {
             Some(Backend::Server(server)) => send_to_leader(server, operation).await,
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(_)) => {
                 let one = std::collections::BTreeSet::from([NodeId(1)]);
                 let alone = Servers {

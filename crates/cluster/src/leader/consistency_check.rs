@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::config::RaftTimings;
-use crate::cluster::membership::identity_store::IdentityStore;
-use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
-use crate::cluster::server::Server;
-use crate::lifecycle::{Level, Shutdown, StatusBoard, run_blocking};
-use crate::model::{Applied, NodeId};
-use crate::net::rpc::RpcChannel;
-use crate::replica::Checksum;
-use crate::state::{Command, SnapshotScope, State};
-use crate::telemetry::Gauge;
+use remora_lifecycle::{Level, Shutdown, StatusBoard, run_blocking};
+use remora_model::{Applied, NodeId};
+use remora_net::rpc::RpcChannel;
+use remora_replica::Checksum;
+use remora_state::{Command, SnapshotScope, State};
+use remora_telemetry::Gauge;
 
 use super::state_checksum::{ChecksumReport, ChecksumVerdict, StateChecksum, compare_checksums};
+use crate::config::RaftTimings;
+use crate::membership::identity_store::IdentityStore;
+use crate::rpc::messages::{self, PeerRequest, PeerResponse};
+use crate::server::Server;
 
 const SUBJECT: &str = "cluster/replicas";
 /// Interval at which replicas ask the leader, and at which the leader checks whether a checkpoint

@@ -7,17 +7,17 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::access::AclCommand;
-use crate::cluster::rpc::messages::Heartbeat;
-use crate::cluster::server::LEADERLESS;
-use crate::model::{AclId, ClusterTime, limits};
-use crate::raft::{ProposeError, RaftHandle, Role};
-use crate::replica::{Replica, Topic};
-use crate::state::{Command, Proposal, State};
-use crate::telemetry::{Counter, Metrics};
+use remora_access::AclCommand;
+use remora_model::{AclId, ClusterTime, limits};
+use remora_raft::{ProposeError, RaftHandle, Role};
+use remora_replica::Replica;
+use remora_state::{Command, Proposal, State, Topic};
+use remora_telemetry::{Counter, Metrics};
 
 use super::consistency_check::ChecksumReports;
 use super::ttl_table::{Due, Moment, TICK, TtlTable, TtlVerdict, prologue};
+use crate::rpc::messages::Heartbeat;
+use crate::server::LEADERLESS;
 
 /// Interval at which old tombstones and history are pruned.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 //! Decides when the cluster's feature level is raised. Pure.
 
-use crate::state::State;
+use remora_state::State;
 
 /// Returns the feature level that every agent supports, if it is higher than the cluster's. An
 /// agent that does not support the cluster's level cannot work: a server could not apply the log,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::NodeId;
+use remora_model::NodeId;
 
 /// The leader's view of the servers.
 #[derive(Debug, Clone, Default)]

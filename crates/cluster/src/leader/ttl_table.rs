@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::rpc::messages::Heartbeat;
-use crate::model::{Index, LeaseId, NodeId, SessionId};
-use crate::raft::StatusSignal;
-use crate::state::{Command, Key, LeaseRow, SessionRow, State};
+use remora_model::{Index, LeaseId, NodeId, SessionId};
+use remora_raft::StatusSignal;
+use remora_state::{Command, Key, LeaseRow, SessionRow, State};
+
+use crate::rpc::messages::Heartbeat;
 
 /// Monotonic time since a fixed moment in this process.
 pub type Moment = Duration;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::model::NodeId;
+use remora_model::NodeId;
 
 /// The leader's view of the cluster.
 #[derive(Debug, Clone, Default)]

@@ -7,17 +7,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::config::RaftTimings;
-use crate::cluster::liveness::{PeerContacts, call};
-use crate::cluster::rpc::handler::PeerService;
-use crate::cluster::server::Server;
-use crate::model::NodeId;
-use crate::raft::Status;
-use crate::replica::Topic;
-use crate::state::Command;
+use remora_model::NodeId;
+use remora_raft::Status;
+use remora_state::{Command, Topic};
 
 use super::feature_level;
 use super::voter_plan::{ServerView, VoterChange, next_step};
+use crate::config::RaftTimings;
+use crate::liveness::{PeerContacts, call};
+use crate::rpc::handler::PeerService;
+use crate::server::Server;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Interval while a cluster is bootstrapped: all of its servers wait for these changes.

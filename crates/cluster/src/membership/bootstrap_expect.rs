@@ -12,9 +12,10 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::rpc::messages::PeerInfo;
-use crate::identity::{BootstrapPledge, BootstrapPromise};
-use crate::model::{Folded, NodeName};
+use remora_identity::{BootstrapPledge, BootstrapPromise};
+use remora_model::{Folded, NodeName};
+
+use crate::rpc::messages::PeerInfo;
 
 /// An agent that can bootstrap a cluster together with others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

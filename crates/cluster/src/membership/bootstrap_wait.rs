@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::server::Server;
-use crate::cluster::{Backend, BackendSlot, SUBJECT};
-use crate::lifecycle::{Level, StatusBoard};
-use crate::raft::Status;
-use crate::state::Command;
+use remora_lifecycle::{Level, StatusBoard};
+use remora_raft::Status;
+use remora_state::Command;
 
 use super::identity_store::IdentityStore;
+use crate::rpc::messages::PeerRequest;
+use crate::server::Server;
+use crate::{Backend, BackendSlot, SUBJECT};
 
 /// Time until a warning is logged. All servers that bootstrap the cluster were running, so one that
 /// takes longer has probably failed.

@@ -5,10 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::sleep;
 
-use crate::lifecycle::{Backoff, Level, Repeats, TaskContext, rng};
-use crate::net::rpc::{ConnectionPool, PeerTls};
-use crate::replica::{Replica, Topic};
-use crate::telemetry::{Gauge, Metrics};
+use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, rng};
+use remora_net::rpc::{ConnectionPool, PeerTls};
+use remora_replica::Replica;
+use remora_state::Topic;
+use remora_telemetry::{Gauge, Metrics};
 
 use super::credentials::AgentCredentials;
 use super::discovery::ask_servers;

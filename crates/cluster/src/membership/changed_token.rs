@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cluster::edge::Edge;
-use crate::cluster::requests::retry;
-use crate::cluster::rpc::messages::{PeerRequest, PeerResponse, TokenComparison};
-use crate::cluster::server::Server;
-use crate::lifecycle::{Backoff, Level, StatusBoard};
-use crate::model::{NodeId, TokenId, limits};
-use crate::replica::Topic;
-use crate::state::names::NAMES_LEVEL;
+use remora_lifecycle::{Backoff, Level, StatusBoard};
+use remora_model::{NodeId, TokenId, limits};
+use remora_state::Topic;
+use remora_state::names::NAMES_LEVEL;
+
+use crate::edge::Edge;
+use crate::requests::retry;
+use crate::rpc::messages::{PeerRequest, PeerResponse, TokenComparison};
+use crate::server::Server;
 
 const SUBJECT: &str = "cluster/token";
 

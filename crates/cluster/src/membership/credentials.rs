@@ -8,23 +8,23 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::cluster::ClusterError;
-use crate::cluster::config::{Clock, Config};
-use crate::cluster::rpc::authorization::{self, PeerKind};
-use crate::identity::{
-    self, AgentCertificate, BootstrapAuthority, CertificateAuthority, CertificateRejected, DataDir,
+use remora_identity::{
+    AgentCertificate, BootstrapAuthority, CertificateAuthority, CertificateRejected, DataDir,
     Holder, Identity, IdentityError, JoinToken, Key, Lifetimes, Trust, is_due, verify_chain,
     verify_for_renewal,
 };
-use crate::lifecycle::rng;
-use crate::model::{Digest, NodeId, Role};
-use crate::net::rpc::{
+use remora_lifecycle::rng;
+use remora_model::{Digest, NodeId, Role};
+use remora_net::rpc::{
     LocalCertificate, Peer, PeerAuthenticator, PeerRejected, RpcChannel, VerifiedPeer,
 };
-use crate::replica::Replica;
-use crate::state::{self, State, TokenDef};
+use remora_replica::Replica;
+use remora_state::{State, TokenDef};
 
 use super::identity_store::IdentityStore;
+use crate::ClusterError;
+use crate::config::{Clock, Config};
+use crate::rpc::authorization::{self, PeerKind};
 
 /// This agent's certificate, key and trust anchors. Also authenticates peers in TLS handshakes.
 pub struct AgentCredentials {
@@ -191,7 +191,7 @@ impl AgentCredentials {
         let chain: Vec<&[u8]> = leaf.chain().iter().map(Vec::as_slice).collect();
         // A certificate that can no longer be renewed does not prevent the start.
         let verified = verify_for_renewal(&chain, &trust, self.now(), self.lifetimes.grace);
-        if let Ok(identity::VerifiedCertificate { holder, .. }) = verified {
+        if let Ok(remora_identity::VerifiedCertificate { holder, .. }) = verified {
             held.me = Some(Peer { id: holder.node, role: holder.role });
             held.own = Some(OwnCertificate::new(leaf.key(), leaf.chain().to_vec(), false)?);
         }
@@ -269,7 +269,7 @@ impl AgentCredentials {
     }
 
     /// Returns the trust settings for a cluster that this agent bootstraps.
-    pub fn bootstrap_trust(&self) -> Result<state::Trust, IdentityError> {
+    pub fn bootstrap_trust(&self) -> Result<remora_state::Trust, IdentityError> {
         let offline_tokens = match &self.token {
             Some(token) => {
                 token.offline_tokens().map_err(|error| IdentityError::Crypto(error.to_string()))?
@@ -282,7 +282,7 @@ impl AgentCredentials {
             offline.push(TokenDef { id: token.id(), role: token.role(), public });
         }
         let root = self.lock().authority.as_ref().map(|authority| authority.root());
-        Ok(state::Trust { root, offline })
+        Ok(remora_state::Trust { root, offline })
     }
 
     /// Returns a certificate signing request for this agent's key, and the key's X.509 public key
@@ -359,7 +359,7 @@ impl AgentCredentials {
                 let (cluster, node) = (membership.cluster, membership.id);
                 identity_store.write(|identity| {
                     identity.admitted =
-                        Some(identity::LocalMember { cluster, node, founder: false });
+                        Some(remora_identity::LocalMember { cluster, node, founder: false });
                     identity.root = Some(root);
                 })?;
                 Ok(())

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
-use crate::cluster::rpc::messages::{self, Forwarding, PeerRequest};
-use crate::lifecycle::{Backoff, Level, Repeats, StatusBoard};
-use crate::net::rpc::{ConnectionPool, RpcChannel};
-use crate::raft::OpenError;
+use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
+use remora_net::rpc::{ConnectionPool, RpcChannel};
+use remora_raft::OpenError;
+
+use crate::rpc::messages::{self, Forwarding, PeerRequest};
 
 /// Timeout for one server to have a quorum confirm the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,10 +1,10 @@
 //! Reports the policies of this agent's join token that were deleted.
 
-use crate::cluster::edge::Edge;
-use crate::lifecycle::{Level, StatusBoard};
-use crate::model::NodeId;
-use crate::replica::Topic;
-use crate::state::State;
+use remora_lifecycle::{Level, StatusBoard};
+use remora_model::NodeId;
+use remora_state::{State, Topic};
+
+use crate::edge::Edge;
 
 const SUBJECT: &str = "cluster/policies";
 

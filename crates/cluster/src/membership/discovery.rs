@@ -7,14 +7,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use rand::seq::SliceRandom;
 
-use crate::cluster::rpc::messages::{self, PeerInfo, PeerRequest, PeerResponse};
-use crate::lifecycle::rng;
-use crate::net::reason;
-use crate::net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
-use crate::replica::Replica;
+use remora_lifecycle::rng;
+use remora_net::reason;
+use remora_net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
+use remora_replica::Replica;
 
 use super::bootstrap_expect::Discovered;
 use super::name_conflict::is_conflict;
+use crate::rpc::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 
 /// Timeout for an agent to say who it is.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);

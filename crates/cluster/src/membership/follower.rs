@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use crate::cluster::edge::Edge;
-use crate::cluster::relay::Relay;
-use crate::cluster::replication::{LocalNode, ReplicationReceiver};
-use crate::cluster::requests::read_batch::ReadBatcher;
-use crate::cluster::rpc::handler::MemberRole;
-use crate::cluster::{Backend, SUBJECT};
-use crate::identity::JoinToken;
-use crate::model::{NodeId, Role};
-use crate::replica::Writer;
-use crate::state::{Admission, SnapshotScope, State};
-use crate::telemetry::Counter;
+use remora_identity::JoinToken;
+use remora_model::{NodeId, Role};
+use remora_replica::Writer;
+use remora_state::{Admission, SnapshotScope, State};
+use remora_telemetry::Counter;
 
 use super::rejoin::Rejoin;
 use super::startup::Startup;
 use super::{changed_token, deleted_policies};
+use crate::edge::Edge;
+use crate::relay::Relay;
+use crate::replication::{LocalNode, ReplicationReceiver};
+use crate::requests::read_batch::ReadBatcher;
+use crate::rpc::handler::MemberRole;
+use crate::{Backend, SUBJECT};
 
 impl Startup {
     /// Runs the agent as an edge or relay, without a log.

@@ -3,15 +3,15 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::cluster::ClusterError;
-use crate::cluster::config::Config;
-use crate::identity::{DataDir, Identity, IdentityError, LocalMember};
-use crate::lifecycle::rng;
-use crate::model::{NodeId, NodeName};
-use crate::raft::{self, Disk, LogMark};
+use remora_identity::{DataDir, Identity, IdentityError, LocalMember};
+use remora_lifecycle::rng;
+use remora_model::{NodeId, NodeName};
+use remora_raft::{Disk, LogMark};
 
 use super::bootstrap_expect::BootstrapCandidate;
 use super::join_server::nonce_hash;
+use crate::ClusterError;
+use crate::config::Config;
 
 /// The id of the server that bootstraps a cluster.
 const FIRST_SERVER: NodeId = NodeId(1);
@@ -156,7 +156,7 @@ impl IdentityStore {
     fn set_aside(&self) -> Result<(), ClusterError> {
         let dir = self.files.path();
         let failed = |source| ClusterError::File { path: dir.to_owned(), source };
-        if raft::set_aside(&*self.disk, dir).map_err(failed)? {
+        if remora_raft::set_aside(&*self.disk, dir).map_err(failed)? {
             let dir = dir.join("lost");
             tracing::warn!(dir = %dir.display(), "moved the log of a former membership aside");
         }
@@ -167,14 +167,14 @@ impl IdentityStore {
     pub async fn open(
         &self,
         me: LocalMember,
-        shape: impl FnOnce(&mut raft::Config),
-    ) -> Result<raft::PreparedRaft, ClusterError> {
-        let mut config = raft::Config::new(me.node, self.files.path());
+        shape: impl FnOnce(&mut remora_raft::Config),
+    ) -> Result<remora_raft::PreparedRaft, ClusterError> {
+        let mut config = remora_raft::Config::new(me.node, self.files.path());
         shape(&mut config);
         config.mark = self.identity().and_then(|identity| identity.log);
         let identity_store = self.clone();
-        config.marker = raft::Marker(Arc::new(move |mark| identity_store.mark(mark)));
-        Ok(raft::RaftHandle::prepare(self.disk.clone(), config).await?)
+        config.marker = remora_raft::Marker(Arc::new(move |mark| identity_store.mark(mark)));
+        Ok(remora_raft::RaftHandle::prepare(self.disk.clone(), config).await?)
     }
 
     /// Saves the mark of the log that belongs to this membership. Does nothing if the membership

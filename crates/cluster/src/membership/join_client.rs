@@ -3,16 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::cluster::rpc::messages::{
-    self, JoinRequest, JoinResponse, PeerInfo, PeerRequest, PeerResponse,
-};
-use crate::identity::{CertificateAuthority, IdentityError, LocalMember, prove};
-use crate::model::{Role, limits};
-use crate::net::rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
-use crate::state::Admission;
+use remora_identity::{CertificateAuthority, IdentityError, LocalMember, prove};
+use remora_model::{Role, limits};
+use remora_net::rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
+use remora_state::Admission;
 
 use super::credentials::{AgentCredentials, Membership};
 use super::discovery::{JoinRejection, connect_error_text};
+use crate::rpc::messages::{self, JoinRequest, JoinResponse, PeerInfo, PeerRequest, PeerResponse};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 

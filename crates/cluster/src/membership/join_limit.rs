@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// Number of rejected requests that an address may make at once. One more is allowed after each
 /// `PAUSE`.

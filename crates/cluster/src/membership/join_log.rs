@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cluster::SUBJECT;
-use crate::identity::LocalMember;
-use crate::lifecycle::{Level, Repeats, StatusBoard};
-use crate::model::{NodeId, NodeName, Role};
+use remora_identity::LocalMember;
+use remora_lifecycle::{Level, Repeats, StatusBoard};
+use remora_model::{NodeId, NodeName, Role};
 
 use super::discovery::JoinRejection;
 use super::join_server::TOO_MANY;
 use super::name_conflict::{NameConflict, is_conflict};
+use crate::SUBJECT;
 
 /// No warning is logged before this time: agents that start together take a moment to find each
 /// other.

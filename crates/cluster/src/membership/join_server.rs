@@ -7,22 +7,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::requests::retry;
-use crate::cluster::rpc::messages::{self, JoinRequest, JoinResponse, PeerRequest, PeerResponse};
-use crate::cluster::server::Server;
-use crate::cluster::{ProposeError, ReadError};
-use crate::identity::{CertificateAuthority, IdentityError, Sha256, requested_spki, verify_proof};
-use crate::lifecycle::Repeats;
-use crate::model::{NodeId, Role, TokenId};
-use crate::net::rpc::{Peer, PeerCaller, RpcChannel};
-use crate::state::names::NameCommand;
-use crate::state::{Admission, Command, CommandRejected, Outcome, State};
+use remora_identity::{CertificateAuthority, IdentityError, Sha256, requested_spki, verify_proof};
+use remora_lifecycle::Repeats;
+use remora_model::{NodeId, Role, TokenId};
+use remora_net::rpc::{Peer, PeerCaller, RpcChannel};
+use remora_state::names::NameCommand;
+use remora_state::{Admission, Command, CommandRejected, Outcome, State};
 
 use super::credentials::AgentCredentials;
 use super::discovery::hello;
 use super::join_limit::JoinRateLimiter;
 use super::name_claim::acquire;
 use super::name_conflict::{OWN_NAME, conflict_text, is_conflict};
+use crate::requests::retry;
+use crate::rpc::messages::{self, JoinRequest, JoinResponse, PeerRequest, PeerResponse};
+use crate::server::Server;
+use crate::{ProposeError, ReadError};
 
 /// Returns the hash of an agent's nonce. An agent that knows another one's nonce can take its id.
 /// So the member table, which every agent has, and the answers of candidates to unknown agents

@@ -6,17 +6,17 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::edge::Edge;
-use crate::cluster::requests::retry::{self, LeaderClient};
-use crate::cluster::rpc::messages::Heartbeat;
-use crate::cluster::{Backend, Cluster, ProposeError};
-use crate::lifecycle::{Backoff, StatusBoard};
-use crate::model::{NodeId, limits};
-use crate::replica::{Replica, Topic};
-use crate::state::names::NameCommand;
-use crate::state::{CatalogOp, Command, CommandRejected, Outcome, State};
+use remora_lifecycle::{Backoff, StatusBoard};
+use remora_model::{NodeId, limits};
+use remora_replica::Replica;
+use remora_state::names::NameCommand;
+use remora_state::{CatalogOp, Command, CommandRejected, Outcome, State, Topic};
 
 use super::name_conflict::{NameConflict, conflict_text};
+use crate::edge::Edge;
+use crate::requests::retry::{self, LeaderClient};
+use crate::rpc::messages::Heartbeat;
+use crate::{Backend, Cluster, ProposeError};
 
 /// Interval of the heartbeats for a challenged holder: a third of the shortest TTL.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(330);

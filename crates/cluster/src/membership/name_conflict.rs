@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::lifecycle::{Backoff, Level, Repeats, StatusBoard, TaskContext};
-use crate::model::{ClusterTime, NodeId};
-use crate::replica::{Replica, Topic};
-use crate::state::{CommandRejected, State};
+use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard, TaskContext};
+use remora_model::{ClusterTime, NodeId};
+use remora_replica::Replica;
+use remora_state::{CommandRejected, State, Topic};
 
 /// The entry of the refused agent. `/readyz` and `remora status` look for it.
 const OWN_SUBJECT: &str = "cluster/name";

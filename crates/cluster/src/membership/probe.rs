@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::cluster::Cluster;
-use crate::cluster::rpc::handler::PeerService;
-use crate::net::os_error_text;
-use crate::net::rpc::{ConnectionPool, RpcChannel};
+use remora_net::os_error_text;
+use remora_net::rpc::{ConnectionPool, RpcChannel};
 
 use super::discovery;
+use crate::Cluster;
+use crate::rpc::handler::PeerService;
 
 /// The result of probing an address.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cluster::edge::Edge;
-use crate::lifecycle::{Backoff, Level, Repeats, StatusBoard};
-use crate::net::rpc::ConnectionPool;
-use crate::replica::Replica;
-use crate::state::Admission;
+use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
+use remora_net::rpc::ConnectionPool;
+use remora_replica::Replica;
+use remora_state::Admission;
 
 use super::credentials::AgentCredentials;
 use super::discovery::ask_servers;
 use super::join_client::request_join;
 use super::name_conflict::{NameConflict, is_conflict};
+use crate::edge::Edge;
 
 const SUBJECT: &str = "cluster/admission";
 /// Logged for an agent that has to join again.

@@ -2,10 +2,10 @@
 
 use std::future::pending;
 
-use crate::cluster::server::Server;
-use crate::model::NodeId;
+use remora_model::NodeId;
 
 use super::credentials::AgentCredentials;
+use crate::server::Server;
 
 /// Returns once enough voters have rejected this server as a removed one.
 pub async fn until_removed(server: &Server, agent_credentials: &AgentCredentials) {

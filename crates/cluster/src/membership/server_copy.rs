@@ -11,18 +11,18 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::rpc::messages::{self, Forwarding, PeerInfo, PeerRequest};
-use crate::identity::LocalMember;
-use crate::lifecycle::StatusBoard;
-use crate::model::NodeName;
-use crate::net::rpc::{ConnectionPool, RpcChannel};
-use crate::state::Command;
-use crate::state::names::NameCommand;
+use remora_identity::LocalMember;
+use remora_lifecycle::StatusBoard;
+use remora_model::NodeName;
+use remora_net::rpc::{ConnectionPool, RpcChannel};
+use remora_state::Command;
+use remora_state::names::NameCommand;
 
 use super::bootstrap_expect::Discovered;
 use super::damaged_log::has_quorum;
 use super::discovery::{discover, hello};
 use super::name_conflict::{NameConflict, OWN_NAME};
+use crate::rpc::messages::{self, Forwarding, PeerInfo, PeerRequest};
 
 /// How long a starting server waits for any other one to tell where it is known.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -5,28 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::cluster::auth::login::Authenticator;
-use crate::cluster::backup::export::ScanLimiter;
-use crate::cluster::config::{Config, ConfiguredRole};
-use crate::cluster::requests::read_batch::ReadBatcher;
-use crate::cluster::requests::retry;
-use crate::cluster::rpc::handler::{MemberRole, PeerService, services};
-use crate::cluster::rpc::messages::PeerInfo;
-use crate::cluster::rpc::passthrough::RelayedNetwork;
-use crate::cluster::rpc::peer_addresses::PeerAddresses;
-use crate::cluster::rpc::raft_transport::RaftTransport;
-use crate::cluster::server::{Server, ServerParts};
-use crate::cluster::server_stability::ServerStability;
-use crate::cluster::server_tasks::ServerTasks;
-use crate::cluster::{Backend, BackendSlot, Cluster, ClusterError, SUBJECT, event_log};
-use crate::identity::LocalMember;
-use crate::lifecycle::{Backoff, Level, Shutdown, TaskContext, rng};
-use crate::model::{NodeId, Role};
-use crate::net::rpc::{ConnectionPool, PeerTls, serve};
-use crate::raft::{self, OpenError};
-use crate::replica::{self, Replica, Writer};
-use crate::state::{Admission, ClusterBootstrap, Command, Effect, Outcome, SnapshotScope};
-use crate::telemetry::{Gauge, Metrics};
+use remora_identity::LocalMember;
+use remora_lifecycle::{Backoff, Level, Shutdown, TaskContext, rng};
+use remora_model::{NodeId, Role};
+use remora_net::rpc::{ConnectionPool, PeerTls, serve};
+use remora_raft::OpenError;
+use remora_replica::{Replica, Writer};
+use remora_state::{Admission, ClusterBootstrap, Command, Effect, Outcome, SnapshotScope};
+use remora_telemetry::{Gauge, Metrics};
 
 use super::bootstrap_expect::{BootstrapCandidate, BootstrapDecision, Discovered, advice, decide};
 use super::bootstrap_wait::BootstrapWait;
@@ -41,6 +27,20 @@ use super::join_server::TOO_MANY;
 use super::name_conflict::{is_conflict, watch_conflicts};
 use super::probe::Prober;
 use super::server_copy::CopyCheck;
+use crate::auth::login::Authenticator;
+use crate::backup::export::ScanLimiter;
+use crate::config::{Config, ConfiguredRole};
+use crate::requests::read_batch::ReadBatcher;
+use crate::requests::retry;
+use crate::rpc::handler::{MemberRole, PeerService, services};
+use crate::rpc::messages::PeerInfo;
+use crate::rpc::passthrough::RelayedNetwork;
+use crate::rpc::peer_addresses::PeerAddresses;
+use crate::rpc::raft_transport::RaftTransport;
+use crate::server::{Server, ServerParts};
+use crate::server_stability::ServerStability;
+use crate::server_tasks::ServerTasks;
+use crate::{Backend, BackendSlot, Cluster, ClusterError, SUBJECT, event_log};
 
 /// Starts the cluster module. Returns at once if other agents have to be asked first. Until they
 /// have answered, the handle reports that it has not synced.
@@ -51,7 +51,7 @@ pub async fn start(
 ) -> Result<Cluster, ClusterError> {
     config.check()?;
     let identity_store = IdentityStore::load(&config)?;
-    let (writer, replica) = replica::new(SnapshotScope::Server);
+    let (writer, replica) = remora_replica::new(SnapshotScope::Server);
     let closing = Shutdown::default();
     let backend_slot = Arc::new(BackendSlot::new(&config, metrics));
     let agent_credentials =
@@ -141,7 +141,7 @@ enum UnusableLog {
 /// The result of one attempt to join or bootstrap.
 enum JoinAttempt {
     /// The agent is a server, and its log is open.
-    Server(LocalMember, IdentityStore, Box<raft::PreparedRaft>),
+    Server(LocalMember, IdentityStore, Box<remora_raft::PreparedRaft>),
     Follower(NodeId, Admission),
     /// The agent has changed its promise, and has to tell the other candidates.
     Promised,
@@ -457,9 +457,9 @@ impl Startup {
         &self,
         identity_store: &IdentityStore,
         me: LocalMember,
-    ) -> Result<raft::PreparedRaft, ClusterError> {
+    ) -> Result<remora_raft::PreparedRaft, ClusterError> {
         let (timings, sizes, level) = (self.config.timings, self.config.sizes, self.config.level);
-        let shape = |config: &mut raft::Config| {
+        let shape = |config: &mut remora_raft::Config| {
             config.heartbeat = timings.heartbeat;
             config.sizes = sizes;
             config.election_min = timings.election_min;
@@ -475,7 +475,7 @@ impl Startup {
         self,
         me: LocalMember,
         identity_store: IdentityStore,
-        ready: raft::PreparedRaft,
+        ready: remora_raft::PreparedRaft,
         writer: Writer,
     ) -> Result<(), ClusterError> {
         let peer_addresses = Arc::new(PeerAddresses::new(self.replica.clone()));

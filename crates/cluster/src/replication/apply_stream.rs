@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::lifecycle::wipe_freed_memory;
-use crate::model::{Applied, NodeId, limits};
-use crate::replica::{Replica, Writer};
-use crate::state::{
+use remora_lifecycle::wipe_freed_memory;
+use remora_model::{Applied, NodeId, limits};
+use remora_replica::{Replica, Writer};
+use remora_state::{
     Change, Changes, CommandRejected, Decoder, HeldKeys, SnapshotScope, State, ViewChanges,
 };
 
@@ -21,7 +21,7 @@ pub(super) enum StreamError {
     #[error(transparent)]
     Garbled(#[from] BadFrame),
     #[error("the upstream's snapshot cannot be read: {0}")]
-    Snapshot(#[from] crate::state::SnapshotError),
+    Snapshot(#[from] remora_state::SnapshotError),
     #[error("the upstream jumped from entry {from} to {to}")]
     Gap { from: u64, to: u64 },
     #[error("the upstream is at entry {0}, behind this agent")]

@@ -2,10 +2,10 @@
 
 use tokio::sync::watch;
 
-use crate::lifecycle::run_blocking;
-use crate::replica::{Checksum, Replica};
-use crate::state::SnapshotScope;
-use crate::telemetry::Counter;
+use remora_lifecycle::run_blocking;
+use remora_replica::{Checksum, Replica};
+use remora_state::SnapshotScope;
+use remora_telemetry::Counter;
 
 /// The checksums of this agent and of the servers, which arrive in any order.
 pub(super) struct ChecksumComparison {
@@ -70,8 +70,9 @@ pub(super) async fn compute_checksums(replica: Replica, own: watch::Sender<Optio
 
 #[cfg(test)]
 mod tests {
+    use remora_model::Applied;
+
     use super::*;
-    use crate::model::Applied;
 
     fn checksum(index: u64, sum: u32) -> Checksum {
         Checksum { at: Applied { term: 1, index }, sum }

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
-use crate::model::{Applied, NodeId};
-use crate::net::rpc::{PeerCaller, StreamSender, Streamer};
-use crate::replica::Replica;
-use crate::telemetry::Gauge;
+use remora_model::{Applied, NodeId};
+use remora_net::rpc::{PeerCaller, StreamSender, Streamer};
+use remora_replica::Replica;
+use remora_telemetry::Gauge;
 
 use super::heartbeat_interval;
 use super::messages::{ReplicationFrame, ReplicationRequest, UpstreamStatus};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::KeyRange;
+use remora_model::KeyRange;
 
 /// The ranges whose keys may be in the buffers of one connection.
 #[derive(Default)]

@@ -10,15 +10,15 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::cluster::edge::Edge;
-use crate::cluster::rpc::messages::{FollowedKeys, PeerRequest, PeerResponse};
-use crate::lifecycle::Backoff;
-use crate::model::{KeyRange, NodeId};
-use crate::net::rpc::NotHandled;
-use crate::replica::{Replica, Topic};
-use crate::state::HeldKeys;
+use remora_lifecycle::Backoff;
+use remora_model::{KeyRange, NodeId};
+use remora_net::rpc::NotHandled;
+use remora_replica::Replica;
+use remora_state::{HeldKeys, Topic};
 
 use super::exposed_ranges::ExposedRanges;
+use crate::edge::Edge;
+use crate::rpc::messages::{FollowedKeys, PeerRequest, PeerResponse};
 
 /// How long a server waits for a change before it answers that there was none.
 const LONG_POLL: Duration = Duration::from_secs(10);

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use crate::model::{NodeId, Role};
-use crate::state::CommandRejected;
+use remora_model::{NodeId, Role};
+use remora_state::CommandRejected;
 
 /// Identity of an edge or a relay.
 #[derive(Debug)]

@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Applied, NodeId};
-use crate::replica::Checksum;
-use crate::state::ViewChanges;
+use remora_model::{Applied, NodeId};
+use remora_replica::Checksum;
+use remora_state::ViewChanges;
 
 /// Position of the receiver. `cluster` is 0 if the receiver has no state yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

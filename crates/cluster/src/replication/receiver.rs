@@ -9,12 +9,11 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::edge::Edge;
-use crate::lifecycle::{Backoff, Gate, Level, TaskContext, rng};
-use crate::model::{Member, Role};
-use crate::net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
-use crate::replica::Writer;
-use crate::telemetry::Counter;
+use remora_lifecycle::{Backoff, Gate, Level, TaskContext, rng};
+use remora_model::{Member, Role};
+use remora_net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
+use remora_replica::Writer;
+use remora_telemetry::Counter;
 
 use super::apply_stream::{StreamApplier, StreamError};
 use super::checksum::{ChecksumComparison, compute_checksums};
@@ -22,6 +21,7 @@ use super::followed_keys::{KeyFollower, KeyUpdate};
 use super::local_node::LocalNode;
 use super::messages::UpstreamStatus;
 use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
+use crate::edge::Edge;
 
 /// An upstream that has lost the leader for this long is replaced if there are others.
 const LEADERLESS: Duration = Duration::from_secs(3);

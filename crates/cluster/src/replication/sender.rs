@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::time::Instant;
 
-use crate::model::{Applied, NodeId};
-use crate::replica::{Fetch, Published};
+use remora_model::{Applied, NodeId};
+use remora_replica::{Fetch, Published};
 
 use super::downstream::{Downstream, Source, policies_changed};
 use super::messages::{ReplicationFrame, before_changes};
@@ -166,15 +166,16 @@ mod tests {
     use bytes::Bytes;
     use tokio::io::{DuplexStream, duplex};
 
+    use remora_model::{NodeName, limits};
+    use remora_net::rpc::{PeerCaller, StreamSender};
+    use remora_state::{Changes, Command, KvCommand};
+    use remora_telemetry::Gauge;
+
     use super::*;
-    use crate::cluster::Cluster;
-    use crate::cluster::replication::messages::ReplicationRequest;
-    use crate::cluster::replication::tests::read_frame;
-    use crate::cluster::replication::{UpstreamState, UpstreamStatus, replication_service};
-    use crate::model::{NodeName, limits};
-    use crate::net::rpc::{PeerCaller, StreamSender};
-    use crate::state::{Changes, Command, KvCommand};
-    use crate::telemetry::Gauge;
+    use crate::Cluster;
+    use crate::replication::messages::ReplicationRequest;
+    use crate::replication::tests::read_frame;
+    use crate::replication::{UpstreamState, UpstreamStatus, replication_service};
 
     fn put(value: Vec<u8>) -> Command {
         let (key, value) = (Bytes::from_static(b"k"), value.into());

@@ -7,10 +7,10 @@ use std::sync::{Arc, Weak};
 use bytes::{Bytes, BytesMut};
 use tokio::sync::Mutex;
 
-use crate::lifecycle::run_blocking;
-use crate::model::Applied;
-use crate::replica::{Backlog, Replica};
-use crate::state::{SnapshotScope, State};
+use remora_lifecycle::run_blocking;
+use remora_model::Applied;
+use remora_replica::{Backlog, Replica};
+use remora_state::{SnapshotScope, State};
 
 use super::messages::{CHUNK, ReplicationFrame};
 
@@ -93,11 +93,12 @@ mod tests {
     use bytes::Bytes;
     use futures::future::join_all;
 
+    use remora_model::NodeName;
+    use remora_replica::Replica;
+    use remora_state::{Command, KvCommand};
+
     use super::*;
-    use crate::cluster::Cluster;
-    use crate::model::NodeName;
-    use crate::replica::Replica;
-    use crate::state::{Command, KvCommand};
+    use crate::Cluster;
 
     async fn put(cluster: &Cluster, key: &'static str) {
         let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::new());

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 use tokio::time::{Instant, timeout};
 
-use crate::model::{AclId, Applied, ClusterTime, Member, NodeId, NodeName, Role};
-use crate::net::rpc::{Peer, PeerCaller, StreamSender};
-use crate::replica::{self, Checksum, Writer};
-use crate::state::{
+use remora_model::{AclId, Applied, ClusterTime, Member, NodeId, NodeName, Role};
+use remora_net::rpc::{Peer, PeerCaller, StreamSender};
+use remora_replica::{Checksum, Writer};
+use remora_state::{
     Admission, Change, Changes, ClusterBootstrap, Command, Identity, KvCommand, LEVEL, Outcome,
     Proposal, Settings, SnapshotScope,
 };
-use crate::telemetry::{Counter, Gauge};
+use remora_telemetry::{Counter, Gauge};
 
 use super::apply_stream::{StreamApplier, StreamError};
 use super::checksum::ChecksumComparison;
@@ -134,7 +134,7 @@ struct Source {
 
 impl Source {
     fn new(cluster: u128, lineage: u64) -> Source {
-        let (writer, _) = replica::new(SnapshotScope::Server);
+        let (writer, _) = remora_replica::new(SnapshotScope::Server);
         let mut source = Source { writer };
         let founder = Admission {
             name: NodeName::new("s1").unwrap(),
@@ -197,7 +197,7 @@ fn follow(cluster: u128, lineage: u64, applied: Applied) -> ReplicationRequest {
 
 fn edge() -> StreamApplier {
     let comparison = ChecksumComparison::new(Counter::default());
-    StreamApplier::new(replica::new(SnapshotScope::Shared).0, false, LEVEL, comparison)
+    StreamApplier::new(remora_replica::new(SnapshotScope::Shared).0, false, LEVEL, comparison)
 }
 
 fn tail(changes: &[Bytes]) -> Bytes {

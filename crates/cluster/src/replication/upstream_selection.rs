@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::model::{NodeId, Role, limits};
+use remora_model::{NodeId, Role, limits};
 
 /// Preference among upstreams. The least busy ones come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

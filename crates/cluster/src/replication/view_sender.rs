@@ -12,10 +12,10 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::lifecycle::run_blocking;
-use crate::model::{Applied, NodeId, Role, limits};
-use crate::replica::{Checksum, Replica, ViewUpdate, ViewWatch};
-use crate::state::{SnapshotScope, State, StateDiff, View, ViewChanges};
+use remora_lifecycle::run_blocking;
+use remora_model::{Applied, NodeId, Role, limits};
+use remora_replica::{Checksum, Replica, ViewUpdate, ViewWatch};
+use remora_state::{SnapshotScope, State, StateDiff, View, ViewChanges};
 
 use super::downstream::{Downstream, Source, policies_changed};
 use super::messages::ReplicationFrame;

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cluster::config::Config;
-use crate::cluster::membership::probe::Prober;
-use crate::cluster::server::Server;
-use crate::cluster::{Backend, ClusterStatus};
-use crate::model::{NodeId, Role};
-use crate::telemetry::{Counter, Gauge, Histogram, Metrics, latencies};
+use remora_model::{NodeId, Role};
+use remora_telemetry::{Counter, Gauge, Histogram, Metrics, latencies};
 
 use super::read_batch::ReadBatcher;
+use crate::config::Config;
+use crate::membership::probe::Prober;
+use crate::server::Server;
+use crate::{Backend, ClusterStatus};
 
 /// Holds the backend once the agent has joined, and the metrics of proposals.
 pub struct BackendSlot {

@@ -5,9 +5,10 @@ use std::io;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::cluster::{Backend, Cluster};
-use crate::net::Connection;
-use crate::net::rpc::{BareService, RpcChannel};
+use remora_net::Connection;
+use remora_net::rpc::{BareService, RpcChannel};
+
+use crate::{Backend, Cluster};
 
 /// A connection to a server for clients' requests.
 pub struct ServerConnection {

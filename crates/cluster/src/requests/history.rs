@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::ReadError;
-use crate::cluster::edge::Edge;
-use crate::cluster::rpc::messages::{self, PeerResponse};
-use crate::model::limits;
-use crate::net::rpc::CallError;
-use crate::replica::Replica;
-use crate::state::{HistoryPage, HistoryQuery};
+use remora_model::limits;
+use remora_net::rpc::CallError;
+use remora_replica::Replica;
+use remora_state::{HistoryPage, HistoryQuery};
 
 use super::retry::{LeaderClient, pause, pauses};
+use crate::ReadError;
+use crate::edge::Edge;
+use crate::rpc::messages::{self, PeerResponse};
 
 /// Time for a server to apply as much of the log as the caller has. The request is retried.
 const CATCH_UP: Duration = Duration::from_secs(1);

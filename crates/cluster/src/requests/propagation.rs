@@ -5,13 +5,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::edge::Edge;
-use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
-use crate::cluster::server::Server;
-use crate::cluster::{Backend, Cluster};
-use crate::model::Member;
-use crate::net::rpc::RpcChannel;
-use crate::replica::Replica;
+use remora_model::Member;
+use remora_net::rpc::RpcChannel;
+use remora_replica::Replica;
+
+use crate::edge::Edge;
+use crate::rpc::messages::{self, PeerRequest, PeerResponse};
+use crate::server::Server;
+use crate::{Backend, Cluster};
 
 /// How long an agent waits until its receivers have been sent an entry.
 const WAIT: Duration = Duration::from_secs(2);
@@ -68,7 +69,7 @@ impl Cluster {
         match self.backend_slot.backend() {
             Some(Backend::Server(server)) => is_sent_everywhere(server, index).await,
             Some(Backend::Edge(edge)) => ask_upstream(edge, index).await,
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(_)) => true,
             None => false,
         }

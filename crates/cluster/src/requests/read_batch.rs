@@ -8,14 +8,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::ReadError;
-use crate::lifecycle::TaskContext;
-use crate::model::limits;
-use crate::replica::Replica;
-use crate::state::State;
-use crate::telemetry::Scope;
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
+use remora_replica::Replica;
+use remora_state::State;
+use remora_telemetry::Scope;
 
 use super::retry::{self, LeaderClient};
+use crate::ReadError;
 
 /// Maximum number of times that a batch yields to other tasks before it is sent.
 const MAX_YIELDS: u8 = 16;

@@ -12,10 +12,11 @@ use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::rpc::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
-use crate::lifecycle::TaskContext;
-use crate::model::limits;
-use crate::telemetry::Scope;
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
+use remora_telemetry::Scope;
+
+use crate::rpc::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
 
 /// Minimum time between two messages that are not urgent.
 pub const MERGE_INTERVAL: Duration = Duration::from_millis(20);

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::leader::ttl_table::TtlVerdict;
-use crate::cluster::rpc::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
-use crate::cluster::{ProposeError, ReadError, TtlStatus};
-use crate::lifecycle::Backoff;
-use crate::model::{Revision, limits};
-use crate::replica::Replica;
-use crate::state::{Command, Effect, Outcome, State};
+use remora_lifecycle::Backoff;
+use remora_model::{Revision, limits};
+use remora_replica::Replica;
+use remora_state::{Command, Effect, Outcome, State};
+
+use crate::leader::ttl_table::TtlVerdict;
+use crate::rpc::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
+use crate::{ProposeError, ReadError, TtlStatus};
 
 /// A leader without a quorum is not asked again if less than this is left before the deadline.
 pub const LAST_TRY: Duration = Duration::from_millis(200);

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cluster::edge::Edge;
-use crate::cluster::replication::Upstream;
-use crate::cluster::rpc::messages::{self, PeerRequest, PeerResponse};
-use crate::net::rpc::{BareConnection, ConnectionPool, RpcChannel};
-use crate::state::HeldKeys;
+use remora_net::rpc::{BareConnection, ConnectionPool, RpcChannel};
+use remora_state::HeldKeys;
+
+use crate::edge::Edge;
+use crate::replication::Upstream;
+use crate::rpc::messages::{self, PeerRequest, PeerResponse};
 
 /// How often an agent checks that the server in use is up to date.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

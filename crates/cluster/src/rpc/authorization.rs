@@ -1,10 +1,10 @@
 //! The permission table for requests between agents: which kind of peer may send what. Pure.
 
-use crate::access::Caller;
-use crate::model::{Folded, NodeId, Role, Source};
-use crate::net::rpc::{NotHandled, Peer, RpcChannel};
-use crate::state::names::NameCommand;
-use crate::state::{CatalogOp, Command, ConsulTxnOp, NodeDef, RowOp, State};
+use remora_access::Caller;
+use remora_model::{Folded, NodeId, Role, Source};
+use remora_net::rpc::{NotHandled, Peer, RpcChannel};
+use remora_state::names::NameCommand;
+use remora_state::{CatalogOp, Command, ConsulTxnOp, NodeDef, RowOp, State};
 
 use super::messages::{self, Forwarding, Heartbeat, PeerRequest, RequestKind};
 

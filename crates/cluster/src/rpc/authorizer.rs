@@ -7,20 +7,20 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 
-use crate::cluster::membership::changed_token;
-use crate::cluster::membership::credentials::AgentCredentials;
-use crate::cluster::membership::join_server::JoinServer;
-use crate::cluster::replication::{advance_view, changed_keys};
-use crate::model::{KeyRange, NodeId, Role, TokenId};
-use crate::net::rpc::{NotHandled, PeerCaller, RpcChannel};
-use crate::replica::Replica;
-use crate::state::Outcome;
-use crate::telemetry::Tracer;
+use remora_model::{KeyRange, NodeId, Role, TokenId};
+use remora_net::rpc::{NotHandled, PeerCaller, RpcChannel};
+use remora_replica::Replica;
+use remora_state::Outcome;
+use remora_telemetry::Tracer;
 
 use super::authorization::{decode_permitted, may_report};
 use super::handler::PeerService;
 use super::messages::{self, Heartbeat, PeerInfo, PeerRequest, PeerResponse};
 use super::traced;
+use crate::membership::changed_token;
+use crate::membership::credentials::AgentCredentials;
+use crate::membership::join_server::JoinServer;
+use crate::replication::{advance_view, changed_keys};
 
 /// Checks the permission of each peer request, and passes allowed ones to the [`PeerService`].
 pub struct RequestAuthorizer {

@@ -7,20 +7,20 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 
-use crate::cluster::backup::export::{ScanLimiter, export_service};
-use crate::cluster::liveness::{PeerContacts, silent};
-use crate::cluster::membership::bootstrap_wait::Bootstrap;
-use crate::cluster::membership::credentials::AgentCredentials;
-use crate::cluster::relay::Relay;
-use crate::cluster::replication::{self, UpstreamState};
-use crate::cluster::server::Server;
-use crate::model::NodeId;
-use crate::net::rpc::{BareService, Handler, NotHandled, RpcChannel, Service};
-use crate::replica::Replica;
-use crate::telemetry::{Gauge, Tracer};
+use remora_model::NodeId;
+use remora_net::rpc::{BareService, Handler, NotHandled, RpcChannel, Service};
+use remora_replica::Replica;
+use remora_telemetry::{Gauge, Tracer};
 
 use super::authorizer::RequestAuthorizer;
 use super::messages::{self, PeerInfo, PeerRequest, PeerResponse};
+use crate::backup::export::{ScanLimiter, export_service};
+use crate::liveness::{PeerContacts, silent};
+use crate::membership::bootstrap_wait::Bootstrap;
+use crate::membership::credentials::AgentCredentials;
+use crate::relay::Relay;
+use crate::replication::{self, UpstreamState};
+use crate::server::Server;
 
 /// Dispatches authorized peer requests to this agent's server or relay.
 pub struct PeerService {

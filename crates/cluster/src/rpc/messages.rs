@@ -9,17 +9,18 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use zeroize::Zeroizing;
 
-use crate::cluster::ProposeError;
-use crate::cluster::auth::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};
-use crate::cluster::auth::login::{LoginError, TokenInfo};
-use crate::cluster::leader::admin::{AdminRequest, AdminResponse};
-use crate::cluster::leader::state_checksum::{ChecksumReport, ChecksumVerdict};
-use crate::cluster::leader::ttl_table;
-use crate::cluster::membership::bootstrap_expect::BootstrapCandidate;
-use crate::identity::Proof;
-use crate::model::{AclId, KeyRange, LeaseId, NodeId, Revision, SessionId, TokenId};
-use crate::net::rpc::{CallError, NotHandled};
-use crate::state::{Admission, Command, Effect, HeldKeys, HistoryPage, HistoryQuery, Outcome};
+use remora_identity::Proof;
+use remora_model::{AclId, KeyRange, LeaseId, NodeId, Revision, SessionId, TokenId};
+use remora_net::rpc::{CallError, NotHandled};
+use remora_state::{Admission, Command, Effect, HeldKeys, HistoryPage, HistoryQuery, Outcome};
+
+use crate::ProposeError;
+use crate::auth::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};
+use crate::auth::login::{LoginError, TokenInfo};
+use crate::leader::admin::{AdminRequest, AdminResponse};
+use crate::leader::state_checksum::{ChecksumReport, ChecksumVerdict};
+use crate::leader::ttl_table;
+use crate::membership::bootstrap_expect::BootstrapCandidate;
 
 /// Request from one agent to another. Released variants are frozen; a change is a new variant.
 #[derive(Debug, Serialize, Deserialize)]

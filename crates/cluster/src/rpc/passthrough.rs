@@ -11,12 +11,13 @@ use futures::future::{BoxFuture, select_ok};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, split};
 use tokio::time::timeout;
 
-use crate::cluster::Backend;
-use crate::cluster::relay::Relay;
-use crate::cluster::requests::backend_slot::BackendSlot;
-use crate::model::{Role, limits};
-use crate::net::rpc::{ConnectionPool, PeerCaller, RpcChannel};
-use crate::net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
+use remora_model::{Role, limits};
+use remora_net::rpc::{ConnectionPool, PeerCaller, RpcChannel};
+use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
+
+use crate::Backend;
+use crate::relay::Relay;
+use crate::requests::backend_slot::BackendSlot;
 
 /// How long a direct connection is tried before the relay is asked as well. It is short, because
 /// the relays of a chain wait one after the other.

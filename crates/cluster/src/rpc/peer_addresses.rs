@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::model::{NodeId, limits};
-use crate::replica::Replica;
+use remora_model::{NodeId, limits};
+use remora_replica::Replica;
 
 /// An address that was announced since the last change of the member table. It overrides the table
 /// until the server's row changes.
@@ -108,9 +108,10 @@ pub fn has_room<T>(table: &mut BTreeMap<NodeId, T>, id: NodeId, replica: &Replic
 
 #[cfg(test)]
 mod tests {
+    use remora_model::NodeName;
+
     use super::*;
-    use crate::cluster::Cluster;
-    use crate::model::NodeName;
+    use crate::Cluster;
 
     #[test]
     fn a_server_that_is_being_removed_is_not_added_as_a_learner() {

@@ -7,9 +7,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 
-use crate::model::NodeId;
-use crate::net::rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
-use crate::raft::Transport;
+use remora_model::NodeId;
+use remora_net::rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
+use remora_raft::Transport;
 
 use super::peer_addresses::PeerAddresses;
 

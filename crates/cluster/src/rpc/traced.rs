@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use crate::net::rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
-use crate::telemetry::{Span, SpanKind, Tracer};
+use remora_net::rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
+use remora_telemetry::{Span, SpanKind, Tracer};
 
 use super::messages::{self, PeerResponse};
 
@@ -93,7 +93,7 @@ fn record(span: &Span, answer: Option<&[u8]>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::rpc::messages::PeerRequest;
+    use crate::rpc::messages::PeerRequest;
 
     #[test]
     fn an_older_release_reads_a_traced_request() {

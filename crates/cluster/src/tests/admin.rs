@@ -1,10 +1,10 @@
 //! Operators' requests to a running cluster.
 
-use crate::cluster::{AdminError, AdminRequest, RaftRole};
-use crate::model::NodeId;
-use crate::state::{Command, Outcome, Settings};
+use remora_model::NodeId;
+use remora_state::{Command, Outcome, Settings};
 
 use super::world::{Agent, World, until};
+use crate::{AdminError, AdminRequest, RaftRole};
 
 fn leader(agents: &[Agent]) -> usize {
     agents.iter().position(Agent::leads).expect("one leads")

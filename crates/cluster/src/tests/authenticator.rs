@@ -7,15 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use zeroize::Zeroizing;
 
-use crate::access::{AclCommand, AclTokenPut, Caller, SecretId, UserCommand};
-use crate::cluster::auth::login::{Authenticator, TokenInfo};
-use crate::cluster::{Cluster, Credential, LoginError};
-use crate::identity;
-use crate::model::{AclId, NodeName, limits};
-use crate::state::{Command, KvCommand};
+use remora_access::{AclCommand, AclTokenPut, Caller, SecretId, UserCommand};
+use remora_model::{AclId, NodeName, limits};
+use remora_state::{Command, KvCommand};
 
 use super::credentials::clock;
 use super::world::{Agent, World};
+use crate::auth::login::{Authenticator, TokenInfo};
+use crate::{Cluster, Credential, LoginError};
 
 fn bob() -> Caller {
     Caller::User { name: "bob".into(), generation: Some(1) }
@@ -91,7 +90,7 @@ fn no_token_enters_the_log() {
         other => panic!("{other:?}"),
     };
     // A token without a signature may be the secret of an ACL token, which the state knows.
-    let holder = Caller::TokenHash(identity::digest_of_secret("x.y"));
+    let holder = Caller::TokenHash(remora_identity::digest_of_secret("x.y"));
     assert_eq!(resolved(Caller::UnresolvedToken("x.y".into())), holder);
     assert_eq!(resolved(Caller::UnresolvedToken("anonymous".into())), Caller::Nobody);
     assert_eq!(resolved(Caller::Nobody), Caller::Nobody);
@@ -129,7 +128,7 @@ fn a_secret_is_encrypted_before_it_is_logged_and_can_be_decrypted() {
             let Some(SecretId::Sealed { digest, sealed: secret }) = &put.secret else {
                 panic!("{put:?}");
             };
-            assert_eq!(*digest, identity::digest_of_secret("b0d5-1"));
+            assert_eq!(*digest, remora_identity::digest_of_secret("b0d5-1"));
             assert_eq!(authenticator.open(secret).as_deref().map(String::as_str), Some("b0d5-1"));
             assert_eq!(authenticator.resolve(sealed.clone()), sealed, "once is enough");
         }

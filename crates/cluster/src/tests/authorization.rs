@@ -5,24 +5,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::access::{AclCommand, Caller, UserCommand};
-use crate::cluster::leader::admin::AdminRequest;
-use crate::cluster::leader::state_checksum::{ChecksumReport, StateChecksum};
-use crate::cluster::rpc::authorization::{
-    PeerKind, decode_permitted, may_open, may_report, may_serve,
-};
-use crate::cluster::rpc::messages::{
-    self, Forwarding, Heartbeat, JoinRequest, PeerInfo, PeerRequest, Secret,
-};
-use crate::model::{
+use remora_access::{AclCommand, Caller, UserCommand};
+use remora_model::{
     AclId, Applied, CheckDef, CheckKind, ClusterTime, Digest, Folded, Health, LeaseId, NodeId,
     NodeName, Role, Source, TokenId,
 };
-use crate::net::rpc::{NotHandled, Peer, RpcChannel};
-use crate::state::{
+use remora_net::rpc::{NotHandled, Peer, RpcChannel};
+use remora_state::{
     Admission, Alarm, AlarmKind, CatalogOp, ClusterBootstrap, Command, ConsulTxnOp, DeleteRange,
     HistoryQuery, KeyRange, KvCommand, NodeDef, Outcome, Proposal, Put, RowOp, Settings,
     SnapshotScope, State, TokenDef, TokenPut, Trust,
+};
+
+use crate::leader::admin::AdminRequest;
+use crate::leader::state_checksum::{ChecksumReport, StateChecksum};
+use crate::rpc::authorization::{PeerKind, decode_permitted, may_open, may_report, may_serve};
+use crate::rpc::messages::{
+    self, Forwarding, Heartbeat, JoinRequest, PeerInfo, PeerRequest, Secret,
 };
 
 const ME: NodeId = NodeId(7);
@@ -153,7 +152,7 @@ fn cluster() -> State {
         name: NodeName::new(name).unwrap(),
         nonce: name.as_bytes()[1].into(),
         role,
-        level: crate::state::LEVEL,
+        level: remora_state::LEVEL,
         ..admission()
     };
     let mut state = State::new(SnapshotScope::Server);

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use futures::stream;
 use zeroize::Zeroizing;
 
+use remora_model::NodeName;
+use remora_state::{BackupError, CommandRejected, Outcome, Topic};
+
 use super::authenticator::with_root;
 use super::world::{Agent, World, until};
-use crate::cluster::{
+use crate::{
     AuthenticatedCaller, Cluster, Consistency, Credential, ForceRecovery, RestoreError, Restored,
 };
-use crate::model::NodeName;
-use crate::replica::Topic;
-use crate::state::{BackupError, CommandRejected, Outcome};
 
 fn backup(agent: &Agent) -> Vec<u8> {
     let mut bytes = Vec::new();

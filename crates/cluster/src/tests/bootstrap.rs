@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cluster::membership::bootstrap_expect::{BootstrapDecision, Discovered, decide};
-use crate::cluster::rpc::messages::PeerInfo;
-use crate::cluster::server::reported_silence;
-use crate::cluster::{Cluster, ClusterError, Consistency, KeepAlive, RaftRole, TtlStatus, start};
-use crate::lifecycle::{Gate, TaskContext};
-use crate::model::{LeaseId, NodeId, NodeName};
-use crate::raft::{self, Status};
-use crate::state::{Command, Outcome};
-use crate::telemetry::Metrics;
+use remora_lifecycle::{Gate, TaskContext};
+use remora_model::{LeaseId, NodeId, NodeName};
+use remora_raft::Status;
+use remora_state::{Command, Outcome};
+use remora_telemetry::Metrics;
 
 use super::world::{Agent, World, until};
+use crate::membership::bootstrap_expect::{BootstrapDecision, Discovered, decide};
+use crate::rpc::messages::PeerInfo;
+use crate::server::reported_silence;
+use crate::{Cluster, ClusterError, Consistency, KeepAlive, RaftRole, TtlStatus, start};
 
 fn addr(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
@@ -57,13 +57,13 @@ fn an_agent_bootstraps_only_if_it_discovers_no_other() {
 
 /// Returns addresses on which nothing listens right now.
 fn free(count: usize) -> Vec<SocketAddr> {
-    let bound = (0..count).map(|_| crate::net::bind_tcp("test", addr(0), &[]).unwrap());
+    let bound = (0..count).map(|_| remora_net::bind_tcp("test", addr(0), &[]).unwrap());
     let bound: Vec<_> = bound.collect();
     bound.iter().map(|listener| listener.local_addr().unwrap()).collect()
 }
 
 /// Returns the configs of `count` servers that each expect `count` servers and name all of them.
-fn expecting(world: &World, count: usize) -> Vec<crate::cluster::Config> {
+fn expecting(world: &World, count: usize) -> Vec<crate::Config> {
     let places = free(count);
     let config = |n: usize| {
         let mut config = world.server(&format!("s{n}"), &places);
@@ -186,7 +186,7 @@ async fn servers_that_name_each_other_without_expect_give_advice() {
     }
 }
 
-async fn begin(config: crate::cluster::Config) -> Result<Cluster, ClusterError> {
+async fn begin(config: crate::Config) -> Result<Cluster, ClusterError> {
     start(config, TaskContext::default(), &Metrics::default()).await
 }
 
@@ -232,7 +232,7 @@ async fn a_lease_lives_while_it_is_kept_alive() {
 async fn a_server_whose_join_names_only_itself_bootstraps() {
     let world = World::new();
     let mut config = world.server("s1", &[]);
-    let free = crate::net::bind_tcp("test", addr(0), &[]).unwrap().local_addr().unwrap();
+    let free = remora_net::bind_tcp("test", addr(0), &[]).unwrap().local_addr().unwrap();
     (config.bind, config.advertise) = (free, free);
     config.join = vec![free.to_string(), format!("localhost:{}", free.port())];
     let agent = Agent::start(config).await;
@@ -283,7 +283,7 @@ fn the_only_voter_reports_no_silence_of_its_quorum() {
             id: NodeId(1),
             term: 1,
             leader: Some(NodeId(1)),
-            role: raft::Role::Leader,
+            role: remora_raft::Role::Leader,
             voters: (1..=voters).map(NodeId).collect(),
             learners: Vec::new(),
             last_log: None,

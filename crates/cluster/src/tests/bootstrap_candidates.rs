@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use crate::cluster::membership::bootstrap_expect::{
+use remora_identity::{BootstrapPledge, BootstrapPromise};
+use remora_model::NodeName;
+
+use crate::membership::bootstrap_expect::{
     BootstrapCandidate, BootstrapDecision, Discovered, advice, decide,
 };
-use crate::identity::{BootstrapPledge, BootstrapPromise};
-use crate::model::NodeName;
 
 fn name(agent: usize) -> NodeName {
     NodeName::new(&format!("n{agent}")).unwrap()

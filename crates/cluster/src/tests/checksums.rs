@@ -1,8 +1,9 @@
 //! Replicas that diverge: checksums find them, they stop, and they are rebuilt.
 
+use remora_lifecycle::Level;
+
 use super::world::{Agent, World, until};
-use crate::cluster::{Backend, Config};
-use crate::lifecycle::Level;
+use crate::{Backend, Config};
 
 fn frequent_checksums(mut config: Config) -> Config {
     config.timings.compare_entries = 20;

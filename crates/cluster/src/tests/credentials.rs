@@ -7,21 +7,21 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 
-use crate::cluster::membership::join_client::request_renewal;
-use crate::cluster::rpc::messages::{JoinRequest, PeerRequest, PeerResponse, decode, encode};
-use crate::cluster::{Clock, ConfiguredRole, start};
-use crate::identity::{JoinToken, Key, Lifetimes, OfflineTokens, prove};
-use crate::lifecycle::{Shutdown, TaskContext, Tasks};
-use crate::model::{NodeId, NodeName, Role};
-use crate::net::Tcp;
-use crate::net::rpc::{
+use remora_identity::{JoinToken, Key, Lifetimes, OfflineTokens, prove};
+use remora_lifecycle::{Shutdown, TaskContext, Tasks};
+use remora_model::{NodeId, NodeName, Role};
+use remora_net::Tcp;
+use remora_net::rpc::{
     ConnectionPool, LocalCertificate, Peer, PeerAuthenticator, PeerRejected, PeerTls, RpcChannel,
     VerifiedPeer,
 };
-use crate::state::{Admission, Command, Outcome, Settings, TokenDef, TokenPut};
-use crate::telemetry::Metrics;
+use remora_state::{Admission, Command, Outcome, Settings, TokenDef, TokenPut};
+use remora_telemetry::Metrics;
 
 use super::world::{Agent, SOON, World, until};
+use crate::membership::join_client::request_renewal;
+use crate::rpc::messages::{JoinRequest, PeerRequest, PeerResponse, decode, encode};
+use crate::{Clock, ConfiguredRole, start};
 
 /// Returns a new join token, which the cluster of `agent` knows.
 async fn make_token(agent: &Agent, role: Role, ttl: Option<u64>, uses: Option<u64>) -> JoinToken {
@@ -475,7 +475,7 @@ fn join_request(token: &JoinToken, binding: &[u8; 32], name: &str, nonce: u128) 
         peer_addr: ([127, 0, 0, 1], 1).into(),
         client_urls: Vec::new(),
         version: String::new(),
-        level: crate::state::LEVEL,
+        level: remora_state::LEVEL,
         token: None,
     };
     let proof = prove(&token.key().unwrap(), binding, &key.spki()).unwrap();

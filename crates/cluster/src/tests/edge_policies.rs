@@ -6,16 +6,17 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::world::{Agent, SOON, World, until};
-use crate::access::{AclCommand, DefaultPolicy, PolicyPut};
-use crate::cluster::replication::changed_keys;
-use crate::cluster::{Backend, Config, ConfiguredRole, Consistency};
-use crate::identity::JoinToken;
-use crate::model::{AclId, Folded, KeyRange, Role, ServiceDef, Source};
-use crate::replica::{Topic, ViewUpdate};
-use crate::state::{
-    CatalogOp, Command, HistoryQuery, NodeDef, NotHeld, Outcome, TokenDef, TokenPut,
+use remora_access::{AclCommand, DefaultPolicy, PolicyPut};
+use remora_identity::JoinToken;
+use remora_model::{AclId, Folded, KeyRange, Role, ServiceDef, Source};
+use remora_replica::ViewUpdate;
+use remora_state::{
+    CatalogOp, Command, HistoryQuery, NodeDef, NotHeld, Outcome, TokenDef, TokenPut, Topic,
 };
+
+use super::world::{Agent, SOON, World, until};
+use crate::replication::changed_keys;
+use crate::{Backend, Config, ConfiguredRole, Consistency};
 
 const POLICY: AclId = AclId(9);
 

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use super::world::{Agent, World, until};
-use crate::access::Caller;
-use crate::cluster::{Cluster, ConfiguredRole, Consistency, KeepAlive, ReadError, TtlStatus};
-use crate::lifecycle::Gate;
-use crate::model::{Health, NodeName, Role, SessionId, Source};
-use crate::state::{
+use remora_access::Caller;
+use remora_lifecycle::Gate;
+use remora_model::{Health, NodeName, Role, SessionId, Source};
+use remora_state::{
     Behavior, CatalogOp, Command, KvCommand, NodeDef, Outcome, PRESENT, SessionDef, presence_check,
 };
+
+use super::world::{Agent, World, until};
+use crate::{Cluster, ConfiguredRole, Consistency, KeepAlive, ReadError, TtlStatus};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_is_about_to_sync_is_waited_for() {

@@ -1,8 +1,9 @@
 //! Backups in the form of an etcd snapshot, and files that are not one.
 
-use crate::cluster::{TrailerStripper, padding};
-use crate::identity::Sha256;
-use crate::state::{BackupError, BackupReader, SnapshotScope, State};
+use remora_identity::Sha256;
+use remora_state::{BackupError, BackupReader, SnapshotScope, State};
+
+use crate::{TrailerStripper, padding};
 
 fn backup() -> Vec<u8> {
     let mut file = Vec::new();

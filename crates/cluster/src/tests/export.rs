@@ -3,11 +3,11 @@
 use futures::StreamExt as _;
 use zeroize::Zeroizing;
 
-use crate::access::{Denied, UserCommand};
-use crate::cluster::{AuthenticatedCaller, Backup, Credential, ExportError};
-use crate::state::{Command, CommandRejected};
+use remora_access::{Denied, UserCommand};
+use remora_state::{Command, CommandRejected};
 
 use super::world::{Agent, World, until};
+use crate::{AuthenticatedCaller, Backup, Credential, ExportError};
 
 async fn whole(backup: Backup) -> Vec<u8> {
     let mut all = Vec::new();

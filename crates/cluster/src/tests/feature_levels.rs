@@ -1,10 +1,11 @@
 //! Two releases in one cluster: the feature level rises once the last agent supports it.
 
+use remora_lifecycle::TaskContext;
+use remora_state::{LEVEL, Outcome};
+use remora_telemetry::Metrics;
+
 use super::world::{Agent, World, until};
-use crate::cluster::{Config, Consistency, ReadError, start};
-use crate::lifecycle::TaskContext;
-use crate::state::{LEVEL, Outcome};
-use crate::telemetry::Metrics;
+use crate::{Config, Consistency, ReadError, start};
 
 const NEWER: u32 = LEVEL + 1;
 

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use crate::cluster::requests::read_index_batch::MERGE_INTERVAL;
-use crate::cluster::{KeepAlive, TtlStatus};
-use crate::model::LeaseId;
-use crate::state::{Command, Outcome};
+use remora_model::LeaseId;
+use remora_state::{Command, Outcome};
 
 use super::world::{Agent, World, until};
+use crate::requests::read_index_batch::MERGE_INTERVAL;
+use crate::{KeepAlive, TtlStatus};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_leases_through_two_servers_cost_few_messages_and_no_entries() {

@@ -1,6 +1,6 @@
 //! Reads of old revisions through an edge, which asks a server for them.
 
-use crate::state::{CommandRejected, EventsQuery, HistoryPage, HistoryQuery, KeyRange};
+use remora_state::{CommandRejected, EventsQuery, HistoryPage, HistoryQuery, KeyRange};
 
 use super::world::{Agent, World, until};
 

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use remora_model::{LeaseId, NodeId};
+use remora_state::{Command, Outcome};
+
 use super::world::{Agent, World, until};
-use crate::cluster::{Consistency, KeepAlive, RaftRole, TtlStatus};
-use crate::model::{LeaseId, NodeId};
-use crate::state::{Command, Outcome};
+use crate::{Consistency, KeepAlive, RaftRole, TtlStatus};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_vote_a_fourth_stands_by_and_all_serve_writes() {
@@ -75,7 +76,7 @@ async fn all_stop_all_start_on_other_addresses_and_find_each_other() {
     }
     // The first server is at the address that the others join through. Those are at unknown
     // addresses.
-    let free = crate::net::bind_tcp("test", ([127, 0, 0, 1], 0).into(), &[]).unwrap();
+    let free = remora_net::bind_tcp("test", ([127, 0, 0, 1], 0).into(), &[]).unwrap();
     let meeting = free.local_addr().unwrap();
     drop(free);
     (configs[0].bind, configs[0].advertise) = (meeting, meeting);

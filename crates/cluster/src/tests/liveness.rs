@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use remora_model::{Member, NodeId, NodeName, Role};
+
 use super::world::{Agent, SOON, World};
-use crate::cluster::Cluster;
-use crate::cluster::liveness::{Contact, LivenessCheck, SILENCE};
-use crate::model::{Member, NodeId, NodeName, Role};
+use crate::Cluster;
+use crate::liveness::{Contact, LivenessCheck, SILENCE};
 
 #[test]
 fn a_server_is_silent_once_calls_have_failed_for_some_time() {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use remora_identity::{DataDir, Identity};
+use remora_lifecycle::Level;
+use remora_model::{NodeId, NodeName};
+use remora_raft::{LogMark, RealDisk};
+use remora_state::Command;
+
 use super::world::{Agent, World, until};
-use crate::cluster::Backend;
-use crate::identity::{DataDir, Identity};
-use crate::lifecycle::Level;
-use crate::model::{NodeId, NodeName};
-use crate::raft::{LogMark, RealDisk};
-use crate::state::Command;
+use crate::Backend;
 
 fn files(world: &World, name: &str) -> DataDir {
     DataDir::new(Arc::new(RealDisk), world.path(name))
@@ -20,7 +21,7 @@ fn identity(world: &World, name: &str) -> Identity {
 }
 
 /// Restarts a server whose log is missing. It gets another id, receives everything, and votes.
-async fn rejoins_as_new(world: &World, agents: &mut Vec<Agent>, config: crate::cluster::Config) {
+async fn rejoins_as_new(world: &World, agents: &mut Vec<Agent>, config: crate::Config) {
     let old = identity(world, config.name.as_str()).admitted.unwrap().node;
     let again = Agent::start(config).await;
     // The leader finds that no server answers as the old one, and removes it.
@@ -136,12 +137,7 @@ async fn an_agent_stops_if_raft_fails_and_resumes_after_a_restart() {
     again.stop().await;
 }
 
-async fn rejoins_after(
-    world: &World,
-    agents: &mut Vec<Agent>,
-    config: crate::cluster::Config,
-    old: NodeId,
-) {
+async fn rejoins_after(world: &World, agents: &mut Vec<Agent>, config: crate::Config, old: NodeId) {
     agents[0].cluster.propose(Command::RemoveMember(old)).await.unwrap();
     let again = Agent::start(config).await;
     until("it is admitted", || again.cluster.cluster_status().id > NodeId(3)).await;

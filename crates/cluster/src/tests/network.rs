@@ -10,8 +10,9 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::{mpsc, watch};
 
-use crate::cluster::Environment;
-use crate::net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
+use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
+
+use crate::Environment;
 
 /// Bytes in flight that the receiver has not read yet.
 const WINDOW: usize = 64 * 1024;

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use remora_model::{LeaseId, limits};
+use remora_state::{Command, KvCommand, Outcome};
+
 use super::network::TestNetwork;
 use super::world::{Agent, World, until};
-use crate::cluster::{Consistency, KeepAlive, ProposeError, ReadError};
-use crate::model::{LeaseId, limits};
-use crate::state::{Command, KvCommand, Outcome};
+use crate::{Consistency, KeepAlive, ProposeError, ReadError};
 
 /// Longest time that a request waits for a leader, and some more for a busy machine.
 const BOUND: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(3));

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::leader::voter_plan::{ServerView, VoterChange, next_step};
-use crate::model::NodeId;
+use remora_model::NodeId;
+
+use crate::leader::voter_plan::{ServerView, VoterChange, next_step};
 
 fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()

@@ -8,14 +8,15 @@ use tokio::sync::Notify;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::ReadError;
-use crate::cluster::requests::read_batch::ReadBatcher;
-use crate::cluster::requests::retry::{LeaderClient, ProposeAttempt};
-use crate::cluster::rpc::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
-use crate::lifecycle::TaskContext;
-use crate::model::limits;
-use crate::replica::{self, Writer};
-use crate::state::{Command, SnapshotScope};
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
+use remora_replica::Writer;
+use remora_state::{Command, SnapshotScope};
+
+use crate::ReadError;
+use crate::requests::read_batch::ReadBatcher;
+use crate::requests::retry::{LeaderClient, ProposeAttempt};
+use crate::rpc::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
 
 /// A leader that answers whenever `gate` is notified, and counts the requests.
 #[derive(Default)]
@@ -45,7 +46,7 @@ impl LeaderClient for GatedLeader {
 }
 
 fn batcher() -> (Arc<GatedLeader>, ReadBatcher, Writer) {
-    let (writer, replica) = replica::new(SnapshotScope::Shared);
+    let (writer, replica) = remora_replica::new(SnapshotScope::Shared);
     let client = Arc::new(GatedLeader::default());
     let reads = ReadBatcher::start(&TaskContext::default(), Arc::downgrade(&client), replica);
     (client, reads, writer)

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use remora_model::{Applied, LeaseId, Role};
+use remora_state::{Command, Outcome};
+
 use super::network::TestNetwork;
 use super::world::{Agent, World, until};
-use crate::cluster::{Consistency, KeepAlive, TtlStatus};
-use crate::model::{Applied, LeaseId, Role};
-use crate::state::{Command, Outcome};
+use crate::{Consistency, KeepAlive, TtlStatus};
 
 /// Removes an agent's routes to others, after a server has admitted it.
 fn block_routes(test_network: &TestNetwork, name: &str, others: &[&str]) {
@@ -26,7 +27,7 @@ async fn a_relay_with_a_disk_updates_its_address() {
     relay.synced().await;
     let (id, was) = (relay.cluster.cluster_status().id, relay.addr());
     let mut config = relay.stop().await;
-    let elsewhere = crate::net::bind_tcp("test", ([127, 0, 0, 1], 0).into(), &[]).unwrap();
+    let elsewhere = remora_net::bind_tcp("test", ([127, 0, 0, 1], 0).into(), &[]).unwrap();
     config.advertise = elsewhere.local_addr().unwrap();
     assert_ne!(config.advertise, was);
     let relay = Agent::start(config).await;

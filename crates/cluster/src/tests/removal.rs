@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::leader::removal_plan::{RemovalError, RemovalPlan, Servers, decide};
-use crate::model::NodeId;
+use remora_model::NodeId;
+
+use crate::leader::removal_plan::{RemovalError, RemovalPlan, Servers, decide};
 
 fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()

@@ -9,19 +9,19 @@ use futures::FutureExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::cluster::leader::ttl_table::TtlVerdict;
-use crate::cluster::requests::read_index_batch::{MERGE_INTERVAL, ReadIndexBatcher, Urgency};
-use crate::cluster::requests::retry::{self, LeaderClient, ProposeAttempt};
-use crate::cluster::rpc::messages::{
+use remora_lifecycle::TaskContext;
+use remora_model::{LeaseId, NodeId, limits};
+use remora_net::rpc::CallError;
+use remora_state::{Command, Effect, Outcome, SnapshotScope};
+
+use crate::leader::ttl_table::TtlVerdict;
+use crate::requests::read_index_batch::{MERGE_INTERVAL, ReadIndexBatcher, Urgency};
+use crate::requests::retry::{self, LeaderClient, ProposeAttempt};
+use crate::rpc::messages::{
     Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, confirmed, encode,
 };
-use crate::cluster::server::forwarded;
-use crate::cluster::{ProposeError, ReadError, TtlStatus};
-use crate::lifecycle::TaskContext;
-use crate::model::{LeaseId, NodeId, limits};
-use crate::net::rpc::CallError;
-use crate::replica;
-use crate::state::{Command, Effect, Outcome, SnapshotScope};
+use crate::server::forwarded;
+use crate::{ProposeError, ReadError, TtlStatus};
 
 /// A leader with scripted answers. The last one is repeated.
 struct ScriptedLeader {
@@ -108,7 +108,7 @@ async fn without_a_leader_requests_fail_after_seven_seconds() {
     assert!(begun.elapsed() >= limits::LEADER_TIMEOUT);
     assert!(begun.elapsed() < limits::LEADER_TIMEOUT + Duration::from_secs(1));
     let begun = Instant::now();
-    let (_writer, replica) = replica::new(SnapshotScope::Shared);
+    let (_writer, replica) = remora_replica::new(SnapshotScope::Shared);
     let read = retry::read(&script, &replica).await;
     assert_eq!(read.err(), Some(ReadError::NoLeader));
     assert_eq!(begun.elapsed(), limits::LEADER_TIMEOUT);
@@ -127,7 +127,7 @@ async fn an_unknown_outcome_is_reported_and_never_retried() {
 #[tokio::test(start_paused = true)]
 async fn a_command_that_is_never_replicated_here_has_an_unknown_outcome() {
     let script = ScriptedLeader::new(&[|| ProposeAttempt::Done(Outcome::Done.into(), 5)], &[]);
-    let (_writer, replica) = replica::new(SnapshotScope::Shared);
+    let (_writer, replica) = remora_replica::new(SnapshotScope::Shared);
     let unseen = retry::propose_and_wait(&script, &replica, &COMMAND).await;
     assert!(matches!(unseen, Err(ProposeError::Unknown(_))), "{unseen:?}");
     assert_eq!(script.tries(), 1);
@@ -199,7 +199,7 @@ async fn a_lost_quorum_is_waited_for_and_then_reported() {
             std::future::pending()
         }
     }
-    let (_writer, replica) = replica::new(SnapshotScope::Shared);
+    let (_writer, replica) = remora_replica::new(SnapshotScope::Shared);
     assert_eq!(retry::read(&LeaderWithoutQuorum, &replica).await.err(), Some(ReadError::NoQuorum));
     let heartbeat = Heartbeat::Lease(LeaseId(1));
     let before = Instant::now();

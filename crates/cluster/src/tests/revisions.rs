@@ -5,10 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
+use remora_model::{LeaseId, Revision};
+use remora_state::{Command, Outcome, Put};
+
 use super::world::{Agent, World};
-use crate::cluster::{AuthenticatedCaller, Cluster, Consistency};
-use crate::model::{LeaseId, Revision};
-use crate::state::{Command, Outcome, Put};
+use crate::{AuthenticatedCaller, Cluster, Consistency};
 
 /// Leases that each client grants and revokes.
 const LEASES: i64 = 20;

@@ -2,13 +2,12 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::access::{
+use remora_access::{
     AclCommand, AclTokenPut, Caller, DefaultPolicy, Denied, Links, MANAGEMENT, RequiredPermission,
     SecretId, Visibility,
 };
-use crate::identity;
-use crate::model::AclId;
-use crate::state::{Command, CommandRejected, Outcome};
+use remora_model::AclId;
+use remora_state::{Command, CommandRejected, Outcome};
 
 use super::world::{Agent, World, until};
 
@@ -30,7 +29,7 @@ async fn create_token(server: &Agent, id: AclId, left: Duration) -> Caller {
         let outcome = server.cluster.propose(Command::Acl(command)).await.unwrap();
         assert!(matches!(outcome, Outcome::Done | Outcome::Acl(_)), "{outcome:?}");
     }
-    Caller::TokenHash(identity::digest_of_secret(&secret))
+    Caller::TokenHash(remora_identity::digest_of_secret(&secret))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

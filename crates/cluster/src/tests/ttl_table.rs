@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::cluster::leader::expiry_loop::prune;
-use crate::cluster::leader::ttl_table::{Due, Moment, TICK, TtlOwner, TtlTable, TtlVerdict};
-use crate::cluster::rpc::messages::Heartbeat;
-use crate::model::{Health, LeaseId, NodeId, NodeName, SessionId, Source, limits};
-use crate::state::{
+use remora_model::{Health, LeaseId, NodeId, NodeName, SessionId, Source, limits};
+use remora_state::{
     Behavior, CatalogOp, Command, KvCommand, NodeDef, Outcome, PRESENCE_CHECK, PRESENT, Put,
     SessionDef, presence_check,
 };
+
+use crate::Cluster;
+use crate::leader::expiry_loop::prune;
+use crate::leader::ttl_table::{Due, Moment, TICK, TtlOwner, TtlTable, TtlVerdict};
+use crate::rpc::messages::Heartbeat;
 
 const TTL: Duration = Duration::from_secs(5);
 const LEASE: LeaseId = LeaseId(7);

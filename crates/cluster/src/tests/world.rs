@@ -8,14 +8,14 @@ use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::network::TestNetwork;
+use remora_identity::OfflineTokens;
+use remora_lifecycle::TaskContext;
+use remora_model::NodeName;
+use remora_state::{Command, KvCommand, Outcome, Settings};
+use remora_telemetry::Metrics;
 
-use crate::cluster::{Cluster, Config, ConfiguredRole, Environment, RaftTimings, start};
-use crate::identity::OfflineTokens;
-use crate::lifecycle::TaskContext;
-use crate::model::NodeName;
-use crate::state::{Command, KvCommand, Outcome, Settings};
-use crate::telemetry::Metrics;
+use super::network::TestNetwork;
+use crate::{Cluster, Config, ConfiguredRole, Environment, RaftTimings, start};
 
 /// Timeout, far longer than anything should take.
 pub(super) const SOON: Duration = Duration::from_secs(15);

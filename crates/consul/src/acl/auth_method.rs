@@ -9,17 +9,17 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use crate::access::{AclCommand, AclRow, AuthMethod, AuthMethodCommand, AuthMethodPut};
-use crate::auth_method::Config;
-use crate::cluster::Consistency;
-use crate::consul::blocking::cached_query::CachedBody;
-use crate::consul::http::decode::{DecodeError, Fields};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::{go_duration, response};
-use crate::model::{Index, limits};
+use remora_access::{AclCommand, AclRow, AuthMethod, AuthMethodCommand, AuthMethodPut};
+use remora_auth_method::Config;
+use remora_cluster::Consistency;
+use remora_model::{Index, limits};
 
 use super::{change, delete, fields, listed, read, shown, undecoded};
+use crate::blocking::cached_query::CachedBody;
+use crate::http::decode::{DecodeError, Fields};
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::{go_duration, response};
 
 const KIND: &str = "AuthMethod";
 
@@ -150,7 +150,7 @@ fn requested(
     if name.is_empty() {
         return Err(invalid("no Name is set"));
     }
-    if !crate::access::is_name(name) {
+    if !remora_access::is_name(name) {
         let why = "invalid Name. Only alphanumeric characters, '-' and '_' are allowed";
         return Err(invalid(why));
     }

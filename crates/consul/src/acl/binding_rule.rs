@@ -4,17 +4,17 @@ use axum::body::Body;
 use http::{Method, StatusCode};
 use serde::Serialize;
 
-use crate::access::{AclCommand, AclRow, AuthMethodCommand, BindType, BindingRule, BindingRulePut};
-use crate::auth_method::{Config, rule_error};
-use crate::cluster::Consistency;
-use crate::consul::blocking::cached_query::CachedBody;
-use crate::consul::http::decode::{DecodeError, Fields};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::response;
-use crate::model::Index;
+use remora_access::{AclCommand, AclRow, AuthMethodCommand, BindType, BindingRule, BindingRulePut};
+use remora_auth_method::{Config, rule_error};
+use remora_cluster::Consistency;
+use remora_model::Index;
 
 use super::{change, delete, fields, id, id_of, listed, read, shown, undecoded};
+use crate::blocking::cached_query::CachedBody;
+use crate::http::decode::{DecodeError, Fields};
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::response;
 
 const KIND: &str = "BindingRule";
 

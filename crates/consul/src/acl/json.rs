@@ -6,9 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 
-use crate::access::{Acl, AclPolicy, AclRole, AclToken, Links};
-use crate::identity;
-use crate::model::{AclId, Index};
+use remora_access::{Acl, AclPolicy, AclRole, AclToken, Links};
+use remora_model::{AclId, Index};
 
 /// A policy in a response, with its rules.
 #[derive(Serialize)]
@@ -257,5 +256,5 @@ impl<'a> Expanded<'a> {
 
 /// Returns a hash of 32 bytes, as Consul's. It is equal for equal content.
 fn hash<T: std::fmt::Debug>(content: &T) -> String {
-    STANDARD.encode(identity::digest_of_secret(&format!("{content:?}")).0)
+    STANDARD.encode(remora_identity::digest_of_secret(&format!("{content:?}")).0)
 }

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::access::{Acl, Links, NodeIdentity, ServiceIdentity};
-use crate::consul::http::decode::{DecodeError, Fields};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::ConsulRequest;
-use crate::model::AclId;
+use remora_access::{Acl, Links, NodeIdentity, ServiceIdentity};
+use remora_model::AclId;
 
 use super::{id, undecoded};
+use crate::http::decode::{DecodeError, Fields};
+use crate::http::error::Failure;
+use crate::http::request::ConsulRequest;
 
 /// Reads the policies and identities that the body of a token or role links to. Only tokens link to
 /// roles, which [`roles`] reads.

@@ -3,17 +3,17 @@
 use axum::body::Body;
 use http::StatusCode;
 
-use crate::access::{AclCommand, AuthMethodCommand, Denied};
-use crate::cluster::{JwtLogin, JwtLoginError};
-use crate::consul::http::decode::{self, DecodeError};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult, whole};
-use crate::consul::http::response;
-use crate::model::limits;
-use crate::net::http::AuditEntry;
-use crate::state::Command;
+use remora_access::{AclCommand, AuthMethodCommand, Denied};
+use remora_cluster::{JwtLogin, JwtLoginError};
+use remora_model::limits;
+use remora_net::http::AuditEntry;
+use remora_state::Command;
 
 use super::json::TokenJson;
+use crate::http::decode::{self, DecodeError};
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult, whole};
+use crate::http::response;
 
 pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;

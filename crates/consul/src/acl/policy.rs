@@ -3,16 +3,16 @@
 use axum::body::Body;
 use http::Method;
 
-use crate::access::{self, AclCommand, AclRow, PolicyPut};
-use crate::consul::blocking::cached_query::CachedBody;
-use crate::consul::http::decode::DecodeError;
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::response;
-use crate::model::AclId;
+use remora_access::{AclCommand, AclRow, PolicyPut};
+use remora_model::AclId;
 
 use super::json::{PolicyJson, PolicyStub};
 use super::{change, delete, fields, id, id_of, links, listed, missing, read, shown, undecoded};
+use crate::blocking::cached_query::CachedBody;
+use crate::http::decode::DecodeError;
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::response;
 
 const KIND: &str = "Policy";
 
@@ -58,7 +58,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let name = fields.string(&["Name"]).map_err(wrong)?.into();
     let description = fields.string(&["Description"]).map_err(wrong)?;
     let text = fields.string(&["Rules"]).map_err(wrong)?;
-    access::check_rules(&text).map_err(|error| Failure::internal(error.to_string()))?;
+    remora_access::check_rules(&text).map_err(|error| Failure::internal(error.to_string()))?;
     let datacenters = fields.strings(&["Datacenters"]).map_err(wrong)?;
     fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;

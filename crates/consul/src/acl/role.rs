@@ -3,15 +3,15 @@
 use axum::body::Body;
 use http::{Method, StatusCode};
 
-use crate::access::{AclCommand, AclRow, Links, RolePut};
-use crate::consul::blocking::cached_query::CachedBody;
-use crate::consul::http::decode::DecodeError;
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::response;
+use remora_access::{AclCommand, AclRow, Links, RolePut};
 
 use super::json::RoleJson;
 use super::{change, delete, fields, id, id_of, links, listed, read, shown, undecoded};
+use crate::blocking::cached_query::CachedBody;
+use crate::http::decode::DecodeError;
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::response;
 
 const KIND: &str = "Role";
 

@@ -7,20 +7,19 @@ use axum::body::Body;
 use futures::{StreamExt as _, stream};
 use http::Method;
 
-use crate::access::{
+use remora_access::{
     ANONYMOUS, ANONYMOUS_SECRET, AclCommand, AclRow, AclToken, AclTokenPut, Level, Links,
     RequiredPermission, Resource, SecretId,
 };
-use crate::consul::http::decode::{self, DecodeError, Fields};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult, whole};
-use crate::consul::http::{go_duration, response};
-use crate::identity;
-use crate::model::{AclId, limits};
-use crate::state::{Outcome, State};
+use remora_model::{AclId, limits};
+use remora_state::{Outcome, State};
 
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};
 use super::{change, delete, draw, fields, id, links, missing, read, shown, undecoded};
+use crate::http::decode::{self, DecodeError, Fields};
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult, whole};
+use crate::http::{go_duration, response};
 
 const KIND: &str = "Token";
 /// The number of secrets that are requested from other agents at once.
@@ -296,7 +295,7 @@ impl TokenRequest {
         let same = match &*self.secret {
             "" | HIDDEN => true,
             secret if id == ANONYMOUS => secret == ANONYMOUS_SECRET,
-            secret => identity::digest_of_secret(secret) == token.digest,
+            secret => remora_identity::digest_of_secret(secret) == token.digest,
         };
         if !same {
             return Err(Failure::internal("Changing a tokens SecretID is not permitted"));

@@ -8,14 +8,14 @@ use axum::response::Response;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::cluster::{ClusterStatus, Consistency, RaftRole};
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::{go_duration, params, response};
-use crate::model::{CheckKind, Health, Role};
-use crate::state::State;
+use remora_cluster::{ClusterStatus, Consistency, RaftRole};
+use remora_model::{CheckKind, Health, Role};
+use remora_state::State;
 
 use super::is_registered;
 use super::members::{CONSUL_VERSION, MemberJson, member};
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::{go_duration, params, response};
 
 const REVISION: &str = concat!("remora-", env!("CARGO_PKG_VERSION"));
 /// The build date. It is unknown, so this is Go's zero time.

@@ -6,9 +6,10 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::ser::SerializeMap;
 
-use crate::consul::http::decode::{DecodeError, Fields};
-use crate::consul::http::go_duration;
-use crate::model::{CheckKind, HttpTarget, Target, TlsTarget};
+use remora_model::{CheckKind, HttpTarget, Target, TlsTarget};
+
+use crate::http::decode::{DecodeError, Fields};
+use crate::http::go_duration;
 
 /// The kind and target of a check, without its interval.
 pub enum CheckRequest {

@@ -2,14 +2,15 @@
 
 use http::StatusCode;
 
-use crate::cluster::{AdminRequest, ProbeResult};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::{params, response};
-use crate::consul::operator::failed;
-use crate::lifecycle::ControlRequest;
-use crate::model::Role;
-use crate::state::{CatalogOp, Command};
+use remora_cluster::{AdminRequest, ProbeResult};
+use remora_lifecycle::ControlRequest;
+use remora_model::Role;
+use remora_state::{CatalogOp, Command};
+
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::{params, response};
+use crate::operator::failed;
 
 /// The port on which agents listen for each other, for addresses without a port.
 const DEFAULT_PEER_PORT: u16 = 8300;

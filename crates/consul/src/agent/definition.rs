@@ -5,16 +5,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::consul::attributes::Attributes;
-use crate::consul::catalog::register::{port, tagged_address};
-use crate::consul::http::decode::{self, DecodeError, Fields};
-use crate::consul::http::error::Failure;
-use crate::model::{
+use remora_model::{
     CheckDef, CheckKind, Flaps, Health, ServiceDef, TaggedAddress, Target, Weights, catalog_limits,
     limits,
 };
 
 use super::check_target::CheckRequest;
+use crate::attributes::Attributes;
+use crate::catalog::register::{port, tagged_address};
+use crate::http::decode::{self, DecodeError, Fields};
+use crate::http::error::Failure;
 
 /// The shortest interval of a check.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,10 +6,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::response;
-use crate::lifecycle::run_blocking;
+use remora_lifecycle::run_blocking;
+
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::response;
 
 pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let path =

@@ -2,14 +2,14 @@
 
 use http::StatusCode;
 
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::{params, response};
-use crate::model::{CheckDef, CheckKind, Folded, Health};
-use crate::registration::RegistrationError;
-use crate::state::CheckRow;
+use remora_model::{CheckDef, CheckKind, Folded, Health};
+use remora_registration::RegistrationError;
+use remora_state::CheckRow;
 
 use super::{done, own};
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::{params, response};
 
 /// Handles `agent/service/maintenance/:id`.
 pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {

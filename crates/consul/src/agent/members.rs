@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::cluster::Consistency;
-use crate::consul::filter::{Datum, Filter, Row, schema};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::{params, response};
-use crate::model::{Member, NodeId, Role};
-use crate::state::{PRESENCE_CHECK, State};
+use remora_cluster::Consistency;
+use remora_model::{Member, NodeId, Role};
+use remora_state::{PRESENCE_CHECK, State};
+
+use crate::filter::{Datum, Filter, Row, schema};
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::{params, response};
 
 /// The version of Consul whose API this is. Clients read it to learn which features they can use.
 pub const CONSUL_VERSION: &str = "1.21.0";

@@ -12,11 +12,12 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::consul::ConsulContext;
-use crate::consul::blocking::cached_query;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::response;
-use crate::telemetry::{Kind, Sample, prometheus, samples};
+use remora_telemetry::{Kind, Sample, prometheus, samples};
+
+use crate::ConsulContext;
+use crate::blocking::cached_query;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::response;
 
 const PROMETHEUS: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");

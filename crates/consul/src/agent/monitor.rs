@@ -7,11 +7,12 @@ use bytes::Bytes;
 use futures::stream;
 use http::{Response, StatusCode};
 
-use crate::access::{Level, RequiredPermission, Resource};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::response;
-use crate::telemetry::{LogLine, LogWatch, Verbosity};
+use remora_access::{Level, RequiredPermission, Resource};
+use remora_telemetry::{LogLine, LogWatch, Verbosity};
+
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::response;
 
 /// Parses a log level as Consul does: case is ignored, and the default is `info`.
 fn verbosity(word: &str) -> Option<Verbosity> {

@@ -6,17 +6,17 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
 use serde::ser::SerializeSeq as _;
 
-use crate::access::{Level, RequiredPermission, Resource};
-use crate::cluster::Consistency;
-use crate::consul::catalog::json::AgentServiceJson;
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::{params, response};
-use crate::model::{CheckKind, Health};
-use crate::registration::Registration;
-use crate::state::{CheckRow, InstanceRow, State};
+use remora_access::{Level, RequiredPermission, Resource};
+use remora_cluster::Consistency;
+use remora_model::{CheckKind, Health};
+use remora_registration::Registration;
+use remora_state::{CheckRow, InstanceRow, State};
 
 use super::{is_registered, own};
+use crate::catalog::json::AgentServiceJson;
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::{params, response};
 
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");

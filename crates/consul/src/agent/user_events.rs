@@ -3,11 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{Gate, ReadinessGates};
-use crate::model::{NodeName, limits};
-use crate::replica::Topic;
-use crate::state::{EventDef, PatternBudget, State};
+use remora_cluster::Cluster;
+use remora_lifecycle::{Gate, ReadinessGates};
+use remora_model::{NodeName, limits};
+use remora_state::{EventDef, PatternBudget, State, Topic};
 
 use super::is_registered;
 

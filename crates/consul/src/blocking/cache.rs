@@ -4,16 +4,16 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::cluster::Cluster;
-use crate::consul::http::error::Failure;
-use crate::model::limits;
-use crate::replica::Watch;
-use crate::state::State;
-use crate::telemetry::{Counter, Gauge, Metrics};
+use remora_cluster::Cluster;
+use remora_model::limits;
+use remora_replica::Watch;
+use remora_state::State;
+use remora_telemetry::{Counter, Gauge, Metrics};
 
 use super::cache_entry::WaiterGuard;
 use super::cached_body::CachedBody;
 use super::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
+use crate::http::error::Failure;
 
 /// The capacity of one shard in bytes.
 const SHARD_CAPACITY: usize = limits::RESPONSE_CACHE / limits::RESPONSE_CACHE_SHARDS;

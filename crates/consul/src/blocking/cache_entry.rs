@@ -6,14 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::access::Caller;
-use crate::consul::http::auth::AclFilter;
-use crate::consul::http::error::Failure;
-use crate::model::Index;
-use crate::replica::Topic;
-use crate::state::State;
+use remora_access::Caller;
+use remora_model::Index;
+use remora_state::{State, Topic};
 
 use super::cached_query::{CacheKey, CacheableQuery, CachedBody, QueryIndex};
+use crate::http::auth::AclFilter;
+use crate::http::error::Failure;
 
 /// The response to a query in one state.
 #[derive(Debug)]

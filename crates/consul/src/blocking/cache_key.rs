@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
-use crate::access::Caller;
-use crate::consul::http::params::Params;
+use remora_access::Caller;
+
+use crate::http::params::Params;
 
 /// Parameters that select freshness, wait time or caller, and do not change the result.
 const IGNORED_PARAMS: [&str; 9] =

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use http::StatusCode;
 
-use crate::consul::ConsulContext;
-use crate::consul::http::error::Failure;
-use crate::consul::http::params::Options;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::consul::http::response::{self, QueryMeta};
-use crate::model::Index;
+use remora_model::Index;
 
 use super::rights::RightsWatch;
 use super::{Class, End, wait_for_change};
+use crate::ConsulContext;
+use crate::http::error::Failure;
+use crate::http::params::Options;
+use crate::http::request::{ConsulRequest, HttpResult};
+use crate::http::response::{self, QueryMeta};
 
 pub use super::cache::ResponseCache;
 pub use super::cache_entry::{CacheEntry, QueryResult, ResponseVersion};

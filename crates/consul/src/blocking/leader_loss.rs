@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::Cluster;
-use crate::model::limits;
+use remora_cluster::Cluster;
+use remora_model::limits;
 
 /// How often the leader is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

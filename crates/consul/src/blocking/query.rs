@@ -1,12 +1,11 @@
 //! The part of a query that is evaluated against a state, and can be cached.
 
-use crate::consul::http::auth::AclFilter;
-use crate::consul::http::error::Failure;
-use crate::model::Index;
-use crate::replica::Topic;
-use crate::state::State;
+use remora_model::Index;
+use remora_state::{State, Topic};
 
 use super::cached_query::CachedBody;
+use crate::http::auth::AclFilter;
+use crate::http::error::Failure;
 
 /// The index of a response. Clients wait for an index above it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

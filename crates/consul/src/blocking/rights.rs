@@ -1,8 +1,9 @@
 //! Wakes a waiting query or a stream when its caller's permissions may have changed.
 
-use crate::access::{ANONYMOUS, Acl, AclChange, AclToken, Caller};
-use crate::cluster::Cluster;
-use crate::replica::{Topic, Watch};
+use remora_access::{ANONYMOUS, Acl, AclChange, AclToken, Caller};
+use remora_cluster::Cluster;
+use remora_replica::Watch;
+use remora_state::Topic;
 
 /// A subscription to the permissions of one caller.
 pub struct RightsWatch {

@@ -6,17 +6,17 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::access::Caller;
-use crate::consul::catalog::health::ServiceHealthQuery;
-use crate::consul::catalog::service_query::ServiceSelector;
-use crate::consul::filter::Filter;
-use crate::consul::http::params::{Mode, Options, Params};
-use crate::consul::tests::{Api, TestResponse};
-use crate::model::{Folded, ServiceDef, Source, limits};
-use crate::state::{CatalogOp, Command};
+use remora_access::Caller;
+use remora_model::{Folded, ServiceDef, Source, limits};
+use remora_state::{CatalogOp, Command};
 
 use super::cached_query::{CacheEntry, CacheKey, QueryIndex, ResponseVersion, WaitCondition, wait};
 use super::{Class, End};
+use crate::catalog::health::ServiceHealthQuery;
+use crate::catalog::service_query::ServiceSelector;
+use crate::filter::Filter;
+use crate::http::params::{Mode, Options, Params};
+use crate::tests::{Api, TestResponse};
 
 /// Returns the value of a metric.
 fn metric(api: &Api, name: &str) -> u64 {

@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
-use crate::consul::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
-use crate::consul::filter::rows::{Check, Instance};
-use crate::consul::filter::{Filter, schema};
-use crate::consul::http::auth::AclFilter;
-use crate::consul::http::error::Failure;
-use crate::consul::http::params;
-use crate::consul::http::request::{ConsulRequest, HttpResult};
-use crate::model::{Folded, Health};
-use crate::replica::Topic;
-use crate::state::{CheckRow, State};
+use remora_model::{Folded, Health};
+use remora_state::{CheckRow, State, Topic};
 
 use super::json::{CheckJson, HealthJson, state_filter};
 use super::service_query::{ServiceSelector, matches_meta};
+use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
+use crate::filter::rows::{Check, Instance};
+use crate::filter::{Filter, schema};
+use crate::http::auth::AclFilter;
+use crate::http::error::Failure;
+use crate::http::params;
+use crate::http::request::{ConsulRequest, HttpResult};
 
 /// Handles `health/service/:name`. `tag`, `node-meta`, `passing`, `filter` and `near` select or
 /// order the rows, and do not change the index.

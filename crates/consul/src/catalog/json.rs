@@ -8,13 +8,14 @@ use base64::engine::general_purpose::STANDARD;
 use serde::ser::{SerializeMap as _, SerializeStruct};
 use serde::{Serialize, Serializer};
 
-use crate::consul::agent::check_target::CheckFieldsWriter;
-use crate::consul::attributes::{self, LocalityJson, MetaJson, PortJson};
-use crate::consul::http::go_duration;
-use crate::model::{
+use remora_model::{
     CheckDef, CheckKind, Health, Index, ServiceDef, Source, TaggedAddress, Weights,
 };
-use crate::state::{CheckRow, InstanceRow, InstanceView, KeyRow, NodeRow, State};
+use remora_state::{CheckRow, InstanceRow, InstanceView, KeyRow, NodeRow, State};
+
+use crate::agent::check_target::CheckFieldsWriter;
+use crate::attributes::{self, LocalityJson, MetaJson, PortJson};
+use crate::http::go_duration;
 
 /// A key of `/v1/kv`.
 pub struct KeyJson<'a> {

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use http::StatusCode;
 
-use crate::consul::agent::check_target::CheckRequest;
-use crate::consul::attributes::{Attributes, RawLocality};
-use crate::consul::http::decode::{self, DecodeError, Fields};
-use crate::consul::http::error::Failure;
-use crate::health::truncate_note;
-use crate::model::catalog_limits::{self, LimitError};
-use crate::model::{
+use remora_health::truncate_note;
+use remora_model::catalog_limits::{self, LimitError};
+use remora_model::{
     CheckDef, CheckKind, Folded, Health, ServiceDef, Source, TaggedAddress, Weights, limits,
 };
-use crate::state::{CatalogOp, NodeDef, State};
+use remora_state::{CatalogOp, NodeDef, State};
+
+use crate::agent::check_target::CheckRequest;
+use crate::attributes::{Attributes, RawLocality};
+use crate::http::decode::{self, DecodeError, Fields};
+use crate::http::error::Failure;
 
 /// Decoding errors have Go's text. Consul explains only one unknown field: `Namespace`.
 fn undecodable(error: DecodeError) -> Failure {

@@ -1,12 +1,13 @@
 //! Selects and sorts the instances of a service for a query.
 
-use crate::consul::blocking::cached_query::CachedBody;
-use crate::consul::http::auth::AclFilter;
-use crate::consul::http::error::Failure;
-use crate::consul::http::params;
-use crate::consul::http::request::ConsulRequest;
-use crate::model::Folded;
-use crate::state::{self, InstanceView, NodeRow};
+use remora_model::Folded;
+use remora_state::{InstanceView, NodeRow};
+
+use crate::blocking::cached_query::CachedBody;
+use crate::http::auth::AclFilter;
+use crate::http::error::Failure;
+use crate::http::params;
+use crate::http::request::ConsulRequest;
 
 /// The parameters that the queries of health and catalog share.
 pub struct ServiceSelector {
@@ -69,7 +70,7 @@ impl ServiceSelector {
 
 /// Returns the node whose instances come first in the response.
 pub fn near(call: &ConsulRequest<'_>) -> Option<Folded> {
-    state::near(call.params.get("near").unwrap_or_default(), call.frontend.cluster.name())
+    remora_state::near(call.params.get("near").unwrap_or_default(), call.frontend.cluster.name())
 }
 
 pub fn matches_meta(node: &NodeRow, meta: &[(String, String)]) -> bool {

@@ -1,9 +1,10 @@
 //! The fields of each kind of row that filters can use.
 
-use crate::consul::catalog::json::interval_and_timeout;
-use crate::filter::{Datum, Row};
-use crate::model::{self, ServiceDef};
-use crate::state::{CheckRow, InstanceRow, InstanceView, NodeRow, State};
+use remora_filter::{Datum, Row};
+use remora_model::ServiceDef;
+use remora_state::{CheckRow, InstanceRow, InstanceView, NodeRow, State};
+
+use crate::catalog::json::interval_and_timeout;
 
 /// An instance as agents, and the nodes of the catalog, show it.
 pub struct Service<'a>(pub &'a InstanceRow);
@@ -51,7 +52,7 @@ fn of_service<'a>(def: &'a ServiceDef, name: &str) -> Datum<'a> {
     }
 }
 
-struct Weights(model::Weights);
+struct Weights(remora_model::Weights);
 
 impl Row for Weights {
     fn field(&self, name: &str) -> Datum<'_> {

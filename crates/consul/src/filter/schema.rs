@@ -1,6 +1,6 @@
 //! The selectors of each kind of row, and their types.
 
-use crate::filter::{Fields, Kind};
+use remora_filter::{Fields, Kind};
 
 use Kind::{Bool, Map, Number, Part, Parts, Text, Texts};
 

@@ -2,11 +2,11 @@
 
 use proptest::prelude::*;
 
-use crate::model::ServiceDef;
-use crate::model::{CheckDef, CheckKind, Folded, Health, Source};
-use crate::state::{CheckRow, InstanceRow, InstanceView, NodeDef, NodeRow};
+use remora_model::ServiceDef;
+use remora_model::{CheckDef, CheckKind, Folded, Health, Source};
+use remora_state::{CheckRow, InstanceRow, InstanceView, NodeDef, NodeRow};
 
-use crate::filter::{
+use remora_filter::{
     Datum, Expression, Fields, Kind, Match, Operator, Row, is_name, parse, typecheck,
 };
 
@@ -125,7 +125,7 @@ fn service(id: &str) -> InstanceRow {
             def.address = "10.1.0.1".into();
             def.port = 80;
             def.enable_tag_override = true;
-            let wan = crate::model::TaggedAddress { address: "198.18.0.1".to_owned(), port: 8 };
+            let wan = remora_model::TaggedAddress { address: "198.18.0.1".to_owned(), port: 8 };
             def.tagged_addresses.insert("wan".to_owned(), wan);
         }
         "f2" => def.port = 8080,

@@ -8,24 +8,24 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 
-use crate::access::{
+use remora_access::{
     Area, Authorizer, Caller, Denied, Level, NameSource, RequiredPermission, Resource,
     RoutePermission,
 };
-use crate::cluster::{AuthenticatedCaller, Credential};
-use crate::consul::placement::key_ranges;
-use crate::consul::routes::Endpoint;
-use crate::consul::{ConsulContext, acl};
-use crate::model::{CheckDef, Folded, Health, ServiceDef, Source};
-use crate::net::http::{AuditEntry, token};
-use crate::registration::RegistrationError;
-use crate::state::{
+use remora_cluster::{AuditOps, AuthenticatedCaller, Credential};
+use remora_model::{CheckDef, Folded, Health, ServiceDef, Source};
+use remora_net::http::{AuditEntry, token};
+use remora_registration::RegistrationError;
+use remora_state::{
     CatalogOp, CheckKey, CheckRow, InstanceRow, Key, KeyRange, KeyRow, SessionRow, State,
 };
 
 use super::error::{Failure, UNKNOWN_TOKEN};
 use super::params::Params;
 use super::request::ConsulRequest;
+use crate::placement::key_ranges;
+use crate::routes::Endpoint;
+use crate::{ConsulContext, acl};
 
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 pub const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");

@@ -9,10 +9,10 @@ use std::time::Duration;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
-use crate::consul::go_base64;
-use crate::model::{check_json_size, read_text};
+use remora_model::{check_json_size, read_text};
 
 use super::go_duration;
+use crate::go_base64;
 
 /// An error in a body, with Go's text, or in a file, with a text for the person who wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -5,12 +5,12 @@ use std::borrow::Cow;
 use axum::body::Body;
 use http::{HeaderValue, Response, StatusCode};
 
-use crate::access::{AclError, Denied};
-use crate::cluster::{ProposeError, ReadError};
-use crate::forward::ForwardError;
-use crate::net::http::{AuditEntry, BodyError};
-use crate::registration::RegistrationError;
-use crate::state::{CommandRejected, NotHeld};
+use remora_access::{AclError, Denied};
+use remora_cluster::{ProposeError, ReadError};
+use remora_forward::ForwardError;
+use remora_net::http::{AuditEntry, BodyError};
+use remora_registration::RegistrationError;
+use remora_state::{CommandRejected, NotHeld};
 
 use super::response;
 

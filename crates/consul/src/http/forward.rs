@@ -7,16 +7,16 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use tokio::time::Instant;
 
-use crate::consul::placement::{Placement, key_ranges, placement};
-use crate::consul::routes::Endpoint;
-use crate::consul::{prepared_query, watch_stream};
-use crate::forward::{Forwarder, Lifetime};
-use crate::state::is_near_agent;
+use remora_forward::{Forwarder, Lifetime};
+use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
 use super::error::Failure;
 use super::params::{self, Mode, Options};
 use super::request::{ConsulRequest, HttpResult, serve_locally};
+use crate::placement::{Placement, key_ranges, placement};
+use crate::routes::Endpoint;
+use crate::{prepared_query, watch_stream};
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
@@ -154,7 +154,7 @@ fn with_overrides(uri: &Uri, near: Option<&str>, wait: Option<Duration>) -> Uri 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consul::http::params::Params;
+    use crate::http::params::Params;
 
     #[test]
     fn overrides_take_precedence_however_the_client_wrote_its_parameters() {

@@ -5,7 +5,7 @@ use std::io;
 use serde::Serialize;
 use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter, Serializer};
 
-use crate::net::http::{BodyWriter, encode_body_within, max_response_size};
+use remora_net::http::{BodyWriter, encode_body_within, max_response_size};
 
 use super::error::Failure;
 

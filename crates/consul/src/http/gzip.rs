@@ -12,8 +12,8 @@ use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::lifecycle::run_blocking;
-use crate::model::limits;
+use remora_lifecycle::run_blocking;
+use remora_model::limits;
 
 const GZIP: HeaderValue = HeaderValue::from_static("gzip");
 /// The approximate size of the encoder's tables.

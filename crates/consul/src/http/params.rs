@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use crate::model::limits;
-use crate::net::http::url::{self, BadEscape};
+use remora_model::limits;
+use remora_net::http::url::{self, BadEscape};
 
 use super::error::Failure;
 use super::go_duration;

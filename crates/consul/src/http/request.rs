@@ -13,26 +13,26 @@ use futures::FutureExt as _;
 use http::header::{ALLOW, CACHE_CONTROL, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 
-use crate::access::RequiredPermission;
-use crate::cluster::AuthenticatedCaller;
-use crate::consul::agent::{self, maintenance, members};
-use crate::consul::blocking::cached_query::CacheKey;
-use crate::consul::catalog::{self, health};
-use crate::consul::placement::{Placement, placement};
-use crate::consul::routes::{self, Endpoint, Found, Route};
-use crate::consul::{
-    ConsulContext, acl, coordinate, kv, operator, prepared_query, service_mesh, session, snapshot,
-    status, txn, user_events, watch_stream,
-};
-use crate::forward::{FromEdge, NOT_FORWARDED};
-use crate::model::{NodeId, limits};
-use crate::net::http::{AuditEntry, BodyError, collect, url};
-use crate::state::{self, Command, Outcome};
-use crate::telemetry::set_route;
+use remora_access::RequiredPermission;
+use remora_cluster::AuthenticatedCaller;
+use remora_forward::{FromEdge, NOT_FORWARDED};
+use remora_model::{NodeId, limits};
+use remora_net::http::{AuditEntry, BodyError, collect, url};
+use remora_state::{Command, Outcome};
+use remora_telemetry::set_route;
 
 use super::error::{Failure, plain};
 use super::params::{self, Options, Params};
 use super::{auth, forward, gzip, response};
+use crate::agent::{self, maintenance, members};
+use crate::blocking::cached_query::CacheKey;
+use crate::catalog::{self, health};
+use crate::placement::{Placement, placement};
+use crate::routes::{self, Endpoint, Found, Route};
+use crate::{
+    ConsulContext, acl, coordinate, kv, operator, prepared_query, service_mesh, session, snapshot,
+    status, txn, user_events, watch_stream,
+};
 
 /// The result of a handler.
 pub type HttpResult = Result<Response<Body>, Failure>;
@@ -92,7 +92,11 @@ impl ConsulRequest<'_> {
     }
 
     /// Checks that the caller has a permission in this state.
-    pub fn may(&self, state: &state::State, need: RequiredPermission<'_>) -> Result<(), Failure> {
+    pub fn may(
+        &self,
+        state: &remora_state::State,
+        need: RequiredPermission<'_>,
+    ) -> Result<(), Failure> {
         Ok(state.authorize(&self.requester.caller, need)?)
     }
 

@@ -7,10 +7,9 @@ use http::header::{CONTENT_TYPE, VARY};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde::Serialize;
 
-use crate::consul::blocking::cached_query::CachedBody;
-
 use super::error::Failure;
 use super::go_json;
+use crate::blocking::cached_query::CachedBody;
 
 pub const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");

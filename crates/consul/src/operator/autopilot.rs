@@ -9,15 +9,15 @@ use humantime::format_rfc3339_seconds;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::cluster::{Cluster, ClusterStatus};
-use crate::consul::http::decode::{self, DecodeError};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult, whole};
-use crate::consul::http::{go_duration, response};
-use crate::model::{Member, limits};
-use crate::state::{Autopilot, Command, Outcome, State};
+use remora_cluster::{Cluster, ClusterStatus};
+use remora_model::{Member, limits};
+use remora_state::{Autopilot, Command, Outcome, State};
 
 use super::{id, servers};
+use crate::http::decode::{self, DecodeError};
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult, whole};
+use crate::http::{go_duration, response};
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]

@@ -7,10 +7,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 
-use crate::consul::http::decode::{self, DecodeError};
-use crate::consul::http::error::Failure;
-use crate::consul::http::request::{ConsulRequest, HttpResult, whole};
-use crate::model::limits;
+use remora_model::limits;
+
+use crate::http::decode::{self, DecodeError};
+use crate::http::error::Failure;
+use crate::http::request::{ConsulRequest, HttpResult, whole};
 
 pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let bad = |why: String| Failure::bad(format!("Bad request: {why}"));

@@ -1,12 +1,12 @@
 //! Decodes and validates a prepared query.
 
-use crate::consul::acl::HIDDEN;
-use crate::consul::http::decode::{self, DecodeError, Fields};
-use crate::consul::http::error::Failure;
-use crate::consul::http::go_duration;
-use crate::identity;
-use crate::model::{QueryId, SessionId, limits};
-use crate::state::{QueryDef, QueryTarget, QueryTemplate};
+use remora_model::{QueryId, SessionId, limits};
+use remora_state::{QueryDef, QueryTarget, QueryTemplate};
+
+use crate::acl::HIDDEN;
+use crate::http::decode::{self, DecodeError, Fields};
+use crate::http::error::Failure;
+use crate::http::go_duration;
 
 /// A decoded query that has not been validated yet.
 pub struct RawQuery {
@@ -37,7 +37,7 @@ impl RawQuery {
             return Err(invalid(format!("Bad Token '{HIDDEN}': {why}")));
         }
         if !def.token.is_empty() {
-            def.token = identity::digest_of_secret(&def.token).to_string();
+            def.token = remora_identity::digest_of_secret(&def.token).to_string();
         }
         if def.target.service.is_empty() {
             return Err(invalid("Must provide a Service name to query".to_owned()));

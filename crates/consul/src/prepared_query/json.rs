@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::consul::acl::HIDDEN;
-use crate::consul::catalog::json::HealthJson;
-use crate::model::Index;
-use crate::state::QueryRow;
+use remora_model::Index;
+use remora_state::QueryRow;
+
+use crate::acl::HIDDEN;
+use crate::catalog::json::HealthJson;
 
 /// The definition of a prepared query in a response.
 #[derive(Serialize)]

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::consul::http::decode::{self, DecodeError, Fields};
-use crate::consul::http::error::Failure;
-use crate::consul::http::go_duration;
-use crate::model::{SessionId, limits};
-use crate::state::{Behavior, PRESENCE_CHECK, ServiceCheck, SessionDef};
+use remora_model::{SessionId, limits};
+use remora_state::{Behavior, PRESENCE_CHECK, ServiceCheck, SessionDef};
+
+use crate::http::decode::{self, DecodeError, Fields};
+use crate::http::error::Failure;
+use crate::http::go_duration;
 
 const LOCK_DELAY: i64 = 15_000_000_000;
 /// A lock-delay below this number of nanoseconds is in seconds, whatever its unit.

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use crate::model::Index;
-use crate::state::{Behavior, SessionRow};
+use remora_model::Index;
+use remora_state::{Behavior, SessionRow};
 
 /// A session in a response.
 #[derive(Serialize)]

@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-use crate::access::{Kind, Permission, UserCommand as C};
-use crate::cluster::Cluster;
-use crate::lifecycle::TaskContext;
-use crate::model::{KeyRange, NodeName};
-use crate::state::{Command, Outcome};
+use remora_access::{Kind, Permission, UserCommand as C};
+use remora_cluster::Cluster;
+use remora_lifecycle::TaskContext;
+use remora_model::{KeyRange, NodeName};
+use remora_state::{Command, Outcome};
 
 use super::Api;
 

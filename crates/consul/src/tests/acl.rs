@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::access::{AclCommand as C, AclTokenPut, DefaultPolicy, Links, PolicyPut, SecretId};
-use crate::model::AclId;
-use crate::state::{Command, Outcome, SnapshotScope};
+use remora_access::{AclCommand as C, AclTokenPut, DefaultPolicy, Links, PolicyPut, SecretId};
+use remora_model::AclId;
+use remora_state::{Command, Outcome, SnapshotScope};
 
 use super::Api;
 
@@ -311,7 +311,7 @@ async fn a_token_is_accepted_in_every_location_and_the_first_counts() {
         assert_eq!(answered.status, expected, "{path} {headers:?}");
     }
     // The agent's token applies to requests without one.
-    api.cluster.set_own_token(crate::cluster::OwnToken::Default, good);
+    api.cluster.set_own_token(remora_cluster::OwnToken::Default, good);
     assert_eq!(api.get("/v1/kv/a").await.status, 200);
     assert_eq!(api.get("/v1/kv/b").await.status, 403);
     let answered = api.send_with("GET", "/v1/kv/a", &[("x-consul-token", bad)], "").await;

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::model::Folded;
-use crate::state::{CatalogOp, Command};
+use remora_model::Folded;
+use remora_state::{CatalogOp, Command};
 
 use super::{Api, check};
 

@@ -78,7 +78,7 @@ async fn a_query_gives_up_after_its_wait_and_a_sixteenth_at_most() {
         assert_eq!((reply.status, reply.index()), (200, answered));
         assert!(took >= Duration::from_secs(16), "{took:?}");
     }
-    assert_eq!(crate::consul::blocking::jittered(Duration::from_secs(16), 1.0).as_secs(), 17);
+    assert_eq!(crate::blocking::jittered(Duration::from_secs(16), 1.0).as_secs(), 17);
     let at_once = api.get(&format!("/v1/kv/a?index={}&wait=60s", index - 1)).await;
     assert_eq!(at_once.index(), index);
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::model::{Folded, limits};
+use remora_model::{Folded, limits};
 
 use super::{Api, check};
 

@@ -3,8 +3,8 @@
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
-use crate::model::limits;
-use crate::state::{CatalogOp, Command};
+use remora_model::limits;
+use remora_state::{CatalogOp, Command};
 
 use super::{Api, check};
 
@@ -126,11 +126,11 @@ async fn impossible_control_requests_are_rejected() {
 #[tokio::test]
 async fn a_member_that_is_gone_leaves_the_catalog_and_is_still_known() {
     let api = Api::with_presence().await;
-    let node = crate::model::Folded::new("n1");
+    let node = remora_model::Folded::new("n1");
     let silent = CatalogOp::Report {
         node,
-        check: crate::state::PRESENCE_CHECK.into(),
-        status: crate::model::Health::Critical,
+        check: remora_state::PRESENCE_CHECK.into(),
+        status: remora_model::Health::Critical,
         output: String::new(),
     };
     // Otherwise the agent would report that it is alive.

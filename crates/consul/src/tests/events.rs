@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{Gate, TaskContext};
-use crate::model::NodeName;
+use remora_cluster::Cluster;
+use remora_lifecycle::{Gate, TaskContext};
+use remora_model::NodeName;
 
 use super::{Api, check};
 

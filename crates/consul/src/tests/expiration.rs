@@ -4,9 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use crate::access::{AclCommand, AclTokenPut, Links, MANAGEMENT, SecretId};
-use crate::model::AclId;
-use crate::state::{Command, LEVEL};
+use remora_access::{AclCommand, AclTokenPut, Links, MANAGEMENT, SecretId};
+use remora_model::AclId;
+use remora_state::{Command, LEVEL};
 
 use super::acl::{SECRETS, enable};
 use super::{Api, TestResponse};

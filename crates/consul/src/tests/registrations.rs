@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::model::{Folded, ServiceDef, Source};
-use crate::state::{CatalogOp, Command, NodeDef};
+use remora_model::{Folded, ServiceDef, Source};
+use remora_state::{CatalogOp, Command, NodeDef};
 
 use super::{Api, check};
 

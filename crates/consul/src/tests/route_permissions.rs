@@ -1,14 +1,14 @@
 //! Access to every route by every kind of caller: with users, tokens, or both enabled.
 
-use crate::access::{
+use remora_access::{
     Area, Kind, Level, NameSource, Permission, Resource, RoutePermission, UserCommand,
 };
-use crate::consul::routes::{Methods, ROUTES, Route};
-use crate::model::KeyRange;
+use remora_model::KeyRange;
 
 use super::access::{change, login, user};
 use super::acl::{SECRETS, enable, token};
 use super::{Api, TestResponse};
+use crate::routes::{Methods, ROUTES, Route};
 
 /// The enabled kind of access control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -66,7 +66,7 @@ async fn concurrent_restores_are_limited() {
         async move { api.put("/v1/snapshot", stalled()).await }
     };
     let mut under_way: Vec<_> =
-        (0..crate::model::limits::RESTORES).map(|_| Box::pin(put())).collect();
+        (0..remora_model::limits::RESTORES).map(|_| Box::pin(put())).collect();
     for one in &mut under_way {
         assert!(timeout(Duration::from_millis(1), one).await.is_err());
     }

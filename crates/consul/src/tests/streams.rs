@@ -10,8 +10,8 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
-use crate::access::UserCommand;
-use crate::model::limits;
+use remora_access::UserCommand;
+use remora_model::limits;
 
 use super::Api;
 use super::access::change;

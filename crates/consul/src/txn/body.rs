@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use http::StatusCode;
 
-use crate::consul::attributes::RawLocality;
-use crate::consul::catalog::register;
-use crate::consul::http::decode::{self, DecodeError, Fields};
-use crate::consul::http::error::Failure;
-use crate::consul::session;
-use crate::model::catalog_limits::{self, LimitError};
-use crate::model::{Folded, Revision, SessionId};
-use crate::state::{CheckKey, CheckPut, ConsulTxnOp, InstanceKey, KeyOp, KeyPut, NodeDef, RowOp};
+use remora_model::catalog_limits::{self, LimitError};
+use remora_model::{Folded, Revision, SessionId};
+use remora_state::{CheckKey, CheckPut, ConsulTxnOp, InstanceKey, KeyOp, KeyPut, NodeDef, RowOp};
+
+use crate::attributes::RawLocality;
+use crate::catalog::register;
+use crate::http::decode::{self, DecodeError, Fields};
+use crate::http::error::Failure;
+use crate::session;
 
 /// A decoded operation, or the reason why it is invalid.
 pub struct DecodedOp {

@@ -1,7 +1,7 @@
 //! Consul's error texts for failed operations of a transaction.
 
-use crate::access::Denied;
-use crate::state::{CommandRejected, ConsulTxnOp, KeyOp, OpError, RowOp};
+use remora_access::Denied;
+use remora_state::{CommandRejected, ConsulTxnOp, KeyOp, OpError, RowOp};
 
 use super::body::DecodedOp;
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::model::{Index, Revision};
-use crate::state::State;
+use remora_model::{Index, Revision};
+use remora_state::State;
 
 /// The position up to which all events were sent. Catalog and keys have separate counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

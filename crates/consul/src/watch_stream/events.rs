@@ -11,17 +11,17 @@ use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::consul::ConsulContext;
-use crate::consul::blocking::cached_query::{CachedBody, QueryResult};
-use crate::consul::blocking::rights::RightsWatch;
-use crate::consul::http::error::Failure;
-use crate::consul::http::go_json;
-use crate::model::limits;
-use crate::replica::Watch;
-use crate::telemetry::Gauge;
+use remora_model::limits;
+use remora_replica::Watch;
+use remora_telemetry::Gauge;
 
 use super::cursor::Cursor;
 use super::subscription::Subscription;
+use crate::ConsulContext;
+use crate::blocking::cached_query::{CachedBody, QueryResult};
+use crate::blocking::rights::RightsWatch;
+use crate::http::error::Failure;
+use crate::http::go_json;
 
 /// A comment line, which clients ignore.
 const HEARTBEAT: &[u8] = b":\n\n";

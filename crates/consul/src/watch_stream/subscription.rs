@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::access::Caller;
-use crate::consul::blocking::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
-use crate::consul::catalog::health;
-use crate::consul::catalog::service_query::ServiceSelector;
-use crate::consul::filter::Filter;
-use crate::consul::http::error::Failure;
-use crate::consul::http::params::Params;
-use crate::consul::http::request::ConsulRequest;
-use crate::consul::kv::{Keys, OneKey};
-use crate::consul::routes;
-use crate::forward::Subject;
-use crate::model::limits;
-use crate::state::{KeyRange, State};
+use remora_access::Caller;
+use remora_forward::Subject;
+use remora_model::limits;
+use remora_state::{KeyRange, State};
 
 use super::cursor::Cursor;
+use crate::blocking::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
+use crate::catalog::health;
+use crate::catalog::service_query::ServiceSelector;
+use crate::filter::Filter;
+use crate::http::error::Failure;
+use crate::http::params::Params;
+use crate::http::request::ConsulRequest;
+use crate::kv::{Keys, OneKey};
+use crate::routes;
 
 /// The kind of item that a subscription watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 
 use hickory_proto::rr::RecordType::{A, NS, PTR, SOA, SRV, TXT};
 
-use crate::access::{
+use remora_access::{
     ANONYMOUS, AclCommand as C, AclTokenPut, DefaultPolicy, Links, PolicyPut, SecretId,
 };
-use crate::cluster::OwnToken;
-use crate::model::{AclId, QueryId};
-use crate::state::{QueryTarget, QueryTemplate};
+use remora_cluster::OwnToken;
+use remora_model::{AclId, QueryId};
+use remora_state::{QueryTarget, QueryTemplate};
 
 use super::serving::{framed, over_udp, read, started};
 use super::*;
@@ -54,7 +54,7 @@ impl Fixture {
     }
 
     async fn finds_by(&self, id: u128, name: &str, service: &str, secret: &str) {
-        let digest = || crate::identity::digest_of_secret(secret).to_string();
+        let digest = || remora_identity::digest_of_secret(secret).to_string();
         let token = if secret.is_empty() { String::new() } else { digest() };
         let target = QueryTarget { service: service.into(), ..QueryTarget::default() };
         self.query(QueryDef {

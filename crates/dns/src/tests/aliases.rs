@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use hickory_proto::rr::RecordType::{A, AAAA, CNAME, SRV};
 
+use remora_model::limits;
+
 use super::*;
-use crate::model::limits;
 
 /// Adds a service whose only instance has that address.
 async fn at(fixture: &Fixture, name: &str, address: &str) {

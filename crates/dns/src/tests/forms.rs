@@ -2,8 +2,8 @@
 
 use hickory_proto::op::ResponseCode;
 
-use crate::model::QueryId;
-use crate::state::{QueryTarget, QueryTemplate};
+use remora_model::QueryId;
+use remora_state::{QueryTarget, QueryTemplate};
 
 use super::*;
 
@@ -29,8 +29,8 @@ async fn fixture() -> Fixture {
     let config = Config {
         node_ttl: Duration::from_secs(30),
         service_ttl: vec![("web".to_owned(), Duration::from_secs(10))],
-        soa: crate::dns::Soa { min_ttl: 60, ..Default::default() },
-        forward: crate::dns::Forward::System,
+        soa: crate::Soa { min_ttl: 60, ..Default::default() },
+        forward: crate::Forward::System,
         weight_scale: 256,
         domains: vec!["consul".to_owned(), "corp.test".to_owned()],
         ..Config::default()

@@ -10,11 +10,12 @@ use hickory_proto::rr::rdata::{NULL, SOA};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
+use remora_model::limits;
+
 use super::serving::{framed, over_udp, read, started};
 use super::*;
-use crate::dns::Forward;
-use crate::dns::forward::{ClientQuery, Forwarder};
-use crate::model::limits;
+use crate::Forward;
+use crate::forward::{ClientQuery, Forwarder};
 
 /// A name server that answers by the first label of a name, and counts the queries.
 #[derive(Clone)]

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
-use crate::model::QueryId;
-use crate::state::QueryTarget;
+use remora_model::QueryId;
+use remora_state::QueryTarget;
 
 use super::*;
 

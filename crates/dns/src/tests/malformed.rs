@@ -4,7 +4,7 @@ use hickory_proto::rr::RecordType::A;
 use proptest::prelude::*;
 
 use super::*;
-use crate::dns::Rcode;
+use crate::Rcode;
 
 fn hex(text: &str) -> Vec<u8> {
     (0..text.len())

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use hickory_proto::rr::RecordType::{A, AAAA, ANY, CNAME, MX, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::rdata::opt::EdnsCode;
 
-use crate::model::QueryId;
-use crate::state::{QueryTarget, QueryTemplate};
+use remora_model::QueryId;
+use remora_state::{QueryTarget, QueryTemplate};
 
 use super::*;
 
@@ -567,7 +567,7 @@ async fn foreign_names_are_refused_or_forwarded() {
     assert_eq!(fixture.ask("example.com.", A).rcode(), "Refused");
     assert_eq!(fixture.ask("notconsul.", A).rcode(), "Refused");
     assert_eq!(fixture.ask(".", NS).rcode(), "Refused");
-    let config = Config { forward: crate::dns::Forward::System, ..Config::default() };
+    let config = Config { forward: crate::Forward::System, ..Config::default() };
     fixture.responder = Responder::new(Arc::new(config.zone(agent()).unwrap()));
     let mut packet = query("example.com.", A, None);
     assert_eq!(fixture.raw(&packet, UDP).0, ResponseKind::Forward { qtype: 1 });

@@ -7,9 +7,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use crate::dns::parse::{self, Malformed};
-
 use super::*;
+use crate::parse::{self, Malformed};
 
 /// Generates queries that are well-formed until they are damaged.
 fn packet() -> impl Strategy<Value = Vec<u8>> {

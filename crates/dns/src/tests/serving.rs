@@ -7,11 +7,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
+use remora_telemetry::Metrics;
+
 use super::*;
-use crate::dns::{self, Error, Handle};
-use crate::lifecycle::TaskContext;
-use crate::model::limits;
-use crate::telemetry::Metrics;
+use crate::{Error, Handle};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -19,7 +20,7 @@ pub(super) async fn started(fixture: &Fixture, config: Config) -> (Handle, TaskC
     let (context, metrics) = (TaskContext::default(), Metrics::default());
     let config = Config { listen: vec![([127, 0, 0, 1], 0).into()], ..config };
     let handle =
-        dns::start(config, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap();
+        crate::start(config, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap();
     (handle, context, metrics)
 }
 
@@ -149,11 +150,11 @@ async fn a_taken_port_and_an_open_address_are_errors_that_name_the_setting() {
     let again = Config { listen: handle.addrs.clone(), workers: 2, ..Config::default() };
     let metrics = Metrics::default();
     let error =
-        dns::start(again, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap_err();
+        crate::start(again, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap_err();
     assert!(matches!(error, Error::Bind(_)));
     assert!(error.to_string().starts_with("dns.listen: cannot listen on"), "{error}");
     let open = Config { listen: vec![([0, 0, 0, 0], 0).into()], ..Config::default() };
-    let error = dns::start(open.clone(), fixture.cluster.clone(), context.clone(), &metrics)
+    let error = crate::start(open.clone(), fixture.cluster.clone(), context.clone(), &metrics)
         .await
         .unwrap_err();
     assert!(error.to_string().contains("dns.insecure"), "{error}");
@@ -167,7 +168,7 @@ async fn an_answer_comes_from_the_address_that_was_asked() {
     let listen = vec![([0, 0, 0, 0], 0).into(), ([0_u16; 8], 0).into()];
     let config = Config { listen, insecure: true, ..Config::default() };
     let handle =
-        dns::start(config, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap();
+        crate::start(config, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap();
     let [v4, v6] = [handle.addrs[0].port(), handle.addrs[1].port()];
     // A connected socket accepts responses only from that address.
     for (from, to) in [

@@ -1,11 +1,12 @@
 //! etcd's downgrade call: there is no older version to go back to.
 
-use crate::etcd::auth_interceptor::CallContext;
-use crate::etcd::error::{Code, Failure};
-use crate::etcd::proto::downgrade_request::DowngradeAction;
-use crate::etcd::proto::{DowngradeRequest, DowngradeResponse};
+use remora_etcd_proto::downgrade_request::DowngradeAction;
+use remora_etcd_proto::{DowngradeRequest, DowngradeResponse};
 
-pub(in crate::etcd) async fn downgrade(
+use crate::auth_interceptor::CallContext;
+use crate::error::{Code, Failure};
+
+pub(crate) async fn downgrade(
     _: CallContext,
     request: DowngradeRequest,
 ) -> Result<DowngradeResponse, Failure> {
@@ -32,7 +33,7 @@ fn unknown() -> Failure {
 }
 
 /// Replaces the gateway's parse error for an unknown action number by etcd's own error.
-pub(in crate::etcd) fn without_action(failure: Failure) -> Failure {
+pub(crate) fn without_action(failure: Failure) -> Failure {
     if failure.message.contains("invalid value: integer") { unknown() } else { failure }
 }
 

@@ -3,16 +3,17 @@
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 
-use crate::cluster::{Backup, ExportError, padding};
-use crate::etcd::auth_interceptor::CallContext;
-use crate::etcd::error::{Code, Failure};
-use crate::etcd::proto::{SnapshotRequest, SnapshotResponse};
-use crate::identity::Sha256;
+use remora_cluster::{Backup, ExportError, padding};
+use remora_etcd_proto::{SnapshotRequest, SnapshotResponse};
+use remora_identity::Sha256;
+
+use crate::auth_interceptor::CallContext;
+use crate::error::{Code, Failure};
 
 type Answers = BoxStream<'static, Result<SnapshotResponse, Failure>>;
 
 /// Streams a backup with everything that was acknowledged before the call.
-pub(in crate::etcd) fn snapshot(ctx: CallContext, _: SnapshotRequest) -> Answers {
+pub(crate) fn snapshot(ctx: CallContext, _: SnapshotRequest) -> Answers {
     stream::once(begin(ctx)).try_flatten().boxed()
 }
 

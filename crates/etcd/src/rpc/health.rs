@@ -8,14 +8,14 @@ use futures::stream::{self, StreamExt as _};
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
-use crate::cluster::Consistency;
-use crate::etcd::EtcdContext;
-use crate::etcd::error::{Code, Failure};
-use crate::etcd::proto::healthpb::health_check_response::ServingStatus;
-use crate::etcd::proto::healthpb::health_server::Health;
-use crate::etcd::proto::healthpb::{HealthCheckRequest, HealthCheckResponse};
+use remora_cluster::Consistency;
+use remora_etcd_proto::healthpb::health_check_response::ServingStatus;
+use remora_etcd_proto::healthpb::health_server::Health;
+use remora_etcd_proto::healthpb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::{Answers, Reply, Services, answers};
+use crate::EtcdContext;
+use crate::error::{Code, Failure};
 
 /// How often the status is checked for a watch.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

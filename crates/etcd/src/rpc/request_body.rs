@@ -12,10 +12,11 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use tonic::Status;
 use tower::BoxError;
 
-use crate::etcd::error::Failure;
-use crate::etcd::txn;
-use crate::model::limits;
-use crate::net::http::{BodyError, collect};
+use remora_model::limits;
+use remora_net::http::{BodyError, collect};
+
+use crate::error::Failure;
+use crate::txn;
 
 /// A compression flag and the length precede each message.
 const PREFIX: usize = 5;

@@ -7,8 +7,8 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderMap;
 use tokio::time::sleep;
 
-use crate::etcd::EtcdContext;
-use crate::etcd::error::Failure;
+use crate::EtcdContext;
+use crate::error::Failure;
 
 /// How often the leader is checked: an election in etcd may take as long.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

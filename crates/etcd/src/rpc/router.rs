@@ -19,33 +19,33 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::{BoxError, Service};
 
-use crate::access::Call;
-use crate::etcd::auth_interceptor::{LoopbackUrl, credential_of_rpc};
-use crate::etcd::error::{Code, Failure};
-use crate::etcd::forward::{self, ForwardedCall};
-use crate::etcd::proto::RangeRequest;
-use crate::etcd::proto::auth_server::AuthServer;
-use crate::etcd::proto::cluster_server::ClusterServer;
-use crate::etcd::proto::election_server::ElectionServer;
-use crate::etcd::proto::healthpb::health_server::HealthServer;
-use crate::etcd::proto::kv_server::KvServer;
-use crate::etcd::proto::lease_server::LeaseServer;
-use crate::etcd::proto::lock_server::LockServer;
-use crate::etcd::proto::maintenance_server::MaintenanceServer;
-use crate::etcd::proto::watch_server::WatchServer;
-use crate::etcd::tonic_errors::reworded;
-use crate::etcd::{EtcdContext, grpc_metrics, grpc_timeout, kv};
-use crate::forward::FromEdge;
-use crate::model::limits;
-use crate::net::http::{BodyError, collect};
+use remora_access::Call;
+use remora_etcd_proto::RangeRequest;
+use remora_etcd_proto::auth_server::AuthServer;
+use remora_etcd_proto::cluster_server::ClusterServer;
+use remora_etcd_proto::election_server::ElectionServer;
+use remora_etcd_proto::healthpb::health_server::HealthServer;
+use remora_etcd_proto::kv_server::KvServer;
+use remora_etcd_proto::lease_server::LeaseServer;
+use remora_etcd_proto::lock_server::LockServer;
+use remora_etcd_proto::maintenance_server::MaintenanceServer;
+use remora_etcd_proto::watch_server::WatchServer;
+use remora_forward::FromEdge;
+use remora_model::limits;
+use remora_net::http::{BodyError, collect};
 
 use super::{Services, request_body, require_leader};
+use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
+use crate::error::{Code, Failure};
+use crate::forward::{self, ForwardedCall};
+use crate::tonic_errors::reworded;
+use crate::{EtcdContext, grpc_metrics, grpc_timeout, kv};
 
 /// Defines all services, each with the server that handles its requests.
 macro_rules! services {
     ($($name:literal => $server:ident,)*) => {
         /// The names of the services, as in request paths.
-        pub(in crate::etcd) const SERVICES: &[&str] = &[$($name),*];
+        pub(crate) const SERVICES: &[&str] = &[$($name),*];
 
         /// Returns none if no service has that name.
         fn call(
@@ -83,7 +83,7 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    pub(in crate::etcd) fn new(frontend: Arc<EtcdContext>) -> Rpc {
+    pub(crate) fn new(frontend: Arc<EtcdContext>) -> Rpc {
         Rpc { services: Arc::new(Services { frontend }) }
     }
 
@@ -278,19 +278,19 @@ mod tests {
     use futures::stream::pending;
     use tower::ServiceExt as _;
 
-    use crate::cluster::Cluster;
-    use crate::etcd::{Config, EtcdMetrics};
-    use crate::lifecycle::TaskContext;
-    use crate::model::NodeName;
-    use crate::net::http::HttpMetrics;
-    use crate::telemetry::Metrics;
+    use remora_cluster::Cluster;
+    use remora_lifecycle::TaskContext;
+    use remora_model::NodeName;
+    use remora_net::http::HttpMetrics;
+    use remora_telemetry::Metrics;
 
     use super::*;
+    use crate::{Config, EtcdMetrics};
 
     fn switch() -> GrpcRouter {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let requests = HttpMetrics::new(&Metrics::default());
-        let forwarder = crate::forward::Forwarder::new(&cluster, &TaskContext::default());
+        let forwarder = remora_forward::Forwarder::new(&cluster, &TaskContext::default());
         let frontend = EtcdContext::new(
             Config::default(),
             cluster,

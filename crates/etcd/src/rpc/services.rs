@@ -3,22 +3,23 @@
 use futures::future::BoxFuture;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::access::Call;
-use crate::etcd::proto::auth_server::Auth;
-use crate::etcd::proto::cluster_server::Cluster;
-use crate::etcd::proto::election_server::Election;
-use crate::etcd::proto::kv_server::Kv;
-use crate::etcd::proto::lease_server::Lease;
-use crate::etcd::proto::lock_server::Lock;
-use crate::etcd::proto::maintenance_server::Maintenance;
-use crate::etcd::proto::watch_server::Watch;
-use crate::etcd::proto::{
+use remora_access::Call;
+use remora_etcd_proto as proto;
+use remora_etcd_proto::auth_server::Auth;
+use remora_etcd_proto::cluster_server::Cluster;
+use remora_etcd_proto::election_server::Election;
+use remora_etcd_proto::kv_server::Kv;
+use remora_etcd_proto::lease_server::Lease;
+use remora_etcd_proto::lock_server::Lock;
+use remora_etcd_proto::maintenance_server::Maintenance;
+use remora_etcd_proto::watch_server::Watch;
+use remora_etcd_proto::{
     LeaderRequest, LeaderResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest,
     RangeStreamResponse, SnapshotRequest, SnapshotResponse, WatchRequest, WatchResponse,
 };
-use crate::etcd::{auth, election, kv, lease, lock, maintenance, members, pages, proto, watch};
 
 use super::{Answers, Reply, Services};
+use crate::{auth, election, kv, lease, lock, maintenance, members, pages, watch};
 
 /// Implements a service: its unary calls, each with its handler, and then its streams.
 ///

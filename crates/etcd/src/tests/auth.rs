@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
-use crate::access::{Call, CallPermission};
-use crate::etcd::GrpcRouter;
-use crate::etcd::gateway::ROUTES;
-use crate::net::http::ClientName;
+use remora_access::{Call, CallPermission};
+use remora_net::http::ClientName;
 
 use super::api;
+use crate::GrpcRouter;
+use crate::gateway::ROUTES;
 
 /// Longer than any call in these tests takes.
 const TIMEOUT: Duration = Duration::from_secs(20);

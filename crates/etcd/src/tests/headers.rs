@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::model::{LeaseId, NodeName};
-use crate::state::{Command, Put};
+use remora_cluster::Cluster;
+use remora_model::{LeaseId, NodeName};
+use remora_state::{Command, Put};
 
 use super::api_of;
 use super::auth::{b64, done, login};

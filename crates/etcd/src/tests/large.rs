@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use serde_json::json;
 
-use crate::cluster::Cluster;
-use crate::etcd::history;
-use crate::model::{LeaseId, NodeName, limits};
-use crate::state::{
+use remora_cluster::Cluster;
+use remora_model::{LeaseId, NodeName, limits};
+use remora_state::{
     Command, DeleteRange, EventsQuery, HistoryPage, HistoryQuery, KeyRange, Put, Txn, TxnOp,
 };
 
 use super::{api_of, call};
+use crate::history;
 
 const MIB: usize = 1024 * 1024;
 

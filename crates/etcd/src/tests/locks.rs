@@ -12,13 +12,13 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
-use crate::cluster::Cluster;
-use crate::etcd::GrpcRouter;
-use crate::lifecycle::TaskContext;
-use crate::model::{LeaseId, NodeName};
-use crate::state::{Command, Put};
+use remora_cluster::Cluster;
+use remora_lifecycle::TaskContext;
+use remora_model::{LeaseId, NodeName};
+use remora_state::{Command, Put};
 
 use super::{api, api_of, api_with_context, send};
+use crate::GrpcRouter;
 
 /// Longer than any call in these tests takes.
 const TIMEOUT: Duration = Duration::from_secs(10);

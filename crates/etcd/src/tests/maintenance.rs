@@ -4,13 +4,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::identity::Sha256;
-use crate::state::BackupReader;
+use remora_identity::Sha256;
+use remora_state::BackupReader;
 
 use super::{api, send};
 
 /// Returns the response with only the revision of its header.
-async fn ask(api: &crate::etcd::GrpcRouter, call: &str, body: &str) -> (u16, Value) {
+async fn ask(api: &crate::GrpcRouter, call: &str, body: &str) -> (u16, Value) {
     let (status, body) = send(api, "POST", &format!("/v3/{call}"), body.to_owned()).await;
     let mut answer: Value = serde_json::from_str(&body).expect("JSON");
     if let Some(header) = answer.as_object_mut().and_then(|members| members.remove("header")) {
@@ -19,13 +19,13 @@ async fn ask(api: &crate::etcd::GrpcRouter, call: &str, body: &str) -> (u16, Val
     (status, answer)
 }
 
-async fn refused(api: &crate::etcd::GrpcRouter, call: &str, body: &str) -> (u16, u64, String) {
+async fn refused(api: &crate::GrpcRouter, call: &str, body: &str) -> (u16, u64, String) {
     let (status, answer) = ask(api, call, body).await;
     let code = answer["code"].as_u64().unwrap_or_default();
     (status, code, answer["message"].as_str().unwrap_or_default().to_owned())
 }
 
-async fn put(api: &crate::etcd::GrpcRouter, key: &str) -> u16 {
+async fn put(api: &crate::GrpcRouter, key: &str) -> u16 {
     let key = STANDARD.encode(key);
     ask(api, "kv/put", &format!(r#"{{"key":"{key}","value":"eA=="}}"#)).await.0
 }
@@ -266,7 +266,7 @@ async fn a_snapshot_is_a_backup_in_chunks_with_its_sum() {
     sum.update(&all);
     assert_eq!(sent_sum, sum.finish());
     let (mut unwrapping, mut reader) =
-        (crate::cluster::TrailerStripper::default(), BackupReader::default());
+        (remora_cluster::TrailerStripper::default(), BackupReader::default());
     for piece in [all, sent_sum] {
         reader.push(&unwrapping.push(&piece)).expect("a backup");
     }

@@ -2,20 +2,20 @@
 
 use serde_json::json;
 
-use crate::access::{
+use remora_access::{
     AclCommand as C, AclTokenPut, Call, CallPermission, DefaultPolicy, Links, MANAGEMENT,
     PolicyPut, SecretId,
 };
-use crate::cluster::Cluster;
-use crate::etcd::GrpcRouter;
-use crate::etcd::gateway::ROUTES;
-use crate::model::{AclId, NodeName};
-use crate::state::{Command, Outcome};
+use remora_cluster::Cluster;
+use remora_model::{AclId, NodeName};
+use remora_state::{Command, Outcome};
 
 use super::api_of;
 use super::auth::{
     DENIED, INVALID_TOKEN, NOBODY, code, create_fixtures, done, first, login, refusal, row,
 };
+use crate::GrpcRouter;
+use crate::gateway::ROUTES;
 
 const MANAGER: &str = "00000001-2222-3333-4444-555555555555";
 /// May do everything below `app/`, like bob.

@@ -6,11 +6,11 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prost::Message as _;
 
-use crate::access::{Caller, RequiredPermission};
-use crate::cluster::Cluster;
-use crate::etcd::proto::WatchRequest;
-use crate::etcd::proto::watch_request::RequestUnion;
-use crate::net::http::AuditEntry;
+use remora_access::{Caller, RequiredPermission};
+use remora_cluster::Cluster;
+use remora_etcd_proto::WatchRequest;
+use remora_etcd_proto::watch_request::RequestUnion;
+use remora_net::http::AuditEntry;
 
 use super::audit_watch;
 use super::watcher::Watcher;
@@ -20,7 +20,7 @@ const PREFIX: usize = 5;
 
 /// Returns the request body unchanged, and records each watch in it. The verdict comes from this
 /// agent's copy of the users and tokens.
-pub(in crate::etcd) fn audit_watches(
+pub(crate) fn audit_watches(
     body: Body,
     entry: AuditEntry,
     cluster: Cluster,

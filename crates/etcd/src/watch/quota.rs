@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-use crate::model::limits;
-use crate::state::KeyRange;
+use remora_model::limits;
+use remora_state::KeyRange;
 
 use super::watcher::WatchRejected;
 

@@ -8,27 +8,27 @@ use futures::{FutureExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::cluster::{AuthenticatedCaller, Cluster, ReadError};
-use crate::etcd::auth_interceptor::CallContext;
-use crate::etcd::error::{Code, Failure};
-use crate::etcd::event::Events;
-use crate::etcd::metrics::EtcdMetrics;
-use crate::etcd::proto::event::Event;
-use crate::etcd::proto::watch_request::RequestUnion;
-use crate::etcd::proto::{
+use remora_cluster::{AuthenticatedCaller, Cluster, ReadError};
+use remora_etcd_proto::event::Event;
+use remora_etcd_proto::watch_request::RequestUnion;
+use remora_etcd_proto::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use crate::etcd::{Config, EtcdContext};
-use crate::lifecycle::{Shutdown, TaskContext};
-use crate::model::{LeaseId, NodeName};
-use crate::net::http::HttpMetrics;
-use crate::state::{
+use remora_lifecycle::{Shutdown, TaskContext};
+use remora_model::{LeaseId, NodeName};
+use remora_net::http::HttpMetrics;
+use remora_state::{
     Command, DeleteRange, HistoryEvent, KeyEvent, KeyRange, KeyRow, Put, Txn, TxnOp,
 };
-use crate::telemetry::Metrics;
+use remora_telemetry::Metrics;
 
 use super::watcher::{Next, Watcher};
 use super::{Answers, PROGRESS, WatchStream, answers, fragments};
+use crate::auth_interceptor::CallContext;
+use crate::error::{Code, Failure};
+use crate::event::Events;
+use crate::metrics::EtcdMetrics;
+use crate::{Config, EtcdContext};
 
 struct Client {
     cluster: Cluster,
@@ -47,7 +47,7 @@ impl Client {
         let (config, requests) = (Config::default(), HttpMetrics::new(&Metrics::default()));
         let (counts, context) = (EtcdMetrics::default(), TaskContext::default());
         let shutdown = context.shutdown.clone();
-        let forwarder = crate::forward::Forwarder::new(&cluster, &context);
+        let forwarder = remora_forward::Forwarder::new(&cluster, &context);
         let frontend =
             EtcdContext::new(config, cluster.clone(), forwarder, requests, counts.clone(), context);
         let (requests, asked) = mpsc::unbounded_channel();
@@ -414,7 +414,7 @@ async fn a_watch_that_is_cancelled_holds_no_progress_up() {
     let requests = HttpMetrics::new(&Metrics::default());
     let (config, counts, context) =
         (Config::default(), EtcdMetrics::default(), TaskContext::default());
-    let forwarder = crate::forward::Forwarder::new(&cluster, &context);
+    let forwarder = remora_forward::Forwarder::new(&cluster, &context);
     let frontend = EtcdContext::new(config, cluster.clone(), forwarder, requests, counts, context);
     let (out, mut answers) = mpsc::channel(8);
     let mut watch_stream = WatchStream::new(

@@ -5,11 +5,10 @@
 
 use bytes::Bytes;
 
-use crate::access::{Caller, Denied, RequiredPermission};
-use crate::etcd::proto::{WatchCreateRequest, watch_create_request};
-use crate::model::{Revision, limits};
-use crate::replica::Topic;
-use crate::state::{EventsPage, EventsQuery, HistoryEvent, KeyRange, RangeError, State};
+use remora_access::{Caller, Denied, RequiredPermission};
+use remora_etcd_proto::{WatchCreateRequest, watch_create_request};
+use remora_model::{Revision, limits};
+use remora_state::{EventsPage, EventsQuery, HistoryEvent, KeyRange, RangeError, State, Topic};
 
 /// A watch that is this many revisions behind counts as slow. It catches up in responses of many
 /// revisions, while other watches get a response for each.

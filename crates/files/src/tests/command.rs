@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use remora_model::limits;
+
 use super::shell;
-use crate::files::command::run;
-use crate::model::limits;
+use crate::command::run;
 
 const LONG: Duration = Duration::from_secs(20);
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::files::Wait;
-use crate::files::debounce::Debounce;
+use crate::Wait;
+use crate::debounce::Debounce;
 
 const MIN: Duration = Duration::from_millis(100);
 const MAX: Duration = Duration::from_millis(250);

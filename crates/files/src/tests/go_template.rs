@@ -1,8 +1,9 @@
 //! Templates of consul-template, and the files that they read.
 
+use remora_render::{Engine, Syntax};
+
 use super::{World, until};
-use crate::files::{TemplateSource, TemplateSpec};
-use crate::render::{Engine, Syntax};
+use crate::{TemplateSource, TemplateSpec};
 
 fn template(world: &World, text: &str) -> TemplateSpec {
     world.write("app.ctmpl", text);

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use rustix::process::geteuid;
 
+use remora_lifecycle::Level;
+use remora_model::{Folded, ServiceDef, Source};
+use remora_state::{CatalogOp, Command, NodeDef};
+
 use super::{NOBODY, World, until};
-use crate::files::{Account, Attributes, ShrinkLimit};
-use crate::lifecycle::Level;
-use crate::model::{Folded, ServiceDef, Source};
-use crate::state::{CatalogOp, Command, NodeDef};
+use crate::{Account, Attributes, ShrinkLimit};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -12,11 +12,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tempfile::TempDir;
 
-use crate::files::atomic_write::sweep;
-use crate::files::pending_reload::PendingReload;
-use crate::files::template::{WriteOutcome, commit, stage};
-
 use super::{names_in, template_at};
+use crate::atomic_write::sweep;
+use crate::pending_reload::PendingReload;
+use crate::template::{WriteOutcome, commit, stage};
 
 /// Set in the process that writes: its directory.
 const DIRECTORY: &str = "REMORA_TEST_DIRECTORY";

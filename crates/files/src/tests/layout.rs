@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::files::layout::{Layout, LayoutError, lay_out};
-use crate::model::limits;
+use remora_model::limits;
+
+use crate::layout::{Layout, LayoutError, lay_out};
 
 fn laid(prefix: &str, keys: &[&str]) -> Layout {
     let rows: BTreeMap<Vec<u8>, Bytes> =

@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use remora_lifecycle::Level;
+
 use super::{World, until};
-use crate::lifecycle::Level;
 
 #[tokio::test]
 async fn files_come_change_and_go_with_their_keys() {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use remora_lifecycle::Level;
+
 use super::{World, reload, shell, until};
-use crate::files::{ReloadSpec, Wait};
-use crate::lifecycle::Level;
+use crate::{ReloadSpec, Wait};
 
 #[tokio::test]
 async fn a_burst_gives_one_more_reload() {

@@ -3,13 +3,14 @@
 use std::process::Command;
 use std::time::Duration;
 
+use remora_cluster::Cluster;
+use remora_lifecycle::Level;
+use remora_lifecycle::Signal;
+use remora_model::NodeName;
+
 use super::{World, context, reload, shell, until};
-use crate::cluster::Cluster;
-use crate::files::reload_slots::acquire;
-use crate::files::{ReloadAction, ReloadSpec, Slots};
-use crate::lifecycle::Level;
-use crate::lifecycle::Signal;
-use crate::model::NodeName;
+use crate::reload_slots::acquire;
+use crate::{ReloadAction, ReloadSpec, Slots};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -9,12 +9,11 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 use rustix::process::geteuid;
 use tempfile::TempDir;
 
-use crate::files::accounts::Owner;
-use crate::files::atomic_write::{
+use super::{NOBODY, SHARED, as_unprivileged_user, names_in};
+use crate::accounts::Owner;
+use crate::atomic_write::{
     InPlaceReason, RequiredAttributes, WriteMethod, overwrite, stage, sweep,
 };
-
-use super::{NOBODY, SHARED, as_unprivileged_user, names_in};
 
 /// All attributes stay as they are.
 const KEPT: RequiredAttributes =

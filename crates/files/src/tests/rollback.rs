@@ -1,8 +1,9 @@
 //! A reload that fails brings the files of the last successful one back.
 
+use remora_lifecycle::Level;
+
 use super::{World, reload, shell, until};
-use crate::files::{ReloadSpec, TemplateSpec};
-use crate::lifecycle::Level;
+use crate::{ReloadSpec, TemplateSpec};
 
 /// Returns a reload that logs the text of `out`, and fails if it is bad.
 fn takes_no_bad_text(world: &World) -> ReloadSpec {

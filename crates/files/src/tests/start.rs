@@ -1,11 +1,12 @@
 //! Errors in `templates:` and `files:` that stop the agent from starting.
 
+use remora_cluster::Cluster;
+use remora_lifecycle::{Gate, TaskContext};
+use remora_model::NodeName;
+use remora_telemetry::Metrics;
+
 use super::World;
-use crate::cluster::Cluster;
-use crate::files::{Config, TemplateSource, start};
-use crate::lifecycle::{Gate, TaskContext};
-use crate::model::NodeName;
-use crate::telemetry::Metrics;
+use crate::{Config, TemplateSource, start};
 
 fn error(config: Config) -> String {
     let cluster = Cluster::solo(NodeName::new("n1").expect("a name"));

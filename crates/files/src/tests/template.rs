@@ -3,12 +3,13 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
+use remora_lifecycle::{Gate, Level};
+use remora_model::{Folded, ServiceDef, Source};
+use remora_state::{CatalogOp, Command, NodeDef};
+use remora_telemetry::Metrics;
+
 use super::{World, as_unprivileged_user, shell, until};
-use crate::files::{Config, start};
-use crate::lifecycle::{Gate, Level};
-use crate::model::{Folded, ServiceDef, Source};
-use crate::state::{CatalogOp, Command, NodeDef};
-use crate::telemetry::Metrics;
+use crate::{Config, start};
 
 #[tokio::test]
 async fn the_file_follows_a_key() {

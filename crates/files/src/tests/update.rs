@@ -1,8 +1,9 @@
 //! `templates:` and `files:` changed by a config reload.
 
+use remora_lifecycle::{Gate, Level};
+
 use super::{World, until};
-use crate::files::{Config, PrefixSpec, TemplateSource, TemplateSpec};
-use crate::lifecycle::{Gate, Level};
+use crate::{Config, PrefixSpec, TemplateSource, TemplateSpec};
 
 fn config(templates: Vec<TemplateSpec>, files: Vec<PrefixSpec>) -> Config {
     Config { templates, files, ..Config::default() }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use proptest::prelude::*;
 use tokio::time::Instant;
 
-use crate::health::{Deadlines, FlapFilter, FlapOutcome, expired, truncate_note};
-use crate::lifecycle::process::Tail;
-use crate::model::Health::{self, Critical, Passing, Warning};
-use crate::model::{Flaps, limits};
+use remora_lifecycle::process::Tail;
+use remora_model::Health::{self, Critical, Passing, Warning};
+use remora_model::{Flaps, limits};
+
+use crate::{Deadlines, FlapFilter, FlapOutcome, expired, truncate_note};
 
 fn flaps(rise: u32, fall: u32) -> Flaps {
     Flaps { rise, warn: None, fall }

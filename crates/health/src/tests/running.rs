@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use crate::health::{CheckUpdate, Runner};
-use crate::lifecycle::TaskContext;
-use crate::model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target, TlsTarget};
-use crate::telemetry::Metrics;
+use remora_lifecycle::TaskContext;
+use remora_model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target, TlsTarget};
+use remora_telemetry::Metrics;
 
 use super::app::{App, answer};
+use crate::{CheckUpdate, Runner};
 
 const INTERVAL: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_millis(400);

@@ -2,12 +2,13 @@
 
 use rcgen::{CertificateParams, IsCa, KeyPair, SanType};
 
+use remora_model::{NodeId, Role};
+
 use super::{day, member, short, slices};
-use crate::identity::{
+use crate::{
     AgentCertificate, BootstrapAuthority, CertificateAuthority, IdentityError, Key, OfflineTokens,
     Trust, requested_spki, verify_chain,
 };
-use crate::model::{NodeId, Role};
 
 fn new_authority() -> CertificateAuthority {
     let tokens = OfflineTokens::generate().unwrap();

@@ -4,13 +4,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use remora_model::{Digest, NodeId, NodeName, Role};
+use remora_raft::{LogMark, RealDisk};
+
 use super::member;
-use crate::identity::{
+use crate::{
     BootstrapPledge, BootstrapPromise, CertificateAuthority, DataDir, Identity, IdentityError, Key,
     LocalMember, LostMembership,
 };
-use crate::model::{Digest, NodeId, NodeName, Role};
-use crate::raft::{LogMark, RealDisk};
 
 fn data(path: &Path) -> DataDir {
     DataDir::new(Arc::new(RealDisk), path.to_owned())

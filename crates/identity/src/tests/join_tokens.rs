@@ -2,10 +2,9 @@
 
 use proptest::prelude::*;
 
-use crate::identity::{
-    BootstrapAuthority, JoinToken, Key, OfflineTokens, TokenError, prove, verify_proof,
-};
-use crate::model::{Digest, Role};
+use remora_model::{Digest, Role};
+
+use crate::{BootstrapAuthority, JoinToken, Key, OfflineTokens, TokenError, prove, verify_proof};
 
 fn token(role: Role) -> JoinToken {
     JoinToken::generate(role, Digest([0x5a; 32])).unwrap()
@@ -100,7 +99,7 @@ fn offline_tokens_follow_from_the_servers_and_not_the_reverse() {
 /// The derivations are part of the protocol: every release must derive the same keys and tokens.
 #[test]
 fn derivations_are_frozen() {
-    let fixture = include_str!("../../../tests/fixtures/join-token-1.txt");
+    let fixture = include_str!("../../../../tests/fixtures/join-token-1.txt");
     let mut lines = fixture.lines();
     let server = JoinToken::parse(lines.next().unwrap()).unwrap();
     let offline_tokens = server.offline_tokens().unwrap().expect("the fixture was made offline");

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use crate::identity::{CertificateAuthority, LoginToken, LoginTokenKey};
-
 use super::day;
+use crate::{CertificateAuthority, LoginToken, LoginTokenKey};
 
 fn pass() -> LoginToken {
     LoginToken { user: "bob".to_owned(), generation: 7, ends: day() + Duration::from_secs(300) }

@@ -1,6 +1,6 @@
 //! Password hashing and verification.
 
-use crate::identity::{dummy_hash, hash_password, is_password};
+use crate::{dummy_hash, hash_password, is_password};
 
 #[test]
 fn a_hash_matches_only_its_own_password() {

@@ -2,13 +2,14 @@
 
 use rcgen::{CertificateParams, IsCa, Issuer, SanType, date_time_ymd};
 
+use remora_model::{Digest, NodeId, Role};
+use remora_net::validity;
+
 use super::{day, member, seconds, short, slices};
-use crate::identity::{
+use crate::{
     BootstrapAuthority, CertificateAuthority, CertificateRejected, Holder, JoinToken, Key,
     Lifetimes, OfflineTokens, Trust, VerifiedCertificate, is_due, verify_chain, verify_for_renewal,
 };
-use crate::model::{Digest, NodeId, Role};
-use crate::net::validity;
 
 fn root(authority: &CertificateAuthority) -> Trust {
     Trust::Root { root: authority.root(), cluster: authority.cluster() }

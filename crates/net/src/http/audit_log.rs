@@ -20,8 +20,8 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use crate::model::limits;
-use crate::telemetry::{Counter, Metrics, Output, OutputMessage, Redactor};
+use remora_model::limits;
+use remora_telemetry::{Counter, Metrics, Output, OutputMessage, Redactor};
 
 use destination::Destination;
 use request_kind::RequestKind;

@@ -7,7 +7,7 @@ use futures::{Stream, stream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// Chunks that are buffered for a slow client.
 const WAITING: usize = 4;

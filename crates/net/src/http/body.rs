@@ -11,7 +11,7 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use budget::BodyBudget;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use crate::net::Connection;
-use crate::net::tls::client_name::ClientName;
-use crate::net::tls::server::{HandshakeError, ServerTls};
+use crate::Connection;
+use crate::tls::client_name::ClientName;
+use crate::tls::server::{HandshakeError, ServerTls};
 
 /// A listener of one of three kinds: plain TCP, TLS or a unix socket.
 pub enum HttpListener {

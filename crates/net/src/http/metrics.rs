@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::telemetry::{Counter, Family, Histogram, Metrics, short_times};
+use remora_telemetry::{Counter, Family, Histogram, Metrics, short_times};
 
 type Labels = [(&'static str, &'static str); 2];
 type Durations = Family<[(&'static str, &'static str); 1], Histogram, fn() -> Histogram>;

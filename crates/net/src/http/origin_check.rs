@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::net::is_loopback;
+use crate::is_loopback;
 
 /// The host names that a listener accepts.
 #[derive(Debug, Clone, Default)]

@@ -15,7 +15,7 @@ use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::{GRPC_STATUS, url};
 use budget::{Reservation, ResponseBudget, WhenFull};

@@ -21,10 +21,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tower::{Service, ServiceExt};
 
-use crate::lifecycle::TaskContext;
-use crate::model::limits;
-use crate::net::Connection;
-use crate::net::tls::client_name::ClientName;
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
 
 use super::audit_log::{AuditEntry, AuditLog, AuditedClient};
 use super::body::in_progress::in_progress;
@@ -38,6 +36,8 @@ use super::conn::timeouts::{
 use super::listener::{HttpListener, IncomingConnection};
 use super::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin};
 use super::response::{Refusal, budgeted};
+use crate::Connection;
+use crate::tls::client_name::ClientName;
 
 /// How long to wait after a failed `accept`: most likely, the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

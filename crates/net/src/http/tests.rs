@@ -11,11 +11,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::lifecycle::TaskContext;
-use crate::model::limits;
-use crate::net::bind_tcp;
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
 
 use super::{ClientName, HostRules, HttpListener, Limits, serve};
+use crate::bind_tcp;
 
 mod https;
 

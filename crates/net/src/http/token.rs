@@ -20,7 +20,7 @@ pub fn token(headers: &HeaderMap) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use crate::net::http::token::*;
+    use crate::http::token::*;
 
     #[test]
     fn a_token_is_found_where_clients_put_it() {

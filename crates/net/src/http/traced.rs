@@ -8,7 +8,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response};
 use tower::Service;
 
-use crate::telemetry::{Redactor, Span, SpanKind, TRACEPARENT, Tracer, excerpt};
+use remora_telemetry::{Redactor, Span, SpanKind, TRACEPARENT, Tracer, excerpt};
 
 use super::{grpc_status, url};
 

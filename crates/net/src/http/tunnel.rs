@@ -18,12 +18,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt as _};
 
-use crate::lifecycle::Shutdown;
-use crate::model::limits;
-use crate::net::Connection;
-use crate::net::http::audit_log::{AuditLog, AuditedClient, request_report, take_report};
-use crate::net::http::body::in_progress::in_progress;
-use crate::net::http::response::{Refusal, budgeted};
+use remora_lifecycle::Shutdown;
+use remora_model::limits;
+
+use crate::Connection;
+use crate::http::audit_log::{AuditLog, AuditedClient, request_report, take_report};
+use crate::http::body::in_progress::in_progress;
+use crate::http::response::{Refusal, budgeted};
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, interval, timeout};
 
-use crate::lifecycle::{Backoff, Shutdown};
-use crate::net::{PeerNetwork, reason};
+use remora_lifecycle::{Backoff, Shutdown};
 
 use super::auth::tls::PeerTls;
 use super::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use super::{CallError, RpcChannel};
+use crate::{PeerNetwork, reason};
 
 /// A connection without calls for this long is closed.
 const UNUSED: Duration = Duration::from_secs(60);

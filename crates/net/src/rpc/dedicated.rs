@@ -6,11 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use crate::net::Connection;
-
 use super::auth::connections::ConnectionGuard;
 use super::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use super::{CallError, PeerCaller};
+use crate::Connection;
 
 /// A connection without frames, for a protocol of its own.
 pub struct BareConnection {

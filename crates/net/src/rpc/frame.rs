@@ -11,13 +11,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::time::timeout;
 
-use crate::model::limits;
-use crate::net::http::Rewind;
-use crate::net::{Connection, PeerNetwork};
+use remora_model::limits;
 
 use super::auth::connections::ConnectionGuard;
 use super::auth::tls::{PeerTls, describe_tls_error};
 use super::{PeerCaller, RpcChannel};
+use crate::http::Rewind;
+use crate::{Connection, PeerNetwork};
 
 const MAGIC: &[u8; 8] = b"rmrpeer\0";
 const VERSION: u16 = 1;

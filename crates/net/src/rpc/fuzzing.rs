@@ -2,10 +2,10 @@
 
 use std::io;
 
-use crate::model::limits;
-use crate::net::Connection;
+use remora_model::limits;
 
 use super::frame::{halves, read_hello};
+use crate::Connection;
 
 /// Sends every frame of a connection back, up to its end or the first error.
 pub async fn echo_frames(connection: Connection) -> io::Result<()> {

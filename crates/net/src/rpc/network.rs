@@ -11,9 +11,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::model::limits;
-use crate::net::listen::{BindError, bind_tcp};
-use crate::net::resolve::{ResolveError, resolve};
+use remora_model::limits;
+
+use crate::listen::{BindError, bind_tcp};
+use crate::resolve::{ResolveError, resolve};
 
 /// After this time without traffic the kernel probes whether the peer is still there.
 const KEEPALIVE: Duration = Duration::from_secs(15);

@@ -11,14 +11,14 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::lifecycle::{Shutdown, Tasks};
-use crate::model::limits;
-use crate::net::{PeerNetwork, ResolveError};
+use remora_lifecycle::{Shutdown, Tasks};
+use remora_model::limits;
 
 use super::auth::tls::PeerTls;
 use super::connection::{self, Call, CallState};
 use super::frame::{self, OpenConnection};
 use super::{BareConnection, CallError, DedicatedConnection, RpcChannel, StreamReceiver};
+use crate::{PeerNetwork, ResolveError};
 
 /// The pool of connections to peers. Clones share the connections.
 #[derive(Clone)]

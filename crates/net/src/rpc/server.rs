@@ -14,15 +14,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::coop::unconstrained;
 use tokio::time::{interval, sleep};
 
-use crate::lifecycle::{Shutdown, Tasks};
-use crate::model::limits;
-use crate::net::{Connection, PeerListener};
+use remora_lifecycle::{Shutdown, Tasks};
+use remora_model::limits;
 
 use super::auth::handshakes::HandshakeSlot;
 use super::auth::tls::{PeerTls, is_not_known_yet};
 use super::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use super::stream::StreamSender;
 use super::{BareService, Handler, NotHandled, PeerCaller, RpcChannel, Streamer};
+use crate::{Connection, PeerListener};
 
 /// The handler of a channel: for calls, for a stream, or for a connection without frames.
 #[derive(Clone)]
@@ -293,9 +293,10 @@ async fn push_stream(
 
 #[cfg(test)]
 mod tests {
+    use remora_model::{NodeId, Role};
+
     use super::super::Peer;
     use super::*;
-    use crate::model::{NodeId, Role};
 
     #[tokio::test(start_paused = true)]
     async fn unauthenticated_connections_time_out() {

@@ -23,8 +23,8 @@ impl StreamSender {
     }
 
     /// Creates a sender on a connection without a handshake.
-    #[cfg(test)]
-    pub fn over(connection: crate::net::Connection) -> StreamSender {
+    #[cfg(feature = "test-util")]
+    pub fn over(connection: crate::Connection) -> StreamSender {
         StreamSender::new(super::frame::halves(connection, 0).1)
     }
 

@@ -14,14 +14,14 @@ use futures::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::lifecycle::{Shutdown, Tasks};
-use crate::model::Role;
-use crate::net::{PeerNetwork, Tcp};
+use remora_lifecycle::{Shutdown, Tasks};
+use remora_model::Role;
 
 use super::{
     CallError, ConnectionPool, Handler, NotHandled, PeerTls, RpcChannel, Service, StreamSender,
     serve,
 };
+use crate::{PeerNetwork, Tcp};
 use identities::{Authority, TestCredentials};
 
 /// One authority for all agents of these tests.
@@ -305,13 +305,13 @@ async fn a_stream_brings_everything_in_order_and_ends() {
 async fn calls_over_the_limits_are_rejected_before_they_are_sent() {
     let server = Server::start("127.0.0.1:0", calls(|_| futures::future::pending().boxed()));
     let pool = pool();
-    let waiting: Vec<_> = (0..crate::model::limits::PEER_IN_FLIGHT)
+    let waiting: Vec<_> = (0..remora_model::limits::PEER_IN_FLIGHT)
         .map(|_| pool.call(server.addr, RpcChannel::Control, Bytes::new(), SOON))
         .collect();
     let refused = call(&pool, server.addr, b"x").await;
     assert!(matches!(refused, Err(CallError::NotSent(why)) if why.contains("too many")));
     drop(waiting);
-    let long = Bytes::from(vec![0; crate::model::limits::PEER_FRAME]);
+    let long = Bytes::from(vec![0; remora_model::limits::PEER_FRAME]);
     let refused = pool.call(server.addr, RpcChannel::Control, long, SOON).await;
     assert!(matches!(refused, Err(CallError::NotSent(why)) if why.contains("bytes")));
 }

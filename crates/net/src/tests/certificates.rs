@@ -18,9 +18,9 @@ use tempfile::TempDir;
 use tokio::io::duplex;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::net::tls::pem::Pem;
-use crate::net::verify::Verifier;
-use crate::net::{ClientFiles, Trust, client_tls, tls_error_text};
+use crate::tls::pem::Pem;
+use crate::verify::Verifier;
+use crate::{ClientFiles, Trust, client_tls, tls_error_text};
 
 /// Returns what `openssl req -x509 -addext subjectAltName=DNS:localhost,IP:127.0.0.1` creates.
 fn tutorial() -> CertificateParams {

@@ -8,12 +8,12 @@ use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
 
-use crate::net::tls::pem::Pem;
-use crate::net::tls_error_text;
-use crate::net::verify::{Revocations, Verifier};
+use crate::tls::pem::Pem;
+use crate::tls_error_text;
+use crate::verify::{Revocations, Verifier};
 
-const GENERATE: &str = include_str!("../../../tests/fixtures/chains/generate.sh");
-const CASES: &str = include_str!("../../../tests/fixtures/chains/cases.txt");
+const GENERATE: &str = include_str!("../../../../tests/fixtures/chains/generate.sh");
+const CASES: &str = include_str!("../../../../tests/fixtures/chains/cases.txt");
 
 /// Concatenates the files `NAME.EXTENSION` into the file `to`. A name may have its own extension.
 fn concatenate(dir: &Path, names: &str, extension: &str, to: &str) {

@@ -11,9 +11,9 @@ use tokio::net::UdpSocket;
 use tokio::time::sleep;
 
 use super::name_server::{MockResponse, NameServer};
-use crate::net::name_servers::{AskError, NameServers, QueryTimeouts};
-use crate::net::resolv_conf::HostDns;
-use crate::net::resolve::{Resolver, candidates};
+use crate::name_servers::{AskError, NameServers, QueryTimeouts};
+use crate::resolv_conf::HostDns;
+use crate::resolve::{Resolver, candidates};
 
 fn ips(ips: &[&str]) -> Vec<IpAddr> {
     ips.iter().map(|ip| ip.parse().unwrap()).collect()

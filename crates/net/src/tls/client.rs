@@ -8,7 +8,7 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
-use crate::net::verify::{Authorities, Revocations, Verifier};
+use crate::verify::{Authorities, Revocations, Verifier};
 
 /// Which server certificates a client accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

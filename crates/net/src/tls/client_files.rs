@@ -8,10 +8,9 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::aws_lc_rs;
 use rustls::sign::SingleCertAndKey;
 
-use crate::net::verify::{Authorities, Revocations, Verifier};
-
 use super::client::AcceptAnyCertificate;
 use super::pem::{Pem, PemError};
+use crate::verify::{Authorities, Revocations, Verifier};
 
 /// PEM files, each with the name that errors use for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

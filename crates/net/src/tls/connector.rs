@@ -10,10 +10,9 @@ use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio_rustls::client::TlsStream;
 
-use crate::net::os_error::{reason, tls_error_text};
-
 use super::client_files::ClientFiles;
 use super::pem::PemError;
+use crate::os_error::{reason, tls_error_text};
 
 /// How old the certificates may be for a new connection.
 const RELOAD_AFTER: Duration = Duration::from_secs(60);

@@ -11,8 +11,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use zeroize::Zeroizing;
 
-use crate::model::limits;
-use crate::net::verify::{Authorities, Element, ListError, Revocations, SEQUENCE, public_key};
+use remora_model::limits;
+
+use crate::verify::{Authorities, Element, ListError, Revocations, SEQUENCE, public_key};
 
 /// An invalid PEM file. `setting` is the key of the config, or the flag, that named the file.
 #[derive(Debug, thiserror::Error)]

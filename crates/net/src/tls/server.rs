@@ -15,14 +15,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::lifecycle::{Level, TaskContext};
-use crate::model::limits;
-use crate::net::verify::Verifier;
-use crate::telemetry::{Counter, Family, Gauge, Metrics};
+use remora_lifecycle::{Level, TaskContext};
+use remora_model::limits;
+use remora_telemetry::{Counter, Family, Gauge, Metrics};
 
 use super::certificate::{expiry_warning, validity};
 use super::client_name::{ClientName, common_name};
 use super::pem::{Pem, PemError};
+use crate::verify::Verifier;
 
 /// The files of the certificate, its key and the clients' authority. All are PEM; the revocation
 /// list may also be DER.

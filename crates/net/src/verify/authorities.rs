@@ -6,11 +6,10 @@ use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor};
 use rustls::{DistinguishedName, Error, RootCertStore};
 use x509_parser::prelude::X509Certificate;
 
-use crate::net::tls::pem::Pem;
-
 use super::der::Signed;
 use super::legacy::Normalized;
 use super::read;
+use crate::tls::pem::Pem;
 
 /// The environment variable that replaces the system's bundle of authorities.
 const CERT_FILE: &str = "SSL_CERT_FILE";

@@ -80,10 +80,6 @@ impl<T: SetMember> EndpointSet<T> {
         &self.members
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.members.is_empty()
-    }
-
     /// Returns a member for which `usable` is true; none if there is no such member. `now` is from
     /// any monotonic clock, the same as for the members' loads. `key`: the hash that
     /// [`Policy::RingHash`] follows.

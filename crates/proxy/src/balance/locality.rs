@@ -22,10 +22,6 @@ pub enum Distance {
     Far,
 }
 
-impl Distance {
-    pub const ALL: [Distance; 3] = [Distance::Near, Distance::Region, Distance::Far];
-}
-
 /// The endpoints of a service, the nearest first.
 #[derive(Debug)]
 pub struct LocalitySet<T> {

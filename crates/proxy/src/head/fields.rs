@@ -166,7 +166,7 @@ fn tokens(value: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Returns whether a list contains a word, alone or after others, such as a proxy's name in `Via`.
-pub(in crate::proxy) fn lists(value: &[u8], word: &str) -> bool {
+pub(crate) fn lists(value: &[u8], word: &str) -> bool {
     let mut words = value.split(|byte| matches!(byte, b',' | b' ' | b'\t'));
     words.any(|one| one.eq_ignore_ascii_case(word.as_bytes()))
 }

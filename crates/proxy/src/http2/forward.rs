@@ -8,19 +8,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, SET_COOKIE, T
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, Version};
 use http_body::Body as _;
 
-use crate::balance::Policy;
-use crate::net::http::grpc_status;
-use crate::proxy::access_log::Access;
-use crate::proxy::attempts::Attempts;
-use crate::proxy::failure::Failure;
-use crate::proxy::hash_key::HashKey;
-use crate::proxy::head::lists;
-use crate::proxy::idle_timeout::{IdleTimeout, Timer};
-use crate::proxy::observation::{Observation, RequestOutcome};
-use crate::proxy::response_timeout::ResponseTimeout;
-use crate::proxy::retry::{AttemptError, Repeatable, Retries, Stage};
-use crate::proxy::traced;
-use crate::proxy::upstream::{PickedInstance, Preference, Upstream};
+use remora_net::http::grpc_status;
 
 use super::instance_connection::Sender;
 use super::request_body::{RequestBody, Upload};
@@ -28,6 +16,18 @@ use super::responder::Responder;
 use super::response_body::{Forwarded, InstanceBody, ResponseBody};
 use super::stream_body::ReceivedBody;
 use super::{Session, grpc, remove_hop_by_hop};
+use crate::access_log::Access;
+use crate::attempts::Attempts;
+use crate::balance::Policy;
+use crate::failure::Failure;
+use crate::hash_key::HashKey;
+use crate::head::lists;
+use crate::idle_timeout::{IdleTimeout, Timer};
+use crate::observation::{Observation, RequestOutcome};
+use crate::response_timeout::ResponseTimeout;
+use crate::retry::{AttemptError, Repeatable, Retries, Stage};
+use crate::traced;
+use crate::upstream::{PickedInstance, Preference, Upstream};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");

@@ -3,11 +3,11 @@
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
-use crate::net::http::{GRPC_CODES, GRPC_STATUS};
-use crate::proxy::failure::Failure;
-use crate::proxy::observation::RequestOutcome;
+use remora_net::http::{GRPC_CODES, GRPC_STATUS};
 
 use super::response_body::ResponseBody;
+use crate::failure::Failure;
+use crate::observation::RequestOutcome;
 
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
@@ -54,8 +54,9 @@ fn escape(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use remora_net::http::grpc_status;
+
     use super::*;
-    use crate::net::http::grpc_status;
 
     #[test]
     fn a_failure_becomes_a_status_with_a_message() {

@@ -18,14 +18,14 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use crate::model::limits;
-use crate::proxy::retry::{AttemptError, Stage};
-use crate::proxy::stream::Stream;
+use remora_model::limits;
 
 use super::request_body::RequestBody;
 use super::response_body::InstanceBody;
 use super::stream_body::{ReceivedBody, send_body};
 use super::{CONNECTION_WINDOW, STREAM_WINDOW};
+use crate::retry::{AttemptError, Stage};
+use crate::stream::Stream;
 
 pub(super) type Http1Sender = http1::SendRequest<RequestBody>;
 pub(super) type Http2Sender = client::SendRequest<Bytes>;

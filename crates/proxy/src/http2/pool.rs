@@ -3,21 +3,21 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::model::limits;
-use crate::proxy::attempts::Attempts;
-use crate::proxy::connect::Alpn;
-use crate::proxy::upstream::PickedInstance;
+use remora_model::limits;
 
 use super::instance_connection::{
     Http1Sender, Http2Sender, Sender, Version, detect_version, is_open, open,
 };
+use crate::attempts::Attempts;
+use crate::connect::Alpn;
+use crate::upstream::PickedInstance;
 
 /// Most requests at a time on one connection. An instance may allow fewer.
 const MAX_STREAMS: usize = 100;
 
 /// Connection pool of one instance, for the requests of HTTP/2 clients.
 #[derive(Default)]
-pub(in crate::proxy) struct Http2Pool {
+pub(crate) struct Http2Pool {
     state: Mutex<State>,
     /// Held while a connection is opened, so that requests that come together share it.
     opening: tokio::sync::Mutex<()>,
@@ -151,7 +151,7 @@ impl Http2Pool {
     }
 
     /// Closes the idle connections, and keeps none from now on. Requests under way may end.
-    pub(in crate::proxy) fn retire(&self) {
+    pub(crate) fn retire(&self) {
         let mut state = self.state();
         state.retired = true;
         state.connections.clear();
@@ -159,7 +159,7 @@ impl Http2Pool {
     }
 
     /// Closes the connections that have been idle for longer than `most`.
-    pub(in crate::proxy) fn prune(&self, now: Duration, most: Duration) {
+    pub(crate) fn prune(&self, now: Duration, most: Duration) {
         let is_fresh = |used: Duration| now.saturating_sub(used) <= most;
         let mut state = self.state();
         state.connections.retain(|connection| {

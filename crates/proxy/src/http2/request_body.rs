@@ -13,9 +13,8 @@ use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::proxy::idle_timeout::IdleTimeout;
-
 use super::stream_body::{BoxError, ReceivedBody};
+use crate::idle_timeout::IdleTimeout;
 
 /// Size limit of the buffer for retries, in bytes. Few gRPC messages are larger.
 const MAX_REPLAY_BYTES: usize = 64 * 1024;

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 
-use crate::net::http::grpc_status;
-use crate::proxy::traced;
-use crate::proxy::upstream::{PickedInstance, Upstream};
-use crate::telemetry::Span;
+use remora_net::http::grpc_status;
+use remora_telemetry::Span;
 
 use super::grpc;
 use super::instance_connection::Sender;
 use super::stream_body::{BoxError, ReceivedBody};
+use crate::traced;
+use crate::upstream::{PickedInstance, Upstream};
 
 /// The body of a response as it goes to the client.
 #[derive(Default)]

@@ -72,7 +72,7 @@ async fn call(
 async fn the_calls_of_one_connection_go_to_all_instances() {
     let apps = [instance("one", "0").await, instance("two", "0").await];
     let mut upstream = upstream(Protocol::Http);
-    upstream.balance = crate::balance::Policy::RoundRobin;
+    upstream.balance = Policy::RoundRobin;
     let harness = Harness::with(upstream, &[&apps[0], &apps[1]]).await;
     eventually("two instances", async || harness.metric("remora_proxy_endpoints", "api") == 2.0)
         .await;
@@ -93,7 +93,7 @@ async fn the_calls_of_one_connection_go_to_all_instances() {
 async fn an_instance_that_is_unavailable_is_left_out() {
     let apps = [instance("one", "14").await, instance("two", "0").await];
     let mut upstream = upstream(Protocol::Http);
-    upstream.balance = crate::balance::Policy::RoundRobin;
+    upstream.balance = Policy::RoundRobin;
     let harness = Harness::with(upstream, &[&apps[0], &apps[1]]).await;
     let mut client = client(&harness).await;
     eventually("it is ejected", async || {
@@ -151,7 +151,7 @@ async fn refused_call(refusal: &'static [u8]) {
     let willing = instance("two", "0").await;
     let refusing = App::tcp("one", move |stream| refuse(stream, refusal)).await;
     let mut upstream = upstream(Protocol::Http);
-    upstream.balance = crate::balance::Policy::RoundRobin;
+    upstream.balance = Policy::RoundRobin;
     let harness = Harness::with(upstream, &[&refusing, &willing]).await;
     let mut client = client(&harness).await;
     for _ in 0..4 {
@@ -199,7 +199,7 @@ async fn an_instance_of_http1_serves_clients_of_http2() {
 async fn an_ejected_instance_gets_a_trial_on_a_new_connection() {
     let apps = [instance("one", "0").await, instance("two", "0").await];
     let mut upstream = upstream(Protocol::Http);
-    upstream.balance = crate::balance::Policy::RoundRobin;
+    upstream.balance = Policy::RoundRobin;
     let harness = Harness::of(upstream).await;
     // At first nobody listens there.
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap();

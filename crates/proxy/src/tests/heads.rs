@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::proxy::body::Body;
-use crate::proxy::failure::Failure;
-use crate::proxy::head::{Framing, Hop, Request, Response, request, response};
+use crate::body::Body;
+use crate::failure::Failure;
+use crate::head::{Framing, Hop, Request, Response, request, response};
 
 const HOP: Hop<'_> = Hop {
     client: IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)),

@@ -1,7 +1,8 @@
 //! HTTP upstreams: balancing, keep-alive, streaming, and failures hidden from clients.
 
+use remora_lifecycle::Level;
+
 use super::*;
-use crate::lifecycle::Level;
 
 #[tokio::test]
 async fn requests_spread_over_the_healthy_instances_only() {

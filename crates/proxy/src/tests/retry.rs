@@ -1,7 +1,7 @@
 //! Retries: when a request is sent to another instance.
 
 use super::*;
-use crate::proxy::retry::{Decision, Repeatable, Stage, decide};
+use crate::retry::{Decision, Repeatable, Stage, decide};
 
 #[test]
 fn only_harmless_retries_are_allowed() {

@@ -1,14 +1,14 @@
 //! The proxy under misbehaving clients, vanishing instances and a lost cluster.
 
-use crate::balance::{Distance, Policy};
-use crate::lifecycle::Shutdown;
-use crate::model::Endpoint;
-use crate::proxy::connect::Alpn;
-use crate::proxy::endpoint_watch::healthy_instances;
-use crate::proxy::upstream::{Instances, Preference};
-use crate::state::{SnapshotScope, State};
+use remora_lifecycle::Shutdown;
+use remora_model::Endpoint;
+use remora_state::{SnapshotScope, State};
 
 use super::*;
+use crate::balance::{Distance, Policy};
+use crate::connect::Alpn;
+use crate::endpoint_watch::healthy_instances;
+use crate::upstream::{Instances, Preference};
 
 #[tokio::test]
 async fn garbage_is_400() {
@@ -34,7 +34,7 @@ async fn endless_headers_are_refused() {
     let app = App::http("one").await;
     let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
     let mut request = b"GET / HTTP/1.1\r\nHost: a\r\nX-Long: ".to_vec();
-    request.resize(request.len() + 2 * crate::model::limits::HTTP_HEADERS, b'a');
+    request.resize(request.len() + 2 * remora_model::limits::HTTP_HEADERS, b'a');
     assert_eq!(harness.raw(&request).await.status, 431);
     assert_eq!(app.requests(), 0);
 }

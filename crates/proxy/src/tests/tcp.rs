@@ -1,9 +1,10 @@
 //! TCP upstreams: balancing, half-close, unreachable instances, idle connections.
 
+use remora_model::Endpoint;
+
 use super::*;
 use crate::balance::Policy;
-use crate::model::Endpoint;
-use crate::proxy::connect::Alpn;
+use crate::connect::Alpn;
 
 /// An app that sends its name, then echoes what it received once its peer has closed.
 async fn echo(name: &'static str) -> App {

@@ -19,17 +19,17 @@ use openraft::raft::{
 use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory};
 use tokio::time::Instant;
 
-use crate::lifecycle::run_blocking;
-use crate::model::NodeId;
-use crate::net::rpc::{CallError, RpcChannel};
-use crate::raft::storage::snapshot_store::StoredSnapshot;
-use crate::raft::storage::state_machine::SnapshotSource;
-use crate::raft::types::{Snapshot, Types, Vote};
-use crate::telemetry::{Family, Histogram, Labels, Metrics, latencies};
+use remora_lifecycle::run_blocking;
+use remora_model::NodeId;
+use remora_net::rpc::{CallError, RpcChannel};
+use remora_telemetry::{Family, Histogram, Labels, Metrics, latencies};
 
 use super::codec::PlainVote;
 use super::lost_log::{AckTracker, LogExtent};
 use super::messages::{self, AppendReply, Ballot, Chunk, ChunkReply, Request, Response};
+use crate::storage::snapshot_store::StoredSnapshot;
+use crate::storage::state_machine::SnapshotSource;
+use crate::types::{Snapshot, Types, Vote};
 
 /// Maximum number of append requests in flight to one server.
 const APPENDS_IN_FLIGHT: usize = 32;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use openraft::{EmptyNode, EntryPayload};
 use serde::{Deserialize, Serialize};
 
-use crate::raft::storage::wal::Position;
-use crate::raft::types::{
+use crate::storage::wal::Position;
+use crate::types::{
     EncodedProposal, Entry, LogId, Membership, Payload, StoredMembership, Vote, log_id, position,
 };
 

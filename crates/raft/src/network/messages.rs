@@ -8,11 +8,10 @@ use openraft::raft::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::storage::wal::Position;
-use crate::raft::types::{LogId, Types, Vote, position};
-
 use super::codec::{self, CodecError, PlainId, PlainVote};
 use super::lost_log::LogExtent;
+use crate::storage::wal::Position;
+use crate::types::{LogId, Types, Vote, position};
 
 /// The first byte of every message. A change of the messages needs a new version.
 const VERSION: u8 = 1;

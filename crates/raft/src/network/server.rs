@@ -8,17 +8,17 @@ use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::{Mutex, watch};
 
-use crate::lifecycle::run_blocking;
-use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::open::Storage;
-use crate::raft::storage::snapshot_store::SnapshotStore;
-use crate::raft::storage::state_machine::{SnapshotSource, StateMachine};
-use crate::raft::storage::wal::FillLevel;
-use crate::raft::types::{Snapshot, SnapshotMeta, Types};
+use remora_lifecycle::run_blocking;
 
 use super::codec::PlainVote;
 use super::lost_log::LogExtent;
 use super::messages::{self, Append, Chunk, ChunkReply, Request, Response};
+use crate::storage::log_store::LogStore;
+use crate::storage::open::Storage;
+use crate::storage::snapshot_store::SnapshotStore;
+use crate::storage::state_machine::{SnapshotSource, StateMachine};
+use crate::storage::wal::FillLevel;
+use crate::types::{Snapshot, SnapshotMeta, Types};
 
 type Core = openraft::Raft<Types, StateMachine>;
 

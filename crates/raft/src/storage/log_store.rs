@@ -11,12 +11,12 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::time::Instant;
 
-use crate::raft::network::codec::{self, CodecError, PlainVote};
-use crate::raft::types::{Entry, LogId, Types, Vote, log_id, position};
-use crate::telemetry::{Histogram, latencies};
+use remora_telemetry::{Histogram, latencies};
 
 use super::open::Lock;
 use super::wal::{Record, Recovered, Wal};
+use crate::network::codec::{self, CodecError, PlainVote};
+use crate::types::{Entry, LogId, Types, Vote, log_id, position};
 
 /// Bytes of entries that replication reads at once. A single entry is returned whatever its size.
 const READ_AT_ONCE: u64 = 1024 * 1024;

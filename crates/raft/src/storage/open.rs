@@ -4,15 +4,15 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::lifecycle::rng;
-use crate::raft::config::Config;
-use crate::raft::error::OpenError;
+use remora_lifecycle::rng;
 
 use super::fs::Disk;
 use super::log_marker::LogMark;
 use super::log_store::LogStore;
 use super::snapshot_store::SnapshotStore;
 use super::wal::{self, FillLevel, FloorStore, Recovered, Wal};
+use crate::config::Config;
+use crate::error::OpenError;
 
 pub const WAL: &str = "wal";
 pub const SNAPSHOTS: &str = "snapshots";

@@ -9,11 +9,11 @@ use std::path::Path;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::network::codec::{self, PlainId, PlainMembership};
-use crate::raft::types::{LogId, SnapshotMeta, StoredMembership};
-use crate::state::{Decoder, SnapshotScope, State};
+use remora_state::{Decoder, SnapshotScope, State};
 
 use super::fs::{Disk, DiskFile};
+use crate::network::codec::{self, PlainId, PlainMembership};
+use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
 const MAGIC: &[u8; 8] = b"rmrafts\0";
 const VERSION: u32 = 1;
@@ -239,7 +239,7 @@ impl Read for ChecksumReader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::RealDisk;
+    use crate::RealDisk;
 
     /// A section of a later release. Its rows are skipped, and take up no memory.
     const LATER: u8 = 100;

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
-use crate::raft::error::OpenError;
-use crate::raft::network::codec::PlainId;
-use crate::raft::network::messages::SnapshotId;
-use crate::raft::types::{LogId, SnapshotMeta};
-use crate::state::State;
+use remora_state::State;
 
 use super::fs::Disk;
 use super::snapshot_file::{self, FileChecksum, SnapshotError};
+use crate::error::OpenError;
+use crate::network::codec::PlainId;
+use crate::network::messages::SnapshotId;
+use crate::types::{LogId, SnapshotMeta};
 
 const PREFIX: &str = "snapshot-";
 const SUFFIX: &str = ".snap";

@@ -8,18 +8,18 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::time::Instant;
 
-use crate::raft::clock::ClusterClock;
-use crate::raft::feature_level::FeatureLevelGuard;
-use crate::raft::network::messages::SnapshotId;
-use crate::raft::status_signals::{StatusSignal, StatusSignals};
-use crate::raft::types::{
-    Entry, LogId, Membership, Reply, Snapshot, SnapshotMeta, StoredMembership, Types, applied,
-};
-use crate::replica::Writer;
-use crate::state::{Effect, State};
-use crate::telemetry::{Counter, Histogram, Metrics, short_times};
+use remora_replica::Writer;
+use remora_state::{Effect, State};
+use remora_telemetry::{Counter, Histogram, Metrics, short_times};
 
 use super::snapshot_store::{SnapshotStore, StoredSnapshot};
+use crate::clock::ClusterClock;
+use crate::feature_level::FeatureLevelGuard;
+use crate::network::messages::SnapshotId;
+use crate::status_signals::{StatusSignal, StatusSignals};
+use crate::types::{
+    Entry, LogId, Membership, Reply, Snapshot, SnapshotMeta, StoredMembership, Types, applied,
+};
 
 /// A snapshot as openraft passes it around.
 pub enum SnapshotSource {
@@ -81,7 +81,7 @@ impl StateMachine {
         self.signals.clone()
     }
 
-    #[cfg(test)]
+    #[cfg(feature = "test-util")]
     pub fn corrupt(&mut self, key: &[u8]) {
         self.writer.corrupt(key);
     }

@@ -7,21 +7,20 @@ use std::time::Duration;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 
-use crate::raft::storage::fs::Disk;
-use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::open::open;
-use crate::raft::storage::wal::Position;
-use crate::raft::types::{EncodedProposal, Entry, Vote, log_id};
-use crate::raft::{Config, ProposeError, RaftHandle};
-use crate::replica;
-use crate::state::SnapshotScope;
-use crate::telemetry::Metrics;
+use remora_state::SnapshotScope;
+use remora_telemetry::Metrics;
 
 use super::faulty_disk::{FaultyDisk, SharedDisk};
 use super::world::{CHUNK, Cluster, NoTransport, bootstrap_command, config, dir, put};
+use crate::storage::fs::Disk;
+use crate::storage::log_store::LogStore;
+use crate::storage::open::open;
+use crate::storage::wal::Position;
+use crate::types::{EncodedProposal, Entry, Vote, log_id};
+use crate::{Config, ProposeError, RaftHandle};
 
 async fn alone(config: Config, disk: &Arc<FaultyDisk>) -> RaftHandle {
-    let (writer, _) = replica::new(SnapshotScope::Server);
+    let (writer, _) = remora_replica::new(SnapshotScope::Server);
     let disk = Arc::new(SharedDisk(disk.clone()));
     let opened =
         RaftHandle::open_on(disk, config, writer, Arc::new(NoTransport), &Metrics::default()).await;

@@ -7,17 +7,17 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::testing::runtime;
 use tempfile::TempDir;
 
-use crate::raft::clock::ClusterClock;
-use crate::raft::feature_level::FeatureLevelGuard;
-use crate::raft::runtime::Runtime;
-use crate::raft::storage::fs::{Disk, RealDisk};
-use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::open::open;
-use crate::raft::storage::state_machine::StateMachine;
-use crate::raft::types::Types;
-use crate::replica;
-use crate::state::{LEVEL, SnapshotScope};
-use crate::telemetry::Metrics;
+use remora_state::{LEVEL, SnapshotScope};
+use remora_telemetry::Metrics;
+
+use crate::clock::ClusterClock;
+use crate::feature_level::FeatureLevelGuard;
+use crate::runtime::Runtime;
+use crate::storage::fs::{Disk, RealDisk};
+use crate::storage::log_store::LogStore;
+use crate::storage::open::open;
+use crate::storage::state_machine::StateMachine;
+use crate::types::Types;
 
 struct EmptyStoreBuilder;
 
@@ -26,7 +26,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for EmptyStoreBuilder 
         let dir = super::world::dir();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let opened = open(&disk, &super::world::config(1, &dir)).unwrap();
-        let (writer, _) = replica::new(SnapshotScope::Server);
+        let (writer, _) = remora_replica::new(SnapshotScope::Server);
         let machine = StateMachine::new(
             writer,
             opened.snapshots,

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::raft::storage::fs::{Disk, DiskFile};
+use crate::storage::fs::{Disk, DiskFile};
 
 /// A power loss can tear a write into parts of this size.
 const SECTOR: usize = 512;

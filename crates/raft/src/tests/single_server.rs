@@ -6,16 +6,16 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::model::{NodeId, limits};
-use crate::raft::{Config, LogMark, Marker, OpenError, ProposeError, RaftHandle, Role};
-use crate::replica::{self, Replica};
-use crate::state::{Outcome, SnapshotScope};
-use crate::telemetry::Metrics;
+use remora_model::{NodeId, limits};
+use remora_replica::Replica;
+use remora_state::{Outcome, SnapshotScope};
+use remora_telemetry::Metrics;
 
 use super::world::{NoTransport, bootstrap_command, config, dir, put};
+use crate::{Config, LogMark, Marker, OpenError, ProposeError, RaftHandle, Role};
 
 async fn open(dir: &TempDir) -> Result<(RaftHandle, Replica), OpenError> {
-    let (writer, replica) = replica::new(SnapshotScope::Server);
+    let (writer, replica) = remora_replica::new(SnapshotScope::Server);
     let raft = RaftHandle::open(config(1, dir), writer, Arc::new(NoTransport), &Metrics::default())
         .await?;
     Ok((raft, replica))
@@ -60,7 +60,7 @@ async fn the_only_voter_leads_without_waiting_for_an_election_timeout() {
     const HOUR: Duration = Duration::from_secs(3600);
     let dir = closed(1).await;
     let config = Config { election_min: HOUR, election_max: 2 * HOUR, ..config(1, &dir) };
-    let (writer, _replica) = replica::new(SnapshotScope::Server);
+    let (writer, _replica) = remora_replica::new(SnapshotScope::Server);
     let raft =
         RaftHandle::open(config, writer, Arc::new(NoTransport), &Metrics::default()).await.unwrap();
     timeout(Duration::from_secs(20), leads(&raft)).await.expect("the server leads");
@@ -114,7 +114,7 @@ async fn a_restart_begins_with_the_snapshot_where_the_log_is_purged() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_is_taken_when_the_log_has_grown() {
     let dir = dir();
-    let (writer, _) = replica::new(SnapshotScope::Server);
+    let (writer, _) = remora_replica::new(SnapshotScope::Server);
     let mut config = config(1, &dir);
     config.sizes.snapshot_bytes = 20_000;
     let raft =
@@ -143,7 +143,7 @@ async fn a_snapshot_is_taken_when_the_log_has_grown_across_restarts() {
     let mut config = config(1, &dir);
     config.sizes.snapshot_bytes = 20_000;
     for run in [1, 2] {
-        let (writer, _) = replica::new(SnapshotScope::Server);
+        let (writer, _) = remora_replica::new(SnapshotScope::Server);
         let nowhere = Arc::new(NoTransport);
         let raft =
             RaftHandle::open(config.clone(), writer, nowhere, &Metrics::default()).await.unwrap();
@@ -185,7 +185,7 @@ async fn closed(keys: u64) -> TempDir {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_log_is_refused() {
     let dir = closed(3).await;
-    let (writer, _) = replica::new(SnapshotScope::Server);
+    let (writer, _) = remora_replica::new(SnapshotScope::Server);
     let mark = Some(LogMark { incarnation: 1, floor: 1000 });
     let marked = Config { mark, ..config(1, &dir) };
     let opened = RaftHandle::open(marked, writer, Arc::new(NoTransport), &Metrics::default()).await;
@@ -193,7 +193,7 @@ async fn a_lost_log_is_refused() {
     assert!(matches!(error, OpenError::LogLost { known: 1000, .. }), "{error}");
 
     std::fs::remove_dir_all(dir.path().join("wal")).unwrap();
-    let (writer, _) = replica::new(SnapshotScope::Server);
+    let (writer, _) = remora_replica::new(SnapshotScope::Server);
     let mark = Some(LogMark { incarnation: 1, floor: 0 });
     let marked = Config { mark, ..config(1, &dir) };
     let opened = RaftHandle::open(marked, writer, Arc::new(NoTransport), &Metrics::default()).await;
@@ -211,7 +211,7 @@ async fn the_floor_is_stored_before_entries_are_acknowledged() {
         Ok(())
     };
     let config = Config { marker: Marker(Arc::new(keep)), ..config(1, &dir) };
-    let (writer, _) = replica::new(SnapshotScope::Server);
+    let (writer, _) = remora_replica::new(SnapshotScope::Server);
     let opened =
         RaftHandle::open(config.clone(), writer, Arc::new(NoTransport), &Metrics::default()).await;
     let raft = opened.unwrap();
@@ -234,7 +234,7 @@ async fn the_floor_is_stored_before_entries_are_acknowledged() {
     assert!(last.floor > 20 && last.floor <= last_at.index, "with each segment: {marks:?}");
     raft.shutdown().await;
     drop(raft);
-    let (writer, _) = replica::new(SnapshotScope::Server);
+    let (writer, _) = remora_replica::new(SnapshotScope::Server);
     let config = Config { mark: Some(*last), ..config };
     let opened = RaftHandle::open(config, writer, Arc::new(NoTransport), &Metrics::default()).await;
     opened.unwrap().shutdown().await;
@@ -261,7 +261,7 @@ async fn a_directory_that_cannot_be_used_is_named() {
     let dir = dir();
     let file = dir.path().join("file");
     std::fs::write(&file, "no directory").unwrap();
-    let (writer, _) = replica::new(SnapshotScope::Server);
+    let (writer, _) = remora_replica::new(SnapshotScope::Server);
     let config = Config::new(NodeId(1), &file);
     let opened = RaftHandle::open(config, writer, Arc::new(NoTransport), &Metrics::default()).await;
     let error = opened.err().unwrap();

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::model::NodeId;
-use crate::raft::{ProposeError, ReadIndexError, Role};
+use remora_model::NodeId;
 
 use super::world::{Cluster, TIMEOUT, bootstrap_command, put};
+use crate::{ProposeError, ReadIndexError, Role};
 
 #[test]
 fn writes_reach_all_and_outlive_the_leader() {

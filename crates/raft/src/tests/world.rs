@@ -13,18 +13,18 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
-use crate::model::{LeaseId, NodeId, NodeName, Role};
-use crate::net::rpc::{CallError, RpcChannel};
-use crate::raft::network::messages::{self, ChunkReply, Response};
-use crate::raft::{
+use remora_model::{LeaseId, NodeId, NodeName, Role};
+use remora_net::rpc::{CallError, RpcChannel};
+use remora_replica::Replica;
+use remora_state::{Admission, ClusterBootstrap, Command, Put, Settings, SnapshotScope};
+use remora_telemetry::Metrics;
+
+use super::faulty_disk::{FaultyDisk, SharedDisk};
+use crate::network::messages::{self, ChunkReply, Response};
+use crate::{
     Config, Disk as _, LogMark, LogSizes, Marker, ProposeError, RaftHandle, RealDisk, Status,
     Transport,
 };
-use crate::replica::{self, Replica};
-use crate::state::{Admission, ClusterBootstrap, Command, Put, Settings, SnapshotScope};
-use crate::telemetry::Metrics;
-
-use super::faulty_disk::{FaultyDisk, SharedDisk};
 
 /// Returns a directory below the build directory, as syncs on its file system reach a disk.
 pub fn dir() -> TempDir {
@@ -73,7 +73,7 @@ pub fn bootstrap_command() -> Command {
             peer_addr: ([127, 0, 0, 1], 8300).into(),
             client_urls: Vec::new(),
             version: "test".to_owned(),
-            level: crate::state::LEVEL,
+            level: remora_state::LEVEL,
             token: None,
         },
         trust: Default::default(),
@@ -235,7 +235,7 @@ impl Cluster {
             (config.election_min, config.election_max) = (silence, 2 * silence);
         }
         let port = Arc::new(Port { from: id, switch: self.switch.clone() });
-        let (writer, replica) = replica::new(SnapshotScope::Server);
+        let (writer, replica) = remora_replica::new(SnapshotScope::Server);
         let metrics = Metrics::default();
         let disk = Arc::new(SharedDisk(self.disks[&id].clone()));
         let opening = RaftHandle::open_on(disk, config, writer, port, &metrics);
@@ -350,7 +350,7 @@ impl Cluster {
         let last = segments.filter(|path| path.extension().is_some_and(|e| e == "wal")).max();
         let path = last.unwrap();
         let mut bytes = std::fs::read(&path).unwrap();
-        let starts = crate::raft::storage::wal::frames(&bytes);
+        let starts = crate::storage::wal::frames(&bytes);
         let from = starts[starts.len() - frames];
         bytes[from..].fill(0);
         std::fs::write(&path, bytes).unwrap();

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::model::{CheckDef, CheckKind, Folded, Health, Source, Target};
-use crate::registration::RegistrationError;
-use crate::state::{CatalogOp, NodeDef};
+use remora_model::{CheckDef, CheckKind, Folded, Health, Source, Target};
+use remora_state::{CatalogOp, NodeDef};
 
 use super::harness::{Harness, config, service, ttl};
+use crate::RegistrationError;
 
 fn alias(id: &str, node: Option<&str>, service: Option<&str>) -> CheckDef {
     let (node, service) = (node.map(Arc::from), service.map(Arc::from));

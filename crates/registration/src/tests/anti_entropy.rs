@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, ProposeError};
-use crate::lifecycle::TaskContext;
-use crate::model::{
+use remora_cluster::{Cluster, ProposeError};
+use remora_lifecycle::TaskContext;
+use remora_model::{
     CheckDef, CheckKind, Folded, Health, NodeName, Role, ServiceDef, SessionId, Source, limits,
 };
-use crate::registration::{RegistrationError, start};
-use crate::state::{Admission, Behavior, CatalogOp, Command, NodeDef, Outcome, SessionDef};
-use crate::telemetry::Metrics;
+use remora_state::{Admission, Behavior, CatalogOp, Command, NodeDef, Outcome, SessionDef};
+use remora_telemetry::Metrics;
 
 use super::harness::{Harness, NODE, config, service, ttl};
+use crate::{RegistrationError, start};
 
 fn node() -> Folded {
     Folded::new(NODE)
@@ -276,7 +276,7 @@ async fn a_rejected_catalog_update_is_reported_and_retried() {
         peer_addr: ([127, 0, 0, 1], 1).into(),
         client_urls: vec![],
         version: String::new(),
-        level: crate::state::LEVEL,
+        level: remora_state::LEVEL,
         token: None,
     };
     let admitted = harness.cluster.propose(Command::AddMember(other)).await.unwrap();

@@ -1,11 +1,11 @@
 //! Services changed by a config reload, and an agent that leaves for good.
 
-use crate::model::Source::Config;
-use crate::model::{Folded, Health};
-use crate::registration::RegistrationError;
-use crate::state::CatalogOp;
+use remora_model::Source::Config;
+use remora_model::{Folded, Health};
+use remora_state::CatalogOp;
 
 use super::harness::{Harness, NODE, service, ttl};
+use crate::RegistrationError;
 
 #[tokio::test(start_paused = true)]
 async fn a_reload_applies_the_file_and_keeps_api_services() {

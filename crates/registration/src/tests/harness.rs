@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::lifecycle::{Gate, TaskContext};
-use crate::model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef};
-use crate::registration::{Config, Registration, start};
-use crate::replica::Topic;
-use crate::state::{CatalogOp, Command, Outcome, State};
-use crate::telemetry::Metrics;
+use remora_cluster::Cluster;
+use remora_lifecycle::{Gate, TaskContext};
+use remora_model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef};
+use remora_state::{CatalogOp, Command, Outcome, State, Topic};
+use remora_telemetry::Metrics;
+
+use crate::{Config, Registration, start};
 
 pub(super) const NODE: &str = "web-1";
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::model::{Folded, Health};
-use crate::state::{CatalogOp, Command};
+use remora_model::{Folded, Health};
+use remora_state::{CatalogOp, Command};
 
 use super::harness::{Harness, NODE, service, ttl};
 

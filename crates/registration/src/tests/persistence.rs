@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::cluster::Cluster;
-use crate::model::{CheckDef, CheckKind, Folded, Health, NodeName, Source, Target};
-use crate::registration::Config;
-use crate::registration::sync::NOT_APPROVED;
-use crate::state::{CatalogOp, Command};
+use remora_cluster::Cluster;
+use remora_model::{CheckDef, CheckKind, Folded, Health, NodeName, Source, Target};
+use remora_state::{CatalogOp, Command};
 
 use super::harness::{Harness, NODE, config, service, ttl};
+use crate::Config;
+use crate::sync::NOT_APPROVED;
 
 /// The file in the data directory with what apps registered.
 const FILE: &str = "registrations";

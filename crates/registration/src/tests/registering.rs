@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::lifecycle::TaskContext;
-use crate::model::{CheckDef, CheckKind, Health, NodeName};
-use crate::registration::{RegistrationError, start};
-use crate::telemetry::Metrics;
+use remora_cluster::Cluster;
+use remora_lifecycle::TaskContext;
+use remora_model::{CheckDef, CheckKind, Health, NodeName};
+use remora_telemetry::Metrics;
 
 use super::harness::{self, Harness, service, ttl};
+use crate::{RegistrationError, start};
 
 #[tokio::test(start_paused = true)]
 async fn the_agent_registers_its_node_and_configured_services() {

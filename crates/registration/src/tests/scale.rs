@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::model::{CheckKind, Health, limits};
-use crate::registration::RegistrationError;
+use remora_model::{CheckKind, Health, limits};
 
 use super::harness::{Harness, service, ttl};
+use crate::RegistrationError;
 
 const MANY: usize = 2000;
 /// The first and the last instances, whose costs are compared.
@@ -56,7 +56,7 @@ async fn concurrent_registrations_are_batched() {
 async fn requests_for_one_instance_are_applied_in_order() {
     let harness = Harness::open(vec![]).await;
     let registration = &harness.registration;
-    let mut check = crate::model::CheckDef::new("c", "c", CheckKind::Static);
+    let mut check = remora_model::CheckDef::new("c", "c", CheckKind::Static);
     check.service_id = Some("w1".into());
     let (one, two, three, four) = tokio::join!(
         registration.register(service("w1"), vec![], false),

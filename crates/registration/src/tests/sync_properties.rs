@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use crate::model::{
+use remora_model::{
     Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, NodeName, Role, ServiceDef, Source,
 };
-use crate::registration::local_state::{Check, Edit, LocalState, Service};
-use crate::registration::plan::{LocalRequest, plan};
-use crate::registration::sync::{adopt_catalog, diff};
-use crate::state::{
+use remora_state::{
     Admission, CatalogOp, CheckRow, ClusterBootstrap, Command, InstanceRow, NodeDef, Outcome,
     Proposal, Settings, SnapshotScope, State,
 };
 
 use super::harness::NODE;
+use crate::local_state::{Check, Edit, LocalState, Service};
+use crate::plan::{LocalRequest, plan};
+use crate::sync::{adopt_catalog, diff};
 
 fn node() -> Folded {
     Folded::new(NODE)
@@ -38,7 +38,7 @@ fn founded() -> State {
         peer_addr: ([127, 0, 0, 1], 8300).into(),
         client_urls: vec![],
         version: String::new(),
-        level: crate::state::LEVEL,
+        level: remora_state::LEVEL,
         token: None,
     };
     let settings = Settings::default();

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::{CheckDef, CheckKind, Health, NodeId, Role, Source, Target, limits};
-use crate::registration::catalog_update::{CatalogUpdate, Pending};
-use crate::registration::check_ids::name_checks;
-use crate::registration::check_timers::{CheckTimers, Due, OUTPUT_INTERVAL};
-use crate::registration::local_state::{Check, LocalState, SERVERS, node_uuid};
-use crate::registration::plan::LocalRequest;
-use crate::registration::{Config, RegistrationError, validate};
-use crate::state::{CatalogOp, SnapshotScope, State};
+use remora_model::{CheckDef, CheckKind, Health, NodeId, Role, Source, Target, limits};
+use remora_state::{CatalogOp, SnapshotScope, State};
 
 use super::harness::{config, service, ttl};
+use crate::catalog_update::{CatalogUpdate, Pending};
+use crate::check_ids::name_checks;
+use crate::check_timers::{CheckTimers, Due, OUTPUT_INTERVAL};
+use crate::local_state::{Check, LocalState, SERVERS, node_uuid};
+use crate::plan::LocalRequest;
+use crate::{Config, RegistrationError, validate};
 
 #[test]
 fn checks_without_ids_are_named_as_consul_names_them() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use minijinja::value::ValueKind;
 use minijinja::{Error, ErrorKind, Value};
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// A format without nesting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Writes values as Go's `encoding/json` does.
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::float;
 use super::machine::Stop;

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::render::syntax::Delimiters;
-
 use super::literal;
 use super::syntax::Number;
+use crate::syntax::Delimiters;
 
 /// The kind and value of a token.
 #[derive(Debug, Clone, PartialEq)]

@@ -6,13 +6,13 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::model::limits;
-use crate::render::dependencies::Session;
+use remora_model::limits;
 
 use super::print::{self, PrintContext};
 use super::syntax::{Action, Block, Branch, Node, Tree};
 use super::types::{CHANNEL, DICT};
 use super::value::{Key, List, Map, Value};
+use crate::dependencies::Session;
 
 /// The state of one rendering.
 pub(super) struct Machine<'t> {

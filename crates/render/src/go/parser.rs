@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use crate::model::limits;
-use crate::render::syntax::Delimiters;
+use remora_model::limits;
 
 use super::functions::{Dialect, Function};
 use super::lexer::{Piece, SyntaxError, Token, TokenKind, pieces};
 use super::syntax::{Action, Block, Branch, Command, Node, Operand, Pipeline, Tree};
+use crate::syntax::Delimiters;
 
 pub(super) fn parse(
     source: &str,

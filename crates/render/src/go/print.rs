@@ -1,13 +1,12 @@
 //! Writes values as Go's package `fmt` does.
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::float;
+use super::machine::Stop;
 use super::quote::{is_printable, quoted, quoted_ascii};
 use super::types::Type;
 use super::value::Value;
-
-use super::machine::Stop;
 
 /// The context in which a value is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]

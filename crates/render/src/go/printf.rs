@@ -1,6 +1,6 @@
 //! `printf`: fills a format as Go's package `fmt` does.
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::machine::Stop;
 use super::print::{Verb, write_value};

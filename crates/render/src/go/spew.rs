@@ -1,6 +1,6 @@
 //! Dumps values with their types, as the library `spew` does.
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::machine::Stop;
 use super::print::{NESTING, Verb, write_value};

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::float;
 use super::literal::parse_int;

@@ -1,8 +1,9 @@
 //! Functions whose result or work is much larger than their arguments.
 
+use remora_model::limits;
+
 use super::*;
-use crate::model::limits;
-use crate::render::{Engine, Error, Syntax};
+use crate::{Engine, Error, Syntax};
 
 /// Declares `$m`, a text of 100 kB.
 const TEXT: &str = r#"{{ $m := sprig_repeat 100000 "a" }}"#;

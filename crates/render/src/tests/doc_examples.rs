@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use regex::Regex;
 
-use crate::model::Health;
-use crate::render::{Host, HostAddress, OWN_NODE, Template};
+use remora_model::Health;
 
 use super::World;
+use crate::{Host, HostAddress, OWN_NODE, Template};
 
-const PAGE: &str = include_str!("../../../docs/templates.md");
+const PAGE: &str = include_str!("../../../../docs/templates.md");
 
 /// The files that add functions, filters and tests to the engine.
 const SOURCES: [&str; 5] = [
     include_str!("../collections.rs"),
     include_str!("../filters.rs"),
-    include_str!("../formats/mod.rs"),
+    include_str!("../formats.rs"),
     include_str!("../functions.rs"),
     include_str!("../host_functions.rs"),
 ];
@@ -131,7 +131,7 @@ fn the_examples_give_what_the_page_says() {
     let mut wrong = Vec::new();
     for (source, expected) in examples {
         let outcome = world.render(&source).outcome;
-        if outcome != crate::render::Outcome::Text(expected.clone()) {
+        if outcome != crate::Outcome::Text(expected.clone()) {
             wrong.push(format!("{source}\n  is {outcome:?}\n not {expected:?}"));
         }
         let template = Template::compile("t", &source).unwrap();

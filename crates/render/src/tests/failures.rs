@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use remora_model::limits;
+
 use super::World;
-use crate::model::limits;
-use crate::render::{Error, Host, NoHost, Outcome, Template};
+use crate::{Error, Host, NoHost, Outcome, Template};
 
 fn syntax(source: &str) -> String {
     match Template::compile("app.conf.j2", source) {

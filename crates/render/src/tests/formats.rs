@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use crate::render::{Format, Outcome, key_as_is};
-
 use super::World;
+use crate::{Format, Outcome, key_as_is};
 
 /// Values that a format without the right quoting changes or cannot read.
 const VALUES: [&str; 24] = [

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use minijinja::Environment;
 
-use crate::model::{Health, TaggedAddress, Weights};
-use crate::render::dependencies::Session;
-use crate::render::functions;
+use remora_model::{Health, TaggedAddress, Weights};
 
 use super::World;
+use crate::dependencies::Session;
+use crate::functions;
 
 fn three_webs() -> World {
     let mut world = World::new();
@@ -252,7 +252,7 @@ fn formats_digests_and_patterns() {
 #[test]
 fn nodes_and_checks_are_shown() {
     let mut world = three_webs();
-    world.environment.insert(crate::render::OWN_NODE.to_owned(), "n1".to_owned());
+    world.environment.insert(crate::OWN_NODE.to_owned(), "n1".to_owned());
     let source =
         "{% for n in nodes() %}{{ n.node }}={{ n.address }} {% endfor %}{{ node().address }}";
     assert_eq!(world.text(source), "n1=10.0.0.1 n2=10.0.0.2 10.0.0.1");

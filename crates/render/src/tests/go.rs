@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use remora_model::limits;
+
 use super::*;
-use crate::model::limits;
-use crate::render::{Delimiters, Dependency, Engine, Error, Syntax};
+use crate::{Delimiters, Dependency, Engine, Error, Syntax};
 
 fn syntax() -> Syntax {
     Syntax { engine: Engine::ConsulTemplate, delimiters: Delimiters::default() }

@@ -5,9 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::render::{Host, HostAddress, INLINE, NoHost, Outcome, Template};
-
 use super::World;
+use crate::{Host, HostAddress, INLINE, NoHost, Outcome, Template};
 
 struct Files(BTreeMap<&'static str, &'static str>);
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use remora_model::{Folded, limits};
+
 use super::World;
-use crate::model::{Folded, limits};
-use crate::render::{Dependency, Outcome};
+use crate::{Dependency, Outcome};
 
 #[test]
 fn every_function_records_its_read() {

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+use remora_model::{Index, Weights};
+
 use super::*;
-use crate::model::{Index, Weights};
-use crate::render::{Delimiters, Engine, HostAddress, OWN_NODE, Syntax};
+use crate::{Delimiters, Engine, HostAddress, OWN_NODE, Syntax};
 
 fn fixtures() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/templates")

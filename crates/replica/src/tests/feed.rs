@@ -1,10 +1,10 @@
 //! Tests of the change feed and the backlog.
 
-use crate::model::{Applied, Role, TokenId, limits};
-use crate::replica::{Backlog, Fetch};
-use crate::state::{Changes, Command, SnapshotScope, State, TokenDef, TokenPut};
+use remora_model::{Applied, Role, TokenId, limits};
+use remora_state::{Changes, Command, SnapshotScope, State, TokenDef, TokenPut};
 
 use super::{bootstrapped, put, run};
+use crate::{Backlog, Fetch};
 
 fn tail(fetch: Fetch) -> Vec<u64> {
     match fetch {
@@ -36,7 +36,7 @@ fn applying_the_feed_reproduces_the_state() {
     for n in 0..5 {
         run(&mut writer, put("a", &n.to_string()));
     }
-    let (mut follower, edge) = crate::replica::new(SnapshotScope::Shared);
+    let (mut follower, edge) = crate::new(SnapshotScope::Shared);
     let Fetch::Tail(entries) = replica.feed().after(Applied::default(), 100) else { panic!() };
     for entry in entries {
         follower.apply_changes(postcard::from_bytes(entry.encoded()).unwrap());

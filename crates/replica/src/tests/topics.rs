@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 
-use crate::model::{Folded, Health};
-use crate::replica::{Replica, Topic, Watch};
-use crate::state::{
-    CatalogOp, Command, DeleteRange, KeyRange, SnapshotScope, State, presence_check,
+use remora_model::{Folded, Health};
+use remora_state::{
+    CatalogOp, Command, DeleteRange, KeyRange, SnapshotScope, State, Topic, presence_check,
 };
 
 use super::{bootstrapped, instance, node, put, run, take};
+use crate::{Replica, Watch};
 
 /// Returns whether the subscription was woken since the last call.
 fn woken(watch: &mut Watch) -> bool {
@@ -94,7 +94,7 @@ fn a_check_that_goes_with_its_instance_wakes_no_other_service_of_the_node() {
         def,
         status: Health::Passing,
         output: String::new(),
-        source: crate::model::Source::Api,
+        source: remora_model::Source::Api,
     };
     let ops = vec![node("x"), instance("x", "w", "web", 80), instance("x", "d", "db", 1), check];
     run(&mut writer, Command::Catalog(ops));

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::model::Folded;
-use crate::state::State;
-use crate::state::rows::{InstanceKey, InstanceRow, NodeRow};
+use remora_model::Folded;
+
+use crate::State;
+use crate::rows::{InstanceKey, InstanceRow, NodeRow};
 
 /// An index of the catalog by address, so that lookups by address don't scan it.
 #[derive(Clone, Default)]

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::model::{CheckDef, CheckKind, Folded, Health, Member, NodeId};
-use crate::state::State;
+use remora_model::{CheckDef, CheckKind, Folded, Health, Member, NodeId};
+
+use crate::State;
 
 /// The id of the check that reflects an agent's heartbeat. Consul's clients know it by this name.
 pub const PRESENCE_CHECK: &str = "serfHealth";

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::model::{Endpoint, Folded, Health, Index, Locality, fold, host_of};
-use crate::state::State;
-use crate::state::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
+use remora_model::{Endpoint, Folded, Health, Index, Locality, fold, host_of};
 
 use super::{NodeEntry, ServiceEntry};
+use crate::State;
+use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 
 /// An instance with its node and all checks that affect its health.
 #[derive(Debug, Clone, Copy)]

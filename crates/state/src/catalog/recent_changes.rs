@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::model::{Folded, Index, limits};
-use crate::state::topic::Topic;
+use remora_model::{Folded, Index, limits};
+
+use crate::topic::Topic;
 
 /// The services that changed after index `since`, up to `upto`. Bounded: the oldest entries are
 /// evicted first.

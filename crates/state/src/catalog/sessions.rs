@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::model::{Folded, Index, SessionId};
-use crate::state::State;
-use crate::state::mvcc::quota_usage;
-use crate::state::rows::{Key, LockDelay, SessionRow};
-use crate::state::topic::{Topic, Touch};
+use remora_model::{Folded, Index, SessionId};
+
+use crate::State;
+use crate::mvcc::quota_usage;
+use crate::rows::{Key, LockDelay, SessionRow};
+use crate::topic::{Topic, Touch};
 
 /// The tables of sessions and lock delays.
 #[derive(Clone, Default)]

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::model::limits;
-use crate::state::State;
-use crate::state::topic::{Topic, Touch};
+use remora_model::limits;
+
+use crate::State;
+use crate::topic::{Topic, Touch};
 
 /// A user event as it was fired. The filters are patterns for nodes, and for a service and its tags
 /// on them. An empty filter matches everything.

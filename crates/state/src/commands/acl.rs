@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::access::{
+use remora_access::{
     AclChange, AclCommand, AclDecision, AclSwitch, AclToken, AuthMethodChange, WallClock, When,
 };
-use crate::state::State;
-use crate::state::change::Change;
-use crate::state::command::{CommandRejected, Outcome};
 
 use super::change_set::ChangeSet;
+use crate::State;
+use crate::change::Change;
+use crate::command::{CommandRejected, Outcome};
 
 impl State {
     /// Returns this state with the clock by which its tokens expire.

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::access::{AuthSwitch, User, UserChange, UserCommand, UserDecision, UserTable};
-use crate::state::State;
-use crate::state::change::Change;
-use crate::state::command::{CommandRejected, Outcome};
+use remora_access::{AuthSwitch, User, UserChange, UserCommand, UserDecision, UserTable};
 
 use super::change_set::ChangeSet;
+use crate::State;
+use crate::change::Change;
+use crate::command::{CommandRejected, Outcome};
 
 pub(super) fn change(
     change_set: &mut ChangeSet<'_>,

@@ -1,11 +1,11 @@
 //! Applies autopilot settings.
 
-use crate::model::Index;
-use crate::state::autopilot::{Autopilot, AutopilotRow};
-use crate::state::change::Change;
-use crate::state::command::Outcome;
+use remora_model::Index;
 
 use super::change_set::ChangeSet;
+use crate::autopilot::{Autopilot, AutopilotRow};
+use crate::change::Change;
+use crate::command::Outcome;
 
 /// Stores the settings, unless `cas` is given and another index changed them last. Storing the same
 /// settings again changes nothing.

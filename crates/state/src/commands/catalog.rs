@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::model::{CheckDef, Folded, Health, NodeId, ServiceDef, Source};
-use crate::state::catalog::agent_health::{ABSENT, PRESENCE_CHECK, presence_check};
-use crate::state::change::Change;
-use crate::state::command::{CatalogOp, CommandRejected, Outcome};
-use crate::state::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef, NodeRow};
+use remora_model::{CheckDef, Folded, Health, NodeId, ServiceDef, Source};
 
 use super::change_set::ChangeSet;
 use super::{members, node_ids};
+use crate::catalog::agent_health::{ABSENT, PRESENCE_CHECK, presence_check};
+use crate::change::Change;
+use crate::command::{CatalogOp, CommandRejected, Outcome};
+use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef, NodeRow};
 
 pub(super) fn apply_op(
     change_set: &mut ChangeSet<'_>,

@@ -1,9 +1,10 @@
 //! The changes that a command has made so far.
 
-use crate::model::{Applied, ClusterTime, Index, Revision};
-use crate::state::State;
-use crate::state::change::{Change, Changes};
-use crate::state::topic::Touch;
+use remora_model::{Applied, ClusterTime, Index, Revision};
+
+use crate::State;
+use crate::change::{Change, Changes};
+use crate::topic::Touch;
 
 /// Collects the row changes of a command. A step that reads after an earlier step has written sees
 /// the changed rows. The copy of the state that this needs is made only then, so a command with a

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::model::{AclId, Member, NodeId, Role, TokenId, limits};
-use crate::state::change::Change;
-use crate::state::command::{Admission, CommandRejected, Outcome, TokenPut, Trust};
-use crate::state::names::NameChange;
-use crate::state::rows::TokenRow;
+use remora_model::{AclId, Member, NodeId, Role, TokenId, limits};
 
 use super::change_identity;
 use super::change_set::ChangeSet;
+use crate::change::Change;
+use crate::command::{Admission, CommandRejected, Outcome, TokenPut, Trust};
+use crate::names::NameChange;
+use crate::rows::TokenRow;
 
 /// The feature level from which on join tokens can have policies.
 const TOKEN_POLICIES_LEVEL: u32 = 3;

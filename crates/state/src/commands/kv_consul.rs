@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::model::{LeaseId, Revision, SessionId};
-use crate::state::change::Change;
-use crate::state::command::{CommandRejected, KvCommand, Outcome};
-use crate::state::rows::{Key, KeyRow, Lock};
+use remora_model::{LeaseId, Revision, SessionId};
 
 use super::change_set::ChangeSet;
 use super::kv_etcd::{Content, valid, written};
+use crate::change::Change;
+use crate::command::{CommandRejected, KvCommand, Outcome};
+use crate::rows::{Key, KeyRow, Lock};
 
 /// Why an operation on a key has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

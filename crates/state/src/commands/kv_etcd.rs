@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::model::{ClusterTime, LeaseId, Revision, limits};
-use crate::state::State;
-use crate::state::change::Change;
-use crate::state::command::{CommandRejected, DeleteRange, Outcome, Put};
-use crate::state::rows::{Key, KeyRow, Lock};
+use remora_model::{ClusterTime, LeaseId, Revision, limits};
 
 use super::change_set::ChangeSet;
+use crate::State;
+use crate::change::Change;
+use crate::command::{CommandRejected, DeleteRange, Outcome, Put};
+use crate::rows::{Key, KeyRow, Lock};
 
 pub(super) fn valid(key: &Key) -> Result<(), CommandRejected> {
     match key.len() {

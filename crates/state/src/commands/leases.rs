@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::model::LeaseId;
-use crate::state::change::Change;
-use crate::state::command::{CommandRejected, Outcome};
-use crate::state::rows::{Key, LeaseRow};
+use remora_model::LeaseId;
 
 use super::change_set::ChangeSet;
+use crate::change::Change;
+use crate::command::{CommandRejected, Outcome};
+use crate::rows::{Key, LeaseRow};
 
 pub(super) fn grant(
     change_set: &mut ChangeSet<'_>,

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::model::{Folded, Member, NodeId, limits};
-use crate::state::State;
-use crate::state::change::Change;
-use crate::state::command::{Admission, ClusterBootstrap, CommandRejected, Outcome};
-use crate::state::rows::Identity;
+use remora_model::{Folded, Member, NodeId, limits};
 
 use super::change_set::ChangeSet;
 use super::{acl, catalog, change_identity, join_tokens, names, service_limit};
+use crate::State;
+use crate::change::Change;
+use crate::command::{Admission, ClusterBootstrap, CommandRejected, Outcome};
+use crate::rows::Identity;
 
 /// The id of the cluster's first member. It is fixed, because the Raft log must name the member
 /// before the first command is applied.

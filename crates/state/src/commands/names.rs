@@ -3,18 +3,18 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::access::Denied;
-use crate::model::{ClusterTime, Folded, Health, Member, NodeId, Source};
-use crate::state::State;
-use crate::state::catalog::agent_health::PRESENCE_CHECK;
-use crate::state::change::Change;
-use crate::state::command::{Admission, CatalogOp, CommandRejected, Outcome};
-use crate::state::names::{
-    CHALLENGE_TIMEOUT, Challenge, NAMES_LEVEL, NameChange, NameClaim, NameCommand, Rival,
-};
+use remora_access::Denied;
+use remora_model::{ClusterTime, Folded, Health, Member, NodeId, Source};
 
 use super::change_set::ChangeSet;
 use super::{catalog, members, service_limit};
+use crate::State;
+use crate::catalog::agent_health::PRESENCE_CHECK;
+use crate::change::Change;
+use crate::command::{Admission, CatalogOp, CommandRejected, Outcome};
+use crate::names::{
+    CHALLENGE_TIMEOUT, Challenge, NAMES_LEVEL, NameChange, NameClaim, NameCommand, Rival,
+};
 
 type Decision = Result<Outcome, CommandRejected>;
 

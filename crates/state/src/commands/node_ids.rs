@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use crate::model::{Folded, Health};
-use crate::state::State;
-use crate::state::catalog::agent_health::PRESENCE_CHECK;
-use crate::state::change::Change;
-use crate::state::command::CommandRejected;
-use crate::state::rows::{NodeDef, NodeRow};
+use remora_model::{Folded, Health};
 
 use super::change_set::ChangeSet;
+use crate::State;
+use crate::catalog::agent_health::PRESENCE_CHECK;
+use crate::change::Change;
+use crate::command::CommandRejected;
+use crate::rows::{NodeDef, NodeRow};
 
 /// Makes sure that no other node has the ID of a node that is about to be written. An agent that
 /// was renamed takes the ID from its former node, once that has failed or if it is the same member.

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::model::QueryId;
-use crate::state::change::Change;
-use crate::state::command::{CommandRejected, Outcome};
-use crate::state::prepared_query::{QueryDef, QueryRejected, QueryRow};
+use remora_model::QueryId;
 
 use super::change_set::ChangeSet;
+use crate::change::Change;
+use crate::command::{CommandRejected, Outcome};
+use crate::prepared_query::{QueryDef, QueryRejected, QueryRow};
 
 /// Creates or replaces a query. A query to replace must exist, and a new one must not.
 pub(super) fn put(

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::{LeaseId, NodeId, SessionId, limits};
-use crate::state::State;
-use crate::state::alarms::{Alarm, AlarmKind, RaisedBy};
-use crate::state::change::Change;
-use crate::state::command::{Command, CommandRejected, KvCommand, Outcome};
-use crate::state::mvcc::quota_usage;
-use crate::state::rows::{Key, Settings};
-use crate::state::txn_consul::ConsulTxnOp;
-use crate::state::txn_etcd::{Txn, TxnOp};
+use remora_model::{LeaseId, NodeId, SessionId, limits};
 
 use super::change_set::ChangeSet;
+use crate::State;
+use crate::alarms::{Alarm, AlarmKind, RaisedBy};
+use crate::change::Change;
+use crate::command::{Command, CommandRejected, KvCommand, Outcome};
+use crate::mvcc::quota_usage;
+use crate::rows::{Key, Settings};
+use crate::txn_consul::ConsulTxnOp;
+use crate::txn_etcd::{Txn, TxnOp};
 
 /// From this feature level on, a write that needs no more space than it frees is accepted even if
 /// the store is full. Below it, every write of a value is then rejected.

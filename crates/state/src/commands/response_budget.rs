@@ -1,9 +1,10 @@
 //! Limits the size of a transaction's response.
 
-use crate::model::limits;
-use crate::state::command::CommandRejected;
-use crate::state::mvcc::quota_usage;
-use crate::state::rows::KeyRow;
+use remora_model::limits;
+
+use crate::command::CommandRejected;
+use crate::mvcc::quota_usage;
+use crate::rows::KeyRow;
 
 /// The remaining bytes of `limits::TXN_RESPONSE`.
 pub(super) struct ResponseBudget(u64);

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::model::{
+use remora_model::{
     Folded, Index, LeaseId, NodeId, Revision, Role, Source, lease_of_lock_key, limits,
 };
-use crate::state::State;
-use crate::state::change::Change;
-use crate::state::command::{CommandRejected, Outcome};
-use crate::state::rows::{Key, LockDelay, SessionRow};
-use crate::state::snapshot::restore_staging::Piece;
 
 use super::catalog::{remove_check, remove_instance};
 use super::change_set::ChangeSet;
 use super::{acl, auth, members, node_ids, sessions};
+use crate::State;
+use crate::change::Change;
+use crate::command::{CommandRejected, Outcome};
+use crate::rows::{Key, LockDelay, SessionRow};
+use crate::snapshot::restore_staging::Piece;
 
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no id,
 /// revision or index is assigned twice.

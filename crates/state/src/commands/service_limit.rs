@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::model::{AclId, CheckDef, Folded, Member, NodeId, Role};
-use crate::state::State;
-use crate::state::authorize_catalog::has_foreign_id;
-use crate::state::change::Change;
-use crate::state::command::{Admission, CatalogOp, Command, CommandRejected, Outcome, TokenPut};
-use crate::state::names::{NameChange, ServiceNames};
+use remora_model::{AclId, CheckDef, Folded, Member, NodeId, Role};
 
 use super::change_set::ChangeSet;
 use super::{catalog, join_tokens, txn_consul};
+use crate::State;
+use crate::authorize_catalog::has_foreign_id;
+use crate::change::Change;
+use crate::command::{Admission, CatalogOp, Command, CommandRejected, Outcome, TokenPut};
+use crate::names::{NameChange, ServiceNames};
 
 /// Creates a join token with a limit.
 pub(super) fn put_token(

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::model::{Folded, Health, Index, QueryId, SessionId};
-use crate::state::State;
-use crate::state::change::Change;
-use crate::state::command::{CommandRejected, Outcome};
-use crate::state::rows::{Behavior, Key, KeyRow, LockDelay, SessionDef, SessionRow};
+use remora_model::{Folded, Health, Index, QueryId, SessionId};
 
 use super::change_set::ChangeSet;
 use super::kv_consul::free;
 use super::kv_etcd::{Content, written};
+use crate::State;
+use crate::change::Change;
+use crate::command::{CommandRejected, Outcome};
+use crate::rows::{Behavior, Key, KeyRow, LockDelay, SessionDef, SessionRow};
 
 pub(super) fn create(
     change_set: &mut ChangeSet<'_>,

@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
-use crate::model::{Index, KeyRange, LeaseId, ServiceDef, Source};
-use crate::state::State;
-use crate::state::authorize_catalog::CatalogAuthorizer;
-use crate::state::change::Change;
-use crate::state::command::{CatalogOp, CommandRejected, Outcome};
-use crate::state::mvcc::scan_budget::ScanBudget;
-use crate::state::rows::{Key, KeyRow};
-use crate::state::txn_consul::{
-    CheckPut, ConsulTxnOp, ConsulTxnResult, ConsulTxnRow, KeyOp, OpError, OpFailure, RowOp,
-};
+use remora_access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
+use remora_model::{Index, KeyRange, LeaseId, ServiceDef, Source};
 
 use super::change_set::ChangeSet;
 use super::kv_consul::{self, UnmetCondition};
 use super::response_budget::ResponseBudget;
 use super::{catalog, kv_etcd, sessions};
+use crate::State;
+use crate::authorize_catalog::CatalogAuthorizer;
+use crate::change::Change;
+use crate::command::{CatalogOp, CommandRejected, Outcome};
+use crate::mvcc::scan_budget::ScanBudget;
+use crate::rows::{Key, KeyRow};
+use crate::txn_consul::{
+    CheckPut, ConsulTxnOp, ConsulTxnResult, ConsulTxnRow, KeyOp, OpError, OpFailure, RowOp,
+};
 
 impl State {
     /// Evaluates the operations without applying them. For read-only operations this is the

@@ -1,15 +1,15 @@
 //! Evaluates etcd's transactions.
 
-use crate::model::Revision;
-use crate::state::State;
-use crate::state::command::{CommandRejected, DeleteRange, Outcome, Put};
-use crate::state::mvcc::range::RangeQuery;
-use crate::state::mvcc::scan_budget::ScanBudget;
-use crate::state::txn_etcd::{Txn, TxnAnswer, TxnDone, TxnOp};
+use remora_model::Revision;
 
 use super::change_set::ChangeSet;
 use super::kv_etcd;
 use super::response_budget::ResponseBudget;
+use crate::State;
+use crate::command::{CommandRejected, DeleteRange, Outcome, Put};
+use crate::mvcc::range::RangeQuery;
+use crate::mvcc::scan_budget::ScanBudget;
+use crate::txn_etcd::{Txn, TxnAnswer, TxnDone, TxnOp};
 
 /// The branch that a transaction takes, with those of its nested transactions.
 struct Branch<'a> {

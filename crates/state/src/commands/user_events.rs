@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::model::limits;
-use crate::state::catalog::user_events::EventDef;
-use crate::state::change::Change;
-use crate::state::command::{CommandRejected, Outcome};
+use remora_model::limits;
 
 use super::change_set::ChangeSet;
+use crate::catalog::user_events::EventDef;
+use crate::change::Change;
+use crate::command::{CommandRejected, Outcome};
 
 pub(super) fn fire(
     change_set: &mut ChangeSet<'_>,

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::Revision;
-use crate::state::State;
-use crate::state::rows::KeyRow;
+use remora_model::Revision;
 
 use super::range::{KeyRange, RangeError};
+use crate::State;
+use crate::rows::KeyRow;
 
 /// A checksum of the keys at a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

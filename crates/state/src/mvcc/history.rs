@@ -5,11 +5,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ClusterTime, Revision};
-use crate::state::rows::{Key, KeyRow};
+use remora_model::{ClusterTime, Revision};
 
 use super::quota_usage;
 use super::range::KeyRange;
+use crate::rows::{Key, KeyRow};
 
 /// A key put (`Some`) or deleted (`None`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

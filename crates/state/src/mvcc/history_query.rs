@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Revision, limits};
-use crate::state::State;
-use crate::state::command::CommandRejected;
-use crate::state::rows::{Key, KeyRow};
-use crate::state::txn_etcd::{Txn, TxnDone};
+use remora_model::{Revision, limits};
 
 use super::history::{History, KeyEvent};
 use super::quota_usage;
 use super::range::{KeyRange, RangeError};
+use crate::State;
+use crate::command::CommandRejected;
+use crate::rows::{Key, KeyRow};
+use crate::txn_etcd::{Txn, TxnDone};
 
 /// The maximum number of revisions that are scanned for one page.
 const PAGE_REVISIONS: usize = 1000;

@@ -1,10 +1,10 @@
 //! The size that counts against the quota.
 
-use crate::model::{ClusterTime, Revision};
-use crate::state::State;
-use crate::state::rows::{KeyRow, SessionRow};
+use remora_model::{ClusterTime, Revision};
 
 use super::history::History;
+use crate::State;
+use crate::rows::{KeyRow, SessionRow};
 
 /// The overhead of one version of a key beside its key and value: its numbers and its entries in
 /// the tables.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::Revision;
-use crate::state::State;
-use crate::state::rows::{Key, KeyRow};
+use remora_model::Revision;
 
-pub use crate::model::KeyRange;
+use crate::State;
+use crate::rows::{Key, KeyRow};
+
+pub use remora_model::KeyRange;
 
 /// The field that rows are sorted by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::model::{Revision, limits};
+use remora_model::{Revision, limits};
 
 use super::history::KeyEvent;
 use super::history_query::HistoryEvent;

@@ -3,11 +3,11 @@
 //! The limit on operations doesn't bound the work, because each operation may cover all keys.
 //! Deletions aren't counted: a key that one of them has removed is gone for the next.
 
-use crate::model::limits;
-use crate::state::State;
-use crate::state::command::CommandRejected;
+use remora_model::limits;
 
 use super::range::{RangeQuery, SortBy};
+use crate::State;
+use crate::command::CommandRejected;
 
 /// The feature level from which the limit applies. Older log entries must apply as they did.
 pub const SCAN_LIMIT_LEVEL: u32 = 4;

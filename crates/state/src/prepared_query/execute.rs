@@ -1,10 +1,10 @@
 //! Executes a prepared query.
 
-use crate::model::{Folded, Health, NodeName};
-use crate::state::State;
-use crate::state::catalog::health_view::InstanceView;
+use remora_model::{Folded, Health, NodeName};
 
 use super::QueryTarget;
+use crate::State;
+use crate::catalog::health_view::InstanceView;
 
 impl State {
     /// Returns the instances that match the query, ordered by node and id. The API frontend

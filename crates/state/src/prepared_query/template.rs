@@ -1,11 +1,11 @@
 //! Templates of prepared queries: `${name.full}`.
 
-use crate::model::limits;
-use crate::state::go_regex::GoRegex;
-use crate::state::interpolation::{fill, pieces};
-use crate::state::pattern::{Pattern, PatternBudget, PatternError};
+use remora_model::limits;
 
 use super::{QueryDef, QueryTarget};
+use crate::go_regex::GoRegex;
+use crate::interpolation::{fill, pieces};
+use crate::pattern::{Pattern, PatternBudget, PatternError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Variable {
@@ -118,7 +118,7 @@ mod tests {
     fn query(name: &str, regexp: &str, service: &str, tags: &[&str]) -> QueryDef {
         let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
         QueryDef {
-            id: crate::model::QueryId(1),
+            id: remora_model::QueryId(1),
             name: name.to_owned(),
             session: None,
             token: String::new(),

@@ -7,10 +7,10 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Applied, Index, Revision, limits};
-use crate::state::State;
+use remora_model::{Applied, Index, Revision, limits};
 
 use super::format::{Decoder, SnapshotError, SnapshotScope};
+use crate::State;
 
 const MAGIC: &[u8; 8] = b"rmrbkup\0";
 /// The magic bytes of a gzip file.
@@ -274,9 +274,10 @@ fn read_head(bytes: &[u8]) -> Result<Option<(BackupHead, &[u8])>, BackupError> {
 
 #[cfg(test)]
 mod tests {
+    use remora_model::{ClusterTime, NodeName};
+
     use super::*;
-    use crate::model::{ClusterTime, NodeName};
-    use crate::state::{ClusterBootstrap, Command, Proposal};
+    use crate::{ClusterBootstrap, Command, Proposal};
 
     /// Returns a state, the head of its backup, and the rest of the file.
     fn split_backup() -> (State, Vec<u8>, Vec<u8>) {

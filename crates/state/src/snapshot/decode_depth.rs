@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use serde::de::{Deserialize, Deserializer, Error};
 
-use crate::model::limits;
+use remora_model::limits;
 
 thread_local! {
     /// The current depth of nested values.
@@ -63,10 +63,11 @@ mod tests {
     use serde::Serialize;
     use serde::de::DeserializeOwned;
 
+    use remora_access::Caller;
+    use remora_model::NodeId;
+
     use super::*;
-    use crate::access::Caller;
-    use crate::model::NodeId;
-    use crate::state::{Command, Txn, TxnAnswer, TxnDone, TxnOp};
+    use crate::{Command, Txn, TxnAnswer, TxnDone, TxnOp};
 
     /// Returns the encoding of `levels` nested values without constructing them.
     fn nested<T: Serialize>(empty: &T, one: &T, levels: usize) -> Vec<u8> {

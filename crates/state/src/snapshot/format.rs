@@ -9,10 +9,10 @@ use std::convert::Infallible;
 
 use serde::Serialize;
 
-use crate::model::{Revision, limits};
-use crate::state::State;
+use remora_model::{Revision, limits};
 
 use super::sections::{self, Tables};
+use crate::State;
 
 pub const MAGIC: &[u8; 8] = b"rmrsnap\0";
 const VERSION: u32 = 1;

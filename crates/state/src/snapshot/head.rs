@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Applied, ClusterTime, Index, Revision};
-use crate::state::State;
-use crate::state::catalog::TableIndexes;
-use crate::state::rows::Identity;
+use remora_model::{Applied, ClusterTime, Index, Revision};
+
+use crate::State;
+use crate::catalog::TableIndexes;
+use crate::rows::Identity;
 
 /// The first row of a snapshot. The changes of a view have it, too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::model::{Folded, Index};
-use crate::state::catalog::{Catalog, InstanceEntry, NodeEntry};
-use crate::state::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
+use remora_model::{Folded, Index};
+
+use crate::catalog::{Catalog, InstanceEntry, NodeEntry};
+use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 
 /// The maximum number of strings to deduplicate. Otherwise lookups would become slow when names,
 /// tags and addresses differ in every row.

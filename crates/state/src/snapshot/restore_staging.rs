@@ -4,10 +4,10 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::model::ClusterTime;
-use crate::state::State;
+use remora_model::ClusterTime;
 
 use super::backup::{BackupError, BackupReader};
+use crate::State;
 
 /// The staged pieces of a backup. Only servers have them.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,27 +5,27 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{Acl, AclChange, EncryptedSecret, PasswordHash, UserChange, UserTable};
-use crate::model::{AclId, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId};
-use crate::state::State;
-use crate::state::alarms::{Alarm, RaisedBy};
-use crate::state::autopilot::AutopilotRow;
-use crate::state::catalog::user_events::EventDef;
-use crate::state::mvcc::history::{History, KeyEvent};
-use crate::state::mvcc::quota_usage;
-use crate::state::mvcc::recent_revisions::RecentRevisions;
-use crate::state::names::{NameChange, ServiceNames};
-use crate::state::prepared_query::QueryRow;
-use crate::state::rows::{
-    CheckKey, CheckRow, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay, NodeRow,
-    SessionRow, TokenRow, Tombstone,
-};
-use crate::state::topic::Touch;
+use remora_access::{Acl, AclChange, EncryptedSecret, PasswordHash, UserChange, UserTable};
+use remora_model::{AclId, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId};
 
 use super::format::{SectionWriter, SnapshotError, SnapshotScope};
 use super::head::Head;
 use super::load_catalog::StringInterner;
 use super::restore_staging::{Piece, Staging};
+use crate::State;
+use crate::alarms::{Alarm, RaisedBy};
+use crate::autopilot::AutopilotRow;
+use crate::catalog::user_events::EventDef;
+use crate::mvcc::history::{History, KeyEvent};
+use crate::mvcc::quota_usage;
+use crate::mvcc::recent_revisions::RecentRevisions;
+use crate::names::{NameChange, ServiceNames};
+use crate::prepared_query::QueryRow;
+use crate::rows::{
+    CheckKey, CheckRow, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay, NodeRow,
+    SessionRow, TokenRow, Tombstone,
+};
+use crate::topic::Touch;
 
 const HEAD: u8 = 1;
 const MEMBERS: u8 = 2;

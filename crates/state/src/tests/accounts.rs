@@ -1,14 +1,14 @@
 //! Users and roles in the state: applied in log order, snapshotted, restored, not sent to edges.
 
-use crate::access::{Caller, Denied, Kind, PasswordHash, Permission, UserCommand as C};
-use crate::model::{ClusterTime, KeyRange, LeaseId};
-use crate::state::{
-    Change, Command, CommandRejected, Compare, DeleteRange, KvCommand, Outcome, Put, RangeQuery,
-    Relation, SnapshotScope, State, Target, Txn, TxnOp,
-};
+use remora_access::{Caller, Denied, Kind, PasswordHash, Permission, UserCommand as C};
+use remora_model::{ClusterTime, KeyRange, LeaseId};
 
 use super::TestStore;
 use super::restore::{backup, restore};
+use crate::{
+    Change, Command, CommandRejected, Compare, DeleteRange, KvCommand, Outcome, Put, RangeQuery,
+    Relation, SnapshotScope, State, Target, Txn, TxnOp,
+};
 
 fn one(key: &'static str) -> KeyRange {
     KeyRange::one(key.into())

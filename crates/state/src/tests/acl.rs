@@ -4,23 +4,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::access::{
+use remora_access::{
     ANONYMOUS, AclCommand as C, AclError, AclTokenPut, Caller, DefaultPolicy, Denied,
     EncryptedSecret, Links, PolicyPut, SecretId,
 };
-use crate::model::{
+use remora_model::{
     AclId, CheckDef, CheckKind, ClusterTime, Digest, Folded, Health, KeyRange, LeaseId, QueryId,
     ServiceDef, SessionId, Source,
-};
-use crate::state::{
-    CatalogOp, Change, Command, CommandRejected, EventDef, KvCommand, NodeDef, Outcome,
-    SnapshotScope, State,
 };
 
 use super::TestStore;
 use super::accounts::denied;
 use super::restore::{backup, restore};
 use super::sessions::session;
+use crate::{
+    CatalogOp, Change, Command, CommandRejected, EventDef, KvCommand, NodeDef, Outcome,
+    SnapshotScope, State,
+};
 
 fn holder(of: u8) -> Caller {
     Caller::TokenHash(Digest([of; 32]))
@@ -183,7 +183,7 @@ fn other_commands_require_the_permission_of_their_resource() {
         (Command::QueryDelete(QueryId(1)), true, true),
         (Command::SessionDestroy(SessionId(9)), true, true),
         (Command::Autopilot { settings: Default::default(), cas: None }, false, false),
-        (Command::Account(crate::access::UserCommand::Enable), false, false),
+        (Command::Account(remora_access::UserCommand::Enable), false, false),
         (Command::Acl(C::TokenDelete(AclId(10))), false, false),
         (Command::Acl(C::Disable), false, false),
         (Command::Acl(C::Reset(token(21, &[]))), false, false),
@@ -228,7 +228,7 @@ fn enabling_users_or_acls_requires_root_of_the_other() {
     assert_eq!(denied(&store.by(&holder(10), set("k"))), None);
     // While ACLs are enabled, only a token that may do everything can change users and roles.
     let mut store = TestStore::with_tokens();
-    let users = || Command::Account(crate::access::UserCommand::RoleAdd("r".into()));
+    let users = || Command::Account(remora_access::UserCommand::RoleAdd("r".into()));
     assert!(denied(&store.by(&Caller::Nobody, users())).is_some());
     assert!(denied(&store.by(&holder(11), users())).is_some());
     assert_eq!(store.by(&holder(10), users()), Outcome::Done);
@@ -296,7 +296,7 @@ fn an_expired_token_is_invalid() {
     store.acl(C::TokenPut(AclTokenPut { ttl, ..token(30, &[1]) }));
     let read = |store: &TestStore| {
         let range = KeyRange::one("k".into());
-        store.state.authorize(&holder(30), crate::access::RequiredPermission::Read(&range))
+        store.state.authorize(&holder(30), remora_access::RequiredPermission::Read(&range))
     };
     let ends = store.state.acl().next_expiry().unwrap();
     store.apply(ClusterTime(ends.0 - 1), Command::Checkpoint);
@@ -318,7 +318,7 @@ fn an_expired_token_is_invalid() {
 #[test]
 fn a_cluster_can_be_bootstrapped_with_acls() {
     let mut store = TestStore { state: State::new(SnapshotScope::Server), entries: Vec::new() };
-    let founding = crate::state::ClusterBootstrap {
+    let founding = crate::ClusterBootstrap {
         cluster: 1,
         lineage: 1,
         settings: Default::default(),

@@ -2,10 +2,9 @@
 
 use proptest::prelude::*;
 
-use crate::state::State;
-
 use super::TestStore;
 use super::commands::{ADDRESSES, command};
+use crate::State;
 
 fn check(state: &State) -> Result<(), TestCaseError> {
     for ip in ADDRESSES {

@@ -2,15 +2,15 @@
 
 use proptest::prelude::*;
 
-use crate::model::{Folded, Health, LeaseId, Role, SessionId};
-use crate::state::{
-    CheckRow, InstanceRow, KeyRange, KeyRow, LeaseRow, NodeRow, QueryRow, RangeError, RangeQuery,
-    SortBy, State,
-};
+use remora_model::{Folded, Health, LeaseId, Role, SessionId};
 
 use super::commands::{KEYS, NODES, PREFIXES, SERVICES, commands, query};
 use super::model::Model;
 use super::{TestStore, founder, key_row};
+use crate::{
+    CheckRow, InstanceRow, KeyRange, KeyRow, LeaseRow, NodeRow, QueryRow, RangeError, RangeQuery,
+    SortBy, State,
+};
 
 proptest! {
     #[test]
@@ -226,8 +226,7 @@ fn same_views(state: &State, model: &Model) {
                 (row.clone(), Health::worst(counts.map(|check| check.status)))
             })
             .collect();
-        let seen =
-            |view: crate::state::InstanceView<'_>| ((**view.instance).clone(), view.health());
+        let seen = |view: crate::InstanceView<'_>| ((**view.instance).clone(), view.health());
         let views: Vec<_> = state.instances(service).map(seen).collect();
         assert_eq!(views, expected);
         let healthy: Vec<_> = state.healthy(service, Some("V1")).map(seen).collect();

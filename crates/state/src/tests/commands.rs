@@ -7,12 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::model::ClusterTime;
-use crate::model::{
+use remora_model::ClusterTime;
+use remora_model::{
     CheckDef, CheckKind, Folded, Health, LeaseId, NodeId, NodeName, QueryId, Role, ServiceDef,
     SessionId, Source, TokenId,
 };
-use crate::state::{
+
+use crate::{
     Admission, Autopilot, Behavior, CatalogOp, Command, DeleteRange, EventDef, Key, KeyRange,
     KvCommand, NodeDef, PRESENCE_CHECK, Put, QueryDef, QueryTarget, QueryTemplate, RangeQuery,
     ServiceCheck, SessionDef, Settings, SortBy, TokenDef, TokenPut,

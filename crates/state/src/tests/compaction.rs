@@ -2,12 +2,12 @@
 
 use proptest::prelude::*;
 
-use crate::model::ClusterTime;
-use crate::state::{Command, KeyRange, RangeError, RangeQuery, State};
+use remora_model::ClusterTime;
 
 use super::commands::{KEYS, key_command};
 use super::model::Model;
 use super::{TestStore, founder, key_row};
+use crate::{Command, KeyRange, RangeError, RangeQuery, State};
 
 fn compacted(state: &State, revision: i64) -> State {
     let mut store = TestStore { state: state.clone(), entries: Vec::new() };

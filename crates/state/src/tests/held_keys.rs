@@ -7,19 +7,19 @@ use bytes::Bytes;
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::*;
 
-use crate::model::{AclId, KeyRange, NodeId, Role};
-use crate::state::change::Change;
-use crate::state::rows::KeyRow;
-use crate::state::{HeldKeys, NotHeld, SnapshotScope, State};
+use remora_model::{AclId, KeyRange, NodeId, Role};
 
 use super::views::{self, agent, apply, first_state};
+use crate::change::Change;
+use crate::rows::KeyRow;
+use crate::{HeldKeys, NotHeld, SnapshotScope, State};
 
 const EDGE: NodeId = NodeId(7);
 const POLICY: AclId = AclId(9);
 
 fn row(value: &str) -> Arc<KeyRow> {
     let value = Bytes::copy_from_slice(value.as_bytes());
-    let lease = crate::model::LeaseId::NONE;
+    let lease = remora_model::LeaseId::NONE;
     Arc::new(KeyRow { value, create: 2, modified: 2, version: 1, lease, flags: 0, lock: None })
 }
 

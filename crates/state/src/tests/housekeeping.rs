@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::model::{ClusterTime, LeaseId, limits};
-use crate::state::{Change, Command, Key, KeyRow, KvCommand, Outcome};
+use remora_model::{ClusterTime, LeaseId, limits};
 
 use super::TestStore;
+use crate::{Change, Command, Key, KeyRow, KvCommand, Outcome};
 
 fn key(n: usize) -> Key {
     format!("k{n:07}").into()

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::model::Folded;
-use crate::state::{Command, InstanceRow, State, Topic};
+use remora_model::Folded;
 
 use super::TestStore;
 use super::commands::{KEYS, NODES, PREFIXES, SERVICES, catalog_op, command, key_command};
+use crate::{Command, InstanceRow, State, Topic};
 
 fn topics() -> Vec<Topic> {
     let mut topics =

@@ -1,9 +1,9 @@
 //! Members and join tokens, compared with the model.
 
-use crate::model::{ClusterTime, Member, NodeId, Role, TokenId};
-use crate::state::{Admission, CommandRejected, Outcome, TokenPut, TokenRow};
+use remora_model::{ClusterTime, Member, NodeId, Role, TokenId};
 
 use super::model::{Decision, Model};
+use crate::{Admission, CommandRejected, Outcome, TokenPut, TokenRow};
 
 impl Model {
     pub fn member(&self, id: NodeId) -> Result<Member, CommandRejected> {

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::model::{
+use remora_model::{
     CheckDef, ClusterTime, Folded, Health, LeaseId, Member, NodeId, QueryId, Role, ServiceDef,
     SessionId, Source, TokenId,
-};
-use crate::state::{
-    ABSENT, Admission, AutopilotRow, CatalogOp, CheckKey, Command, CommandRejected, EventDef,
-    InstanceKey, Key, KvCommand, Lock, NodeDef, Outcome, PRESENCE_CHECK, Put, QueryDef, SessionDef,
-    Settings, TokenRow, presence_check,
 };
 
 use super::members::member;
 use super::table::Table;
+use crate::{
+    ABSENT, Admission, AutopilotRow, CatalogOp, CheckKey, Command, CommandRejected, EventDef,
+    InstanceKey, Key, KvCommand, Lock, NodeDef, Outcome, PRESENCE_CHECK, Put, QueryDef, SessionDef,
+    Settings, TokenRow, presence_check,
+};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Write {
@@ -233,7 +233,7 @@ impl Model {
         Ok(Outcome::Put { prev, revision: self.revision + 1 })
     }
 
-    pub fn delete(&mut self, goes: impl Fn(&Key) -> bool) -> Vec<(Key, crate::state::KeyRow)> {
+    pub fn delete(&mut self, goes: impl Fn(&Key) -> bool) -> Vec<(Key, crate::KeyRow)> {
         let mut gone = self.keys.all();
         gone.retain(|(key, _)| goes(key));
         for (key, _) in &gone {

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use crate::access::Caller;
-use crate::model::{
+use remora_access::Caller;
+use remora_model::{
     CheckDef, CheckKind, ClusterTime, Folded, Health, NodeId, NodeName, Role, ServiceDef, Source,
     TokenId,
 };
-use crate::state::names::{NAMES_LEVEL, NameCommand};
-use crate::state::{
+
+use super::{TestStore, founder};
+use crate::names::{NAMES_LEVEL, NameCommand};
+use crate::{
     Admission, CatalogOp, Command, CommandRejected, ConsulTxnOp, InstanceKey, NodeDef, Outcome,
     PRESENT, Proposal, RowOp, SnapshotScope, State, TokenDef, TokenPut, presence_check,
 };
-
-use super::{TestStore, founder};
 
 const EDGE: NodeId = NodeId(2);
 const ANY: TokenId = TokenId(2);

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::model::{ClusterTime, Folded, NodeId};
-use crate::state::names::NAMES_LEVEL;
-use crate::state::{CatalogOp, Command, CommandRejected, NodeDef, Outcome};
+use remora_model::{ClusterTime, Folded, NodeId};
 
 use super::TestStore;
 use super::restore::{backup, restore};
+use crate::names::NAMES_LEVEL;
+use crate::{CatalogOp, Command, CommandRejected, NodeDef, Outcome};
 
 const ID: &str = "adf4238a-882b-9ddc-4a9d-5b6758e4159e";
 

@@ -1,16 +1,16 @@
 //! Prepared queries and events: lookup by name and template, validation, deletion with a session.
 
-use crate::model::{
+use remora_model::{
     CheckDef, CheckKind, ClusterTime, Folded, Health, QueryId, ServiceDef, SessionId, Source,
     limits,
-};
-use crate::state::{
-    AutopilotRow, CatalogOp, Command, CommandRejected, EventDef, NodeDef, Outcome, QueryDef,
-    QueryRejected, QueryRow, QueryTarget, QueryTemplate, SnapshotScope, State,
 };
 
 use super::TestStore;
 use super::model::{Decision, Model};
+use crate::{
+    AutopilotRow, CatalogOp, Command, CommandRejected, EventDef, NodeDef, Outcome, QueryDef,
+    QueryRejected, QueryRow, QueryTarget, QueryTemplate, SnapshotScope, State,
+};
 
 pub fn query(id: u128, name: &str, service: &str) -> QueryDef {
     QueryDef {

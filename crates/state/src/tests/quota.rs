@@ -5,14 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::model::{ClusterTime, LeaseId, NodeId, SessionId, limits};
-use crate::state::{
-    Alarm, AlarmKind, CatalogOp, Command, CommandRejected, DeleteRange, KeyRange, KvCommand, LEVEL,
-    NodeDef, Outcome, Put, SessionDef, Settings, SnapshotScope, State, Txn, TxnOp,
-};
+use remora_model::{ClusterTime, LeaseId, NodeId, SessionId, limits};
 
 use super::TestStore;
 use super::commands::key_command;
+use crate::{
+    Alarm, AlarmKind, CatalogOp, Command, CommandRejected, DeleteRange, KeyRange, KvCommand, LEVEL,
+    NodeDef, Outcome, Put, SessionDef, Settings, SnapshotScope, State, Txn, TxnOp,
+};
 
 const VERSION: u64 = 128;
 const LEASE: u64 = 128;

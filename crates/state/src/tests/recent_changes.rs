@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
-use crate::model::{ClusterTime, Folded, ServiceDef, Source, limits};
-use crate::state::{CatalogOp, Command, NodeDef, SnapshotScope, State};
+use remora_model::{ClusterTime, Folded, ServiceDef, Source, limits};
 
 use super::TestStore;
 use super::commands::{SERVICES, command};
+use crate::{CatalogOp, Command, NodeDef, SnapshotScope, State};
 
 /// Returns the known services whose index differs between the states.
 fn differing(earlier: &State, later: &State) -> BTreeSet<Folded> {

@@ -2,14 +2,14 @@
 
 use proptest::prelude::*;
 
-use crate::model::{Applied, ClusterTime, Folded, Revision, limits};
-use crate::state::{
-    Command, DeleteRange, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, KeyRange,
-    Proposal, RangeError, RangeQuery, SnapshotScope as Scope, State,
-};
+use remora_model::{Applied, ClusterTime, Folded, Revision, limits};
 
 use super::commands::{NODES, SERVICES, commands};
 use super::{TestStore, put};
+use crate::{
+    Command, DeleteRange, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, KeyRange,
+    Proposal, RangeError, RangeQuery, SnapshotScope as Scope, State,
+};
 
 /// Returns the rows, indexes and derived tables of a state as text, by running the queries that use
 /// the derived tables.

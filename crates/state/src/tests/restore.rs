@@ -6,18 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::model::{
+use remora_model::{
     CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeId, Revision, ServiceDef,
     SessionId, Source, TokenId, limits,
-};
-use crate::state::{
-    BackupError, BackupReader, Behavior, CatalogOp, Command, CommandRejected, Key, KeyRow,
-    KvCommand, LEVEL, Lock, NodeDef, Outcome, Put, RangeQuery, SessionDef, SnapshotScope as Scope,
-    State,
 };
 
 use super::TestStore;
 use super::commands::{PREFIXES, commands};
+use crate::{
+    BackupError, BackupReader, Behavior, CatalogOp, Command, CommandRejected, Key, KeyRow,
+    KvCommand, LEVEL, Lock, NodeDef, Outcome, Put, RangeQuery, SessionDef, SnapshotScope as Scope,
+    State,
+};
 
 pub(super) fn backup(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -144,12 +144,12 @@ proptest! {
             prop_assert!(state.key_index(prefix) >= revision);
         }
         // History starts here, with the current keys.
-        let mut then = RangeQuery::new(crate::state::KeyRange::prefix(&Bytes::new()));
+        let mut then = RangeQuery::new(crate::KeyRange::prefix(&Bytes::new()));
         let now = state.range(&then).unwrap();
         let mut later = store.state.clone();
         let set = super::commands::key_put("later");
-        let at = crate::model::Applied { term: 1, index: later.applied().index + 1 };
-        let proposal = crate::state::Proposal { stamp: later.stamp(), command: set };
+        let at = remora_model::Applied { term: 1, index: later.applied().index + 1 };
+        let proposal = crate::Proposal { stamp: later.stamp(), command: set };
         let (_, changes) = later.apply(at, &proposal);
         later.apply_changes(&changes);
         then.revision = revision;
@@ -386,12 +386,12 @@ fn a_backup_has_its_metadata_in_the_head() {
 
 #[test]
 fn recovery_leaves_one_server_and_skips_possibly_used_numbers() {
-    use crate::model::{NodeName, Role};
+    use remora_model::{NodeName, Role};
     let mut store = TestStore::founded();
     for (n, role) in [(2u128, Role::Server), (3, Role::Server), (4, Role::Edge)] {
         let name = NodeName::new(&format!("n{n}")).unwrap();
         let token = Some(TokenId(if role == Role::Server { 1 } else { 2 }));
-        let admission = crate::state::Admission { name, nonce: n, role, token, ..super::founder() };
+        let admission = crate::Admission { name, nonce: n, role, token, ..super::founder() };
         let outcome = store.apply(ClusterTime(1), Command::AddMember(admission));
         assert!(matches!(outcome, Outcome::Admitted { .. }), "{outcome:?}");
     }

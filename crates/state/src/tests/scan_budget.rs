@@ -1,14 +1,14 @@
 //! The limit on the keys that one transaction examines.
 
-use crate::access::Caller;
-use crate::model::{ClusterTime, LeaseId, limits};
-use crate::state::mvcc::scan_budget::{SCAN_LIMIT_LEVEL, ScanBudget};
-use crate::state::{
+use remora_access::Caller;
+use remora_model::{ClusterTime, LeaseId, limits};
+
+use super::{TestStore, put};
+use crate::mvcc::scan_budget::{SCAN_LIMIT_LEVEL, ScanBudget};
+use crate::{
     Command, CommandRejected, Compare, ConsulTxnOp, DeleteRange, KeyOp, KeyRange, OpError,
     OpFailure, Outcome, Put, RangeQuery, Relation, SortBy, Target, Txn, TxnOp,
 };
-
-use super::{TestStore, put};
 
 const KEYS: usize = 1000;
 /// So many passes over `KEYS` keys exceed the limit.

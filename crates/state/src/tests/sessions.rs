@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::model::{ClusterTime, Folded, Health, LeaseId, SessionId, Source};
-use crate::state::{
-    Behavior, CatalogOp, CheckKey, Command, CommandRejected, Key, KvCommand, Lock, LockDelay,
-    NodeDef, Outcome, PRESENCE_CHECK, SessionDef, presence_check,
-};
+use remora_model::{ClusterTime, Folded, Health, LeaseId, SessionId, Source};
 
 use super::model::{Model, Write};
 use super::{TestStore, put};
+use crate::{
+    Behavior, CatalogOp, CheckKey, Command, CommandRejected, Key, KvCommand, Lock, LockDelay,
+    NodeDef, Outcome, PRESENCE_CHECK, SessionDef, presence_check,
+};
 
 impl Model {
     /// Writes a key like Consul's API. An unchanged row doesn't count as a write.
@@ -246,7 +246,7 @@ fn an_etcd_put_keeps_the_lock_and_a_delete_removes_it() {
     let mut store = held();
     store
         .apply(ClusterTime(0), Command::LeaseGrant { id: LeaseId(7), ttl: Duration::from_secs(5) });
-    let leased = crate::state::Put { lease: LeaseId(7), ..put("b", "etcd") };
+    let leased = crate::Put { lease: LeaseId(7), ..put("b", "etcd") };
     store.apply(ClusterTime(0), Command::Put(leased));
     let row = store.state.key(b"b").unwrap();
     assert_eq!((row.holder(), row.lock_index(), row.lease), (Some(SessionId(1)), 1, LeaseId(7)));

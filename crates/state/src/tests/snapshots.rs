@@ -6,18 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::model::{
+use remora_model::{
     CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeId, Role, ServiceDef, SessionId,
     Source, TokenId,
-};
-use crate::state::snapshot::format::{MAGIC, SECTION_HEAD, section_crc};
-use crate::state::{
-    Alarm, AlarmKind, Autopilot, CatalogOp, Command, Decoder, KvCommand, NodeDef, Put, SessionDef,
-    SnapshotError, SnapshotScope as Scope, State, TokenDef, TokenPut, presence_check,
 };
 
 use super::TestStore;
 use super::commands::{ADDRESSES, commands};
+use crate::snapshot::format::{MAGIC, SECTION_HEAD, section_crc};
+use crate::{
+    Alarm, AlarmKind, Autopilot, CatalogOp, Command, Decoder, KvCommand, NodeDef, Put, SessionDef,
+    SnapshotError, SnapshotScope as Scope, State, TokenDef, TokenPut, presence_check,
+};
 
 fn store(commands: Vec<(ClusterTime, Command)>) -> TestStore {
     let mut store = TestStore::founded();

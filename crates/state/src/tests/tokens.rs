@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::model::{ClusterTime, NodeId, NodeName, Role, TokenId, limits};
-use crate::state::{
-    Admission, Change, Command, CommandRejected, Outcome, SnapshotScope, State, TokenDef, TokenPut,
-};
+use remora_model::{ClusterTime, NodeId, NodeName, Role, TokenId, limits};
 
 use super::{TestStore, founder};
+use crate::{
+    Admission, Change, Command, CommandRejected, Outcome, SnapshotScope, State, TokenDef, TokenPut,
+};
 
 const SERVER: TokenId = TokenId(1);
 const EDGE: TokenId = TokenId(2);

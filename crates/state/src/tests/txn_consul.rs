@@ -5,17 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::access::{Caller, Denied};
-use crate::model::{ClusterTime, Folded, LeaseId, Revision, SessionId, Source, limits};
-use crate::state::{
-    CatalogOp, CheckKey, CheckPut, CheckRow, Command, CommandRejected, ConsulTxnOp, ConsulTxnRow,
-    InstanceKey, InstanceRow, Key, KeyOp, KeyPut, KeyRow, Lock, NodeRow, OpError, OpFailure,
-    Outcome, RowOp,
-};
+use remora_access::{Caller, Denied};
+use remora_model::{ClusterTime, Folded, LeaseId, Revision, SessionId, Source, limits};
 
 use super::commands::{self, PREFIXES};
 use super::model::Model;
 use super::{TestStore, key_row, put};
+use crate::{
+    CatalogOp, CheckKey, CheckPut, CheckRow, Command, CommandRejected, ConsulTxnOp, ConsulTxnRow,
+    InstanceKey, InstanceRow, Key, KeyOp, KeyPut, KeyRow, Lock, NodeRow, OpError, OpFailure,
+    Outcome, RowOp,
+};
 
 pub fn sequence() -> impl Strategy<Value = Vec<ConsulTxnOp>> {
     let op = prop_oneof![8 => key_op(), 3 => catalog_op()];

@@ -3,16 +3,16 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::model::{ClusterTime, LeaseId, limits};
-use crate::state::{
-    Command, CommandRejected, Compare, KeyRange, Outcome, Put, RangeQuery, Relation, Target, Txn,
-    TxnAnswer, TxnDone, TxnOp,
-};
+use remora_model::{ClusterTime, LeaseId, limits};
 
 use super::TestStore;
 use super::against_model::model_answer;
 use super::commands::{self, KEYS};
 use super::model::Model;
+use crate::{
+    Command, CommandRejected, Compare, KeyRange, Outcome, Put, RangeQuery, Relation, Target, Txn,
+    TxnAnswer, TxnDone, TxnOp,
+};
 
 /// Puts in one transaction have distinct keys, and no key is both put and deleted: the API
 /// frontends reject other transactions.
@@ -23,7 +23,7 @@ pub fn txn() -> BoxedStrategy<Txn> {
         let others = (commands::put_of(Just(Bytes::from_static(KEYS[4]))), any::<bool>());
         let others = others.prop_map(|(put, first)| {
             let range = KeyRange { key: KEYS[1].into(), end: KEYS[3].into() };
-            let delete = crate::state::DeleteRange { range, prev_kv: true };
+            let delete = crate::DeleteRange { range, prev_kv: true };
             let mut both = vec![TxnOp::Put(put), TxnOp::Delete(delete)];
             if first {
                 both.reverse();
@@ -135,7 +135,7 @@ fn run(before: &Model, model: &mut Model, txn: &Txn) -> Result<TxnDone, CommandR
                     model_answer(&ahead, query)?
                 };
                 let rows = rows.into_iter().map(|(key, row)| (key, row.into())).collect();
-                let result = crate::state::RangeResult { rows, more, count };
+                let result = crate::RangeResult { rows, more, count };
                 TxnAnswer::Range { result, revision: revision(before, model) }
             }
             TxnOp::Put(put) => {

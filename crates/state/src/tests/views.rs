@@ -6,13 +6,13 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::access::{AclChange, AclCommand, AclPolicy, DefaultPolicy};
-use crate::model::{AclId, Applied, ClusterTime, Folded, Member, NodeId, NodeName, Role};
-use crate::state::{Change, Changes, Command, SnapshotScope, State, StateDiff, ViewChanges};
+use remora_access::{AclChange, AclCommand, AclPolicy, DefaultPolicy};
+use remora_model::{AclId, Applied, ClusterTime, Folded, Member, NodeId, NodeName, Role};
 
 use super::TestStore;
 use super::commands::{NODES, SERVICES, catalog_op, command};
 use super::replication::dump;
+use crate::{Change, Changes, Command, SnapshotScope, State, StateDiff, ViewChanges};
 
 const EDGE: NodeId = NodeId(70);
 const RELAY: NodeId = NodeId(71);

@@ -4,26 +4,26 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Applied, Folded, Index, NodeId, SessionId};
-use crate::state::State;
-use crate::state::change::Change;
-use crate::state::names::NameChange;
-use crate::state::rows::CheckKey;
-use crate::state::snapshot::head::Head;
+use remora_model::{Applied, Folded, Index, NodeId, SessionId};
 
 use super::diff::{NodeDiff, StateDiff};
 use super::{NodePart, View};
+use crate::State;
+use crate::change::Change;
+use crate::names::NameChange;
+use crate::rows::CheckKey;
+use crate::snapshot::head::Head;
 
 /// The changes that an upstream sends to an agent with policies. Without rows, only the log
 /// position advances.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewChanges {
-    pub(in crate::state) head: Head,
-    pub(in crate::state) rows: Vec<Change>,
+    pub(crate) head: Head,
+    pub(crate) rows: Vec<Change>,
     /// The agent does not see each entry, so it cannot derive the indexes that the servers have.
-    pub(in crate::state) service_indexes: Vec<(Folded, [Index; 3])>,
+    pub(crate) service_indexes: Vec<(Folded, [Index; 3])>,
     /// Only for a view of the whole catalog: they advance with every instance on the node.
-    pub(in crate::state) node_indexes: Vec<(Folded, [Index; 2])>,
+    pub(crate) node_indexes: Vec<(Folded, [Index; 2])>,
 }
 
 impl ViewChanges {

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::access::CatalogRights;
-use crate::access::table_diff::{changed, changes};
-use crate::model::{Folded, NodeId, Role, SessionId};
-use crate::state::State;
-use crate::state::change::Change;
-use crate::state::rows::{CheckKey, Identity, InstanceKey};
+use remora_access::CatalogRights;
+use remora_access::table_diff::{changed, changes};
+use remora_model::{Folded, NodeId, Role, SessionId};
+
+use crate::State;
+use crate::change::Change;
+use crate::rows::{CheckKey, Identity, InstanceKey};
 
 /// The differences between two states of one lineage, limited to the tables that views contain.
 pub struct StateDiff<'a> {

@@ -1,15 +1,15 @@
 //! Adds callers and commands to the audit log. Every API authenticates and proposes through the
 //! cluster, so no route has to record them itself.
 
-use crate::access::Caller;
-use crate::cluster::Cluster;
-use crate::cluster::auth::login::caller_of_secret;
-use crate::model::KeyRange;
-use crate::net::http::AuditEntry;
-use crate::state::{CatalogOp, Command, ConsulTxnOp, KeyOp, KvCommand, Txn, TxnOp};
-use crate::telemetry::Redactor;
+use remora_access::Caller;
+use remora_model::KeyRange;
+use remora_net::http::AuditEntry;
+use remora_state::{CatalogOp, Command, ConsulTxnOp, KeyOp, KvCommand, Txn, TxnOp};
+use remora_telemetry::Redactor;
 
 use super::audit_targets::{catalog_target, targets};
+use crate::Cluster;
+use crate::auth::login::caller_of_secret;
 
 impl Cluster {
     /// Sets the caller in a request's line in the audit log.
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     /// Records in the current request's line that a command is proposed, and what it concerns.
-    pub(in crate::cluster) fn audit_command(&self, command: &Command) {
+    pub(crate) fn audit_command(&self, command: &Command) {
         AuditEntry::record(|entry| {
             entry.set_proposed();
             targets(command).into_iter().for_each(|target| entry.add_target(target));
@@ -77,14 +77,24 @@ impl Cluster {
     }
 }
 
-impl AuditEntry {
+/// Adds the subjects of the state's operations to a line of the audit log.
+pub trait AuditOps {
     /// Adds the rows that a request has its agent change.
-    pub fn add_catalog_ops(&self, ops: &[CatalogOp]) {
+    fn add_catalog_ops(&self, ops: &[CatalogOp]);
+
+    /// Adds the keys of a transaction's conditions and of both its branches.
+    fn add_etcd_txn(&self, txn: &Txn);
+
+    /// Adds the key of an operation of Consul's transactions, if it has one.
+    fn add_consul_op(&self, op: &ConsulTxnOp);
+}
+
+impl AuditOps for AuditEntry {
+    fn add_catalog_ops(&self, ops: &[CatalogOp]) {
         ops.iter().for_each(|op| self.add_target(catalog_target(op)));
     }
 
-    /// Adds the keys of a transaction's conditions and of both its branches.
-    pub fn add_etcd_txn(&self, txn: &Txn) {
+    fn add_etcd_txn(&self, txn: &Txn) {
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
                 TxnOp::Range(query) => self.add_range(&query.range),
@@ -99,8 +109,7 @@ impl AuditEntry {
         txn.compare.iter().for_each(|compare| self.add_range(&compare.range));
     }
 
-    /// Adds the key of an operation of Consul's transactions, if it has one.
-    pub fn add_consul_op(&self, op: &ConsulTxnOp) {
+    fn add_consul_op(&self, op: &ConsulTxnOp) {
         match op {
             ConsulTxnOp::Key(prefix, KeyOp::GetTree | KeyOp::DeleteTree) => {
                 self.add_range(&KeyRange::prefix(prefix));

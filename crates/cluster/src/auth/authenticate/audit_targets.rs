@@ -1,8 +1,8 @@
 //! Names what a command changes apart from keys, for the audit log. Pure.
 
-use crate::access::{AclCommand, AuthMethodCommand, UserCommand};
-use crate::state::names::NameCommand;
-use crate::state::{CatalogOp, Command, ConsulTxnOp};
+use remora_access::{AclCommand, AuthMethodCommand, UserCommand};
+use remora_state::names::NameCommand;
+use remora_state::{CatalogOp, Command, ConsulTxnOp};
 
 /// Returns each target as `KIND:NAME`.
 pub(super) fn targets(command: &Command) -> Vec<String> {

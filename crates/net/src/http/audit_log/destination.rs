@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _, OpenOp
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::telemetry::write_to_fd;
+use remora_telemetry::write_to_fd;
 
 /// The name that stands for standard output.
 const STDOUT: &str = "-";

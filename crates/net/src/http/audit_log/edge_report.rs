@@ -5,7 +5,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::entry::{AuditEntry, Facts, Record};
 use super::line::{keys_size, range_text};
@@ -20,7 +20,7 @@ struct Report {
 }
 
 /// Asks the server for a report, if the request that is being forwarded is audited.
-pub(in crate::net::http) fn request_report(headers: &mut HeaderMap) {
+pub(in crate::http) fn request_report(headers: &mut HeaderMap) {
     headers.remove(REPORT);
     AuditEntry::record(|_| _ = headers.insert(REPORT, HeaderValue::from_static("1")));
 }
@@ -50,7 +50,7 @@ pub(super) fn add_report(record: &Record, headers: &mut HeaderMap) {
 }
 
 /// Moves the report from a server's response to the entry of the request. Older servers send none.
-pub(in crate::net::http) fn take_report(headers: &mut HeaderMap) {
+pub(in crate::http) fn take_report(headers: &mut HeaderMap) {
     let json = headers.remove(REPORT).and_then(|value| BASE64_STANDARD.decode(value).ok());
     let report = json.and_then(|json| serde_json::from_slice::<Report>(&json).ok());
     let Some(Report { mut facts, is_denied }) = report else { return };

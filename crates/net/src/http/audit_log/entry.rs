@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{KeyRange, LeaseId, limits};
+use remora_model::{KeyRange, LeaseId, limits};
 
 use super::AuditLog;
 use super::line::PendingLine;

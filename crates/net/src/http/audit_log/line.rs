@@ -8,12 +8,12 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::model::{KeyRange, limits};
-use crate::net::http::traced::audited_path;
-use crate::telemetry::{Redactor, truncate};
+use remora_model::{KeyRange, limits};
+use remora_telemetry::{Redactor, truncate};
 
 use super::AuditLog;
 use super::entry::{Facts, Progress, RequestHead};
+use crate::http::traced::audited_path;
 
 /// The status of a request that has ended without a response, as in nginx's log.
 const NO_RESPONSE: u16 = 499;

@@ -3,7 +3,7 @@
 
 use http::Method;
 
-use crate::net::http::url;
+use crate::http::url;
 
 /// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

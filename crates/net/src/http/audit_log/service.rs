@@ -13,15 +13,15 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::model::limits;
-use crate::net::http::traced::grpc_method;
-use crate::net::http::{ClientName, grpc_status, token, url};
-use crate::telemetry::excerpt;
+use remora_model::limits;
+use remora_telemetry::excerpt;
 
 use super::AuditLog;
 use super::edge_report::{REPORT, add_report, take_report};
 use super::entry::{AuditEntry, CURRENT, RequestHead};
 use super::request_kind::RequestKind;
+use crate::http::traced::grpc_method;
+use crate::http::{ClientName, grpc_status, token, url};
 
 const STALLED: &str = "the audit log is stalled: writes are refused until it is written again\n";
 const DENIALS: [&str; 2] = ["PERMISSION_DENIED", "UNAUTHENTICATED"];
@@ -35,7 +35,7 @@ type AuditedFuture<F, B> = Either<
 >;
 
 /// The other end of a connection, as the audit log sees it.
-pub(in crate::net::http) struct AuditedClient {
+pub(in crate::http) struct AuditedClient {
     pub log: Option<AuditLog>,
     pub from: Arc<str>,
     /// True for an edge that forwards the requests of its clients.
@@ -223,7 +223,7 @@ impl<T: Send + 'static> Drop for PendingWrite<T> {
 }
 
 /// The body of a response. A stream authorizes while it is polled, which leads to more lines.
-pub(in crate::net::http) struct AuditedBody<B> {
+pub(in crate::http) struct AuditedBody<B> {
     body: B,
     guard: Option<LineGuard>,
     reports: bool,

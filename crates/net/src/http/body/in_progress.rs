@@ -10,10 +10,10 @@ use std::sync::{Arc, LazyLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::futures::TaskLocalFuture;
 
-use crate::model::limits;
-use crate::net::http::memory_limit;
+use remora_model::limits;
 
 use super::BodyError;
+use crate::http::memory_limit;
 
 type Share = OnceCell<OwnedSemaphorePermit>;
 
@@ -26,7 +26,7 @@ tokio::task_local! {
 }
 
 /// Runs the handler of a request, and releases the share of its body when it ends.
-pub(in crate::net::http) fn in_progress<F: Future>(handler: F) -> TaskLocalFuture<Share, F> {
+pub(in crate::http) fn in_progress<F: Future>(handler: F) -> TaskLocalFuture<Share, F> {
     SHARE.scope(Share::new(), handler)
 }
 

@@ -13,7 +13,7 @@ use http_body_util::BodyExt as _;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// A request body that hands its unread rest to an [`UnreadBody`] when it is dropped.
 pub struct DrainableBody<B: Body> {

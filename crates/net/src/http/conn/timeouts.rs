@@ -10,12 +10,12 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::model::limits;
-use crate::net::Connection;
-use crate::net::http::target::Targets;
+use remora_model::limits;
 
 use super::h2_authority::Reader;
 use super::write_buffer::WriteBuffer;
+use crate::Connection;
+use crate::http::target::Targets;
 
 /// Timeouts of a connection.
 #[derive(Debug, Clone, Copy)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// The body that produced a frame. It may refer to the frame's memory, so both are evicted.
 pub(super) type Source = Box<dyn Any + Send>;

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use crate::model::limits;
+use remora_model::limits;
 
 /// Collects up to `max` bytes, and only counts those beyond. Writing fails beyond `limit`.
 pub struct BodyWriter {

@@ -13,11 +13,12 @@ use tempfile::TempDir;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use remora_model::limits;
+use remora_telemetry::Metrics;
+
 use super::*;
-use crate::model::limits;
-use crate::net::PemError;
-use crate::net::http::{ServerTls, TlsFiles};
-use crate::telemetry::Metrics;
+use crate::PemError;
+use crate::http::{ServerTls, TlsFiles};
 
 /// A certificate authority.
 struct Authority {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::net::rpc::{Peer, PeerRejected};
+use crate::rpc::{Peer, PeerRejected};
 
 /// The open connections, each with its peer. Clones share the registry.
 #[derive(Clone, Default)]

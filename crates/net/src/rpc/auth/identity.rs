@@ -4,8 +4,9 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::model::{NodeId, Role};
-use crate::net::rpc::RpcChannel;
+use remora_model::{NodeId, Role};
+
+use crate::rpc::RpcChannel;
 
 /// Binds a message to its connection (RFC 9266, TLS 1.3 exporter).
 pub type Binding = [u8; 32];

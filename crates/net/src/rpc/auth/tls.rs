@@ -10,14 +10,14 @@ use rustls::sign::CertifiedKey;
 use rustls::{AlertDescription, ConnectionCommon, Error};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::lifecycle::Repeats;
-use crate::model::limits;
-use crate::net::rpc::{Binding, LocalCertificate, Peer, PeerAuthenticator, RpcChannel};
-use crate::net::{Connection, SourceLimit, SourcePermit};
+use remora_lifecycle::Repeats;
+use remora_model::limits;
 
 use super::connections::{ConnectionGuard, ConnectionRegistry};
 use super::handshakes::{HandshakeSlot, Handshakes};
 use super::verifier::{self, PeerVerifier};
+use crate::rpc::{Binding, LocalCertificate, Peer, PeerAuthenticator, RpcChannel};
+use crate::{Connection, SourceLimit, SourcePermit};
 
 /// The exporter label that binds a join to its connection.
 const LABEL: &[u8] = b"EXPORTER-remora-join";

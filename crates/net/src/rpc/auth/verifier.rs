@@ -16,7 +16,7 @@ use rustls::{
     SignatureScheme,
 };
 
-use crate::net::rpc::{Peer, PeerAuthenticator, PeerRejected, RpcChannel, VerifiedPeer};
+use crate::rpc::{Peer, PeerAuthenticator, PeerRejected, RpcChannel, VerifiedPeer};
 
 /// Verifies the peer of one connection, and keeps the result for after the handshake.
 pub struct PeerVerifier {

@@ -11,8 +11,9 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
-use crate::model::{NodeId, Role};
-use crate::net::rpc::{
+use remora_model::{NodeId, Role};
+
+use crate::rpc::{
     LocalCertificate, Peer, PeerAuthenticator, PeerRejected, RpcChannel, VerifiedPeer,
 };
 

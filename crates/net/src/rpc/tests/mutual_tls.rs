@@ -12,16 +12,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::lifecycle::{Shutdown, Tasks};
-use crate::model::{NodeId, Role, limits};
-use crate::net::rpc::{
-    CallError, ConnectionPool, Handler, Peer, PeerCaller, PeerTls, RpcChannel, Service,
-    StreamSender, serve,
-};
-use crate::net::{PeerNetwork, Tcp};
+use remora_lifecycle::{Shutdown, Tasks};
+use remora_model::{NodeId, Role, limits};
 
 use super::identities::{Authority, TestCredentials, later};
 use super::{SOON, call, pool_of};
+use crate::rpc::{
+    CallError, ConnectionPool, Handler, Peer, PeerCaller, PeerTls, RpcChannel, Service,
+    StreamSender, serve,
+};
+use crate::{PeerNetwork, Tcp};
 
 /// A server that answers on every channel, and records its last caller.
 struct Server {
@@ -287,7 +287,7 @@ async fn old_tls_garbage_and_slow_clients_block_no_peer() {
     }
     let pool = pool_of(&TestCredentials::of(&authority, 7, Role::Edge));
     assert!(call(&pool, server.addr, b"x").await.is_ok(), "nobody waits behind them");
-    let mut config = crate::net::client_tls(crate::net::Trust::Anything).unwrap();
+    let mut config = crate::client_tls(crate::Trust::Anything).unwrap();
     config.resumption = rustls::client::Resumption::disabled();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let old = rustls::ClientConfig::builder_with_provider(provider)

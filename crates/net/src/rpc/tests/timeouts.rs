@@ -7,9 +7,10 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{Instant, sleep};
 
-use crate::model::limits;
-use crate::net::rpc::StreamSender;
-use crate::net::rpc::frame::{Frame, Kind, Reader, Writer, halves};
+use remora_model::limits;
+
+use crate::rpc::StreamSender;
+use crate::rpc::frame::{Frame, Kind, Reader, Writer, halves};
 
 const LONG: usize = 512 << 10;
 /// Bytes per second that the connection transmits.

@@ -5,9 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::raft::storage::fs::Disk;
-
 use super::error::WalError;
+use crate::storage::fs::Disk;
 
 /// Bytes reserved for the header. Frames begin after it.
 pub(super) const HEADER: usize = 64;

@@ -9,10 +9,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::lifecycle;
-use crate::raft::storage::fs::Disk;
-
 use super::segment;
+use crate::storage::fs::Disk;
 
 /// Number of spare segments that are kept. Further ones are removed.
 const KEPT: usize = 4;
@@ -67,7 +65,7 @@ impl SegmentPool {
         let path = self.name();
         let (sender, receiver) = channel();
         let (disk, size, made) = (self.disk.clone(), self.size, path.clone());
-        let spawned = lifecycle::thread("wal-spare", move || {
+        let spawned = remora_lifecycle::thread("wal-spare", move || {
             // The receiver is gone only when the log has been closed.
             let _ = sender.send(make(&*disk, &made, size));
         });

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::lifecycle::rng;
-use crate::raft::storage::fs::{Disk, DiskFile};
+use remora_lifecycle::rng;
 
 use super::error::WalError;
 use super::frame;
@@ -17,6 +16,7 @@ use super::recovery::{self, ScannedLog};
 use super::replay::Recovered;
 use super::segment::{self, Header};
 use super::segment_pool::SegmentPool;
+use crate::storage::fs::{Disk, DiskFile};
 
 /// Writes the log. It is synchronous, and owned by one thread: the writer's, or a simulation's.
 pub(super) struct SegmentWriter {

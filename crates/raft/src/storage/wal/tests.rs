@@ -11,12 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use crate::raft::storage::fs::{Disk, RealDisk};
-
 use super::error::WalError;
 use super::record::{Position, Record};
 use super::replay::Recovered;
 use super::segment_writer::SegmentWriter;
+use crate::storage::fs::{Disk, RealDisk};
 
 const SEGMENT: usize = 4096;
 

@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::lifecycle::Worker;
-use crate::raft::storage::fs::Disk;
-use crate::telemetry::{Histogram, latencies};
+use remora_lifecycle::Worker;
+use remora_telemetry::{Histogram, latencies};
 
 use super::error::WalError;
 use super::record::Record;
 use super::replay::Recovered;
 use super::segment_writer::SegmentWriter;
+use crate::storage::fs::Disk;
 
 /// Size of a batch in bytes after which no more operations are added to it.
 const BATCH: usize = 4 * 1024 * 1024;

@@ -1,15 +1,14 @@
 //! The built-in functions of Go's templates.
 
-use crate::render::go::compare::{Order, compare, is_equal};
-use crate::render::go::expression::key_of;
-use crate::render::go::machine::Stop;
-use crate::render::go::print::{print, printed};
-use crate::render::go::printf::printf;
-use crate::render::go::quote::is_printable;
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
-
 use super::{Arguments, Function, function};
+use crate::go::compare::{Order, compare, is_equal};
+use crate::go::expression::key_of;
+use crate::go::machine::Stop;
+use crate::go::print::{print, printed};
+use crate::go::printf::printf;
+use crate::go::quote::is_printable;
+use crate::go::types::Type;
+use crate::go::value::Value;
 
 const ANY: Type = Type::Any;
 

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::model::{CheckKind, Folded, Health, Meta, given_meta};
-use crate::render::dependencies::Dependency;
-use crate::render::functions::OWN_NODE;
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::types::{TAGS, Type};
-use crate::render::go::value::Value;
-use crate::state::CheckRow;
+use remora_model::{CheckKind, Folded, Health, Meta, given_meta};
+use remora_state::CheckRow;
 
 use super::queries::{Query, datacenter};
 use super::records::{Instance, NodeRecord, PlainRecord};
 use super::{Arguments, Function, function};
+use crate::dependencies::Dependency;
+use crate::functions::OWN_NODE;
+use crate::go::machine::{Machine, Stop};
+use crate::go::types::{TAGS, Type};
+use crate::go::value::Value;
 
 const TEXT: Type = Type::Text;
 pub(super) const SNIPPET: Type = Type::Pointer("dependency.CatalogSnippet");
@@ -200,8 +200,8 @@ pub(super) fn meta(given: &Meta) -> Value {
 
 /// Returns a `map[string]string`; Go's nil if it is empty, as the API then has `null`.
 pub(super) fn texts<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> Value {
-    use crate::render::go::types::TEXT_MAP;
-    use crate::render::go::value::Key;
+    use crate::go::types::TEXT_MAP;
+    use crate::go::value::Key;
     let entries: BTreeMap<Key, Value> =
         entries.map(|(key, value)| (Key::text(key), Value::text(value.as_str()))).collect();
     match entries.is_empty() {

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::types::{CHANNEL, DICT, LIST, TEXTS, Type};
-use crate::render::go::value::{Key, List, Map, Record, Value};
-
 use super::catalog::{INSTANCES, SNIPPET};
 use super::keys::PAIRS;
 use super::scratch::Scratch;
 use super::{Arguments, Function, function};
+use crate::go::machine::{Machine, Stop};
+use crate::go::types::{CHANNEL, DICT, LIST, TEXTS, Type};
+use crate::go::value::{Key, List, Map, Record, Value};
 
 const ANY: Type = Type::Any;
 const TEXT: Type = Type::Text;

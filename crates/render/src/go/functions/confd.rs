@@ -8,15 +8,14 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::render::dependencies::Dependency;
-use crate::render::go::decode;
-use crate::render::go::letters::{lower, upper};
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::types::{DICT, LIST, TEXTS, Type};
-use crate::render::go::value::{Key, Value};
-
 use super::host::{now, variable};
 use super::records::PlainRecord;
+use crate::dependencies::Dependency;
+use crate::go::decode;
+use crate::go::letters::{lower, upper};
+use crate::go::machine::{Machine, Stop};
+use crate::go::types::{DICT, LIST, TEXTS, Type};
+use crate::go::value::{Key, Value};
 
 use super::text::{decoded, line, parts, replace_text};
 use super::{Arguments, Function, collections, convert, function, keys, paths};

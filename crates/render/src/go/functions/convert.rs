@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::render::go::json::{self, Style};
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
-use crate::render::go::{decode, spew, toml, yaml};
-
 use super::{Function, function};
+use crate::go::json::{self, Style};
+use crate::go::machine::{Machine, Stop};
+use crate::go::types::Type;
+use crate::go::value::Value;
+use crate::go::{decode, spew, toml, yaml};
 
 const TEXT: &[Type] = &[Type::Text];
 const ANY: &[Type] = &[Type::Any];
@@ -38,7 +37,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("toTOML", ANY, |m, a| written(m, toml::encode(a.get(0))?)),
     function("spew_sdump", &[], |m, a| written_as_is(m, spew::dump(a.from(0))?)).and(Type::Any),
     function("spew_sprintf", TEXT, |m, a| {
-        written_as_is(m, crate::render::go::printf::printf(a.text(0), a.from(1))?)
+        written_as_is(m, crate::go::printf::printf(a.text(0), a.from(1))?)
     })
     .and(Type::Any),
     // Both print to the terminal in consul-template, and leave the file as it is.

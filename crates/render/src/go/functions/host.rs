@@ -1,12 +1,11 @@
 //! Functions that read the machine: environment, files, time, addresses, programs.
 
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::time::{RFC3339, Time};
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
-
 use super::sockaddr::sockaddr;
 use super::{Arguments, Function, function};
+use crate::go::machine::{Machine, Stop};
+use crate::go::time::{RFC3339, Time};
+use crate::go::types::Type;
+use crate::go::value::Value;
 
 const TEXT: Type = Type::Text;
 

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::render::dependencies::Dependency;
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::types::Type;
-use crate::render::go::value::{Record, Value};
-use crate::state::KeyRow;
+use remora_state::KeyRow;
 
 use super::queries::Query;
 use super::{Function, function};
+use crate::dependencies::Dependency;
+use crate::go::machine::{Machine, Stop};
+use crate::go::types::Type;
+use crate::go::value::{Record, Value};
 
 const TEXT: Type = Type::Text;
 const PAIR: Type = Type::Pointer("dependency.KeyPair");

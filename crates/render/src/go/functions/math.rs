@@ -1,10 +1,9 @@
 //! Arithmetic of consul-template. The second argument is the first operand, as pipes need it.
 
-use crate::render::go::machine::Stop;
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
-
 use super::{Arguments, Function, function};
+use crate::go::machine::Stop;
+use crate::go::types::Type;
+use crate::go::value::Value;
 
 const TWO: &[Type] = &[Type::Any, Type::Any];
 

@@ -1,8 +1,8 @@
 //! Path functions, as in Go's package `path`.
 
-use crate::render::go::functions::{Function, function};
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
+use crate::go::functions::{Function, function};
+use crate::go::types::Type;
+use crate::go::value::Value;
 
 const ONE: &[Type] = &[Type::Text];
 

@@ -1,6 +1,6 @@
 //! Parses consul-template's queries for keys, services and nodes: `tag.web@dc1~node|passing`.
 
-use crate::render::go::machine::{Machine, Stop};
+use crate::go::machine::{Machine, Stop};
 
 /// The datacenter of this cluster, as Consul's API names it.
 pub const OWN_DATACENTER: &str = "REMORA_DATACENTER";

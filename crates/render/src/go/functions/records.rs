@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::render::go::types::{TEXTS, Type};
-use crate::render::go::value::{Key, Record, Value};
-use crate::state::{CheckRow, InstanceRow, InstanceView, NodeRow};
+use remora_state::{CheckRow, InstanceRow, InstanceView, NodeRow};
 
 use super::catalog::{INSTANCE, meta, status, tags_of, texts};
+use crate::go::types::{TEXTS, Type};
+use crate::go::value::{Key, Record, Value};
 
 /// A struct whose fields exist already.
 pub(super) struct PlainRecord {
@@ -121,7 +121,7 @@ const CHECKS: Type = Type::List(&CHECK);
 impl Instance {
     fn tagged_addresses(&self) -> Value {
         let kind = Type::Map(&Type::Text, &ADDRESS);
-        let address = |(name, address): (&String, &crate::model::TaggedAddress)| {
+        let address = |(name, address): (&String, &remora_model::TaggedAddress)| {
             let values =
                 vec![Value::text(address.address.as_str()), Value::Int(address.port.into())];
             (Key::text(name), PlainRecord::value(ADDRESS, &["Address", "Port"], values))

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::types::Type;
-use crate::render::go::value::{Key, Map, Record, Value};
+use crate::go::machine::{Machine, Stop};
+use crate::go::types::Type;
+use crate::go::value::{Key, Map, Record, Value};
 
-pub(in crate::render::go) const SCRATCH: Type = Type::Pointer("template.Scratch");
+pub(in crate::go) const SCRATCH: Type = Type::Pointer("template.Scratch");
 
 /// The object that `scratch` returns. Its values are stored in the `Machine`.
 pub(super) struct Scratch;
@@ -27,7 +27,7 @@ impl Record for Scratch {
 }
 
 /// Calls a method. Returns `None` if there is none of this name.
-pub(in crate::render::go) fn scratch_method(
+pub(in crate::go) fn scratch_method(
     machine: &mut Machine<'_>,
     method: &str,
     arguments: &[Value],

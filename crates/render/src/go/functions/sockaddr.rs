@@ -4,16 +4,16 @@
 use std::cmp::Ordering;
 use std::net::IpAddr;
 
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::parser::parse;
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
-use crate::render::host::HostAddress;
-use crate::render::syntax::Delimiters;
-use crate::state::GoRegex;
+use remora_state::GoRegex;
 
 use super::records::PlainRecord;
 use super::{Arguments, Dialect, Function, function};
+use crate::go::machine::{Machine, Stop};
+use crate::go::parser::parse;
+use crate::go::types::Type;
+use crate::go::value::Value;
+use crate::host::HostAddress;
+use crate::syntax::Delimiters;
 
 const INT: Type = Type::Int;
 const TEXT: Type = Type::Text;

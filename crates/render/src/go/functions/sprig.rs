@@ -12,12 +12,11 @@ mod values;
 mod versions;
 mod words;
 
-use crate::render::go::machine::Stop;
-use crate::render::go::print::{PrintContext, to_text};
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
-
 use super::{Function, function};
+use crate::go::machine::Stop;
+use crate::go::print::{PrintContext, to_text};
+use crate::go::types::Type;
+use crate::go::value::Value;
 
 pub(super) static TABLES: &[&[Function]] = &[
     strings::FUNCTIONS,

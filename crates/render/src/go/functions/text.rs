@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 
-use crate::render::digests;
-use crate::render::go::letters::{lower, single, upper};
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::types::{TEXT_MAP, Type};
-use crate::render::go::value::{Key, Value};
-use crate::render::replace::replace_matches;
-use crate::state::GoRegex;
+use remora_state::GoRegex;
 
 use super::{Function, function};
+use crate::digests;
+use crate::go::letters::{lower, single, upper};
+use crate::go::machine::{Machine, Stop};
+use crate::go::types::{TEXT_MAP, Type};
+use crate::go::value::{Key, Value};
+use crate::replace::replace_matches;
 
 const TEXT: Type = Type::Text;
 const ONE: &[Type] = &[TEXT];

@@ -1,6 +1,6 @@
 //! Finds header blocks in HTTP/2 frames (RFC 9113).
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::replace_invalid;
 

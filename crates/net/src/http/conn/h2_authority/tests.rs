@@ -12,7 +12,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 
-use crate::model::limits;
+use remora_model::limits;
 
 use super::frames::Frames;
 use super::{Reader, headers, is_placeholder};

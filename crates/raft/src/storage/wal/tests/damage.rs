@@ -6,9 +6,8 @@ use std::path::PathBuf;
 
 use proptest::prelude::*;
 
-use crate::raft::storage::wal::{frame, segment};
-
 use super::*;
+use crate::storage::wal::{frame, segment};
 
 /// Writes a log of one segment with entries of these sizes, one frame each. Returns the file and
 /// the end of each frame.

@@ -3,10 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::raft::storage::wal::writer::Wal;
-use crate::raft::tests::faulty_disk::{FaultyDisk, SharedDisk};
-
 use super::*;
+use crate::storage::wal::writer::Wal;
+use crate::tests::faulty_disk::{FaultyDisk, SharedDisk};
 
 #[tokio::test]
 async fn nothing_is_acknowledged_after_a_failed_sync() {

@@ -104,7 +104,7 @@ fn a_vote_outlives_the_segment_that_it_was_written_to() {
         let purge = Record::Purge(Position { index, term: 1 });
         journal.commit(&[entry(index, 300), purge]).unwrap();
     }
-    assert!(!crate::raft::storage::wal::segment::path(dir.path(), 1).exists());
+    assert!(!crate::storage::wal::segment::path(dir.path(), 1).exists());
     let (_, recovered) = open(&dir).unwrap();
     assert_eq!(recovered.vote.as_deref(), Some(b"for two".as_slice()));
 }

@@ -3,9 +3,8 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::raft::tests::power_loss_disk::PowerLossDisk;
-
 use super::*;
+use crate::tests::power_loss_disk::PowerLossDisk;
 
 /// Returns a random batch that can follow the present log.
 fn batch(random: &mut StdRng, log: &Recovered) -> Vec<Record> {

@@ -1,11 +1,11 @@
 //! Sprig's functions for dates. All times are in UTC.
 
-use crate::render::go::functions::host::now;
-use crate::render::go::functions::{Arguments, Function, function};
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::time::{Time, duration, parse_duration};
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
+use crate::go::functions::host::now;
+use crate::go::functions::{Arguments, Function, function};
+use crate::go::machine::{Machine, Stop};
+use crate::go::time::{Time, duration, parse_duration};
+use crate::go::types::Type;
+use crate::go::value::Value;
 
 const ANY: Type = Type::Any;
 const TEXT: Type = Type::Text;

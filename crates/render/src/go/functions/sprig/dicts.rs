@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::render::go::functions::{Arguments, Function, collections, function, scratch};
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::print::NESTING;
-use crate::render::go::types::{DICT, Type};
-use crate::render::go::value::{Key, Map, Value};
-
 use super::text_of;
+use crate::go::functions::{Arguments, Function, collections, function, scratch};
+use crate::go::machine::{Machine, Stop};
+use crate::go::print::NESTING;
+use crate::go::types::{DICT, Type};
+use crate::go::value::{Key, Map, Value};
 
 const ANY: Type = Type::Any;
 const TEXT: Type = Type::Text;
@@ -54,7 +53,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
             m.spend(map.entries.borrow().len() * 16)?;
             keys.extend(map.entries.borrow().keys().map(Key::value));
         }
-        Ok(Value::list_of(crate::render::go::types::TEXTS, keys))
+        Ok(Value::list_of(crate::go::types::TEXTS, keys))
     })
     .and(DICT),
     function("values", &[DICT], |m, a| {

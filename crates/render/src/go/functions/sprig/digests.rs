@@ -1,10 +1,10 @@
 //! Sprig's checksums, and its base 32.
 
-use crate::render::digests::{sha1, sha256, sha512};
-use crate::render::go::functions::{Function, function};
-use crate::render::go::machine::Stop;
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
+use crate::digests::{sha1, sha256, sha512};
+use crate::go::functions::{Function, function};
+use crate::go::machine::Stop;
+use crate::go::types::Type;
+use crate::go::value::Value;
 
 const ONE: &[Type] = &[Type::Text];
 

@@ -1,13 +1,12 @@
 //! Sprig's functions for lists.
 
-use crate::render::go::compare::is_same;
-use crate::render::go::functions::{Arguments, Function, collections, function};
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::types::{LIST, TEXTS, Type};
-use crate::render::go::value::Value;
-
 use super::numbers::integer;
 use super::text_of;
+use crate::go::compare::is_same;
+use crate::go::functions::{Arguments, Function, collections, function};
+use crate::go::machine::{Machine, Stop};
+use crate::go::types::{LIST, TEXTS, Type};
+use crate::go::value::Value;
 
 const ANY: Type = Type::Any;
 const ONE: &[Type] = &[ANY];

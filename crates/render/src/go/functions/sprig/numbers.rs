@@ -1,12 +1,11 @@
 //! Sprig's functions for numbers. They take texts and floats for integers.
 
-use crate::render::go::functions::{Arguments, Function, function};
-use crate::render::go::literal::parse_int;
-use crate::render::go::machine::{Machine, Stop};
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
-
 use super::text_of;
+use crate::go::functions::{Arguments, Function, function};
+use crate::go::literal::parse_int;
+use crate::go::machine::{Machine, Stop};
+use crate::go::types::Type;
+use crate::go::value::Value;
 
 const ANY: Type = Type::Any;
 const INT: Type = Type::Int;

@@ -3,18 +3,16 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::render::go::functions::text::{
-    any_of, decoded, line, parts, replace_pattern, replace_text,
-};
-use crate::render::go::functions::{Arguments, Function, function};
-use crate::render::go::letters::{lower, upper};
-use crate::render::go::machine::{Machine, Stop, check_text_len};
-use crate::render::go::quote::quoted;
-use crate::render::go::types::{TEXT_MAP, Type};
-use crate::render::go::value::{Key, Value};
-use crate::state::GoRegex;
+use remora_state::GoRegex;
 
 use super::{text_of, words};
+use crate::go::functions::text::{any_of, decoded, line, parts, replace_pattern, replace_text};
+use crate::go::functions::{Arguments, Function, function};
+use crate::go::letters::{lower, upper};
+use crate::go::machine::{Machine, Stop, check_text_len};
+use crate::go::quote::quoted;
+use crate::go::types::{TEXT_MAP, Type};
+use crate::go::value::{Key, Value};
 
 const ANY: Type = Type::Any;
 const INT: Type = Type::Int;

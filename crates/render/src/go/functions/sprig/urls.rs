@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::render::go::functions::{Function, function};
-use crate::render::go::types::{DICT, Type};
-use crate::render::go::value::{Key, Value};
+use crate::go::functions::{Function, function};
+use crate::go::types::{DICT, Type};
+use crate::go::value::{Key, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("urlParse", &[Type::Text], |_, a| Ok(parse(a.text(0)))),

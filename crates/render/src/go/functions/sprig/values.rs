@@ -1,15 +1,14 @@
 //! Sprig's functions for values of any type: defaults, types, JSON, failures, environment.
 
-use crate::render::go::compare::is_same;
-use crate::render::go::decode;
-use crate::render::go::functions::convert::to_json;
-use crate::render::go::functions::host::variable;
-use crate::render::go::functions::{Function, function};
-use crate::render::go::machine::check_text_len;
-use crate::render::go::types::Type;
-use crate::render::go::value::Value;
-
 use super::text_of;
+use crate::go::compare::is_same;
+use crate::go::decode;
+use crate::go::functions::convert::to_json;
+use crate::go::functions::host::variable;
+use crate::go::functions::{Function, function};
+use crate::go::machine::check_text_len;
+use crate::go::types::Type;
+use crate::go::value::Value;
 
 const ANY: Type = Type::Any;
 const TEXT: Type = Type::Text;

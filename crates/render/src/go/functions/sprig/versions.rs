@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-use crate::render::go::functions::{Function, function};
-use crate::render::go::types::Type;
-use crate::render::go::value::{Record, Value};
+use crate::go::functions::{Function, function};
+use crate::go::types::Type;
+use crate::go::value::{Record, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("semver", &[Type::Text], |_, a| {

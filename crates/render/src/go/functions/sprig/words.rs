@@ -1,10 +1,9 @@
 //! Changes the case of words, shortens text and breaks its lines.
 
-use crate::render::go::letters::single;
-use crate::render::go::machine::{Stop, check_text_len};
-use crate::render::go::value::Value;
-
 use super::strings::cut;
+use crate::go::letters::single;
+use crate::go::machine::{Stop, check_text_len};
+use crate::go::value::Value;
 
 /// Capitalizes the first letter of each word, and leaves the other letters unchanged.
 pub(super) fn titled(text: &str) -> String {
