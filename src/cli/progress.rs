@@ -1,8 +1,10 @@
 //! Progress indicator for terminals: one line on standard error, cleared at the end.
 
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Shortest time between two updates of the line.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
@@ -46,7 +48,7 @@ impl Progress {
 
     pub(super) fn add(&self, amount: usize) {
         let Some(line) = &self.0 else { return };
-        let mut done = line.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut done = line.done.lock();
         done.amount += amount as u64;
         let now = Instant::now();
         if now.duration_since(done.drawn_at) >= REDRAW_INTERVAL || Some(done.amount) == line.total {
@@ -67,7 +69,7 @@ impl Line {
 impl Drop for Line {
     fn drop(&mut self) {
         let started = self.started;
-        let done = self.done.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let done = self.done.get_mut();
         if done.drawn_at > started {
             let _ = write!(io::stderr(), "{CLEAR}");
         }

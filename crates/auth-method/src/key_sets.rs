@@ -1,10 +1,11 @@
 //! Verifies a JWT with the keys of its auth method: from the config, or from the issuer.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 use remora_model::limits;
@@ -47,7 +48,7 @@ impl KeySets {
     }
 
     fn cache(&self, issuer: &Issuer) -> Arc<KeyCache> {
-        let mut caches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut caches = self.0.lock();
         // So many entries include issuers of deleted auth methods, which nobody fetches from.
         if caches.len() >= limits::ACL_AUTH_METHODS && !caches.contains_key(issuer) {
             let oldest = caches.iter().min_by_key(|(_, cache)| cache.next_fetch());

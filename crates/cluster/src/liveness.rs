@@ -1,12 +1,13 @@
 //! Liveness of members, from this agent's own calls and from the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_model::{Member, NodeId, Role};
@@ -45,7 +46,7 @@ pub(super) struct PeerContacts(Arc<Mutex<BTreeMap<NodeId, Contact>>>);
 
 impl PeerContacts {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Contact>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a request or a response from a member.

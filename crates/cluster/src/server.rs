@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
@@ -143,7 +144,7 @@ impl Server {
     }
 
     fn server_count(&self) -> MutexGuard<'_, ServerCount> {
-        self.server_count.lock().unwrap_or_else(PoisonError::into_inner)
+        self.server_count.lock()
     }
 
     /// Returns whether the cluster needs more servers. Only the leader knows which servers are up.
@@ -202,7 +203,7 @@ impl Server {
                 "server {caller} sent a message in the name of server {from}"
             )));
         }
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.heard.lock();
         if has_room(&mut heard, from, &self.replica) {
             heard.insert(from, Instant::now());
         }
@@ -396,7 +397,7 @@ impl Server {
         if status.leader == Some(self.me.node) {
             return Some(reported_silence(status.quorum_silence(Instant::now())));
         }
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = self.heard.lock();
         let last = match status.leader {
             Some(id) => heard.get(&id),
             None => heard.values().max(),

@@ -1,8 +1,9 @@
 //! Tracks since when each server has been up or down, as this agent saw it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use remora_model::NodeId;
 use remora_replica::Replica;
@@ -32,7 +33,7 @@ impl ServerStability {
     }
 
     fn seen(&self) -> MutexGuard<'_, BTreeMap<NodeId, SeenServer>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 
     /// Tracks the servers. Runs on every agent. The presence of servers is part of the state, so

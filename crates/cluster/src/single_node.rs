@@ -2,10 +2,11 @@
 
 #![allow(clippy::expect_used, clippy::panic, reason = "only tests run it")]
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use remora_model::{Applied, ClusterTime, NodeId, NodeName, Revision, Role};
@@ -36,7 +37,7 @@ pub(super) struct SingleNode {
 impl SingleNode {
     pub(super) async fn propose(&self, command: Command) -> (Outcome, Revision) {
         self.turn().await;
-        let behind = self.behind.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let behind = self.behind.lock().clone();
         self.decide([command].into_iter().chain(behind))
     }
 
@@ -47,7 +48,7 @@ impl SingleNode {
     /// Applies the commands and publishes them at once, as Raft does. Returns the outcome of the
     /// first command, and the revision after it.
     fn decide(&self, commands: impl IntoIterator<Item = Command>) -> (Outcome, Revision) {
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         let mut apply = |command| {
             let at = Applied { term: 1, index: writer.state().applied().index + 1 };
             let outcome = writer.apply(at, &Proposal { stamp: ClusterTime(at.index), command });
@@ -61,7 +62,7 @@ impl SingleNode {
     }
 
     pub(super) fn keep_alive(&self, heartbeat: Heartbeat) -> TtlStatus {
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let writer = self.writer.lock();
         match heartbeat {
             Heartbeat::Presence(_) => TtlStatus::For(Duration::from_secs(10)),
             Heartbeat::Lease(id) | Heartbeat::LeaseLeft(id) => match writer.state().lease(id) {
@@ -141,7 +142,7 @@ impl Cluster {
 
     /// Sets a command that is applied right after every proposal, in the same batch.
     pub fn crowd(&self, command: Command) {
-        *self.alone().behind.lock().unwrap_or_else(PoisonError::into_inner) = Some(command);
+        *self.alone().behind.lock() = Some(command);
     }
 
     fn alone(&self) -> &SingleNode {

@@ -1,11 +1,11 @@
 //! Cache of responses of other servers, for their TTL. The time is an argument.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::Message;
 use hickory_proto::rr::{Name, RData, RecordType};
+use parking_lot::Mutex;
 
 use remora_model::limits;
 
@@ -36,7 +36,7 @@ pub struct Cache {
 impl Cache {
     /// Returns the cached response, with TTLs reduced by its age.
     pub fn get(&self, key: &Key, now: Instant) -> Option<Message> {
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.entries.lock();
         let entry = entries.get(key).filter(|entry| now < entry.until)?;
         let mut answer = entry.answer.clone();
         let age = u32::try_from(now.duration_since(entry.since).as_secs()).unwrap_or(u32::MAX);
@@ -52,7 +52,7 @@ impl Cache {
         if ttl.is_zero() || answer.metadata.truncation {
             return;
         }
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         if entries.len() >= limits::DNS_FORWARD_CACHE {
             entries.retain(|_, entry| now < entry.until);
         }
@@ -143,6 +143,6 @@ mod tests {
         cache.put(key("new.test."), &answer(60), now);
         assert!(cache.get(&name(7), now).is_none());
         assert!(cache.get(&name(0), now).is_some() && cache.get(&key("new.test."), now).is_some());
-        assert_eq!(cache.entries.lock().unwrap().len(), limits::DNS_FORWARD_CACHE);
+        assert_eq!(cache.entries.lock().len(), limits::DNS_FORWARD_CACHE);
     }
 }

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
@@ -171,7 +172,7 @@ impl TcpConnections {
         let state = self.front.cluster.snapshot();
         let state_age = self.front.state_age(&state);
         let mut out = Vec::new();
-        let mut answering = self.answering.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answering = self.answering.lock();
         let (responder, rng) = &mut *answering;
         responder.set_caller(&state, || self.front.cluster.own_token_caller(OwnToken::Dns));
         let kind = responder.answer(packet, state_age, Channel::Tcp, rng, &mut out);

@@ -1,7 +1,8 @@
 //! Watch events, each encoded once for all watches.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use remora_model::{Revision, limits};
 use remora_state::{HistoryEvent, Key, KeyEvent};
@@ -30,7 +31,7 @@ impl Events {
     pub fn of(&self, past: &HistoryEvent) -> Event {
         let HistoryEvent { revision, event, prev } = past;
         let place = (*revision, event.key.clone(), event.row.is_some(), prev.is_some());
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some(event) = known.events.get(&place) {
             return event.clone();
         }
@@ -128,7 +129,7 @@ mod tests {
         for revision in 0..100 {
             events.of(&past(revision, Some(&value)));
         }
-        let known = events.known.lock().expect("a lock");
+        let known = events.known.lock();
         assert!(known.weight <= limits::EVENT_CACHE, "{}", known.weight);
         assert!(
             known.events.len() < 12 && known.events.contains_key(&(99, "a".into(), true, true))

@@ -6,8 +6,9 @@ use std::io::{self, Read as _};
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
 
 use remora_lifecycle::process;
 use remora_model::limits;
@@ -40,11 +41,11 @@ struct FileStamp {
 impl LocalHost {
     /// Returns the files that were read since the last call.
     pub(super) fn take_files(&self) -> ReadFiles {
-        std::mem::take(&mut *self.read.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.read.lock())
     }
 
     fn note(&self, path: &Path) {
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut read = self.read.lock();
         read.0.entry(path.to_owned()).or_insert_with(|| FileStamp::of(path));
     }
 }

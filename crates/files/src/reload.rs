@@ -1,10 +1,11 @@
 //! Runs reloads: once for files that change together, within their rate limits, and with retries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -121,7 +122,7 @@ impl ReloadHandle {
     /// Requests a reload after the file has changed. The mark is removed once the reload has
     /// succeeded.
     pub(super) fn request(&mut self) {
-        lock(&self.reload.changed).insert(self.pending.clone(), self.rollback.clone());
+        self.reload.changed.lock().insert(self.pending.clone(), self.rollback.clone());
         self.reload.demand.send_modify(|demand| {
             demand.requests += 1;
             self.last_request = demand.requests;
@@ -212,7 +213,7 @@ impl ReloadTask {
             let Some(slot) = self.turn(&mut demand).await else { return };
             handled = demand.borrow_and_update().requests;
             // Taken before the action runs: a change during the run requests another one.
-            let changed = std::mem::take(&mut *lock(&self.reload.changed));
+            let changed = std::mem::take(&mut *self.reload.changed.lock());
             self.schedule.began(Instant::now());
             let attempt = self.attempt(&changed, handled);
             let ended = match slot {
@@ -227,7 +228,7 @@ impl ReloadTask {
             let delay = backoff.next_delay();
             tracing::warn!(%error, retry_in = ?delay, "reload failed");
             self.report(Level::Failed, format!("reload failed: {error}"));
-            lock(&self.reload.changed).extend(changed);
+            self.reload.changed.lock().extend(changed);
             if timeout(delay, demand.wait_for(|demand| demand.files == 0)).await.is_ok() {
                 // The marks stay, so the next start runs the reload.
                 return;
@@ -296,7 +297,7 @@ impl ReloadTask {
 
     /// Removes the marks of a successful reload. A file that changed during the run keeps its mark.
     async fn settle(&self, changed: ChangedFiles) {
-        let again: BTreeSet<PendingReload> = lock(&self.reload.changed).keys().cloned().collect();
+        let again: BTreeSet<PendingReload> = self.reload.changed.lock().keys().cloned().collect();
         let settled = changed.into_keys().filter(move |pending| !again.contains(pending));
         // The result does not matter: `settle` logs a failure, and the runtime logs a panic.
         let _ =
@@ -323,8 +324,4 @@ impl Drop for PendingWrite {
     fn drop(&mut self) {
         self.0.unwritten.fetch_sub(1, Ordering::Relaxed);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,10 @@
 //! Lets operators see the last rendering of each file, and force a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::sync::Notify;
 
@@ -39,7 +40,7 @@ pub struct RenderStatus {
 
 impl Renders {
     fn files(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Render>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn add(&self, file: &str) -> Arc<Render> {
@@ -66,7 +67,7 @@ impl Renders {
 
 impl Render {
     fn last(&self) -> MutexGuard<'_, LastRender> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock()
     }
 
     /// Records a rendering with its dependencies.

@@ -1,9 +1,10 @@
 //! When each probe of this agent ran last, and when it runs next.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -27,7 +28,7 @@ pub struct ProbeTime {
 
 impl ProbeTimes {
     fn runs(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Option<Run>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn add(&self, check: &Arc<str>) {

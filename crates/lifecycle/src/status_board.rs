@@ -1,9 +1,10 @@
 //! The status board: each part of the agent reports its state, `status` shows it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
 use remora_model::limits;
@@ -36,7 +37,7 @@ pub struct StatusBoard {
 
 impl StatusBoard {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, StatusEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     /// Sets the entry of a subject. `subject` is `part` or `part/thing`, for example

@@ -77,8 +77,8 @@ fn reason(failure: Option<(usize, ConnectError)>) -> ConnectError {
 #[cfg(test)]
 mod tests {
     use std::future::pending;
-    use std::sync::Mutex;
 
+    use parking_lot::Mutex;
     use tokio::time::Instant;
 
     use crate::connect::*;
@@ -89,7 +89,7 @@ mod tests {
         let (begun, log) = (Instant::now(), Mutex::new(Vec::new()));
         let dial = |addr: SocketAddr| {
             let host = hosts[usize::from(addr.port())];
-            log.lock().unwrap().push((host, begun.elapsed().as_millis()));
+            log.lock().push((host, begun.elapsed().as_millis()));
             async move {
                 match host {
                     1 => pending().await,
@@ -103,7 +103,7 @@ mod tests {
         let addrs: Vec<SocketAddr> =
             (0..hosts.len()).map(|nth| ([10, 0, 0, 1], nth as u16).into()).collect();
         let reached = first(&addrs, dial).await.map_err(|error| error.to_string());
-        (reached, log.into_inner().unwrap())
+        (reached, log.into_inner())
     }
 
     #[tokio::test(start_paused = true)]

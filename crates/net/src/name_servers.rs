@@ -4,10 +4,10 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, ResponseCode};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
@@ -165,14 +165,14 @@ impl Drop for PendingQuery<'_> {
         let silent = !self.answered && now >= self.until;
         if self.answered || silent {
             let until = silent.then(|| now + limits::DNS_SILENT);
-            *self.server.silent_until.lock().unwrap_or_else(PoisonError::into_inner) = until;
+            *self.server.silent_until.lock() = until;
         }
     }
 }
 
 impl Server {
     fn is_silent(&self, now: Instant) -> bool {
-        let until = self.silent_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = self.silent_until.lock();
         until.is_some_and(|until| now < until)
     }
 

@@ -2,10 +2,11 @@
 
 use std::net::{SocketAddr, SocketAddrV6};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::rr::Name;
+use parking_lot::Mutex;
 use resolv_conf::{Config, ScopedIp};
 
 use super::interfaces::is_own;
@@ -64,7 +65,7 @@ impl HostDns {
     /// asked, as by any program.
     pub fn settings(&self) -> Arc<Settings> {
         let text = std::fs::read(&self.file).unwrap_or_default();
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if let Some((known, settings)) = &*current
             && *known == text
         {

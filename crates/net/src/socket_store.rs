@@ -13,9 +13,10 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use listenfd::ListenFd;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::cmsg_space;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -57,7 +58,7 @@ impl SocketStore {
 
     /// Returns the inherited socket that listens on this address, if there is one.
     pub fn take(&self, addr: SocketAddr) -> Option<TcpListener> {
-        let mut inherited = self.inherited.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inherited = self.inherited.lock();
         let position = inherited.iter().position(|one| one.local_addr().ok() == Some(addr))?;
         let listener = inherited.remove(position);
         listener.set_nonblocking(true).ok()?;
@@ -83,14 +84,14 @@ impl SocketStore {
 
     /// Closes the inherited sockets that nobody has taken. The config names them no more.
     pub fn forget_rest(&self) {
-        let mut inherited = self.inherited.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inherited = self.inherited.lock();
         for addr in inherited.drain(..).filter_map(|listener| listener.local_addr().ok()) {
             self.forget(addr);
         }
     }
 
     fn kept(&self) -> MutexGuard<'_, BTreeSet<SocketAddr>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     fn tell(&self, message: &str, fd: Option<BorrowedFd<'_>>) {

@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// A limit for connections or queries. Clones share it.
 #[derive(Clone)]
@@ -43,7 +45,7 @@ impl<S: Copy + Eq + Hash> SourceLimit<S> {
     }
 
     fn held(&self) -> MutexGuard<'_, HashMap<S, usize>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 }
 

@@ -1,9 +1,11 @@
 //! One instance: address, load, health, idle connections.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use remora_lifecycle::Shutdown;
 use remora_model::Endpoint;
@@ -117,12 +119,12 @@ impl EndpointTarget {
 
     /// Records why the instance was ejected.
     pub(super) fn set_ejection_reason(&self, reason: &str) {
-        reason.clone_into(&mut self.reason.lock().unwrap_or_else(PoisonError::into_inner));
+        reason.clone_into(&mut self.reason.lock());
     }
 
     /// Returns why the instance was ejected last; empty if it never was.
     pub(super) fn reason(&self) -> String {
-        self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.reason.lock().clone()
     }
 
     /// Records that the instance has begun a response.

@@ -1,9 +1,9 @@
 //! Idle connections to one instance.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use remora_model::limits;
@@ -37,7 +37,7 @@ struct IdleStream {
 
 impl Pool {
     fn idle(&self) -> MutexGuard<'_, Idle> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 
     /// Returns a connection that seems to be alive. Drops the dead ones that it finds.

@@ -2,8 +2,10 @@
 //! first request that names its service.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use remora_model::limits;
 
@@ -50,7 +52,7 @@ impl ServiceUpstreams {
         settings: &Arc<Upstream>,
     ) -> Result<Arc<Upstream>, Failure> {
         let name = ServiceName::parse(host);
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         if let Some(known) = running.get_mut(&name)
             && Arc::ptr_eq(&known.settings, settings)
         {
@@ -95,14 +97,14 @@ impl ServiceUpstreams {
 
     /// Returns the upstreams that run now.
     pub(super) fn upstreams(&self) -> Vec<Arc<Upstream>> {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let running = self.running.lock();
         running.values().map(|one| one.started.upstream.clone()).collect()
     }
 }
 
 impl Drop for ServiceUpstreams {
     fn drop(&mut self) {
-        let running = self.running.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let running = self.running.get_mut();
         running.values().for_each(|one| self.starter.stop(&one.started));
     }
 }

@@ -1,7 +1,6 @@
 //! The cluster clock, which gives the leader's proposals their timestamps.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use remora_model::ClusterTime;
@@ -25,7 +24,7 @@ impl ClusterClock {
     /// Records that an entry of `term` was applied, after which the state's time is `stamp`. Only
     /// the first entry of a term counts.
     pub(super) fn note(&self, term: u64, stamp: ClusterTime, now: Instant) {
-        let mut anchor = self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut anchor = self.anchor.lock();
         if anchor.is_none_or(|anchor| anchor.term != term) {
             *anchor = Some(Anchor { term, stamp, at: now });
         }
@@ -33,7 +32,7 @@ impl ClusterClock {
 
     /// Returns the time for a proposal in `term`. It is never less than the state's own.
     pub(super) fn stamp(&self, term: u64, state: ClusterTime, now: Instant) -> ClusterTime {
-        let anchor = *self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
+        let anchor = *self.anchor.lock();
         match anchor {
             Some(anchor) if anchor.term == term => {
                 state.max(anchor.stamp.plus(now.saturating_duration_since(anchor.at)))

@@ -4,7 +4,7 @@
 //! such a command changes nothing. It only tells every server what it names, such as renewed
 //! leases.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 use remora_model::limits;
 use remora_state::Command;
@@ -27,7 +27,7 @@ pub(super) struct StatusSignals {
 
 impl StatusSignals {
     pub(super) fn note(&self, signal: StatusSignal) {
-        let mut signals = self.signals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut signals = self.signals.lock();
         if signals.len() >= limits::STATUS_SIGNALS {
             signals.clear();
             signals.push(StatusSignal::Skipped);
@@ -36,6 +36,6 @@ impl StatusSignals {
     }
 
     pub(super) fn take(&self) -> Vec<StatusSignal> {
-        std::mem::take(&mut *self.signals.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.signals.lock())
     }
 }

@@ -1,7 +1,9 @@
 //! Check output that the catalog does not have yet.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Holds at most one output per check, with the usual limit of its length.
 #[derive(Debug, Clone, Default)]
@@ -11,7 +13,7 @@ pub(super) struct DeferredOutput {
 
 impl DeferredOutput {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, String>> {
-        self.outputs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outputs.lock()
     }
 
     pub(super) fn put(&self, check: Arc<str>, output: String) {

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use remora_model::{Folded, KeyRange, limits};
 use remora_state::{NotHeld, State};
@@ -79,7 +80,7 @@ impl Session {
     }
 
     fn recorded(&self) -> MutexGuard<'_, RecordedReads> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recorded.lock()
     }
 
     /// Records a read before it happens. An agent with policies replicates keys only once something

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use remora_model::{Applied, limits};
@@ -84,7 +85,7 @@ pub struct Feed {
 
 impl Feed {
     fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ring.lock()
     }
 
     pub(super) fn push(&self, published: &[Arc<Published>]) {
@@ -137,7 +138,7 @@ impl Feed {
     }
 
     fn receivers(&self) -> MutexGuard<'_, Vec<Weak<AtomicU64>>> {
-        self.receivers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.receivers.lock()
     }
 
     /// Returns a channel that changes with every publish.

@@ -5,8 +5,9 @@
 //! group, however many agents the group has. A change of a key or a lease costs no check.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use remora_access::CatalogRights;
@@ -67,7 +68,7 @@ pub struct ViewWatch {
 
 impl ViewSubscriptions {
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Subscribes to an agent's view, and returns the state from which on changes are reported.

@@ -4,9 +4,10 @@
 //! The `regex` crate limits each pattern alone, and grows caches per thread while it matches. Its
 //! PikeVM, which is used here, needs an amount of memory that is known once a pattern is compiled.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{self, NFA, State, WhichCaptures};
 use regex_automata::util::syntax;
@@ -147,7 +148,7 @@ impl Pattern {
     /// Returns whether the pattern matches anywhere in the text. Returns false once the budget has
     /// no steps left.
     pub fn matches(&self, text: &str) -> bool {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         let cost = self.width.saturating_mul(text.len() as u64 + 1);
         // One request's patterns are matched by one thread, so the update needs no atomicity.
         let left = self.steps.load(Ordering::Relaxed).saturating_sub(cost);
@@ -224,7 +225,7 @@ mod tests {
             let mut budget = PatternBudget::unlimited();
             let pattern = budget.compile_groups(text).unwrap();
             pattern.matches(&"ab".repeat(50));
-            let cache = pattern.cache.lock().unwrap().as_ref().unwrap().memory_usage();
+            let cache = pattern.cache.lock().as_ref().unwrap().memory_usage();
             assert!(cache + pattern.vm.get_nfa().memory_usage() <= budget.bytes, "{text}");
         }
     }

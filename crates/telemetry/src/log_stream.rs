@@ -1,9 +1,10 @@
 //! Streams log lines to watchers.
 
 use std::fmt::{self, Write as _};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value};
 use tokio::sync::broadcast;
 use tracing::field::{Field, Visit};
@@ -131,7 +132,7 @@ impl Logs {
 
 impl Shared {
     fn verbosities(&self) -> MutexGuard<'_, Vec<Verbosity>> {
-        self.verbosities.lock().unwrap_or_else(PoisonError::into_inner)
+        self.verbosities.lock()
     }
 
     /// Sets the filter to the greatest verbosity that a subscriber wants.

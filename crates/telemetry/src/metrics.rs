@@ -1,8 +1,9 @@
 //! The metrics registry.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, text};
 use prometheus_client::metrics::counter::ConstCounter;
@@ -63,21 +64,21 @@ impl Default for Metrics {
 impl Metrics {
     /// Adds a metric to the registry and returns it.
     pub fn register<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
-        let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = self.registry.lock();
         registry.register(name, help, metric.clone());
         metric
     }
 
     /// Adds a metric with the name that another product uses, without a prefix.
     pub fn register_unprefixed<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
-        let mut unprefixed = self.unprefixed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unprefixed = self.unprefixed.lock();
         unprefixed.register(name, help, metric.clone());
         metric
     }
 
     /// Adds metrics without a prefix, whose values are read at every scrape.
     pub fn read_unprefixed(&self, readings: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
-        let mut unprefixed = self.unprefixed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unprefixed = self.unprefixed.lock();
         unprefixed.register_collector(Box::new(Readings(readings)));
     }
 
@@ -86,7 +87,7 @@ impl Metrics {
         let mut out = String::new();
         // Writing into a String cannot fail.
         for registry in [&self.registry, &self.unprefixed] {
-            let registry = registry.lock().unwrap_or_else(PoisonError::into_inner);
+            let registry = registry.lock();
             let _ = text::encode_registry(&mut out, &registry);
         }
         let _ = text::encode_eof(&mut out);

@@ -4,10 +4,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tokio::sync::watch;
@@ -94,7 +95,7 @@ impl Output {
         let writer = shared.clone();
         thread::Builder::new().name(name.to_owned()).spawn(move || writer.run(sink))?;
         let output = Output(shared);
-        lock(&OUTPUTS).push(output.clone());
+        OUTPUTS.lock().push(output.clone());
         Ok(output)
     }
 
@@ -124,12 +125,12 @@ impl Output {
     }
 
     pub fn queued_bytes(&self) -> usize {
-        lock(&self.0.queue).bytes
+        self.0.queue.lock().bytes
     }
 
     /// Returns once every message that is queued now has left the queue.
     pub async fn flushed(&self) {
-        let total = lock(&self.0.queue).total;
+        let total = self.0.queue.lock().total;
         let mut done = self.0.done.subscribe();
         // The sender lives as long as `self`.
         let _ = done.wait_for(|done| *done >= total).await;
@@ -137,7 +138,7 @@ impl Output {
 
     /// Like [`Output::flushed`], but also returns once the output is stalled.
     pub async fn flushed_or_stalled(&self) {
-        let oldest = lock(&self.0.queue).messages.front().map(|queued| queued.since);
+        let oldest = self.0.queue.lock().messages.front().map(|queued| queued.since);
         let Some(oldest) = oldest else { return };
         let left = STALLED_AFTER.saturating_sub(oldest.elapsed());
         if !left.is_zero() {
@@ -148,18 +149,18 @@ impl Output {
     /// Blocks until the messages that are queued now are written, or for `EXIT_TIMEOUT` after the
     /// last of them was queued.
     pub fn flush(&self) {
-        let queue = lock(&self.0.queue);
+        let mut queue = self.0.queue.lock();
         let Some(newest) = queue.messages.back() else { return };
         let left = EXIT_TIMEOUT.saturating_sub(newest.since.elapsed());
         let total = queue.total;
         let is_pending = |queue: &mut Queue| queue.total - (queue.messages.len() as u64) < total;
-        drop(self.0.popped.wait_timeout_while(queue, left, is_pending));
+        self.0.popped.wait_while_for(&mut queue, is_pending, left);
     }
 }
 
 impl Shared {
     fn push(&self, size: usize, is_required: bool, build: Build) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if queue.bytes >= self.capacity && !is_required {
             self.dropped.inc();
             return;
@@ -179,14 +180,15 @@ impl Shared {
 
     fn run(&self, mut sink: impl FnMut(&OutputMessage) -> io::Result<()>) {
         loop {
-            let queue =
-                self.pushed.wait_while(lock(&self.queue), |queue| queue.messages.is_empty());
-            let next = queue.unwrap_or_else(PoisonError::into_inner).messages.front().cloned();
+            let mut queue = self.queue.lock();
+            self.pushed.wait_while(&mut queue, |queue| queue.messages.is_empty());
+            let next = queue.messages.front().cloned();
+            drop(queue);
             let Some(next) = next else { continue };
             if sink(&next.message).is_err() {
                 self.discard(&next);
             }
-            let mut queue = lock(&self.queue);
+            let mut queue = self.queue.lock();
             queue.messages.pop_front();
             queue.bytes -= next.size;
             drop(queue);
@@ -207,10 +209,10 @@ impl Shared {
 /// Writes what is queued for all outputs, before the process exits. Standard error starts first, so
 /// it is flushed last, with the required lines that other outputs could not write.
 pub fn flush_outputs() {
-    let outputs = lock(&OUTPUTS).clone();
+    let outputs = OUTPUTS.lock().clone();
     for output in outputs.iter().rev() {
         output.flush();
-        let unwritten = lock(&output.0.queue).messages.clone();
+        let unwritten = output.0.queue.lock().messages.clone();
         for queued in &unwritten {
             output.0.discard(queued);
         }
@@ -243,10 +245,6 @@ pub fn write_to_fd(fd: &impl AsFd, mut bytes: &[u8]) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

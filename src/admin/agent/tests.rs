@@ -1,12 +1,13 @@
 //! Tests of the endpoints that call other frontends, against a mock of these frontends.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
@@ -23,7 +24,7 @@ impl Recorder {
         if id != "web-1" {
             return Err(format!("no instance {id}"));
         }
-        self.0.lock().unwrap().push(format!("{what} {service} {id} {node:?}"));
+        self.0.lock().push(format!("{what} {service} {id} {node:?}"));
         Ok(())
     }
 }
@@ -85,7 +86,7 @@ async fn an_operator_ejects_and_readmits_an_instance() {
         "eject for 5400s web web-1 Some(\"n1\")",
         "readmit web web-1 None",
     ];
-    assert_eq!(*recorder.0.lock().unwrap(), done);
+    assert_eq!(*recorder.0.lock(), done);
     for (body, status, expected) in [
         (json!({ "service": "web", "id": "x" }), 409, "no instance x"),
         (json!({ "service": "web" }), 400, "missing field `id`"),

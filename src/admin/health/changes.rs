@@ -1,9 +1,10 @@
 //! Records the last changes of health in the catalog, as this agent has seen them since its start.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -49,7 +50,7 @@ struct ChangeLog {
 
 impl HealthChanges {
     fn lock(&self) -> MutexGuard<'_, ChangeLog> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the changes, newest first.

@@ -1,11 +1,11 @@
 //! When the keys of an issuer are fetched, on paused time.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -29,7 +29,7 @@ struct Fixture {
 impl Fixture {
     fn publish(&self, signer: Option<&Signer>) {
         let key = signer.map(|signer| Key::from_pem(&signer.public).unwrap());
-        *self.published.lock().unwrap() = key;
+        *self.published.lock() = key;
     }
 
     fn fetches(&self) -> usize {
@@ -43,7 +43,7 @@ impl Fixture {
     async fn check(&self, signer: &Signer, may_refresh: bool) -> Result<(), JwtRejected> {
         let fetch = || {
             self.fetches.fetch_add(1, Ordering::Relaxed);
-            let key = self.published.lock().unwrap().clone();
+            let key = self.published.lock().clone();
             let keys = key.map(|key| vec![key]).ok_or_else(|| "down".to_owned());
             sleep(LATENCY).map(move |()| keys).boxed()
         };

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use remora_access::Caller;
 
@@ -33,12 +35,12 @@ impl fmt::Debug for OwnTokens {
 
 impl OwnTokens {
     pub fn get(&self, kind: OwnToken) -> Option<Arc<str>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&kind).cloned()
+        self.0.lock().get(&kind).cloned()
     }
 
     /// Sets a token until the agent stops. An empty token removes it.
     pub fn set(&self, kind: OwnToken, token: &str) {
-        let mut tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.0.lock();
         match token {
             "" => tokens.remove(&kind),
             token => tokens.insert(kind, token.into()),

@@ -1,9 +1,10 @@
 //! Logins of users: compares passwords, signs and verifies login tokens.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -300,7 +301,7 @@ impl Authenticator {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, (Caller, Instant)>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Returns the caller that a cached token stands for, while it is valid.

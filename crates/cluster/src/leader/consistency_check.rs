@@ -1,9 +1,10 @@
 //! Compares the checksums of all replicas after each checkpoint.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Level, Shutdown, StatusBoard, run_blocking};
@@ -49,7 +50,7 @@ impl ChecksumReports {
         servers: &[NodeId],
         now: Instant,
     ) -> ChecksumVerdict {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if current.as_ref().is_none_or(|current| current.at < report.at) {
             *current = Some(CheckpointReports { at: report.at, begun: now, sums: BTreeMap::new() });
         }

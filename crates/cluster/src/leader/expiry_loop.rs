@@ -1,10 +1,10 @@
 //! The leader's loop that expires agents, leases and sessions, and compacts history.
 
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use remora_access::AclCommand;
@@ -67,7 +67,7 @@ impl LeaderTasks {
 
     /// Locks the TTL table, and applies all signals that the log has given since the last call.
     fn deadlines(&self) -> MutexGuard<'_, TtlTable> {
-        let mut deadlines = self.deadlines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut deadlines = self.deadlines.lock();
         let now = self.now();
         self.raft.take_signals().iter().for_each(|signal| deadlines.apply_signal(signal, now));
         deadlines

@@ -1,7 +1,9 @@
 //! Reads and writes the identity file. No other code writes the file while the agent runs.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use remora_identity::{DataDir, Identity, IdentityError, LocalMember};
 use remora_lifecycle::rng;
@@ -44,7 +46,7 @@ impl IdentityStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Identity>> {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+        self.identity.lock()
     }
 
     /// Returns the content of the file. Returns None before the file is written for the first time.

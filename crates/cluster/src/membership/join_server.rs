@@ -1,10 +1,11 @@
 //! The server side of a join: checks the proof of a join token, and issues certificates.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use remora_identity::{CertificateAuthority, IdentityError, Sha256, requested_spki, verify_proof};
@@ -78,12 +79,12 @@ impl JoinServer {
     }
 
     fn may_try(&self, from: IpAddr) -> bool {
-        let rate_limiter = self.rate_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let rate_limiter = self.rate_limiter.lock();
         rate_limiter.may_try(from, self.since.elapsed())
     }
 
     fn record_rejection(&self, from: IpAddr) {
-        let mut rate_limiter = self.rate_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rate_limiter = self.rate_limiter.lock();
         rate_limiter.record_rejection(from, self.since.elapsed());
     }
 
@@ -109,7 +110,7 @@ impl JoinServer {
             Err(JoinRefusal::Denied(why)) => {
                 let role = role.as_str();
                 let line = format!("{} {name} {why}", from.ip());
-                let mut repeats = self.repeats.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut repeats = self.repeats.lock();
                 if repeats.is_new(&line) {
                     tracing::warn!(%from, %name, role, %token, why, "join request rejected");
                 }

@@ -17,7 +17,7 @@ pub struct LocalNode {
     cluster_level: AtomicU32,
     /// Key of a row that is to be corrupted.
     #[cfg(test)]
-    corrupt: std::sync::Mutex<Option<&'static [u8]>>,
+    corrupt: parking_lot::Mutex<Option<&'static [u8]>>,
 }
 
 impl LocalNode {
@@ -35,12 +35,12 @@ impl LocalNode {
     /// Corrupts a row before the next frame is applied.
     #[cfg(test)]
     pub fn corrupt(&self, key: &'static [u8]) {
-        *self.corrupt.lock().unwrap() = Some(key);
+        *self.corrupt.lock() = Some(key);
     }
 
     #[cfg(test)]
     pub fn to_corrupt(&self) -> Option<&'static [u8]> {
-        self.corrupt.lock().unwrap().take()
+        self.corrupt.lock().take()
     }
 
     pub fn id(&self) -> NodeId {

@@ -1,11 +1,12 @@
 //! Dispatches requests of other agents.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
+use parking_lot::Mutex;
 
 use remora_model::NodeId;
 use remora_net::rpc::{BareService, Handler, NotHandled, RpcChannel, Service};
@@ -69,12 +70,12 @@ impl PeerService {
     }
 
     pub fn peer_info(&self) -> PeerInfo {
-        self.peer_info.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.peer_info.lock().clone()
     }
 
     /// Changes the answer to `Hello` that this agent gives until it has joined.
     pub fn introduce(&self, change: impl FnOnce(&mut PeerInfo)) {
-        change(&mut self.peer_info.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.peer_info.lock());
     }
 
     /// Returns the server, or an error if this agent is not one.

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use remora_model::{NodeId, limits};
 use remora_replica::Replica;
@@ -44,7 +45,7 @@ impl PeerAddresses {
     }
 
     fn leaving(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leaving.lock()
     }
 
     /// Marks a server as being removed. The caller holds the guard until the removal has ended.
@@ -65,7 +66,7 @@ impl PeerAddresses {
 
     pub fn addr(&self, id: NodeId) -> Option<SocketAddr> {
         let row = self.row(id);
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = self.heard.lock();
         match heard.get(&id) {
             Some(heard) if heard.instead_of == row => Some(heard.addr),
             _ => row,
@@ -76,7 +77,7 @@ impl PeerAddresses {
     /// replaced by one from another agent.
     pub fn record(&self, id: NodeId, addr: SocketAddr, first_hand: bool) {
         let instead_of = self.row(id);
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.heard.lock();
         let known = heard.get(&id).filter(|known| known.instead_of == instead_of);
         if known.is_some_and(|known| known.first_hand && !first_hand) {
             return;

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::{mpsc, watch};
 
@@ -56,7 +57,7 @@ impl TestNetwork {
     }
 
     fn plan(&self) -> MutexGuard<'_, Topology> {
-        self.plan.lock().unwrap()
+        self.plan.lock()
     }
 
     fn change(&self, change: impl FnOnce(&mut Topology)) {

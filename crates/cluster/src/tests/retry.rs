@@ -1,11 +1,12 @@
 //! Retries: which requests are repeated, for how long, and which never are.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -48,7 +49,7 @@ impl ScriptedLeader {
 }
 
 fn next<T: Copy>(left: &Mutex<Vec<T>>) -> T {
-    let mut left = left.lock().unwrap();
+    let mut left = left.lock();
     if left.len() > 1 { left.pop().unwrap() } else { left[0] }
 }
 
@@ -216,7 +217,7 @@ fn gated_batcher(gate: &Arc<Notify>) -> (ReadIndexBatcher, Sent) {
     let sent = Sent::default();
     let (gate, noted) = (gate.clone(), sent.clone());
     let route = move |heartbeats: Vec<Heartbeat>| {
-        noted.lock().unwrap().push((heartbeats.len(), Instant::now()));
+        noted.lock().push((heartbeats.len(), Instant::now()));
         let gate = gate.clone();
         async move {
             gate.notified().await;
@@ -239,7 +240,7 @@ async fn requests_during_a_message_in_flight_share_the_next_one() {
     let gate = Arc::new(Notify::new());
     let (read_index_batcher, sent) = gated_batcher(&gate);
     let first = tokio::spawn(read_index_batcher.ask(vec![], Urgency::Now));
-    while sent.lock().unwrap().is_empty() {
+    while sent.lock().is_empty() {
         tokio::task::yield_now().await;
     }
     let rest: Vec<_> = (0..5)
@@ -257,7 +258,7 @@ async fn requests_during_a_message_in_flight_share_the_next_one() {
         let verdicts = answer.await.unwrap().unwrap().verdicts;
         assert_eq!(verdicts, vec![TtlVerdict::For(Duration::from_secs(n as u64)); n]);
     }
-    let lengths: Vec<usize> = sent.lock().unwrap().iter().map(|(len, _)| *len).collect();
+    let lengths: Vec<usize> = sent.lock().iter().map(|(len, _)| *len).collect();
     assert_eq!(lengths, [0, 10]);
 }
 
@@ -281,7 +282,7 @@ async fn heartbeats_are_batched_and_go_along_with_urgent_requests() {
         gate.notify_one();
         beat.await.unwrap();
     }
-    let messages = sent.lock().unwrap().clone();
+    let messages = sent.lock().clone();
     assert_eq!(messages.iter().map(|(len, _)| len).sum::<usize>(), 100);
     let most = begun.elapsed().as_millis() / MERGE_INTERVAL.as_millis() + 1;
     assert!(messages.len() as u128 <= most, "{} messages", messages.len());

@@ -1,7 +1,9 @@
 //! The user events that match this agent.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use remora_cluster::Cluster;
 use remora_lifecycle::{Gate, ReadinessGates};
@@ -30,7 +32,7 @@ impl UserEvents {
     /// skipped, because they were fired before this agent started. So are those in the first state
     /// of another lineage, which numbers its events anew.
     pub fn collect_new(&self, state: &State, agent: &NodeName) {
-        let mut ring = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ring = self.0.lock();
         let (lineage, last) = (state.identity().lineage, state.user_events().last());
         let newest = last.map_or(0, |(number, _)| number);
         let upto = match ring.upto {
@@ -49,7 +51,7 @@ impl UserEvents {
 
     /// Returns the events with that name, or all of them, oldest first.
     pub fn named(&self, name: Option<&str>) -> Vec<NumberedEvent> {
-        let ring = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let ring = self.0.lock();
         let wanted = |event: &EventDef| name.is_none_or(|name| event.name == name);
         ring.events.iter().filter(|(_, event)| wanted(event)).cloned().collect()
     }

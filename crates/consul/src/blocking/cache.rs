@@ -2,7 +2,9 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use remora_cluster::Cluster;
 use remora_model::limits;
@@ -143,7 +145,7 @@ impl ResponseCache {
             changed.await;
             changed = self.0.cluster.permissions_changed();
             for shard in &self.0.shards {
-                let freed = shard.lock().unwrap_or_else(PoisonError::into_inner).clear();
+                let freed = shard.lock().clear();
                 self.0.bytes.dec_by(signed(freed));
             }
         }
@@ -168,7 +170,7 @@ impl ResponseCache {
         let at =
             usize::try_from(self.0.hash_builder.hash_one(key)).unwrap_or_default() % shards.len();
         let Some(shard) = shards.get(at) else { unreachable!("the shard index is in range") };
-        shard.lock().unwrap_or_else(PoisonError::into_inner)
+        shard.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! One cached query: its last response, and the requests that wait for a change.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -97,7 +98,7 @@ pub struct WaiterGuard {
 
 impl Drop for WaiterGuard {
     fn drop(&mut self) {
-        let mut waiters = lock(&self.entry.waiters);
+        let mut waiters = self.entry.waiters.lock();
         waiters.count -= 1;
         if waiters.count == 0
             && let Some(driver) = waiters.driver.take()
@@ -153,7 +154,7 @@ impl CacheEntry {
             // A token expires without a change of the state.
             state.authorizer_or_anonymous(self.caller()).inspect_err(|_| self.deny(state))?;
         }
-        let latest = lock(&self.latest).found();
+        let latest = self.latest.lock().found();
         Ok(latest.filter(|latest| latest.stamp == self.stamp(state)))
     }
 
@@ -168,7 +169,7 @@ impl CacheEntry {
 
     /// Locks the evaluation: only one caller evaluates the query at a time.
     pub fn lock_evaluation(&self) -> MutexGuard<'_, ()> {
-        lock(&self.evaluating)
+        self.evaluating.lock()
     }
 
     /// Evaluates the query and notifies the waiters. The state must not be older than that of the
@@ -189,7 +190,7 @@ impl CacheEntry {
         let digest = digest(&content);
         let (stamp, hidden) = (self.stamp(state), hidden.into_inner());
         let evaluated = Arc::new(QueryResult { mark, content, hidden, digest, stamp });
-        lock(&self.latest).sent = Arc::downgrade(&evaluated);
+        self.latest.lock().sent = Arc::downgrade(&evaluated);
         self.publish(evaluated.version());
         Ok(evaluated)
     }
@@ -209,18 +210,18 @@ impl CacheEntry {
 
     /// Keeps the response until [`Self::forget`].
     pub fn keep(&self, evaluated: Arc<QueryResult>) {
-        lock(&self.latest).kept = Some(evaluated);
+        self.latest.lock().kept = Some(evaluated);
     }
 
     /// Returns the size of the entry in bytes, with the response that it keeps.
     pub fn size(&self) -> usize {
-        let kept = lock(&self.latest).kept.as_ref().map_or(0, |kept| kept.content.size());
+        let kept = self.latest.lock().kept.as_ref().map_or(0, |kept| kept.content.size());
         size_of::<CacheEntry>() + self.key.size() + kept
     }
 
     /// Drops the response. Its memory is freed once no request is sending it.
     pub fn forget(&self) {
-        lock(&self.latest).kept = None;
+        self.latest.lock().kept = None;
     }
 
     pub fn was_used(&self) -> bool {
@@ -228,12 +229,12 @@ impl CacheEntry {
     }
 
     pub fn has_waiters(&self) -> bool {
-        lock(&self.waiters).count > 0
+        self.waiters.lock().count > 0
     }
 
     /// Adds a waiter. For the first one, `drive` starts the task that evaluates the query for all.
     pub fn join(self: &Arc<Self>, drive: impl FnOnce() -> AbortHandle) -> WaiterGuard {
-        let mut waiters = lock(&self.waiters);
+        let mut waiters = self.waiters.lock();
         waiters.count += 1;
         waiters.driver.get_or_insert_with(drive);
         drop(waiters);
@@ -256,8 +257,4 @@ impl Latest {
     fn found(&self) -> Option<Arc<QueryResult>> {
         self.kept.clone().or_else(|| self.sent.upgrade())
     }
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }

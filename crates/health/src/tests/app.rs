@@ -1,8 +1,9 @@
 //! An app on a local port with scripted answers, which records its requests.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -38,7 +39,7 @@ impl App {
     }
 
     pub(super) fn requests(&self) -> Vec<String> {
-        self.state.requests.lock().unwrap().clone()
+        self.state.requests.lock().clone()
     }
 
     /// Stops the app. Its port is closed when this returns.
@@ -59,7 +60,7 @@ async fn talk(mut stream: TcpStream, state: Arc<AppState>) {
     let mut request = vec![0; 64 * 1024];
     let read = stream.read(&mut request).await.unwrap_or(0);
     let turn = {
-        let mut requests = state.requests.lock().unwrap();
+        let mut requests = state.requests.lock();
         requests.push(String::from_utf8_lossy(&request[..read]).into_owned());
         requests.len() - 1
     };

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -166,8 +167,7 @@ impl ConnectionPool {
     }
 
     fn connection(&self, to: SocketAddr, channel: RpcChannel) -> PooledConnection {
-        let mut connections =
-            self.shared.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.shared.connections.lock();
         if let Some(connection) =
             connections.get(&(to, channel)).filter(|connection| !connection.queue.is_closed())
         {

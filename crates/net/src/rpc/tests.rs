@@ -6,11 +6,12 @@ mod timeouts;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -104,7 +105,7 @@ async fn handling_begins_in_the_order_of_the_calls_and_ends_in_any() {
         calls(move |body| {
             let (seen, mut told) = (seen.clone(), told.clone());
             async move {
-                seen.lock().unwrap().push(body[0]);
+                seen.lock().push(body[0]);
                 // Each call ends once all later ones are answered.
                 told.wait_for(|answered| *answered == 49 - body[0]).await.unwrap();
                 Ok(body)
@@ -123,7 +124,7 @@ async fn handling_begins_in_the_order_of_the_calls_and_ends_in_any() {
         answered.send_modify(|answered| *answered += 1);
     });
     futures::future::join_all(all).await;
-    assert_eq!(*begun.lock().unwrap(), (0..50).collect::<Vec<u8>>());
+    assert_eq!(*begun.lock(), (0..50).collect::<Vec<u8>>());
 }
 
 #[tokio::test]

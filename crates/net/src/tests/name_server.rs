@@ -1,10 +1,11 @@
 //! A name server on loopback with scripted answers, which records its queries.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{RData, Record, RecordType};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -67,7 +68,7 @@ impl NameServer {
 
     /// Returns names and types in the order of the queries over UDP: `db.test. A`.
     pub fn asked(&self) -> Vec<String> {
-        self.asked.lock().unwrap().clone()
+        self.asked.lock().clone()
     }
 }
 
@@ -79,7 +80,7 @@ fn answer(
 ) -> Option<Vec<u8>> {
     let asked = Message::from_vec(packet).unwrap();
     let query = asked.queries[0].clone();
-    noted.lock().unwrap().push(format!("{} {}", query.name(), query.query_type()));
+    noted.lock().push(format!("{} {}", query.name(), query.query_type()));
     let mut answer = Message::response(asked.metadata.id, asked.metadata.op_code);
     answer.add_query(query.clone());
     answer.metadata.recursion_available = true;

@@ -1,9 +1,10 @@
 //! TLS connections to servers. The certificates are read again while the agent runs, as they are
 //! renewed.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -73,6 +74,6 @@ impl TlsConnector {
     }
 
     fn loaded(&self) -> MutexGuard<'_, (Instant, Arc<ClientConfig>)> {
-        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.loaded.lock()
     }
 }

@@ -1,10 +1,11 @@
 //! TLS for HTTP listeners, reloaded when its files change.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use aws_lc_rs::digest;
+use parking_lot::Mutex;
 use rustix::process::geteuid;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs as provider;
@@ -139,7 +140,7 @@ impl ServerTls {
     }
 
     fn current(&self) -> LoadedConfig {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.lock().clone()
     }
 
     /// Performs the TLS handshake. Returns the connection, and the client's name if its certificate
@@ -184,7 +185,7 @@ impl ServerTls {
                 FileChange::Changed => {
                     if let Ok(Some(loaded)) = made {
                         loaded.warn_if_exposed(&self.files);
-                        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = loaded;
+                        *self.current.lock() = loaded;
                         tracing::info!(cert = %self.files.cert.display(), "http.tls: changed");
                         self.tls_metrics.reloads.get_or_create(&[("outcome", "taken")]).inc();
                         self.report(&context, None);

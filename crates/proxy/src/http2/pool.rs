@@ -1,7 +1,9 @@
 //! Connections to one instance for the requests of HTTP/2 clients.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use remora_model::limits;
 
@@ -43,7 +45,7 @@ struct Connection {
 
 impl Http2Pool {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns a connection for one request, an open one if possible. None: the instance cannot be

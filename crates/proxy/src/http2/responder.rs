@@ -1,13 +1,14 @@
 //! The responses to one request of a client: any number of interim ones, then the final one.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
 use http::{HeaderMap, Response, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::remove_hop_by_hop;
 
@@ -22,7 +23,7 @@ impl Responder {
 
     /// Locks the stream to the client, which is none once the final response has begun.
     fn client(&self) -> MutexGuard<'_, Option<SendResponse<Bytes>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Sends an interim response, such as `103 Early Hints`, unless the final one has begun.

@@ -1,8 +1,8 @@
 //! Detects that a server has lost acknowledged entries, which openraft would not notice.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use remora_model::NodeId;
@@ -41,7 +41,7 @@ struct Log {
 
 impl AckTracker {
     fn acked(&self) -> MutexGuard<'_, AckedLogs> {
-        self.acked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.acked.lock()
     }
 
     /// Returns the data of a term, or `None` if the term is over.

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
 use remora_telemetry::{Histogram, latencies};
@@ -113,7 +114,7 @@ impl LogStore {
     /// Writes what is queued and unlocks the directory. Nothing can be written afterwards.
     pub fn close(&self) {
         self.shared.wal.close();
-        self.shared.lock.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.shared.lock.lock().take();
     }
 
     /// Returns the index of the oldest entry that is kept, or of the next one if none is.
@@ -180,11 +181,11 @@ impl LogStore {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Log> {
-        self.shared.log.read().unwrap_or_else(PoisonError::into_inner)
+        self.shared.log.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Log> {
-        self.shared.log.write().unwrap_or_else(PoisonError::into_inner)
+        self.shared.log.write()
     }
 }
 

@@ -1,9 +1,11 @@
 //! The directory of snapshots.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
+
+use parking_lot::Mutex;
 
 use remora_state::State;
 
@@ -127,18 +129,18 @@ impl SnapshotStore {
     }
 
     pub fn newest(&self) -> Option<Arc<StoredSnapshot>> {
-        lock(&self.newest).clone()
+        self.newest.lock().clone()
     }
 
     /// Returns true while the newest snapshot is being sent. A new one would make that transfer
     /// useless.
     pub fn is_sending(&self) -> bool {
-        lock(&self.newest).as_ref().is_some_and(|newest| Arc::strong_count(newest) > 1)
+        self.newest.lock().as_ref().is_some_and(|newest| Arc::strong_count(newest) > 1)
     }
 
     /// Makes a snapshot durable, and replaces the one before it. Does nothing if it is no newer.
     pub fn save(&self, meta: &SnapshotMeta, state: &State) -> io::Result<()> {
-        let _writing = lock(&self.writing);
+        let _writing = self.writing.lock();
         let last = meta.last_log_id;
         if self.newest().is_some_and(|newest| newest.meta.last_log_id >= last) {
             return Ok(());
@@ -167,7 +169,7 @@ impl SnapshotStore {
         self.disk.sync_dir(&self.dir)?;
         let (disk, replaced) = (self.disk.clone(), AtomicBool::new(false));
         let stored = Arc::new(StoredSnapshot { meta, path: to, sum, disk, replaced });
-        if let Some(before) = lock(&self.newest).replace(stored) {
+        if let Some(before) = self.newest.lock().replace(stored) {
             before.replaced.store(true, Ordering::Release);
         }
         Ok(())
@@ -184,7 +186,7 @@ impl SnapshotStore {
         bytes: &[u8],
     ) -> io::Result<u64> {
         let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
-        let mut incoming = lock(&self.incoming);
+        let mut incoming = self.incoming.lock();
         if incoming.as_ref().is_some_and(|incoming| incoming.term > term) {
             return Err(invalid("a later leader sends a snapshot".to_owned()));
         }
@@ -253,7 +255,7 @@ impl SnapshotStore {
 
     /// Makes a completely received snapshot the newest one.
     pub fn adopt(&self, id: &SnapshotId, meta: &SnapshotMeta) -> io::Result<()> {
-        let _writing = lock(&self.writing);
+        let _writing = self.writing.lock();
         let last = meta.last_log_id;
         if self.newest().is_some_and(|newest| newest.meta.last_log_id >= last) {
             return Ok(());
@@ -265,13 +267,9 @@ impl SnapshotStore {
 
     /// Removes a received snapshot that was not adopted.
     pub fn forget(&self, id: &SnapshotId) {
-        *lock(&self.incoming) = None;
+        *self.incoming.lock() = None;
         let _ = self.disk.remove(&self.dir.join(incoming_name(id)));
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns `snapshot-<index>-<term>.snap`, padded with zeros so that names sort like positions.

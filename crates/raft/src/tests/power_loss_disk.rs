@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -60,18 +61,18 @@ pub struct PowerLossDisk(Arc<Mutex<Content>>);
 impl PowerLossDisk {
     /// Makes the power fail after this many operations that change something.
     pub fn fail_power_after(&self, operations_left: u64) {
-        self.0.lock().unwrap().operations_left = operations_left;
+        self.0.lock().operations_left = operations_left;
     }
 
     /// Treats all writes as synced, as Linux does after a failed sync. They are only in memory.
     pub fn drop_pending_writes(&self) {
-        self.0.lock().unwrap().files.iter_mut().for_each(|file| file.pending.clear());
+        self.0.lock().files.iter_mut().for_each(|file| file.pending.clear());
     }
 
     /// Returns the disk that a new process finds after a power loss.
     pub fn after_power_loss(&self, seed: u64) -> PowerLossDisk {
         let random = &mut StdRng::seed_from_u64(seed);
-        let content = self.0.lock().unwrap();
+        let content = self.0.lock();
         let mut files = content.files.clone();
         for file in &mut files {
             for (at, written) in std::mem::take(&mut file.pending) {
@@ -101,7 +102,7 @@ impl PowerLossDisk {
 
     /// Returns the content to change it, or an error once the power has failed.
     fn change(&self) -> io::Result<MutexGuard<'_, Content>> {
-        let mut content = self.0.lock().unwrap();
+        let mut content = self.0.lock();
         match content.operations_left.checked_sub(1) {
             Some(operations_left) => content.operations_left = operations_left,
             None => return Err(io::Error::other("no power")),
@@ -117,7 +118,7 @@ impl PowerLossDisk {
     }
 
     fn find(&self, path: &Path) -> io::Result<usize> {
-        let found = self.0.lock().unwrap().names.get(path).copied();
+        let found = self.0.lock().names.get(path).copied();
         found.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
     }
 }
@@ -128,14 +129,14 @@ impl Disk for PowerLossDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let content = self.0.lock().unwrap();
+        let content = self.0.lock();
         let inside = content.names.keys().filter(|path| path.parent() == Some(dir));
         Ok(inside.map(|path| path.file_name().unwrap().to_string_lossy().into_owned()).collect())
     }
 
     fn read(&self, path: &Path) -> io::Result<Bytes> {
         let file = self.find(path)?;
-        Ok(self.0.lock().unwrap().files[file].now.clone())
+        Ok(self.0.lock().files[file].now.clone())
     }
 
     fn len(&self, path: &Path) -> io::Result<u64> {

@@ -1,8 +1,9 @@
 //! One server: acknowledged writes survive every restart.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -207,7 +208,7 @@ async fn the_floor_is_stored_before_entries_are_acknowledged() {
     let marks: Arc<Mutex<Vec<LogMark>>> = Arc::default();
     let seen = marks.clone();
     let keep = move |mark| {
-        seen.lock().unwrap().push(mark);
+        seen.lock().push(mark);
         Ok(())
     };
     let config = Config { marker: Marker(Arc::new(keep)), ..config(1, &dir) };
@@ -215,11 +216,11 @@ async fn the_floor_is_stored_before_entries_are_acknowledged() {
     let opened =
         RaftHandle::open(config.clone(), writer, Arc::new(NoTransport), &Metrics::default()).await;
     let raft = opened.unwrap();
-    let first = marks.lock().unwrap().clone();
+    let first = marks.lock().clone();
     assert!(matches!(first.as_slice(), [LogMark { floor: 0, .. }]), "made: {first:?}");
     raft.bootstrap().await.unwrap();
     let (_, at) = raft.propose(bootstrap_command()).await.unwrap();
-    let last = *marks.lock().unwrap().last().unwrap();
+    let last = *marks.lock().last().unwrap();
     assert!(last.floor >= 1 && last.floor <= at.index, "{last:?}");
     // Enough for several segments.
     let mut last_at = at;
@@ -227,7 +228,7 @@ async fn the_floor_is_stored_before_entries_are_acknowledged() {
         let (_, at) = raft.propose(put(&format!("k{number}"), vec![7; 8 * 1024])).await.unwrap();
         last_at = at;
     }
-    let marks = marks.lock().unwrap().clone();
+    let marks = marks.lock().clone();
     assert!(marks.is_sorted_by_key(|mark| mark.floor), "{marks:?}");
     assert!(marks.iter().all(|mark| mark.incarnation == first[0].incarnation));
     let last = marks.last().unwrap();

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
@@ -120,7 +121,7 @@ impl Switch {
 
     /// Returns true if a chunk reaches the receiver.
     fn carries(&self) -> bool {
-        let mut pieces = self.pieces.lock().unwrap();
+        let mut pieces = self.pieces.lock();
         if pieces.stop_at.is_some_and(|most| pieces.carried >= most) {
             return false;
         }
@@ -145,8 +146,8 @@ impl Transport for Port {
         if channel == RpcChannel::Snapshot && body.len() > CHUNK && !self.switch.carries() {
             return Box::pin(async { Err(CallError::Lost("broken off".to_owned())) });
         }
-        let is_cut = |id: u64| self.switch.cut.lock().unwrap().contains(&id);
-        let target = self.switch.servers.lock().unwrap().get(&to.0).cloned();
+        let is_cut = |id: u64| self.switch.cut.lock().contains(&id);
+        let target = self.switch.servers.lock().get(&to.0).cloned();
         let Some(target) = target.filter(|_| !is_cut(self.from) && !is_cut(to.0)) else {
             return Box::pin(async move { Err(CallError::NotSent(format!("{to} is away"))) });
         };
@@ -224,9 +225,9 @@ impl Cluster {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let mark = self.marks[&id].clone();
         // The lost entries are above the floor, so only the other servers can detect the loss.
-        let known = mark.lock().unwrap().map(|mark| LogMark { floor: 0, ..mark });
+        let known = mark.lock().map(|mark| LogMark { floor: 0, ..mark });
         let keep = move |now| {
-            *mark.lock().unwrap() = Some(now);
+            *mark.lock() = Some(now);
             Ok(())
         };
         let marker = Marker(Arc::new(keep));
@@ -240,13 +241,13 @@ impl Cluster {
         let disk = Arc::new(SharedDisk(self.disks[&id].clone()));
         let opening = RaftHandle::open_on(disk, config, writer, port, &metrics);
         let raft = runtime.block_on(opening).unwrap();
-        self.switch.servers.lock().unwrap().insert(id, raft.clone());
+        self.switch.servers.lock().insert(id, raft.clone());
         self.servers.insert(id, Server { runtime, raft, replica });
     }
 
     /// Kills a server between two instructions, without a shutdown.
     pub fn kill(&mut self, id: u64) {
-        self.switch.servers.lock().unwrap().remove(&id);
+        self.switch.servers.lock().remove(&id);
         let Server { runtime, raft, .. } = self.servers.remove(&id).unwrap();
         runtime.shutdown_timeout(Duration::from_secs(5));
         drop(raft);
@@ -257,7 +258,7 @@ impl Cluster {
 
     pub fn stop_all(&mut self) {
         for (id, server) in std::mem::take(&mut self.servers) {
-            self.switch.servers.lock().unwrap().remove(&id);
+            self.switch.servers.lock().remove(&id);
             server.runtime.block_on(server.raft.shutdown());
         }
     }
@@ -358,12 +359,12 @@ impl Cluster {
 
     /// Returns how many full snapshot chunks were sent so far.
     pub fn pieces(&self) -> usize {
-        self.switch.pieces.lock().unwrap().carried
+        self.switch.pieces.lock().carried
     }
 
     /// Lets this many full chunks through, and then none. `None`: lets all of them through.
     pub fn stop_pieces_at(&self, most: Option<usize>) {
-        self.switch.pieces.lock().unwrap().stop_at = most;
+        self.switch.pieces.lock().stop_at = most;
     }
 
     /// Loses the next response that reports an installed snapshot.
@@ -388,11 +389,11 @@ impl Cluster {
 
     /// Cuts off a server: no message reaches it or comes from it.
     pub fn cut(&self, id: u64) {
-        self.switch.cut.lock().unwrap().insert(id);
+        self.switch.cut.lock().insert(id);
     }
 
     pub fn heal(&self) {
-        self.switch.cut.lock().unwrap().clear();
+        self.switch.cut.lock().clear();
     }
 
     pub fn snapshot(&self, id: u64) {

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Not;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use remora_model::{KeyRange, LeaseId, limits};
@@ -134,7 +135,7 @@ impl AuditEntry {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Record> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Sets the caller: a user's name, the accessor id of a token, or neither.

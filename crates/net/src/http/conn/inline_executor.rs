@@ -5,10 +5,11 @@
 //! One request at a time runs here, so that concurrent requests do not wait for each other.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use hyper::rt::Executor;
+use parking_lot::{Mutex, MutexGuard};
 
 type Request = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -38,7 +39,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for InlineExecutor {
 
 impl InlineExecutor {
     fn slot(&self) -> MutexGuard<'_, Slot> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::sign::CertifiedKey;
@@ -87,7 +88,7 @@ impl PeerTls {
 
     /// Returns whether to log the error: false if the same one came from this address a moment ago.
     pub fn is_new(&self, from: IpAddr, error: &io::Error) -> bool {
-        let mut repeats = self.shared.repeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut repeats = self.shared.repeats.lock();
         repeats.is_new(&format!("{from} {error}"))
     }
 
@@ -200,8 +201,7 @@ impl PeerTls {
         calling: Option<(SocketAddr, RpcChannel)>,
     ) -> io::Result<Option<Arc<CertifiedKey>>> {
         let Some(certificate) = authenticator.presented(calling) else { return Ok(None) };
-        let mut certified_key =
-            self.shared.certified_key.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut certified_key = self.shared.certified_key.lock();
         if let Some((last, key)) = &*certified_key
             && Arc::ptr_eq(last, &certificate)
         {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType, date_time_ymd,
 };
@@ -70,13 +71,13 @@ impl TestCredentials {
     }
 
     pub fn retire(&self, id: u64) {
-        self.gone.lock().unwrap().insert(id);
+        self.gone.lock().insert(id);
     }
 }
 
 impl PeerAuthenticator for TestCredentials {
     fn presented(&self, _: Option<(SocketAddr, RpcChannel)>) -> Option<Arc<LocalCertificate>> {
-        self.presented.lock().unwrap().clone()
+        self.presented.lock().clone()
     }
 
     fn verify(&self, chain: &[&[u8]]) -> Result<VerifiedPeer, PeerRejected> {
@@ -121,7 +122,7 @@ impl PeerAuthenticator for TestCredentials {
     }
 
     fn check_peer(&self, peer: Peer) -> Result<(), PeerRejected> {
-        match self.gone.lock().unwrap().contains(&peer.id.0) {
+        match self.gone.lock().contains(&peer.id.0) {
             true => Err(PeerRejected::Retired(peer.id)),
             false => Ok(()),
         }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -39,7 +40,7 @@ impl Server {
         let last = Arc::new(Mutex::new(None));
         let seen = last.clone();
         let calls: Handler = Arc::new(move |caller, body| {
-            *seen.lock().unwrap() = Some(caller);
+            *seen.lock() = Some(caller);
             async move { Ok(body) }.boxed()
         });
         let endless = |_, _, mut pushes: StreamSender| {
@@ -63,7 +64,7 @@ impl Server {
     }
 
     fn last(&self) -> PeerCaller {
-        self.last.lock().unwrap().expect("somebody called")
+        self.last.lock().expect("somebody called")
     }
 }
 
@@ -185,7 +186,7 @@ async fn certificates_of_another_authority_are_refused_on_both_sides() {
         at(&pool_of(&TestCredentials::of(&ours, 3, Role::Server)), bare.addr, RpcChannel::Control)
             .await,
     );
-    assert!(bare.last.lock().unwrap().is_none());
+    assert!(bare.last.lock().is_none());
 }
 
 #[tokio::test]
@@ -218,9 +219,9 @@ async fn a_renewed_certificate_is_used_at_once_and_no_call_fails_over_it() {
     for n in 0..200u64 {
         if n % 20 == 10 {
             let renewed = authority.issue(1, Role::Server, later());
-            *server.identities.presented.lock().unwrap() = Some(renewed);
+            *server.identities.presented.lock() = Some(renewed);
             let renewed = authority.issue(100 + n, Role::Edge, later());
-            *identities.presented.lock().unwrap() = Some(renewed);
+            *identities.presented.lock() = Some(renewed);
         }
         let again = at(&pool, server.addr, RpcChannel::Control).await;
         assert!(again.is_ok(), "{again:?}");

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -205,7 +206,7 @@ impl Wal {
 
     /// Writes what is queued, and waits for the writer to end. Later operations fail.
     pub fn close(&self) {
-        let writer = self.open.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let writer = self.open.lock().take();
         if let Some(Writer { queue, worker }) = writer {
             drop(queue);
             worker.join();
@@ -214,7 +215,7 @@ impl Wal {
 
     fn send(&self, operation: Operation) {
         self.pressure.queued.fetch_add(size(&operation) as u64, Ordering::Relaxed);
-        let refused = match self.open.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
+        let refused = match self.open.lock().as_ref() {
             Some(writer) => writer.queue.send(operation).err().map(|refused| refused.0),
             None => Some(operation),
         };
