@@ -224,7 +224,7 @@ fn a_join_token_limits_the_services_of_its_edges() {
 }
 
 #[test]
-fn a_member_reports_a_join_token_with_other_restrictions_until_it_joins_again() {
+fn a_member_gets_the_restrictions_of_its_configured_join_token() {
     let server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
     let secret = server.client().put("/v1/acl/bootstrap", "").unwrap().json()["SecretID"].clone();
     let manager = server.client().with_token(secret.as_str().unwrap());
@@ -239,31 +239,35 @@ fn a_member_reports_a_join_token_with_other_restrictions_until_it_joins_again() 
     let mut edge = Agent::start(first);
     let at_edge = manager.at(&edge.spec.loopback.http());
     let report = || at_edge.get("/status").unwrap().text().to_string();
+    let instances = || manager.get("/v1/catalog/service/a").unwrap().json().to_string();
     let mut restart = |token: JoinToken, expected: &str| {
         edge.stop();
         edge.spec.token = token;
-        edge.start_again();
+        edge.launch_again();
         wait_for_text("the log names the token", expected, || edge.log());
     };
 
-    let retired = create(json!({ "services": ["a"] }));
+    let retired = create(json!({ "services": ["b"] }));
     let path = format!("/admin/join-tokens/{}", retired.id());
     assert_eq!(manager.delete(&path).unwrap().status, 200);
     restart(retired, "the configured join token was retired");
-    assert!(!report().contains("do not apply"), "{}", report());
-    for request in
-        [json!({ "services": ["a"] }), json!({ "services": ["a", "b"], "policies": ["web"] })]
-    {
-        let token = create(request);
-        let warning = format!("({}) do not apply", token.id());
-        restart(token, &warning);
-        wait_for_text("the status has the steps", "remora revoke vm", report);
-    }
+    wait_for_text("the edge keeps its rights", r#""Node":"vm""#, instances);
 
-    edge.stop();
-    assert_eq!(manager.post("/admin/revoke/vm", "").unwrap().status, 200);
-    edge.start_again();
-    wait_for_text("the new token applies", r#""key_policies":["web"]"#, || {
+    let mut change_token = |request: Value| {
+        let token = create(request);
+        let applied = format!(
+            "applied the policies and services of the configured join token ({})",
+            token.id()
+        );
+        restart(token, &applied);
+    };
+    change_token(json!({ "services": ["b"] }));
+    wait_for_text("the service is denied", "does not allow the service", report);
+    assert_eq!(instances(), "[]");
+
+    change_token(json!({ "services": ["a"], "policies": ["web"] }));
+    wait_for_text("the service is allowed again", r#""Node":"vm""#, instances);
+    wait_for_text("the policies apply", r#""key_policies":["web"]"#, || {
         at_edge.get("/status").unwrap().json().to_string()
     });
     assert!(!report().contains("do not apply"), "{}", report());

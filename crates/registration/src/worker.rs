@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use remora_cluster::{Cluster, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::{Gate, Level, TaskContext};
-use remora_model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
+use remora_model::{CheckKind, Health, Index, NodeId, Source, limits};
 use remora_replica::Watch;
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 
@@ -99,7 +99,7 @@ impl Worker {
 
     async fn serve(&mut self, mut inputs: Inputs) {
         let shutdown = self.context.shutdown.clone();
-        let mut watched = self.nodes_to_watch();
+        let mut watched = self.topics_to_watch();
         let mut watch = self.watch(&watched);
         let mut in_flight: Option<(CatalogUpdate, PendingProposal)> = None;
         let (mut requests, mut findings) = (Vec::new(), Vec::new());
@@ -114,10 +114,12 @@ impl Worker {
             if self.withdrawn {
                 return;
             }
-            let nodes = self.nodes_to_watch();
-            if nodes != watched {
-                watch = self.watch(&nodes);
-                watched = nodes;
+            let topics = self.topics_to_watch();
+            if topics != watched {
+                watch = self.watch(&topics);
+                watched = topics;
+                // The new topics may have changed since the last comparison.
+                self.sync.is_dirty = true;
                 self.update_aliases();
             }
             let next_timer = self.next_timer(in_flight.is_some());
@@ -149,15 +151,16 @@ impl Worker {
         }
     }
 
-    /// Returns the agent's own node, and those that its alias checks refer to.
-    fn nodes_to_watch(&self) -> BTreeSet<Folded> {
+    /// Returns the agent's own node and service limit, and the nodes of its alias checks.
+    fn topics_to_watch(&self) -> BTreeSet<Topic> {
         let own = &self.local.folded;
         let others = self.local.aliases().filter_map(|check| alias_check::subject(&check.def, own));
-        others.chain([own.clone()]).collect()
+        let nodes = others.chain([own.clone()]).map(Topic::Node);
+        nodes.chain(self.local.node.agent.map(Topic::Policies)).collect()
     }
 
-    fn watch(&self, nodes: &BTreeSet<Folded>) -> Watch {
-        self.cluster.watch(nodes.iter().cloned().map(Topic::Node))
+    fn watch(&self, topics: &BTreeSet<Topic>) -> Watch {
+        self.cluster.watch(topics.iter().cloned())
     }
 
     /// Updates the alias checks from the current state.

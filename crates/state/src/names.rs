@@ -126,7 +126,10 @@ impl Names {
                 put(&mut self.claims, *id, row.clone());
                 touch.topics.insert(Topic::Claims);
             }
-            NameChange::MemberServices(id, row) => put(&mut self.member_services, *id, row.clone()),
+            NameChange::MemberServices(id, row) => {
+                put(&mut self.member_services, *id, row.clone());
+                touch.topics.insert(Topic::Policies(*id));
+            }
             NameChange::TokenServices(id, row) => put(&mut self.token_services, *id, row.clone()),
         }
     }

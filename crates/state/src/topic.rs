@@ -47,7 +47,7 @@ pub enum Topic {
     Presences,
     /// The members of the cluster and its settings.
     Members,
-    /// The policies of a member.
+    /// The policies of a member, and the services that it may register.
     Policies(NodeId),
     /// The claims of agents' names.
     Claims,

@@ -1,7 +1,8 @@
-//! Reports a configured join token whose restrictions differ from those of this member.
+//! Applies a configured join token whose restrictions differ from those of this member.
 //!
-//! A member with a data directory does not present its token again, and only servers know the
-//! restrictions of a token. The agent therefore asks a server to compare them.
+//! A member with a data directory starts without presenting its token, and only servers know the
+//! restrictions of a token. The agent therefore asks a server to compare them, and joins again if
+//! they differ. It keeps its id, and replication follows the new policies.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,11 +10,14 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use remora_lifecycle::{Backoff, Level, StatusBoard};
+use remora_lifecycle::{Backoff, Level, Repeats};
 use remora_model::{NodeId, TokenId, limits};
-use remora_state::Topic;
-use remora_state::names::NAMES_LEVEL;
+use remora_state::{State, Topic};
 
+use super::discovery::{JoinRejection, ask_servers};
+use super::join_client::request_join;
+use super::join_server::TOO_MANY;
+use super::rejoin::Rejoin;
 use crate::edge::Edge;
 use crate::requests::retry;
 use crate::rpc::messages::{PeerRequest, PeerResponse, TokenComparison};
@@ -21,12 +25,16 @@ use crate::server::Server;
 
 const SUBJECT: &str = "cluster/token";
 
-/// Keeps a warning on the status board while the restrictions of `token` do not apply.
-pub async fn report(edge: &Edge, token: Option<TokenId>, name: &str, status_board: &StatusBoard) {
+/// Gives this member the restrictions of `token`. Keeps a warning on the status board while they do
+/// not apply.
+pub async fn apply(rejoin: &Rejoin, token: Option<TokenId>) {
     let Some(token) = token else { return };
-    let mut watch = edge.replica.watch([Topic::Members]);
-    // Servers of older releases do not know the request.
-    while edge.replica.snapshot().identity().level < NAMES_LEVEL {
+    let edge = &*rejoin.edge;
+    let mut watch = edge.replica.watch([Topic::Members, Topic::Claims]);
+    // Servers of older releases do not know the request. And a copy of the data directory must not
+    // change the rights of the agent that holds the name.
+    let may_ask = |state: &State| state.has_claims() && edge.holds_name(state);
+    while !may_ask(&edge.replica.snapshot()) {
         watch.changed().await;
     }
     let id = edge.id();
@@ -38,20 +46,54 @@ pub async fn report(edge: &Edge, token: Option<TokenId>, name: &str, status_boar
              policies and services"
         ),
         TokenComparison::Different => {
-            let text = format!(
-                "the policies and services of the configured join token ({token}) do not apply: \
-                 this agent keeps those of the token that it joined with. To apply them, stop the \
-                 agent, run `remora revoke {name}`, and start it again"
-            );
-            tracing::warn!("{text}");
-            status_board.set(SUBJECT, Level::Warning, text);
-            // A new id means that the agent has joined again, with the configured token.
-            while edge.id() == id {
-                watch.changed().await;
+            match join(rejoin, token).await {
+                Ok(()) => tracing::info!(
+                    "applied the policies and services of the configured join token ({token})"
+                ),
+                Err(why) => {
+                    warn(rejoin, token, &why);
+                    // A new id means that the agent has joined again, with the configured token.
+                    while edge.id() == id {
+                        watch.changed().await;
+                    }
+                }
             }
-            status_board.clear(SUBJECT);
+            rejoin.status_board.clear(SUBJECT);
         }
     }
+}
+
+/// Presents the token until a server decides. A rejection is not retried, because it counts against
+/// all agents at this address.
+async fn join(rejoin: &Rejoin, token: TokenId) -> Result<(), String> {
+    let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+    let mut repeats = Repeats::default();
+    let present = |addr| async move {
+        match request_join(&rejoin.agent_credentials, &rejoin.pool, addr, &rejoin.admission).await {
+            Err(JoinRejection::Refused(why)) if why != TOO_MANY => Ok(Err(why)),
+            other => other.map(Ok),
+        }
+    };
+    loop {
+        match ask_servers(&rejoin.pool, &rejoin.replica, &rejoin.join, present).await {
+            Ok(decision) => return decision.map(|admitted| rejoin.edge.set_id(admitted.node)),
+            Err(why) => {
+                if repeats.is_new(&why) {
+                    warn(rejoin, token, &why);
+                }
+                sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}
+
+fn warn(rejoin: &Rejoin, token: TokenId, why: &str) {
+    let text = format!(
+        "the policies and services of the configured join token ({token}) do not apply, and this \
+         agent keeps those of its former token: {why}"
+    );
+    tracing::warn!("{text}");
+    rejoin.status_board.set(SUBJECT, Level::Warning, text);
 }
 
 /// Asks servers until one answers.

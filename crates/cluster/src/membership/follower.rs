@@ -79,14 +79,13 @@ impl Startup {
         let tasks = context.tasks.clone();
         tasks.spawn("edge admission", async move {
             let addr = admission.peer_addr.ip();
-            let name = admission.name.clone();
             let membership = async {
                 tokio::join!(
                     rejoin.run(),
                     edge.stay_admitted(&agent_credentials, admission, context.clone()),
                     edge.keep_name(addr, &context.status_board),
                     deleted_policies::report(&edge, &context.status_board),
-                    changed_token::report(&edge, token, name.as_str(), &context.status_board),
+                    changed_token::apply(&rejoin, token),
                 )
             };
             // An agent that has released its name may serve clients for a while. It must not take

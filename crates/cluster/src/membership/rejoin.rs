@@ -32,7 +32,7 @@ pub struct Rejoin {
 }
 
 impl Rejoin {
-    pub async fn run(self) {
+    pub async fn run(&self) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let (mut rejected_by, mut repeats) =
             (self.agent_credentials.rejected_by(), Repeats::default());
