@@ -77,6 +77,12 @@ fn insertions(source: &str, statement: &[Located<'_>]) -> Option<Vec<(usize, Str
         {
             more
         }
+        // The result is a string. A filter would only be charged fuel for it.
+        Some((old, [(Token::Tilde, _), more @ ..]))
+            if text_of(source, old) == text_of(source, targets) && is_one_operand(more) =>
+        {
+            return None;
+        }
         _ => value,
     };
     let start = unchecked.first()?.1.start;
