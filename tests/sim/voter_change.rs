@@ -24,8 +24,8 @@ fn all_vote(world: &World) -> bool {
     statuses.all(|cluster_status| cluster_status.is_some_and(|s| s.synced && s.voters.len() == 3))
 }
 
-/// Interrupts a change of voters with `interrupt`, and heals the cluster. Then checks that the
-/// other servers accept writes without the first one.
+/// Interrupts a change of voters with `interrupt`. Then checks that the other servers accept writes
+/// without the first one.
 fn scenario(interrupt: fn(&mut World) -> Result<(), String>) -> Result<(), String> {
     let mut world = World::begin(3);
     (0..world.hosts.len()).for_each(|host| world.boot(host));
@@ -38,8 +38,6 @@ fn scenario(interrupt: fn(&mut World) -> Result<(), String>) -> Result<(), Strin
             .is_some_and(|cluster_status| cluster_status.voters.len() > 1)
     })?;
     interrupt(&mut world)?;
-    faults::heal(&mut world);
-    world.until("all servers are voters", all_vote)?;
     world.pass(SETTLING)?;
     world.crash(0, true);
     let taken = Arc::new(AtomicBool::new(false));
@@ -55,6 +53,11 @@ fn scenario(interrupt: fn(&mut World) -> Result<(), String>) -> Result<(), Strin
     world.until("the others go on without it", |_| taken.load(Ordering::SeqCst))
 }
 
+fn heal(world: &mut World) -> Result<(), String> {
+    faults::heal(world);
+    world.until("all servers are voters", all_vote)
+}
+
 fn on_new_thread(interrupt: fn(&mut World) -> Result<(), String>) {
     std::thread::spawn(move || scenario(interrupt)).join().unwrap().unwrap();
 }
@@ -63,7 +66,7 @@ fn on_new_thread(interrupt: fn(&mut World) -> Result<(), String>) {
 fn a_change_of_voters_is_finished_though_its_leader_died_halfway() {
     on_new_thread(|world| {
         world.crash(0, true);
-        Ok(())
+        heal(world)
     });
 }
 
@@ -71,6 +74,18 @@ fn a_change_of_voters_is_finished_though_its_leader_died_halfway() {
 fn a_change_of_voters_is_finished_though_its_leader_gave_up_halfway() {
     on_new_thread(|world| {
         faults::inject(world, Fault::Isolate(0), BEYOND_TIMEOUT);
-        world.pass(BEYOND_TIMEOUT)
+        world.pass(BEYOND_TIMEOUT)?;
+        heal(world)
+    });
+}
+
+#[test]
+fn a_leader_finishes_its_change_of_voters_before_it_stops() {
+    on_new_thread(|world| {
+        faults::inject(world, Fault::Stop(0), BEYOND_TIMEOUT);
+        // The disks stay slow until the leader has stopped, which keeps the change halfway.
+        world.pass(SETTLING)?;
+        world.hosts.iter().for_each(|host| host.disk.repair());
+        Ok(())
     });
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::sleep;
+use tokio::sync::MutexGuard;
+use tokio::time::{sleep, timeout};
 
 use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext, Tasks, run_blocking};
 use remora_model::{NodeId, limits};
@@ -33,6 +34,8 @@ const DISK: &str = "cluster/disk";
 const FULL: &str = "the disk has no room for more log: writes are refused until it has";
 /// Interval at which a server without a leader announces its address.
 const ANNOUNCE: Duration = Duration::from_millis(500);
+/// How long a stopping leader waits for a change of voters to complete.
+const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Everything that a server's background tasks need.
 pub(super) struct ServerTasks {
@@ -158,12 +161,25 @@ impl MembershipGuard {
 }
 
 async fn stop_server(server: &Server) {
+    let leads = server.raft.status().borrow().leads();
+    let _frozen = if leads { complete_voter_change(server).await } else { None };
     if server.raft.status().borrow().leads() {
         // A voter that has just stopped must not become the next leader.
         let reachable = answering_voters(server).await;
         server.record_live_servers(reachable.len(), reachable);
     }
     server.stop().await;
+}
+
+/// Completes a change of voters that the shutdown has interrupted. Halfway through, a quorum needs
+/// a majority of the old voters too, which the other servers may not have without this one.
+async fn complete_voter_change(server: &Server) -> Option<MutexGuard<'_, ()>> {
+    match timeout(VOTER_CHANGE_TIMEOUT, server.raft.freeze_membership()).await {
+        Ok(Ok(frozen)) => return Some(frozen),
+        Ok(Err(error)) => tracing::warn!(%error, "cannot complete the change of voters"),
+        Err(_) => tracing::warn!("the change of voters timed out"),
+    }
+    None
 }
 
 const LOST: &str = "this server's log has lost acknowledged entries: the agent stops, and joins \

@@ -13,7 +13,7 @@ use openraft::errors::{
     RaftError,
 };
 use openraft::{ChangeMembers, EmptyNode, ReadPolicy};
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 use remora_lifecycle::run_blocking;
@@ -313,6 +313,31 @@ impl RaftHandle {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await
     }
 
+    /// Completes the membership change in progress, even if its caller was cancelled. No other
+    /// change starts until the guard is dropped. Has no timeout.
+    pub async fn freeze_membership(&self) -> Result<MutexGuard<'_, ()>, MembershipError> {
+        let turn = self.inner.membership_lock.lock().await;
+        // openraft's metrics may not show a change yet that was just requested.
+        let last_change = self.inner.core.with_raft_state(|state| {
+            let members = state.membership_state.effective();
+            let index = members.log_id().as_ref().map_or(0, |entry| entry.index);
+            (index, members.membership().get_joint_config().len() > 1)
+        });
+        let (index, is_joint) =
+            last_change.await.map_err(|fatal| MembershipError::Stopped(fatal.to_string()))?;
+        // A leader may start the second half only after it has committed an entry of its own term.
+        let is_committed = |status: &Status| {
+            let committed = status.committed.unwrap_or_default();
+            committed.index >= index && (!is_joint || committed.term == status.term)
+        };
+        let mut status = self.status();
+        let _ = status.wait_for(|status| !status.leads() || is_committed(status)).await;
+        if is_joint {
+            self.change_locked(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await?;
+        }
+        Ok(turn)
+    }
+
     async fn change(
         &self,
         change: ChangeMembers<u64, EmptyNode>,
@@ -320,22 +345,32 @@ impl RaftHandle {
     ) -> Result<(), MembershipError> {
         let changed = async {
             let _turn = self.inner.membership_lock.lock().await;
-            self.inner.core.change_membership(change, retain).await
+            self.change_locked(change, retain).await
         };
-        match timeout(self.membership_timeout(), changed).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
+        timeout(self.membership_timeout(), changed).await.unwrap_or_else(|_| {
+            Err(MembershipError::Unknown("no quorum committed it in time".to_owned()))
+        })
+    }
+
+    /// Changes the membership. The caller holds `membership_lock`.
+    async fn change_locked(
+        &self,
+        change: ChangeMembers<u64, EmptyNode>,
+        retain: bool,
+    ) -> Result<(), MembershipError> {
+        match self.inner.core.change_membership(change, retain).await {
+            Ok(_) => Ok(()),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(MembershipError::NotLeader { leader: forward.leader_id.map(NodeId) })
             }
-            Ok(Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)))) => {
+            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
                 Err(MembershipError::Unknown("the leader changed meanwhile".to_owned()))
             }
-            Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_),
-            )))) => Err(MembershipError::Busy),
-            Ok(Err(RaftError::APIError(error))) => Err(MembershipError::Refused(error.to_string())),
-            Ok(Err(RaftError::Fatal(fatal))) => Err(MembershipError::Stopped(fatal.to_string())),
-            Err(_) => Err(MembershipError::Unknown("no quorum committed it in time".to_owned())),
+            ))) => Err(MembershipError::Busy),
+            Err(RaftError::APIError(error)) => Err(MembershipError::Refused(error.to_string())),
+            Err(RaftError::Fatal(fatal)) => Err(MembershipError::Stopped(fatal.to_string())),
         }
     }
 
