@@ -98,15 +98,13 @@ fn a_reload_applies_changed_services() {
         "{ name: c }]\nexec_checks: true\nmeta: { a: b }\nlocality: { region: r }\nupstreams: [",
     );
     agent.signal("-HUP");
-    eventually("the second change", TIMEOUT, || {
-        let now = services(&agent);
-        if now == ["by-api", "c"] { Ok(()) } else { Err(format!("{now:?}: {}", agent.log())) }
+    // The warning is the last step of a reload. The services change earlier.
+    let warning = "meta, locality, exec_checks: changed, but needs a restart to take effect";
+    eventually("the second reload has ended", TIMEOUT, || {
+        let status = client.get("/status")?.text();
+        if status.contains(warning) { Ok(()) } else { Err(status) }
     });
-    let status = client.get("/status").unwrap().text();
-    assert!(
-        status.contains("meta, locality, exec_checks: changed, but needs a restart to take effect"),
-        "{status}"
-    );
+    assert_eq!(services(&agent), ["by-api", "c"]);
     assert_eq!(client.get("/v1/agent/checks").unwrap().text(), "{}");
     // An invalid config changes nothing.
     rewrite("{ name: c, port: nonsense }");
