@@ -135,7 +135,8 @@ fn a_dead_voter_is_replaced_by_the_spare_while_writes_go_on() {
     assert!(longest < Duration::from_secs(5), "no write was taken for {longest:?}");
     assert_nothing_lost(load, &client);
 
-    cluster.servers[victim].launch_again();
+    // The leader sees the server as alive before that server answers on its own HTTP port.
+    cluster.servers[victim].start_again();
     wait_for_standby(&client, &cluster.servers[victim].spec.name);
     assert_eq!(id(&cluster.servers[victim]), victim_id, "the server keeps its id");
     let now = voters(&status(&client).unwrap());

@@ -9,11 +9,17 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use tokio::runtime::Runtime;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+
+/// Far longer than an agent takes to answer or reject a write.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A load that writes the keys `<prefix><n>`, through the given agents in turn, until it is
 /// stopped.
 pub struct Load {
     runtime: Runtime,
+    writer: JoinHandle<()>,
     stop: Arc<AtomicBool>,
     tally: Arc<Mutex<Tally>>,
 }
@@ -32,18 +38,20 @@ impl Load {
         let tally = Arc::new(Mutex::new(Tally::default()));
         let urls: Vec<String> =
             agents.iter().map(|agent| format!("http://{agent}/v1/kv/{prefix}")).collect();
-        runtime.spawn(write(urls, per_second, stop.clone(), tally.clone()));
-        Load { runtime, stop, tally }
+        let writer = runtime.spawn(write(urls, per_second, stop.clone(), tally.clone()));
+        Load { runtime, writer, stop, tally }
     }
 
     pub fn tally(&self) -> Tally {
         self.tally.lock().unwrap().clone()
     }
 
-    /// Stops the load. Writes in flight are cancelled and don't count as acknowledged.
+    /// Stops the load. Waits for the writes in flight, so that a slow one does not count as failed.
     pub fn stop(self) -> Tally {
         self.stop.store(true, Ordering::Relaxed);
-        self.runtime.shutdown_timeout(Duration::from_secs(1));
+        let writer = self.writer;
+        let drained = self.runtime.block_on(async { timeout(DRAIN_TIMEOUT, writer).await });
+        drained.expect("every write gets a response").unwrap();
         self.tally.lock().unwrap().clone()
     }
 }
@@ -56,6 +64,7 @@ async fn write(
 ) {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<&'static [u8]>>();
     let mut tick = tokio::time::interval(Duration::from_secs(1) / per_second);
+    let mut writes = JoinSet::new();
     let mut n = 0;
     while !stop.load(Ordering::Relaxed) {
         tick.tick().await;
@@ -65,7 +74,7 @@ async fn write(
         let request =
             http::Request::put(format!("{url}{n}")).body(Full::new(&b"written"[..])).unwrap();
         let (client, tally) = (client.clone(), tally.clone());
-        tokio::spawn(async move {
+        writes.spawn(async move {
             let Ok(answer) = client.request(request).await else { return };
             let status = answer.status();
             let Ok(body) = answer.into_body().collect().await else { return };
@@ -74,4 +83,5 @@ async fn write(
             }
         });
     }
+    writes.join_all().await;
 }
