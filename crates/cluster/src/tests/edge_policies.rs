@@ -307,11 +307,11 @@ async fn relay_and_edge_hold_the_services_that_their_policies_allow_now() {
     assert!(has_only("web"));
     register(&server, "web", "second").await;
     register(&server, "db", "second").await;
+    // The agents' own tasks may log more entries after the read.
+    let acknowledged = server.cluster.snapshot().index();
     let read = edge.cluster.read(Consistency::Linearizable).await.unwrap();
-    assert_eq!(
-        (read.instances("web").count(), read.index()),
-        (2, server.cluster.snapshot().index())
-    );
+    assert_eq!(read.instances("web").count(), 2);
+    assert!(read.index() >= acknowledged, "{} < {acknowledged}", read.index());
     assert!(server.cluster.reached_all().await);
 
     set_rules(&server, r#"service "db" { policy = "read" }"#).await;
