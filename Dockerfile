@@ -9,9 +9,12 @@ ARG RUST=rust:1.95-bookworm
 FROM ${RUST} AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked \
+# On x86-64 the script installs valgrind and two clients, to record which functions an agent calls.
+# `--build-arg REMORA_ORDER=no` skips that, at the cost of resident memory.
+ARG REMORA_ORDER=yes
+RUN program=$(scripts/build) \
     && mkdir -p /image/data && mkdir -m 1777 /image/tmp \
-    && cp target/*/dist/remora /image/remora
+    && cp "$program" /image/remora
 
 FROM scratch
 COPY --from=build /image/remora /remora

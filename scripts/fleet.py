@@ -20,19 +20,13 @@ def need(program, package):
     subprocess.run(["bash", "-euo", "pipefail", "-c", script], cwd=ROOT, check=True)
 
 
-def built():
-    """Returns the path of the program in a build of the profile `dist`."""
-    host = subprocess.run(["rustc", "--print", "host-tuple"], check=True, capture_output=True, text=True)
-    return f"{ROOT}/target/{host.stdout.strip()}/dist/remora"
-
-
 def binary():
-    """Returns the program to measure: $REMORA, or else a new build of the profile `dist`."""
+    """Returns the program to measure: $REMORA, or else the one that scripts/build makes."""
     if os.environ.get("REMORA"):
         program = os.path.abspath(os.environ["REMORA"])
     else:
-        subprocess.run(["cargo", "build", "--profile", "dist", "--locked"], cwd=ROOT, check=True)
-        program = built()
+        build = subprocess.run([f"{ROOT}/scripts/build"], check=True, stdout=subprocess.PIPE, text=True)
+        program = os.path.join(ROOT, build.stdout.strip())
     if not os.access(program, os.X_OK):
         raise SystemExit(f"there is no program {program}")
     return program
@@ -124,6 +118,7 @@ class Fleet:
     def __init__(self, network, remora=None):
         self.network = network
         self.remora = remora or binary()
+        os.makedirs(f"{ROOT}/target", exist_ok=True)
         self.dir = tempfile.mkdtemp(prefix="bench.", dir=f"{ROOT}/target")
         self.running = []
         offline = [self.remora, "join-token", "--offline"]
