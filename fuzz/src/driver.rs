@@ -1,21 +1,21 @@
-//! One libFuzzer program for all targets.
-//!
-//! With `REMORA_FUZZ_TARGET` it fuzzes that target, and its arguments are libFuzzer's. Without, it
-//! writes each target's seeds and dictionary below a directory, and prints the targets' names.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic is a finding")]
+//! Runs any of the targets with libFuzzer.
 
 use std::ffi::{CString, c_char, c_int};
 use std::path::Path;
 use std::sync::OnceLock;
 use std::{env, fs, io, process, ptr, slice};
 
-use remora_fuzz::{TARGETS, Target};
+use crate::{TARGETS, Target};
 
 static CHOSEN: OnceLock<&Target> = OnceLock::new();
 
-fn main() -> io::Result<()> {
+/// With `REMORA_FUZZ_TARGET`, fuzzes that target, and the process's arguments are libFuzzer's.
+/// Without, writes each target's seeds and dictionary below a directory, and prints their names.
+///
+/// A program that calls this links only with the flags of `fuzz/instrument`.
+pub fn run() -> io::Result<()> {
     let Ok(name) = env::var("REMORA_FUZZ_TARGET") else {
-        let directory = env::args().nth(1).expect("usage: remora-fuzz DIRECTORY");
+        let directory = env::args().nth(1).expect("usage: fuzz DIRECTORY");
         for target in &TARGETS {
             write_inputs(target, &Path::new(&directory).join(target.name))?;
             println!("{}", target.name);

@@ -3,6 +3,7 @@
 
 mod backup;
 mod dns;
+pub mod driver;
 mod filter;
 mod hcl;
 mod hpack;
@@ -47,8 +48,8 @@ pub static TARGETS: [Target; 15] = [
 const SEPARATOR: &[u8] = b"\n~~\n";
 
 impl Target {
-    /// Returns the tokens that libFuzzer inserts: the target's own, and the words in its seeds. In
-    /// a static program, libFuzzer cannot learn them from calls of `memcmp`.
+    /// Returns the tokens that libFuzzer inserts: the target's own, and the words in its seeds.
+    /// Without a sanitizer, libFuzzer cannot learn them from calls of `memcmp`.
     pub fn dictionary(&self) -> BTreeSet<Vec<u8>> {
         let mut words: BTreeSet<Vec<u8>> = self.words.split(' ').map(Vec::from).collect();
         words.remove(b"".as_slice());
