@@ -214,10 +214,9 @@ fn restart_with_damaged_log(damage: impl Fn(&mut Cluster, u64)) {
 }
 
 /// If a follower's log has become shorter, openraft panics in a debug build and believes it in a
-/// release build. Neither may happen. These tests run with debug assertions.
+/// release build. Neither may happen.
 #[test]
 fn a_server_that_lost_its_log_gets_no_more_entries() {
-    const { assert!(cfg!(debug_assertions)) };
     restart_with_damaged_log(|cluster, lost| cluster.wipe(lost));
 }
 
