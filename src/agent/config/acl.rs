@@ -3,24 +3,13 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use serde::Deserialize;
-
 use remora_access::{AclCommand, DefaultPolicy};
 use remora_cluster::{OwnToken, OwnTokens};
 use remora_model::{bare, limits};
 
-use super::load::ConfigError;
-use super::schema::{AclSection, File};
+use super::error::ConfigError;
+use super::schema::{AclSection, DefaultSetting, File};
 use super::token::{TokenSource, read};
-
-/// The value of `acl.default_policy`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum DefaultSetting {
-    #[default]
-    Deny,
-    Allow,
-}
 
 /// Returns the command that enables ACLs in a cluster that this agent bootstraps. Returns `None` if
 /// ACLs stay disabled.

@@ -8,8 +8,9 @@ use serde_json::{Map, Value};
 use remora_consul::{DecodeError, Definition, UNKNOWN_KEY};
 use remora_model::CheckDef;
 
-use super::load::{self, ConfigError};
+use super::error::ConfigError;
 use super::service::{Service, parse_service};
+use super::yaml;
 
 /// The extensions of files that define services. Consul reads the first two.
 const EXTENSIONS: [&str; 4] = ["hcl", "json", "yaml", "yml"];
@@ -35,7 +36,7 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<Vec<Definition>, Con
         Ok(none) if none.is_empty() => return Err(own),
         Err(_) if !is_json => {
             // Consul's keys in YAML.
-            let root = load::parse_as::<Map<String, Value>>(file, text);
+            let root = yaml::parse_as::<Map<String, Value>>(file, text);
             root.and_then(|root| remora_consul::definitions_in(root).map_err(wrong))
         }
         read => read,
@@ -63,7 +64,7 @@ pub(super) fn services_in(dir: &Path) -> Result<Vec<Service>, ConfigError> {
     files.sort();
     let (mut services, mut checks) = (Vec::new(), Vec::new());
     for file in files {
-        let text = load::read(&file)?;
+        let text = yaml::read(&file)?;
         for definition in parse_definitions(&file, &text)? {
             match definition {
                 Definition::Service(def, checks) => services.push(Service { def, checks }),

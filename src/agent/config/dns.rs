@@ -2,8 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::load::ConfigError;
-use super::resolve::check_exposure;
+use super::error::{ConfigError, check_exposure};
 use super::schema::{DnsSection, ForwardSetting, SoaSection};
 use super::value_types::{Listen, Span};
 

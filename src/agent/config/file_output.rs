@@ -1,175 +1,21 @@
-//! The config sections `templates`, `files` and `reloads`: their schema, and their conversion into
-//! the files frontend's config.
+//! Converts the sections `templates`, `files` and `reloads` into the files frontend's config.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
-use serde::{Deserialize, Deserializer, de};
-
 use remora_files::{
-    Account, Attributes, Config, Guard, PrefixSpec, ReloadAction, ReloadSpec, ShrinkLimit, Slots,
+    Attributes, Config, Guard, PrefixSpec, ReloadAction, ReloadSpec, ShrinkLimit, Slots,
     TemplateSource, TemplateSpec, Wait,
 };
-use remora_lifecycle::Signal;
 use remora_model::limits;
-use remora_render::Format;
 
-use super::load::ConfigError;
-use super::template_syntax::{self, TemplateEngine};
-use super::value_types::{Argv, Mode, Span, given};
-use super::whole_file;
+use super::error::ConfigError;
+use super::schema::{FilesSection, ReloadSection, ReloadSetting, TemplateSection, WaitSection};
+use super::value_types::{AccountSetting, Mode, Percent, Span};
+use super::{template_syntax, whole_file};
 
 /// The name prefix of the locks that implement `slots`.
 const LOCK_PREFIX: &str = "remora/reload/";
-
-/// An entry of `templates`.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TemplateSection {
-    pub source: Option<PathBuf>,
-    pub contents: Option<String>,
-    pub engine: Option<TemplateEngine>,
-    pub left_delimiter: Option<String>,
-    pub right_delimiter: Option<String>,
-    pub prefix: Option<String>,
-    pub destination: PathBuf,
-    pub mode: Option<Mode>,
-    pub owner: Option<AccountSetting>,
-    pub group: Option<AccountSetting>,
-    pub create_dirs: Option<bool>,
-    #[serde(default, deserialize_with = "given")]
-    pub backup: bool,
-    #[serde(default, deserialize_with = "given")]
-    pub min_instances: usize,
-    pub max_shrink: Option<Percent>,
-    pub shrink_wait: Option<Span>,
-    pub check: Option<Argv>,
-    pub reload: Option<ReloadSetting>,
-    pub wait: Option<WaitSection>,
-}
-
-/// The `wait` block: how long changes are debounced before a file is written.
-#[derive(Debug, Clone, Copy, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct WaitSection {
-    pub min: Span,
-    pub max: Span,
-}
-
-/// An entry of `files`: keys that are written to a directory or to one file.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FilesSection {
-    pub prefix: Option<String>,
-    pub key: Option<String>,
-    pub directory: Option<PathBuf>,
-    pub file: Option<PathBuf>,
-    pub format: Option<Format>,
-    pub mode: Option<Mode>,
-    pub owner: Option<AccountSetting>,
-    pub group: Option<AccountSetting>,
-    pub check: Option<Argv>,
-    pub reload: Option<ReloadSetting>,
-    pub wait: Option<WaitSection>,
-}
-
-/// An entry of `reloads`, or an inline `reload` block: the action after a file has changed.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct ReloadSection {
-    pub command: Option<Argv>,
-    pub signal: Option<Signal>,
-    pub pid_file: Option<PathBuf>,
-    pub timeout: Option<Span>,
-    pub min_interval: Option<Span>,
-    pub splay: Option<Span>,
-    pub slots: Option<usize>,
-    #[serde(deserialize_with = "given")]
-    pub rollback: bool,
-}
-
-/// The value of `reload`: a command, the name of an entry of `reloads`, or such an entry inline.
-#[derive(Debug, Clone)]
-pub enum ReloadSetting {
-    Own(ReloadSection),
-    Named(String),
-}
-
-impl ReloadSetting {
-    pub(super) fn pid_file(&mut self) -> Option<&mut PathBuf> {
-        match self {
-            ReloadSetting::Own(section) => section.pid_file.as_mut(),
-            ReloadSetting::Named(_) => None,
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for ReloadSetting {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Visitor;
-
-        impl<'de> de::Visitor<'de> for Visitor {
-            type Value = ReloadSetting;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a command, the name of an entry of `reloads`, or a block of keys")
-            }
-
-            fn visit_str<E>(self, name: &str) -> Result<ReloadSetting, E> {
-                Ok(ReloadSetting::Named(name.to_owned()))
-            }
-
-            fn visit_seq<A: de::SeqAccess<'de>>(self, list: A) -> Result<ReloadSetting, A::Error> {
-                let command = Some(Argv::deserialize(SeqAccessDeserializer::new(list))?);
-                Ok(ReloadSetting::Own(ReloadSection { command, ..ReloadSection::default() }))
-            }
-
-            fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<ReloadSetting, A::Error> {
-                ReloadSection::deserialize(MapAccessDeserializer::new(map)).map(ReloadSetting::Own)
-            }
-        }
-
-        from.deserialize_any(Visitor)
-    }
-}
-
-/// A user or group: a name or a number.
-#[derive(Debug, Clone)]
-pub struct AccountSetting(Account);
-
-impl<'de> Deserialize<'de> for AccountSetting {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(from)?;
-        match text.parse() {
-            // chown(2) takes the highest number for "leave it as it is".
-            Ok(u32::MAX) => Err(de::Error::custom(format!("{text} is no user or group"))),
-            Ok(id) => Ok(AccountSetting(Account::Id(id))),
-            Err(_) if text.is_empty() || text.contains([':', '/', '\n']) => {
-                Err(de::Error::custom(format!("{text:?} is no name of a user or group")))
-            }
-            Err(_) => Ok(AccountSetting(Account::Name(text))),
-        }
-    }
-}
-
-/// A percentage such as `50%`.
-#[derive(Debug, Clone, Copy)]
-pub struct Percent(u8);
-
-impl<'de> Deserialize<'de> for Percent {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(from)?;
-        let number =
-            text.trim().strip_suffix('%').and_then(|number| number.trim_end().parse().ok());
-        match number {
-            Some(percent @ 0..=99) => Ok(Percent(percent)),
-            _ => Err(de::Error::custom(format!("{text:?} is not a percentage from 0% to 99%"))),
-        }
-    }
-}
 
 /// Checks the entries of the three sections against each other.
 pub(super) fn file_outputs(
@@ -346,6 +192,9 @@ fn reload_spec(
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+
+    use remora_files::Account;
+    use remora_lifecycle::Signal;
 
     use crate::agent::config::file_output::*;
     use crate::agent::config::load::parse;

@@ -7,8 +7,8 @@ use std::path::Path;
 use remora_files::{Argv, ReloadAction, ReloadSpec};
 use remora_model::{CheckKind, Target};
 
-use super::load::ConfigError;
-use super::resolve::Resolved;
+use super::error::ConfigError;
+use super::resolved::Resolved;
 
 /// Reports missing programs and unusable paths, for `check-config`. An agent starts regardless,
 /// because a program may be installed later.

@@ -1,62 +1,11 @@
-//! Reads YAML, with errors that name the file, the line, the column and the key.
+//! Loads the config file, and the service definitions that it refers to.
 
-use std::borrow::Cow;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
-
-use serde::de::DeserializeOwned;
-
-use remora_model::read_text;
-use remora_net::RouteError;
 
 use super::definitions::services_in;
+use super::error::ConfigError;
 use super::schema::File;
-use super::yaml_error::explain;
-
-/// Maximum size of a config file, far more than any real one has. It keeps a wrong path from
-/// filling the memory.
-const MAX_SIZE: u64 = 4 * 1024 * 1024;
-
-/// Why a config cannot be loaded or resolved.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    #[error("{}: cannot read the config: {source}", file.display())]
-    Read { file: PathBuf, source: io::Error },
-    #[error("{}: the config has {size} bytes, at most {MAX_SIZE} are read", file.display())]
-    Large { file: PathBuf, size: u64 },
-    /// `place` is `:line:column` if known. `key` is like `services[0].port: `, or empty.
-    #[error("{}{place}: {key}{message}", file.display())]
-    Invalid { file: PathBuf, place: String, key: String, message: String },
-    /// An error that only shows once flags, environment and file are merged.
-    #[error("{key}: {message}")]
-    Setting { key: String, message: String },
-    /// The config may be right, but a file that it names is missing. It may exist at the next
-    /// start.
-    #[error("{key}: {message}")]
-    Missing { key: String, message: String },
-    /// The config may be right, but the network is not up yet, as on a machine that boots.
-    #[error("cluster.advertise: {0}")]
-    Address(#[from] RouteError),
-}
-
-impl ConfigError {
-    pub fn setting(key: impl Into<String>, message: impl Into<String>) -> ConfigError {
-        ConfigError::Setting { key: key.into(), message: message.into() }
-    }
-
-    /// Returns whether another start may succeed with the same config, because a file or the
-    /// network was late.
-    pub fn is_transient(&self) -> bool {
-        match self {
-            ConfigError::Read { .. } | ConfigError::Missing { .. } | ConfigError::Address(_) => {
-                true
-            }
-            ConfigError::Large { .. }
-            | ConfigError::Invalid { .. }
-            | ConfigError::Setting { .. } => false,
-        }
-    }
-}
+use super::yaml::{parse_as, read};
 
 /// Loads the config from a file, and the services from its `service_dir`.
 pub fn load(file: &Path) -> Result<File, ConfigError> {
@@ -84,26 +33,6 @@ fn expand_home(path: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {
     }
 }
 
-/// Reads the text of a file.
-pub(super) fn read(file: &Path) -> Result<String, ConfigError> {
-    let failed = |source| ConfigError::Read { file: file.to_owned(), source };
-    let size = fs::metadata(file).map_err(failed)?.len();
-    if size > MAX_SIZE {
-        return Err(ConfigError::Large { file: file.to_owned(), size });
-    }
-    decode(file, &fs::read(file).map_err(failed)?)
-}
-
-/// Decodes text in the encodings that editors use. Errors name `file`.
-pub fn decode(file: &Path, bytes: &[u8]) -> Result<String, ConfigError> {
-    read_text(bytes).map(Cow::into_owned).map_err(|error| ConfigError::Invalid {
-        file: file.to_owned(),
-        place: String::new(),
-        key: String::new(),
-        message: error.to_string(),
-    })
-}
-
 /// Parses a config. Errors name `file`. An empty text is the default config.
 pub fn parse(file: &Path, text: &str) -> Result<File, ConfigError> {
     let content = |line: &str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
@@ -111,28 +40,6 @@ pub fn parse(file: &Path, text: &str) -> Result<File, ConfigError> {
         return Ok(File::default());
     }
     parse_as(file, text)
-}
-
-/// Parses one section of a config. Errors name `file`.
-pub fn parse_as<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T, ConfigError> {
-    let mut key = String::new();
-    let parsed = serde_saphyr::with_deserializer_from_str(text, |yaml| {
-        serde_path_to_error::deserialize(yaml).map_err(|error| {
-            key = error.path().to_string();
-            error.into_inner()
-        })
-    });
-    parsed.map_err(|error| {
-        let place = match error.location() {
-            Some(at) if at.line() > 0 => format!(":{}:{}", at.line(), at.column()),
-            _ => String::new(),
-        };
-        // The last part of the path is unknown if the key itself is wrong.
-        let key = key.trim_end_matches(['?', '.']);
-        let key = if key.is_empty() { String::new() } else { format!("{key}: ") };
-        let message = explain(error.without_snippet(), text);
-        ConfigError::Invalid { file: file.to_owned(), place, key, message }
-    })
 }
 
 #[cfg(test)]

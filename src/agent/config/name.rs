@@ -2,7 +2,7 @@
 
 use remora_model::NodeName;
 
-use super::load::ConfigError;
+use super::error::ConfigError;
 use super::previous_run::PreviousRun;
 
 /// Returns the agent's name. A container that is recreated has its old volume and a new host name.

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use remora_cluster::ConfiguredRole;
 
-use super::load::ConfigError;
-use super::resolve::Resolved;
+use super::error::ConfigError;
+use super::resolved::Resolved;
 use super::value_types::HttpListen;
 
 /// A listener with its config key. The kernel chooses a port in place of 0.

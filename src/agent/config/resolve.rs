@@ -13,19 +13,20 @@ use remora_raft::LogSizes;
 use remora_state::{LEVEL, Settings};
 use remora_telemetry::Tracer;
 
-use super::file_output::{TemplateSection, file_outputs};
-use super::load::ConfigError;
+use super::error::{ConfigError, check_exposure};
+use super::file_output::file_outputs;
 use super::name::name;
 use super::ports::check_conflicts;
 use super::previous_run::PreviousRun;
+use super::resolved::{HttpConfig, Resolved};
 use super::run::RunSection;
-use super::schema::{ClusterSection, File, HttpSection, LimitsSection, RoleSetting};
+use super::schema::{
+    ClusterSection, File, HttpSection, LimitsSection, RoleSetting, TemplateSection,
+};
 use super::service::Service;
 use super::upstream::{UpstreamSection, upstreams};
 use super::value_types::{Advertise, HttpListen, Listen};
 use super::{acl, client_urls, token};
-use crate::agent::app::AppSpec;
-use crate::agent::trace_exporter::TracesConfig;
 
 /// The default address for other agents. It is on all interfaces, because each peer has to
 /// authenticate with a certificate of the cluster.
@@ -55,34 +56,6 @@ pub struct Flags {
     pub services: Vec<Service>,
     pub templates: Vec<TemplateSection>,
     pub run: Option<RunSection>,
-}
-
-/// The config of every module, validated and consistent with each other.
-#[derive(Debug)]
-pub struct Resolved {
-    pub cluster: remora_cluster::Config,
-    pub registration: remora_registration::Config,
-    pub http: HttpConfig,
-    pub consul: remora_consul::Config,
-    pub etcd: remora_etcd::Config,
-    pub dns: remora_dns::Config,
-    pub proxy: remora_proxy::Config,
-    pub files: remora_files::Config,
-    /// The trace export. `None` if tracing is off.
-    pub traces: TracesConfig,
-    pub app: Option<AppSpec>,
-}
-
-/// The resolved config of the HTTP listeners.
-#[derive(Debug)]
-pub struct HttpConfig {
-    pub listen: Vec<HttpListen>,
-    /// Set if any of `listen` uses TLS.
-    pub tls: Option<TlsFiles>,
-    pub hosts: Vec<String>,
-    /// True if the web UI is served.
-    pub ui: bool,
-    pub audit_log: Option<PathBuf>,
 }
 
 /// Merges the flags into the config file's settings, fills in defaults, and validates the result.
@@ -188,20 +161,6 @@ fn settings(file: &File) -> Result<Settings, ConfigError> {
         return Err(ConfigError::setting("sessions.ttl_factor", message));
     }
     Ok(Settings { voters, standbys, quota, history, session_factor, ..default })
-}
-
-/// Rejects a listener beyond loopback, unless `insecure` is set. `allow` tells the user how to
-/// permit it.
-pub(super) fn check_exposure(
-    key: &str,
-    addr: SocketAddr,
-    insecure: bool,
-    allow: &str,
-) -> Result<(), ConfigError> {
-    if insecure || remora_net::is_loopback(addr) {
-        return Ok(());
-    }
-    Err(ConfigError::setting(key, format!("{addr} is beyond loopback and not secured; {allow}")))
 }
 
 fn join_names(join: &[String]) -> Result<(), ConfigError> {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, de};
 use remora_lifecycle::Signal;
 use remora_model::validate_service_name;
 
-use super::load::ConfigError;
+use super::error::ConfigError;
 use super::value_types::{Argv, HttpListen, Span, given, texts};
 use crate::agent::app::{AppSpec, Dependency, OnChange, ServiceWatch, Step, StopSettings};
 

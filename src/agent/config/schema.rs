@@ -1,22 +1,25 @@
 //! The schema of `remora.yaml`. Every key is optional; unknown keys are errors.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
 
-use serde::Deserialize;
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::{Deserialize, Deserializer, de};
 
 use remora_cluster::ConfiguredRole;
 use remora_consul::RawLocality;
+use remora_lifecycle::Signal;
 use remora_model::NodeName;
+use remora_render::Format;
 
-use super::acl::DefaultSetting;
-use super::file_output::{FilesSection, ReloadSection, ReloadSetting, TemplateSection};
 use super::run::RunSection;
 use super::service::Service;
 use super::traces::TracesSection;
 use super::upstream::UpstreamSection;
 use super::value_types::{
-    Advertise, HttpListen, Listen, NodeId, Period, QuotaSize, Size, Span, given, texts,
+    AccountSetting, Advertise, Argv, HttpListen, Listen, Mode, NodeId, Percent, Period, QuotaSize,
+    Size, Span, given, texts,
 };
 
 /// The contents of the config file, before flags and defaults are applied.
@@ -188,6 +191,15 @@ pub struct AclSection {
     pub token_file: Option<PathBuf>,
 }
 
+/// The value of `acl.default_policy`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DefaultSetting {
+    #[default]
+    Deny,
+    Allow,
+}
+
 /// The `http` section.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -272,4 +284,124 @@ pub struct TtlSection {
     /// TTLs by service name, by `prefix*` or for `*`.
     #[serde(deserialize_with = "given")]
     pub services: BTreeMap<String, Span>,
+}
+
+/// An entry of `templates`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TemplateSection {
+    pub source: Option<PathBuf>,
+    pub contents: Option<String>,
+    pub engine: Option<TemplateEngine>,
+    pub left_delimiter: Option<String>,
+    pub right_delimiter: Option<String>,
+    pub prefix: Option<String>,
+    pub destination: PathBuf,
+    pub mode: Option<Mode>,
+    pub owner: Option<AccountSetting>,
+    pub group: Option<AccountSetting>,
+    pub create_dirs: Option<bool>,
+    #[serde(default, deserialize_with = "given")]
+    pub backup: bool,
+    #[serde(default, deserialize_with = "given")]
+    pub min_instances: usize,
+    pub max_shrink: Option<Percent>,
+    pub shrink_wait: Option<Span>,
+    pub check: Option<Argv>,
+    pub reload: Option<ReloadSetting>,
+    pub wait: Option<WaitSection>,
+}
+
+/// The value of a template's `engine`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TemplateEngine {
+    Jinja,
+    ConsulTemplate,
+    Confd,
+}
+
+/// The `wait` block: how long changes are debounced before a file is written.
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WaitSection {
+    pub min: Span,
+    pub max: Span,
+}
+
+/// An entry of `files`: keys that are written to a directory or to one file.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FilesSection {
+    pub prefix: Option<String>,
+    pub key: Option<String>,
+    pub directory: Option<PathBuf>,
+    pub file: Option<PathBuf>,
+    pub format: Option<Format>,
+    pub mode: Option<Mode>,
+    pub owner: Option<AccountSetting>,
+    pub group: Option<AccountSetting>,
+    pub check: Option<Argv>,
+    pub reload: Option<ReloadSetting>,
+    pub wait: Option<WaitSection>,
+}
+
+/// An entry of `reloads`, or an inline `reload` block: the action after a file has changed.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ReloadSection {
+    pub command: Option<Argv>,
+    pub signal: Option<Signal>,
+    pub pid_file: Option<PathBuf>,
+    pub timeout: Option<Span>,
+    pub min_interval: Option<Span>,
+    pub splay: Option<Span>,
+    pub slots: Option<usize>,
+    #[serde(deserialize_with = "given")]
+    pub rollback: bool,
+}
+
+/// The value of `reload`: a command, the name of an entry of `reloads`, or such an entry inline.
+#[derive(Debug, Clone)]
+pub enum ReloadSetting {
+    Own(ReloadSection),
+    Named(String),
+}
+
+impl ReloadSetting {
+    fn pid_file(&mut self) -> Option<&mut PathBuf> {
+        match self {
+            ReloadSetting::Own(section) => section.pid_file.as_mut(),
+            ReloadSetting::Named(_) => None,
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for ReloadSetting {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        struct Visitor;
+
+        impl<'de> de::Visitor<'de> for Visitor {
+            type Value = ReloadSetting;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a command, the name of an entry of `reloads`, or a block of keys")
+            }
+
+            fn visit_str<E>(self, name: &str) -> Result<ReloadSetting, E> {
+                Ok(ReloadSetting::Named(name.to_owned()))
+            }
+
+            fn visit_seq<A: de::SeqAccess<'de>>(self, list: A) -> Result<ReloadSetting, A::Error> {
+                let command = Some(Argv::deserialize(SeqAccessDeserializer::new(list))?);
+                Ok(ReloadSetting::Own(ReloadSection { command, ..ReloadSection::default() }))
+            }
+
+            fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<ReloadSetting, A::Error> {
+                ReloadSection::deserialize(MapAccessDeserializer::new(map)).map(ReloadSetting::Own)
+            }
+        }
+
+        from.deserialize_any(Visitor)
+    }
 }

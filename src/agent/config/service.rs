@@ -11,8 +11,9 @@ use remora_model::{
 };
 
 use super::check::Check;
-use super::load::{self, ConfigError};
+use super::error::ConfigError;
 use super::value_types::{given, texts};
+use super::yaml;
 
 /// A service as written. Consul's keys are accepted too.
 #[derive(Debug, Clone, Deserialize)]
@@ -129,5 +130,5 @@ fn meta(meta: &BTreeMap<String, String>) -> Result<(), String> {
 
 /// Parses a file that defines one service, in YAML or JSON.
 pub fn parse_service(file: &Path, text: &str) -> Result<Service, ConfigError> {
-    load::parse_as(file, text)
+    yaml::parse_as(file, text)
 }

@@ -1,20 +1,9 @@
 //! The language of a template: its engine, by name or by the file's extension, and its delimiters.
 
-use serde::Deserialize;
-
 use remora_render::{Delimiters, Engine, Syntax};
 
-use super::file_output::TemplateSection;
-use super::load::ConfigError;
-
-/// The value of a template's `engine`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum TemplateEngine {
-    Jinja,
-    ConsulTemplate,
-    Confd,
-}
+use super::error::ConfigError;
+use super::schema::{TemplateEngine, TemplateSection};
 
 /// Returns a template's engine and delimiters. `key` names the template in errors.
 pub(super) fn resolve(key: &str, section: &TemplateSection) -> Result<Syntax, ConfigError> {

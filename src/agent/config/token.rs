@@ -10,7 +10,7 @@ use remora_identity::JoinToken;
 use remora_model::{bare, decode_text};
 use remora_net::os_error_text;
 
-use super::load::ConfigError;
+use super::error::ConfigError;
 
 /// The environment variable that holds the token itself.
 const VARIABLE: &str = "REMORA_JOIN_TOKEN";

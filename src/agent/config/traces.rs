@@ -57,7 +57,7 @@ impl<'de> Deserialize<'de> for Ratio {
 mod tests {
     use std::path::Path;
 
-    use crate::agent::config::parse;
+    use crate::agent::config::load::parse;
 
     fn read(traces: &str) -> Result<(String, Option<f64>), String> {
         let text = format!("traces: {{ {traces} }}\n");

@@ -10,8 +10,7 @@ use remora_net::ClientFiles;
 use remora_proxy::Policy;
 use remora_proxy::{EVERY_SERVICE, HashOn, InstanceTls, Protocol};
 
-use super::load::ConfigError;
-use super::resolve::check_exposure;
+use super::error::{ConfigError, check_exposure};
 use super::value_types::{HttpListen, Period, Span, given};
 
 /// Default idle timeout of a UDP session, during which a client keeps its instance.

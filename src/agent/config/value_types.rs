@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, de};
 use uuid::Uuid;
 
+use remora_files::Account;
 use remora_model::limits;
 
 /// Deserializes a value. A key without a value is treated as missing, because the value may just be
@@ -277,6 +278,41 @@ impl<'de> Deserialize<'de> for Mode {
             _ => {
                 Err(de::Error::custom(format!("{text:?} is no file mode: write it like \"0644\"")))
             }
+        }
+    }
+}
+
+/// A user or group: a name or a number.
+#[derive(Debug, Clone)]
+pub struct AccountSetting(pub Account);
+
+impl<'de> Deserialize<'de> for AccountSetting {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(from)?;
+        match text.parse() {
+            // chown(2) takes the highest number for "leave it as it is".
+            Ok(u32::MAX) => Err(de::Error::custom(format!("{text} is no user or group"))),
+            Ok(id) => Ok(AccountSetting(Account::Id(id))),
+            Err(_) if text.is_empty() || text.contains([':', '/', '\n']) => {
+                Err(de::Error::custom(format!("{text:?} is no name of a user or group")))
+            }
+            Err(_) => Ok(AccountSetting(Account::Name(text))),
+        }
+    }
+}
+
+/// A percentage such as `50%`.
+#[derive(Debug, Clone, Copy)]
+pub struct Percent(pub u8);
+
+impl<'de> Deserialize<'de> for Percent {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(from)?;
+        let number =
+            text.trim().strip_suffix('%').and_then(|number| number.trim_end().parse().ok());
+        match number {
+            Some(percent @ 0..=99) => Ok(Percent(percent)),
+            _ => Err(de::Error::custom(format!("{text:?} is not a percentage from 0% to 99%"))),
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use remora_render::{Format, key_as_is};
 
-use super::file_output::{FilesSection, TemplateSection};
-use super::load::ConfigError;
+use super::error::ConfigError;
+use super::schema::{FilesSection, TemplateSection};
 
 /// Returns the template that writes the file of an entry with `file`.
 pub(super) fn template_of(

@@ -1,0 +1,62 @@
+//! Errors of a config, and the one check that several sections share.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use remora_net::RouteError;
+
+/// Why a config cannot be loaded or resolved.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error("{}: cannot read the config: {source}", file.display())]
+    Read { file: PathBuf, source: io::Error },
+    #[error("{}: the config has {size} bytes, at most {max} are read", file.display())]
+    Large { file: PathBuf, size: u64, max: u64 },
+    /// `place` is `:line:column` if known. `key` is like `services[0].port: `, or empty.
+    #[error("{}{place}: {key}{message}", file.display())]
+    Invalid { file: PathBuf, place: String, key: String, message: String },
+    /// An error that only shows once flags, environment and file are merged.
+    #[error("{key}: {message}")]
+    Setting { key: String, message: String },
+    /// The config may be right, but a file that it names is missing. It may exist at the next
+    /// start.
+    #[error("{key}: {message}")]
+    Missing { key: String, message: String },
+    /// The config may be right, but the network is not up yet, as on a machine that boots.
+    #[error("cluster.advertise: {0}")]
+    Address(#[from] RouteError),
+}
+
+impl ConfigError {
+    pub fn setting(key: impl Into<String>, message: impl Into<String>) -> ConfigError {
+        ConfigError::Setting { key: key.into(), message: message.into() }
+    }
+
+    /// Returns whether another start may succeed with the same config, because a file or the
+    /// network was late.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            ConfigError::Read { .. } | ConfigError::Missing { .. } | ConfigError::Address(_) => {
+                true
+            }
+            ConfigError::Large { .. }
+            | ConfigError::Invalid { .. }
+            | ConfigError::Setting { .. } => false,
+        }
+    }
+}
+
+/// Rejects a listener beyond loopback, unless `insecure` is set. `allow` tells the user how to
+/// permit it.
+pub(super) fn check_exposure(
+    key: &str,
+    addr: SocketAddr,
+    insecure: bool,
+    allow: &str,
+) -> Result<(), ConfigError> {
+    if insecure || remora_net::is_loopback(addr) {
+        return Ok(());
+    }
+    Err(ConfigError::setting(key, format!("{addr} is beyond loopback and not secured; {allow}")))
+}

@@ -1,0 +1,37 @@
+//! The result of resolving a config: what each module is started with.
+
+use std::path::PathBuf;
+
+use remora_net::http::TlsFiles;
+
+use super::value_types::HttpListen;
+use crate::agent::app::AppSpec;
+use crate::agent::trace_exporter::TracesConfig;
+
+/// The config of every module, validated and consistent with each other.
+#[derive(Debug)]
+pub struct Resolved {
+    pub cluster: remora_cluster::Config,
+    pub registration: remora_registration::Config,
+    pub http: HttpConfig,
+    pub consul: remora_consul::Config,
+    pub etcd: remora_etcd::Config,
+    pub dns: remora_dns::Config,
+    pub proxy: remora_proxy::Config,
+    pub files: remora_files::Config,
+    /// The trace export. `None` if tracing is off.
+    pub traces: TracesConfig,
+    pub app: Option<AppSpec>,
+}
+
+/// The resolved config of the HTTP listeners.
+#[derive(Debug)]
+pub struct HttpConfig {
+    pub listen: Vec<HttpListen>,
+    /// Set if any of `listen` uses TLS.
+    pub tls: Option<TlsFiles>,
+    pub hosts: Vec<String>,
+    /// True if the web UI is served.
+    pub ui: bool,
+    pub audit_log: Option<PathBuf>,
+}
