@@ -156,24 +156,24 @@ enum Command {
 }
 
 /// An error with its exit code.
-struct Failure {
+struct CliError {
     exit: Exit,
     error: anyhow::Error,
 }
 
-impl<E: Into<anyhow::Error>> From<E> for Failure {
+impl<E: Into<anyhow::Error>> From<E> for CliError {
     fn from(error: E) -> Self {
-        Failure { exit: Exit::Failed, error: error.into() }
+        CliError { exit: Exit::Failed, error: error.into() }
     }
 }
 
-impl Failure {
-    fn usage(error: impl Into<anyhow::Error>) -> Failure {
-        Failure { exit: Exit::Usage, error: error.into() }
+impl CliError {
+    fn usage(error: impl Into<anyhow::Error>) -> CliError {
+        CliError { exit: Exit::Usage, error: error.into() }
     }
 }
 
-type Result<T = ()> = std::result::Result<T, Failure>;
+type Result<T = ()> = std::result::Result<T, CliError>;
 
 /// Formats an error with its causes. Skips a cause that the message already ends with.
 fn error_message(error: &anyhow::Error) -> String {
@@ -198,7 +198,7 @@ fn exit_result(status: ExitStatus) -> Result {
         return Ok(());
     }
     let error = anyhow::anyhow!("the command ended with {status}");
-    Err(Failure { exit: Exit::Command(process::exit_code(status)), error })
+    Err(CliError { exit: Exit::Command(process::exit_code(status)), error })
 }
 
 /// Writes the queued output when it is dropped, which a panic does too.

@@ -8,7 +8,7 @@ use remora_model::NodeName;
 use remora_net::BindError;
 use remora_telemetry::{LogConfig, LogFormat, init_logging};
 
-use super::{Exit, Failure, Result};
+use super::{CliError, Exit, Result};
 use crate::agent::config::{
     self, Advertise, ConfigError, File, Flags, HttpListen, Listen, Resolved, RoleSetting,
 };
@@ -66,7 +66,7 @@ impl LogArgs {
     pub(super) fn init(&self) -> Result {
         let format = if self.log_json { LogFormat::Json } else { LogFormat::Text };
         let config = LogConfig { format, filter: self.log.clone() };
-        init_logging(&config).map_err(|error| Failure::usage(anyhow::Error::msg(error)))
+        init_logging(&config).map_err(|error| CliError::usage(anyhow::Error::msg(error)))
     }
 }
 
@@ -75,21 +75,21 @@ pub(super) fn run(args: Args) -> Result<Exit> {
 }
 
 /// Maps an error of the agent to an exit code: 2 if the error is permanent, else 1.
-fn agent_failure(error: anyhow::Error) -> Failure {
+fn agent_failure(error: anyhow::Error) -> CliError {
     let has_permanent_cause = |cause: &(dyn std::error::Error + 'static)| {
         cause.downcast_ref::<ClusterError>().is_some_and(ClusterError::is_permanent)
     };
     if error.chain().any(has_permanent_cause) {
-        Failure::usage(error)
+        CliError::usage(error)
     } else {
-        Failure::from(add_flag_hint(error))
+        CliError::from(add_flag_hint(error))
     }
 }
 
 /// Maps a config error to an exit code. Code 2 tells a supervisor that a restart is useless, so a
 /// transient error gets 1.
-fn config_failure(error: ConfigError) -> Failure {
-    if error.is_transient() { Failure::from(error) } else { Failure::usage(error) }
+fn config_failure(error: ConfigError) -> CliError {
+    if error.is_transient() { CliError::from(error) } else { CliError::usage(error) }
 }
 
 /// Extends an "address in use" error with the flag that sets the listener's address.
@@ -130,7 +130,7 @@ impl Args {
             Some(path) => config::load(path).map_err(config_failure)?,
             None => File::default(),
         };
-        let flags = self.flags(more).map_err(|error| Failure::usage(anyhow::Error::msg(error)))?;
+        let flags = self.flags(more).map_err(|error| CliError::usage(anyhow::Error::msg(error)))?;
         let source = ConfigSource::new(self.config, file.clone(), flags.clone());
         let resolved = config::resolve(file, &flags).map_err(config_failure)?;
         Ok((resolved, source))

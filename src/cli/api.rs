@@ -17,7 +17,7 @@ use remora_net::{ClientFiles, is_not_http, is_not_tls, tls_error_text};
 
 use super::progress::Progress;
 use super::signals::{Signals, interrupted};
-use super::{Failure, Result};
+use super::{CliError, Result};
 
 pub(super) use line_stream::Lines;
 pub(super) use visibility::Visibility;
@@ -106,7 +106,7 @@ impl ApiArgs {
             .or_else(|| env_var("REMORA_HTTP_ADDR"))
             .or_else(|| env_var("CONSUL_HTTP_ADDR"))
             .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
-        let files = self.client_files().map_err(|error| Failure::usage(anyhow!(error)))?;
+        let files = self.client_files().map_err(|error| CliError::usage(anyhow!(error)))?;
         let ssl = env_var("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
         Api::open(&address, ssl, &files, self.resolve_token()?.as_ref())
     }
@@ -150,10 +150,10 @@ impl ApiArgs {
         };
         let bytes = std::fs::read(&file);
         let bytes = bytes.with_context(|| format!("{from}: cannot read {}", file.display()));
-        let bytes = bytes.map_err(Failure::usage)?;
+        let bytes = bytes.map_err(CliError::usage)?;
         let text = decode_text(&bytes);
         let text = text.ok_or_else(|| anyhow!("{from}: {}: the file is not text", file.display()));
-        Ok(token(&from, &text.map_err(Failure::usage)?))
+        Ok(token(&from, &text.map_err(CliError::usage)?))
     }
 
     fn client_files(&self) -> std::result::Result<ClientFiles, String> {
@@ -186,7 +186,7 @@ fn auth_headers(token: Option<&Token>) -> Result<HeaderMap> {
     if let Some(Token { from, secret }) = token {
         let bearer = HeaderValue::from_str(&format!("Bearer {secret}"));
         let what = "invalid token: it contains a control character";
-        let mut bearer = bearer.map_err(|_| Failure::usage(anyhow!("{from}: {what}")))?;
+        let mut bearer = bearer.map_err(|_| CliError::usage(anyhow!("{from}: {what}")))?;
         bearer.set_sensitive(true);
         headers.insert(AUTHORIZATION, bearer);
     }
@@ -202,9 +202,9 @@ impl Api {
     /// Creates the client. If `ssl` is true, an address without a scheme means https.
     fn open(address: &str, ssl: bool, files: &ClientFiles, token: Option<&Token>) -> Result<Api> {
         let endpoint =
-            parse_endpoint(address, ssl).map_err(|error| Failure::usage(anyhow!(error)))?;
+            parse_endpoint(address, ssl).map_err(|error| CliError::usage(anyhow!(error)))?;
         let mut builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(files.config().map_err(Failure::usage)?)
+            .tls_backend_preconfigured(files.config().map_err(CliError::usage)?)
             .default_headers(auth_headers(token)?)
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
@@ -382,7 +382,7 @@ fn error_message(body: &[u8]) -> String {
 }
 
 /// Explains a request that failed in transport: TLS, connecting, a timeout or a lost connection.
-fn transport_failure(base: &str, error: &reqwest::Error) -> Failure {
+fn transport_failure(base: &str, error: &reqwest::Error) -> CliError {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;

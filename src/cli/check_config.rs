@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Error;
 
-use super::{Failure, Result};
+use super::{CliError, Result};
 use crate::agent::config::{self, Flags};
 
 #[derive(clap::Args)]
@@ -14,8 +14,8 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let file = config::load(&args.file).map_err(Failure::usage)?;
-    let invalid = |error: Error| Failure::usage(error.context(args.file.display().to_string()));
+    let file = config::load(&args.file).map_err(CliError::usage)?;
+    let invalid = |error: Error| CliError::usage(error.context(args.file.display().to_string()));
     let resolved =
         config::resolve(file, &Flags::default()).map_err(|error| invalid(error.into()))?;
     if let Some(files) = &resolved.http.tls {

@@ -11,7 +11,7 @@ use remora_model::TokenId;
 
 use super::api::escape;
 use super::output::{self, CommonArgs};
-use super::{Failure, Result};
+use super::{CliError, Result};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -150,7 +150,7 @@ fn retire(common: &CommonArgs, text: &str) -> Result {
     let id = TokenId::parse(text.trim())
         .or_else(|| JoinToken::parse(text).ok().map(|token| token.id()))
         .ok_or_else(|| {
-            Failure::usage(anyhow!("a token's id has 16 hex digits: the fourth part of the token"))
+            CliError::usage(anyhow!("a token's id has 16 hex digits: the fourth part of the token"))
         })?;
     let path = format!("/admin/join-tokens/{}", escape(&id.to_string()));
     let reply = common.api.open()?.delete(&path)?.success()?;

@@ -16,7 +16,7 @@ use remora_net::http::url::clean;
 use super::api::{Api, escape, escape_path, fits_in_url};
 use super::input::read_value;
 use super::output::{self, CommonArgs, OutputArgs};
-use super::{Failure, Result};
+use super::{CliError, Result};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -173,7 +173,7 @@ fn put(api: &Api, key: &str, value: Vec<u8>, cas: Option<u64>, form: OutputArgs)
     report_write(reply.json()?, key, cas, "written", form)
 }
 
-fn add_limit_hint(failure: Failure) -> Failure {
+fn add_limit_hint(failure: CliError) -> CliError {
     failure.error.context("`limits.value` in the agent's config limits the size of a value").into()
 }
 
@@ -281,7 +281,7 @@ fn as_folder(folder: &str) -> String {
 
 fn path(key: &str) -> Result<String> {
     if key.is_empty() {
-        return Err(Failure::usage(anyhow!("a key must not be empty")));
+        return Err(CliError::usage(anyhow!("a key must not be empty")));
     }
     prefix_path(key)
 }
@@ -301,7 +301,7 @@ pub(super) fn prefix_range(prefix: &str) -> Value {
 fn prefix_path(key: &str) -> Result<String> {
     if !fits_in_url(key) {
         let what = "a key with a part . or .. cannot be named in a URL; use the etcd API for it";
-        return Err(Failure::usage(anyhow!("{key:?}: {what}")));
+        return Err(CliError::usage(anyhow!("{key:?}: {what}")));
     }
     Ok(format!("/v1/kv/{}", escape_path(key)))
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::api::{Api, Reply};
-use super::{Failure, Result};
+use super::{CliError, Result};
 
 /// Delay between attempts to reach the agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -95,7 +95,7 @@ impl<'a> Lease<'a> {
                     self.renewed_at.set(alive.then_some(sent));
                     every
                 }
-                Ok(Err::<_, Failure>(_)) => RETRY_DELAY,
+                Ok(Err::<_, CliError>(_)) => RETRY_DELAY,
                 Err(_) => Duration::ZERO,
             };
             sleep(pause).await;

@@ -16,7 +16,7 @@ use super::lock_attempt::LockAttempt;
 use super::lock_watchdog::Watchdog;
 use super::process_group::ProcessGroup;
 use super::signals::{Signals, interrupted};
-use super::{Exit, Failure, Result, exit_result};
+use super::{CliError, Exit, Result, exit_result};
 
 /// Minimum TTL of a lease at the servers.
 const MIN_TTL: Duration = Duration::from_secs(2);
@@ -97,24 +97,24 @@ impl LockRequest<'_> {
     }
 
     /// Returns the failure for a lock that was not acquired in time.
-    pub(super) fn not_acquired(&self, blocker: &str) -> Failure {
+    pub(super) fn not_acquired(&self, blocker: &str) -> CliError {
         let within = match self.args.timeout {
             Some(time) => format!(" within {}", humantime::format_duration(time)),
             None => String::new(),
         };
         let error = anyhow!("did not get {self}{within}: {blocker}");
-        Failure { exit: Exit::Command(self.args.conflict_exit_code), error }
+        CliError { exit: Exit::Command(self.args.conflict_exit_code), error }
     }
 }
 
 /// Acquires the lock, runs the command, and releases the lock.
 pub(super) fn run(request: &LockRequest<'_>) -> Result {
     if request.name.is_empty() {
-        return Err(Failure::usage(anyhow!("a name must not be empty")));
+        return Err(CliError::usage(anyhow!("a name must not be empty")));
     }
     if !fits_in_url(request.name) {
         let message = "a name must not have a part . or ..: no URL can name its queue";
-        return Err(Failure::usage(anyhow!("{:?}: {message}", request.name)));
+        return Err(CliError::usage(anyhow!("{:?}: {message}", request.name)));
     }
     let api = request.args.api.open()?;
     api.block_on(async {
@@ -196,7 +196,7 @@ fn start(command: &[String], fence: u64, key: String) -> Result<(Child, ProcessG
     let (program, arguments) = command.split_first().context("no command")?;
     let mut command = Command::new(program);
     command.args(arguments).env("REMORA_FENCE", fence.to_string());
-    ProcessGroup::start(command, key).map_err(|error| Failure {
+    ProcessGroup::start(command, key).map_err(|error| CliError {
         exit: Exit::Command(127),
         error: anyhow!("cannot start {program:?}: {error}"),
     })

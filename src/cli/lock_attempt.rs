@@ -20,7 +20,7 @@ use super::held_lock::HeldLock;
 use super::kv::prefix_range;
 use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke};
 use super::lease_lock::LockRequest;
-use super::{Failure, Result, output};
+use super::{CliError, Result, output};
 
 /// Wait time of one blocking query on the queue.
 const BLOCKING_WAIT: &str = "20s";
@@ -187,7 +187,7 @@ impl<'a> LockAttempt<'a> {
 
     /// Treats a failure as transient and reports it as the reason for waiting. Returns the failure
     /// if the user chose not to wait.
-    fn tolerate(&mut self, failure: Failure) -> Result {
+    fn tolerate(&mut self, failure: CliError) -> Result {
         if self.request.max_wait() == Some(Duration::ZERO) {
             return Err(failure);
         }

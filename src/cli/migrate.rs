@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 
-use super::{Failure, Result};
+use super::{CliError, Result};
 use output::Migrated;
 use settings::Block;
 
@@ -27,7 +27,7 @@ pub(super) struct Args {
 
 /// Prints the config. Untranslated settings are listed in its comments and on standard error.
 pub(super) fn run(args: &Args) -> Result {
-    let migrated = translate(&args.path).map_err(Failure::usage)?;
+    let migrated = translate(&args.path).map_err(CliError::usage)?;
     for note in &migrated.notes {
         eprintln!("{}: {}", note.place, note.reason);
     }

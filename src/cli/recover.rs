@@ -9,7 +9,7 @@ use anyhow::anyhow;
 
 use remora_cluster::ForceRecovery;
 
-use super::{Failure, Result, output};
+use super::{CliError, Result, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -25,7 +25,7 @@ pub(super) fn run(args: &Args) -> Result {
     let survivor = ForceRecovery::open(&args.data_dir)?;
     output::print(&recovery_warning(&survivor))?;
     if !args.yes && !confirmed(survivor.name.as_str())? {
-        return Err(Failure::usage(anyhow!("nothing was changed")));
+        return Err(CliError::usage(anyhow!("nothing was changed")));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let name = survivor.name.clone();

@@ -13,7 +13,7 @@ use remora_model::{
 use super::api::ApiArgs;
 use super::input::read_file;
 use super::output::{self, OutputArgs};
-use super::{Failure, Result};
+use super::{CliError, Result};
 use crate::agent::config;
 
 #[derive(clap::Args)]
@@ -30,11 +30,11 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result {
     let bytes = read_file(&args.file, limits::HTTP_BODY)?;
-    let text = config::decode(&args.file, &bytes).map_err(Failure::usage)?;
-    let definitions = config::parse_definitions(&args.file, &text).map_err(Failure::usage)?;
+    let text = config::decode(&args.file, &bytes).map_err(CliError::usage)?;
+    let definitions = config::parse_definitions(&args.file, &text).map_err(CliError::usage)?;
     if definitions.is_empty() {
         let why = format!("{}: defines no service and no check", args.file.display());
-        return Err(Failure::usage(anyhow::Error::msg(why)));
+        return Err(CliError::usage(anyhow::Error::msg(why)));
     }
     let api = args.api.open()?;
     let mut bodies = Vec::new();

@@ -16,7 +16,7 @@ use remora_state::{
 };
 
 use super::api::ApiArgs;
-use super::{Exit, Failure, Result, output};
+use super::{CliError, Exit, Result, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -40,7 +40,7 @@ pub(super) fn run(args: &Args) -> Result {
     let name = args.file.display().to_string();
     let engine = args.engine.clone().unwrap_or_else(|| Engine::of_file(&args.file));
     let syntax = Syntax { engine, ..Syntax::default() };
-    let template = Template::compile_as(&name, &source, &syntax).map_err(Failure::usage)?;
+    let template = Template::compile_as(&name, &source, &syntax).map_err(CliError::usage)?;
     let state = match &args.data {
         Some(file) => state_from_file(file)?,
         None => state_from_cluster(&args.api)?,
@@ -66,7 +66,7 @@ pub(super) fn run(args: &Args) -> Result {
     let (old, new) = (file.display().to_string(), name);
     let diff = TextDiff::from_lines(&before, &text);
     output::print_bytes(diff.unified_diff().header(&old, &new).to_string().as_bytes())?;
-    Err(Failure { exit: Exit::Failed, error: anyhow!("{old} would change") })
+    Err(CliError { exit: Exit::Failed, error: anyhow!("{old} would change") })
 }
 
 /// Parses the name of an engine. In `confd:/app`, `/app` is the prefix of the keys.
@@ -93,7 +93,7 @@ fn state_from_cluster(api: &ApiArgs) -> Result<State> {
 /// Returns a state that holds only the keys of a JSON file.
 fn state_from_file(file: &Path) -> Result<State> {
     let keys: BTreeMap<String, String> = serde_json::from_str(&read(file)?)
-        .map_err(|error| Failure::usage(anyhow!("{}: {error}", file.display())))?;
+        .map_err(|error| CliError::usage(anyhow!("{}: {error}", file.display())))?;
     let set = |(key, value): (String, String)| {
         Command::Kv(KvCommand::Set { key: key.into(), value: value.into(), flags: 0, cas: None })
     };

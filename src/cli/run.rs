@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use remora_lifecycle::Signal;
 
 use super::lease_lock::parse_time;
-use super::{Exit, Failure, Result};
+use super::{CliError, Exit, Result};
 use crate::agent::config::{
     self, Argv, ChangeAction, Flags, RunSection, Service, Span, StepSection, TemplateSection,
 };
@@ -165,9 +165,9 @@ fn template(text: &str) -> Result<TemplateSection> {
 
 /// Parses JSON as a section of the config, which fills in the defaults.
 fn parse_section<T: DeserializeOwned>(flag: &str, section: &Value) -> Result<T> {
-    config::parse_as(Path::new(flag), &section.to_string()).map_err(Failure::usage)
+    config::parse_as(Path::new(flag), &section.to_string()).map_err(CliError::usage)
 }
 
-fn invalid_flag(flag: &str, text: &str, hint: &str) -> Failure {
-    Failure::usage(anyhow!("{flag} {text:?}: {hint}"))
+fn invalid_flag(flag: &str, text: &str, hint: &str) -> CliError {
+    CliError::usage(anyhow!("{flag} {text:?}: {hint}"))
 }

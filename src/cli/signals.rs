@@ -6,7 +6,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use remora_lifecycle::process;
 
-use super::{Exit, Failure, Result};
+use super::{CliError, Exit, Result};
 
 /// Listeners for SIGINT, SIGTERM and SIGHUP.
 pub(super) struct Signals {
@@ -35,7 +35,7 @@ impl Signals {
 
 /// Returns the failure of an interrupted command. Its exit code is 128 plus the signal, as in
 /// shells.
-pub(super) fn interrupted(signal: Signal, during: &str) -> Failure {
+pub(super) fn interrupted(signal: Signal, during: &str) -> CliError {
     let exit = Exit::Command(process::exit_code_of(signal));
-    Failure { exit, error: anyhow!("interrupted while {during}") }
+    CliError { exit, error: anyhow!("interrupted while {during}") }
 }

@@ -15,7 +15,7 @@ use super::api::ApiArgs;
 use super::output::{self, OutputArgs};
 use super::progress::{Progress, Unit};
 use super::target::{Target, in_memory, is_stdio};
-use super::{Failure, Result};
+use super::{CliError, Result};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -173,7 +173,7 @@ impl Source {
         }
         let name = file.display().to_string();
         let opened = File::open(file).with_context(|| format!("cannot read {name}"));
-        let file = opened.map_err(Failure::usage)?;
+        let file = opened.map_err(CliError::usage)?;
         let is_stream = !file.metadata()?.is_file();
         Ok(Source { file, name, is_stream })
     }

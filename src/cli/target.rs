@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow};
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::{Failure, Result};
+use super::{CliError, Result};
 
 /// Maximum number of symlinks that are followed, as in the kernel.
 const MAX_SYMLINKS: usize = 40;
@@ -34,14 +34,14 @@ impl Target {
         if stdout.iter().any(|name| file == Path::new(name)) {
             if io::stdout().is_terminal() {
                 let message = "cannot write a backup to a terminal: name a file, or use a pipe";
-                return Err(Failure::usage(anyhow!(message)));
+                return Err(CliError::usage(anyhow!(message)));
             }
             return Ok(Target::Stream(io::stdout().as_fd().try_clone_to_owned()?.into()));
         }
         match fs::metadata(file) {
             Ok(old) if old.is_dir() => {
                 let message = format!("{} is a directory: name a file in it", file.display());
-                Err(Failure::usage(anyhow!(message)))
+                Err(CliError::usage(anyhow!(message)))
             }
             Ok(old) if old.is_file() => Ok(Target::File(PartialFile::replace(file, old)?.into())),
             Ok(_) => {

@@ -12,22 +12,22 @@ use remora_state::{Command, State};
 use remora_etcd_proto::*;
 
 use super::auth_interceptor::CallContext;
-use super::error::Failure;
+use super::error::EtcdError;
 use super::kv::{header, header_now, write};
 
 /// Has the leader apply a change of users, roles or permissions.
-async fn change(ctx: &CallContext, command: UserCommand) -> Result<ResponseHeader, Failure> {
+async fn change(ctx: &CallContext, command: UserCommand) -> Result<ResponseHeader, EtcdError> {
     Ok(write(ctx, Command::Account(command)).await?.1)
 }
 
-async fn read(ctx: &CallContext) -> Result<Arc<State>, Failure> {
+async fn read(ctx: &CallContext) -> Result<Arc<State>, EtcdError> {
     Ok(ctx.frontend.cluster.read(Consistency::Linearizable).await?)
 }
 
 pub(super) async fn enable(
     ctx: CallContext,
     _: AuthEnableRequest,
-) -> Result<AuthEnableResponse, Failure> {
+) -> Result<AuthEnableResponse, EtcdError> {
     let header = change(&ctx, UserCommand::Enable).await?;
     Ok(AuthEnableResponse { header: Some(header) })
 }
@@ -35,7 +35,7 @@ pub(super) async fn enable(
 pub(super) async fn disable(
     ctx: CallContext,
     _: AuthDisableRequest,
-) -> Result<AuthDisableResponse, Failure> {
+) -> Result<AuthDisableResponse, EtcdError> {
     let header = change(&ctx, UserCommand::Disable).await?;
     Ok(AuthDisableResponse { header: Some(header) })
 }
@@ -43,7 +43,7 @@ pub(super) async fn disable(
 pub(super) async fn status(
     ctx: CallContext,
     _: AuthStatusRequest,
-) -> Result<AuthStatusResponse, Failure> {
+) -> Result<AuthStatusResponse, EtcdError> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::User)?;
     let accounts = state.accounts();
@@ -58,7 +58,7 @@ pub(super) async fn status(
 pub(super) async fn authenticate(
     ctx: CallContext,
     request: AuthenticateRequest,
-) -> Result<AuthenticateResponse, Failure> {
+) -> Result<AuthenticateResponse, EtcdError> {
     let password = Zeroizing::new(request.password);
     let token = ctx.frontend.cluster.login(&request.name, password).await?;
     Ok(AuthenticateResponse { header: Some(header_now(&ctx.frontend)), token })
@@ -68,7 +68,7 @@ pub(super) async fn authenticate(
 pub(super) async fn add_user(
     ctx: CallContext,
     request: AuthUserAddRequest,
-) -> Result<AuthUserAddResponse, Failure> {
+) -> Result<AuthUserAddResponse, EtcdError> {
     let has_none = request.options.is_some_and(|options| options.no_password);
     let hash = match has_none {
         true => None,
@@ -85,7 +85,7 @@ pub(super) async fn add_user(
 pub(super) async fn delete_user(
     ctx: CallContext,
     request: AuthUserDeleteRequest,
-) -> Result<AuthUserDeleteResponse, Failure> {
+) -> Result<AuthUserDeleteResponse, EtcdError> {
     let header = change(&ctx, UserCommand::UserDelete(request.name.into())).await?;
     Ok(AuthUserDeleteResponse { header: Some(header) })
 }
@@ -93,7 +93,7 @@ pub(super) async fn delete_user(
 pub(super) async fn change_password(
     ctx: CallContext,
     request: AuthUserChangePasswordRequest,
-) -> Result<AuthUserChangePasswordResponse, Failure> {
+) -> Result<AuthUserChangePasswordResponse, EtcdError> {
     let password = Zeroizing::new(request.password);
     let hash = ctx.frontend.cluster.hash_password(password).await?;
     let command = UserCommand::ChangePassword { name: request.name.into(), hash };
@@ -104,7 +104,7 @@ pub(super) async fn change_password(
 pub(super) async fn grant_role(
     ctx: CallContext,
     request: AuthUserGrantRoleRequest,
-) -> Result<AuthUserGrantRoleResponse, Failure> {
+) -> Result<AuthUserGrantRoleResponse, EtcdError> {
     let (user, role) = (request.user.into(), request.role.into());
     let header = change(&ctx, UserCommand::GrantRole { user, role }).await?;
     Ok(AuthUserGrantRoleResponse { header: Some(header) })
@@ -113,7 +113,7 @@ pub(super) async fn grant_role(
 pub(super) async fn revoke_role(
     ctx: CallContext,
     request: AuthUserRevokeRoleRequest,
-) -> Result<AuthUserRevokeRoleResponse, Failure> {
+) -> Result<AuthUserRevokeRoleResponse, EtcdError> {
     let (user, role) = (request.name.into(), request.role.into());
     let header = change(&ctx, UserCommand::RevokeRole { user, role }).await?;
     Ok(AuthUserRevokeRoleResponse { header: Some(header) })
@@ -123,7 +123,7 @@ pub(super) async fn revoke_role(
 pub(super) async fn user(
     ctx: CallContext,
     request: AuthUserGetRequest,
-) -> Result<AuthUserGetResponse, Failure> {
+) -> Result<AuthUserGetResponse, EtcdError> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::Oneself(&request.name))?;
     let user = state.accounts().user(&request.name);
@@ -135,7 +135,7 @@ pub(super) async fn user(
 pub(super) async fn users(
     ctx: CallContext,
     _: AuthUserListRequest,
-) -> Result<AuthUserListResponse, Failure> {
+) -> Result<AuthUserListResponse, EtcdError> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::Root)?;
     let users = state.accounts().users().map(|(name, _)| name.to_string()).collect();
@@ -145,7 +145,7 @@ pub(super) async fn users(
 pub(super) async fn add_role(
     ctx: CallContext,
     request: AuthRoleAddRequest,
-) -> Result<AuthRoleAddResponse, Failure> {
+) -> Result<AuthRoleAddResponse, EtcdError> {
     let header = change(&ctx, UserCommand::RoleAdd(request.name.into())).await?;
     Ok(AuthRoleAddResponse { header: Some(header) })
 }
@@ -153,7 +153,7 @@ pub(super) async fn add_role(
 pub(super) async fn delete_role(
     ctx: CallContext,
     request: AuthRoleDeleteRequest,
-) -> Result<AuthRoleDeleteResponse, Failure> {
+) -> Result<AuthRoleDeleteResponse, EtcdError> {
     let header = change(&ctx, UserCommand::RoleDelete(request.role.into())).await?;
     Ok(AuthRoleDeleteResponse { header: Some(header) })
 }
@@ -162,7 +162,7 @@ pub(super) async fn delete_role(
 pub(super) async fn role(
     ctx: CallContext,
     request: AuthRoleGetRequest,
-) -> Result<AuthRoleGetResponse, Failure> {
+) -> Result<AuthRoleGetResponse, EtcdError> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::RoleOf(&request.role))?;
     let role = state.accounts().role(&request.role);
@@ -183,7 +183,7 @@ pub(super) async fn role(
 pub(super) async fn roles(
     ctx: CallContext,
     _: AuthRoleListRequest,
-) -> Result<AuthRoleListResponse, Failure> {
+) -> Result<AuthRoleListResponse, EtcdError> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::Root)?;
     let roles = state.accounts().roles().map(|(name, _)| name.to_string()).collect();
@@ -193,9 +193,9 @@ pub(super) async fn roles(
 pub(super) async fn grant_permission(
     ctx: CallContext,
     request: AuthRoleGrantPermissionRequest,
-) -> Result<AuthRoleGrantPermissionResponse, Failure> {
+) -> Result<AuthRoleGrantPermissionResponse, EtcdError> {
     let Some(perm) = request.perm else {
-        return Err(Failure::invalid("etcdserver: permission not given"));
+        return Err(EtcdError::invalid("etcdserver: permission not given"));
     };
     let kind = match perm.perm_type {
         0 => Kind::Read,
@@ -212,7 +212,7 @@ pub(super) async fn grant_permission(
 pub(super) async fn revoke_permission(
     ctx: CallContext,
     request: AuthRoleRevokePermissionRequest,
-) -> Result<AuthRoleRevokePermissionResponse, Failure> {
+) -> Result<AuthRoleRevokePermissionResponse, EtcdError> {
     let range = KeyRange { key: request.key, end: request.range_end };
     let command = UserCommand::RevokePermission { role: request.role.into(), range };
     let header = change(&ctx, command).await?;

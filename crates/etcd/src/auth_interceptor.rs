@@ -10,7 +10,7 @@ use remora_net::http::{AuditEntry, ClientName};
 use remora_state::State;
 
 use super::EtcdContext;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 
 /// Returns the credential of a gRPC call: metadata `token`, else `authorization`, else the name in
 /// the client's certificate.
@@ -73,7 +73,7 @@ impl CallContext {
         call: Call,
         credential: Credential,
         request: &Extensions,
-    ) -> Result<CallContext, Failure> {
+    ) -> Result<CallContext, EtcdError> {
         let default_token = default_token(frontend, &credential, request);
         let credential = default_token.map_or(credential, Credential::Token);
         let entry = request.get().cloned();
@@ -94,12 +94,12 @@ impl CallContext {
     }
 
     /// Returns the caller's permissions in the state from which the call is answered.
-    pub fn authorizer<'a>(&'a self, state: &'a State) -> Result<Authorizer<'a>, Failure> {
+    pub fn authorizer<'a>(&'a self, state: &'a State) -> Result<Authorizer<'a>, EtcdError> {
         Ok(state.authorizer(&self.requester.caller)?)
     }
 
     /// Returns an error if the caller lacks the permission.
-    pub fn may(&self, state: &State, need: RequiredPermission<'_>) -> Result<(), Failure> {
+    pub fn may(&self, state: &State, need: RequiredPermission<'_>) -> Result<(), EtcdError> {
         if let RequiredPermission::Read(range) | RequiredPermission::Write(range) = need {
             self.audit(|entry| entry.add_range(range));
         }
@@ -117,14 +117,14 @@ impl CallContext {
 
 /// Returns the error of a denied call. Four maintenance calls have texts of their own (as of etcd
 /// 3.5).
-fn refused(call: Call, denied: Denied) -> Failure {
-    let failure = Failure::from(denied);
+fn refused(call: Call, denied: Denied) -> EtcdError {
+    let error = EtcdError::from(denied);
     match call {
         Call::Hash | Call::HashKv | Call::Defragment | Call::Snapshot => {
-            let text = failure.message.replacen("etcdserver: ", "auth: ", 1);
-            Failure::new(Code::Unknown, text)
+            let text = error.message.replacen("etcdserver: ", "auth: ", 1);
+            EtcdError::new(Code::Unknown, text)
         }
-        _ => failure,
+        _ => error,
     }
 }
 

@@ -13,7 +13,7 @@ use remora_etcd_proto::{
 };
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::kv::{header, header_at, key_value, range_of, unexpected, write};
 use super::lock_queue::{
     self, created_at, grant_lease, leave, queue, queue_holder, queue_prefix, without_code,
@@ -23,7 +23,7 @@ use super::lock_queue::{
 pub(super) async fn campaign(
     ctx: CallContext,
     request: CampaignRequest,
-) -> Result<CampaignResponse, Failure> {
+) -> Result<CampaignResponse, EtcdError> {
     let turn = queue(&ctx, &request.name, request.lease, &request.value).await;
     let turn = turn.map_err(without_code)?;
     let (name, rev) = (request.name, turn.created);
@@ -37,7 +37,7 @@ pub(super) async fn campaign(
 pub(super) async fn proclaim(
     ctx: CallContext,
     request: ProclaimRequest,
-) -> Result<ProclaimResponse, Failure> {
+) -> Result<ProclaimResponse, EtcdError> {
     let leader = known(request.leader)?;
     let lease = match leader.lease {
         0 => grant_lease(&ctx).await.map_err(without_code)?,
@@ -52,7 +52,7 @@ pub(super) async fn proclaim(
         (Outcome::Txn { done, .. }, header) if done.succeeded => {
             Ok(ProclaimResponse { header: Some(header) })
         }
-        (Outcome::Txn { .. }, _) => Err(Failure::new(Code::Unknown, "election: not leader")),
+        (Outcome::Txn { .. }, _) => Err(EtcdError::new(Code::Unknown, "election: not leader")),
         (other, _) => Err(unexpected(&other)),
     }
 }
@@ -60,12 +60,12 @@ pub(super) async fn proclaim(
 pub(super) async fn leader(
     ctx: CallContext,
     request: LeaderRequest,
-) -> Result<LeaderResponse, Failure> {
+) -> Result<LeaderResponse, EtcdError> {
     let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     let prefix = queue_prefix(&request.name);
     ctx.may(&state, RequiredPermission::Read(&KeyRange::prefix(&prefix))).map_err(without_code)?;
     let Some((key, row)) = queue_holder(&state, &prefix) else {
-        return Err(Failure::new(Code::Unknown, "election: no leader"));
+        return Err(EtcdError::new(Code::Unknown, "election: no leader"));
     };
     let header = Some(header(&ctx.frontend, &state));
     Ok(LeaderResponse { header, kv: Some(key_value(key, row, false)) })
@@ -75,15 +75,15 @@ pub(super) async fn leader(
 pub(super) async fn resign(
     ctx: CallContext,
     request: ResignRequest,
-) -> Result<ResignResponse, Failure> {
+) -> Result<ResignResponse, EtcdError> {
     let leader = known(request.leader)?;
     let left = write(&ctx, leave(&leader.key, leader.rev)).await.map_err(without_code)?;
     Ok(ResignResponse { header: Some(left.1) })
 }
 
-fn known(leader: Option<LeaderKey>) -> Result<LeaderKey, Failure> {
+fn known(leader: Option<LeaderKey>) -> Result<LeaderKey, EtcdError> {
     let leader =
-        leader.ok_or_else(|| Failure::new(Code::Unknown, "\"leader\" field must be provided"))?;
+        leader.ok_or_else(|| EtcdError::new(Code::Unknown, "\"leader\" field must be provided"))?;
     range_of(&leader.key, &Key::new()).map_err(without_code)?;
     Ok(leader)
 }
@@ -93,7 +93,7 @@ fn known(leader: Option<LeaderKey>) -> Result<LeaderKey, Failure> {
 pub(super) fn observe(
     ctx: CallContext,
     request: LeaderRequest,
-) -> BoxStream<'static, Result<LeaderResponse, Failure>> {
+) -> BoxStream<'static, Result<LeaderResponse, EtcdError>> {
     let prefix = queue_prefix(&request.name);
     let watch = ctx.frontend.cluster.watch([Topic::Prefix(prefix.clone())]);
     let last_sent: Option<(Key, Revision)> = None;

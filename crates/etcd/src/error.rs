@@ -52,39 +52,39 @@ impl Code {
 /// An error response: a gRPC code and a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Failure {
+pub struct EtcdError {
     pub code: Code,
     pub message: String,
 }
 
-impl Failure {
-    pub fn new(code: Code, message: impl Into<String>) -> Failure {
-        Failure { code, message: message.into() }
+impl EtcdError {
+    pub fn new(code: Code, message: impl Into<String>) -> EtcdError {
+        EtcdError { code, message: message.into() }
     }
 
-    pub fn invalid(message: impl Into<String>) -> Failure {
-        Failure::new(Code::InvalidArgument, message)
+    pub fn invalid(message: impl Into<String>) -> EtcdError {
+        EtcdError::new(Code::InvalidArgument, message)
     }
 
     /// Returns the error of a client stream that broke off.
-    pub fn cut(why: &str) -> Failure {
-        Failure::new(Code::Unavailable, why)
+    pub fn cut(why: &str) -> EtcdError {
+        EtcdError::new(Code::Unavailable, why)
     }
 
-    pub fn too_large() -> Failure {
-        Failure::invalid("etcdserver: request is too large")
+    pub fn too_large() -> EtcdError {
+        EtcdError::invalid("etcdserver: request is too large")
     }
 
-    pub fn stopped() -> Failure {
-        Failure::new(Code::Unavailable, "etcdserver: server stopped")
+    pub fn stopped() -> EtcdError {
+        EtcdError::new(Code::Unavailable, "etcdserver: server stopped")
     }
 
-    pub fn no_leader() -> Failure {
-        Failure::new(Code::Unavailable, "etcdserver: no leader")
+    pub fn no_leader() -> EtcdError {
+        EtcdError::new(Code::Unavailable, "etcdserver: no leader")
     }
 
-    pub fn no_space() -> Failure {
-        Failure::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
+    pub fn no_space() -> EtcdError {
+        EtcdError::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
     }
 
     /// Returns the last line of a gateway stream that failed. The first generation of gateways used
@@ -149,8 +149,8 @@ impl Failure {
     }
 }
 
-impl From<ReadError> for Failure {
-    fn from(error: ReadError) -> Failure {
+impl From<ReadError> for EtcdError {
+    fn from(error: ReadError) -> EtcdError {
         // "no leader" is only for clients that require a leader: etcd's Go client closes a watch on
         // it.
         let text = match error {
@@ -161,16 +161,16 @@ impl From<ReadError> for Failure {
             ReadError::Outdated(why) => why,
             ReadError::Stopped(_) => "server stopped".to_owned(),
         };
-        Failure::new(Code::Unavailable, format!("etcdserver: {text}"))
+        EtcdError::new(Code::Unavailable, format!("etcdserver: {text}"))
     }
 }
 
-impl From<ExportError> for Failure {
-    fn from(error: ExportError) -> Failure {
+impl From<ExportError> for EtcdError {
+    fn from(error: ExportError) -> EtcdError {
         match error {
             ExportError::Read(error) => error.into(),
             ExportError::Refused(refusal) => refusal.into(),
-            ExportError::Broken(why) => Failure::new(
+            ExportError::Broken(why) => EtcdError::new(
                 Code::Unavailable,
                 format!("etcdserver: the backup was interrupted: {why}"),
             ),
@@ -178,91 +178,95 @@ impl From<ExportError> for Failure {
     }
 }
 
-impl From<ProposeError> for Failure {
-    fn from(error: ProposeError) -> Failure {
+impl From<ProposeError> for EtcdError {
+    fn from(error: ProposeError) -> EtcdError {
         match error {
             ProposeError::NoLeader | ProposeError::NoQuorum => {
-                Failure::new(Code::DeadlineExceeded, "context deadline exceeded")
+                EtcdError::new(Code::DeadlineExceeded, "context deadline exceeded")
             }
             // Nothing was appended, so a client may retry these on another server.
-            ProposeError::NotSynced | ProposeError::Outdated(_) => Failure::no_leader(),
+            ProposeError::NotSynced | ProposeError::Outdated(_) => EtcdError::no_leader(),
             ProposeError::Busy(_) => {
-                Failure::new(Code::ResourceExhausted, "etcdserver: too many requests")
+                EtcdError::new(Code::ResourceExhausted, "etcdserver: too many requests")
             }
-            ProposeError::TooLarge { .. } => Failure::too_large(),
-            ProposeError::NoSpace => Failure::no_space(),
+            ProposeError::TooLarge { .. } => EtcdError::too_large(),
+            ProposeError::NoSpace => EtcdError::no_space(),
             // etcd's text for an unknown outcome.
             ProposeError::Unknown(_) => {
-                Failure::new(Code::Unavailable, "etcdserver: request timed out")
+                EtcdError::new(Code::Unavailable, "etcdserver: request timed out")
             }
-            ProposeError::Stopped(_) => Failure::stopped(),
+            ProposeError::Stopped(_) => EtcdError::stopped(),
         }
     }
 }
 
-impl From<CommandRejected> for Failure {
-    fn from(refusal: CommandRejected) -> Failure {
+impl From<CommandRejected> for EtcdError {
+    fn from(refusal: CommandRejected) -> EtcdError {
         match refusal {
-            CommandRejected::EmptyKey => Failure::invalid("etcdserver: key is not provided"),
-            CommandRejected::KeyNotFound => Failure::invalid("etcdserver: key not found"),
-            CommandRejected::KeyTooLong { .. } => Failure::too_large(),
+            CommandRejected::EmptyKey => EtcdError::invalid("etcdserver: key is not provided"),
+            CommandRejected::KeyNotFound => EtcdError::invalid("etcdserver: key not found"),
+            CommandRejected::KeyTooLong { .. } => EtcdError::too_large(),
             CommandRejected::AnswerTooLarge(_) | CommandRejected::ScanTooLarge(_) => {
-                Failure::invalid(format!("etcdserver: {refusal}"))
+                EtcdError::invalid(format!("etcdserver: {refusal}"))
             }
             CommandRejected::LeaseNotFound(_) => {
-                Failure::new(Code::NotFound, "etcdserver: requested lease not found")
+                EtcdError::new(Code::NotFound, "etcdserver: requested lease not found")
             }
             CommandRejected::LeaseExists(_) => {
-                Failure::new(Code::FailedPrecondition, "etcdserver: lease already exists")
+                EtcdError::new(Code::FailedPrecondition, "etcdserver: lease already exists")
             }
-            CommandRejected::Compacted { .. } => Failure::new(
+            CommandRejected::Compacted { .. } => EtcdError::new(
                 Code::OutOfRange,
                 "etcdserver: mvcc: required revision has been compacted",
             ),
-            CommandRejected::FutureRevision { .. } => Failure::new(
+            CommandRejected::FutureRevision { .. } => EtcdError::new(
                 Code::OutOfRange,
                 "etcdserver: mvcc: required revision is a future revision",
             ),
-            CommandRejected::NoSpace => Failure::no_space(),
-            CommandRejected::Corrupt => Failure::new(Code::DataLoss, "etcdserver: corrupt cluster"),
+            CommandRejected::NoSpace => EtcdError::no_space(),
+            CommandRejected::Corrupt => {
+                EtcdError::new(Code::DataLoss, "etcdserver: corrupt cluster")
+            }
             CommandRejected::Denied(denied) => denied.into(),
             CommandRejected::Account(error) => error.into(),
             // An edge has no history: any server can answer.
             CommandRejected::NoHistory => {
-                Failure::new(Code::FailedPrecondition, "etcdserver: not capable")
+                EtcdError::new(Code::FailedPrecondition, "etcdserver: not capable")
             }
-            other => Failure::new(Code::Unknown, other.to_string()),
+            other => EtcdError::new(Code::Unknown, other.to_string()),
         }
     }
 }
 
 /// Also records the denial in the audit log. Every denial passes through here, and its code does
 /// not identify it later: etcd uses `InvalidArgument` and `Unknown` for some.
-impl From<Denied> for Failure {
-    fn from(denied: Denied) -> Failure {
+impl From<Denied> for EtcdError {
+    fn from(denied: Denied) -> EtcdError {
         AuditEntry::record(AuditEntry::deny);
         match denied {
-            Denied::Nobody => Failure::invalid("etcdserver: user name is empty"),
-            Denied::Token => Failure::new(Code::Unauthenticated, "etcdserver: invalid auth token"),
+            Denied::Nobody => EtcdError::invalid("etcdserver: user name is empty"),
+            Denied::Token => {
+                EtcdError::new(Code::Unauthenticated, "etcdserver: invalid auth token")
+            }
             Denied::Permission | Denied::MissingPermission(_) => {
-                Failure::new(Code::PermissionDenied, "etcdserver: permission denied")
+                EtcdError::new(Code::PermissionDenied, "etcdserver: permission denied")
             }
         }
     }
 }
 
-impl From<UserError> for Failure {
-    fn from(error: UserError) -> Failure {
+impl From<UserError> for EtcdError {
+    fn from(error: UserError) -> EtcdError {
         let text = match error {
-            UserError::UserEmpty => return Failure::invalid("etcdserver: user name is empty"),
-            UserError::RoleEmpty => return Failure::invalid("etcdserver: role name is empty"),
+            UserError::UserEmpty => return EtcdError::invalid("etcdserver: user name is empty"),
+            UserError::RoleEmpty => return EtcdError::invalid("etcdserver: role name is empty"),
             UserError::Invalid => {
-                return Failure::invalid("etcdserver: invalid auth management");
+                return EtcdError::invalid("etcdserver: invalid auth management");
             }
-            UserError::NameTooLong { .. } => return Failure::too_large(),
+            UserError::NameTooLong { .. } => return EtcdError::too_large(),
             UserError::TooMany(_) => {
                 let text = format!("etcdserver: too many requests: {error}");
-                return Failure::new(Code::ResourceExhausted, text);
+                return EtcdError::new(Code::ResourceExhausted, text);
             }
             UserError::NoRoot => "root user does not exist",
             UserError::RootLacksRole => "root user does not have root role",
@@ -273,36 +277,37 @@ impl From<UserError> for Failure {
             UserError::RoleNotGranted => "role is not granted to the user",
             UserError::PermissionNotGranted => "permission is not granted to the role",
         };
-        Failure::new(Code::FailedPrecondition, format!("etcdserver: {text}"))
+        EtcdError::new(Code::FailedPrecondition, format!("etcdserver: {text}"))
     }
 }
 
-impl From<LoginError> for Failure {
-    fn from(error: LoginError) -> Failure {
+impl From<LoginError> for EtcdError {
+    fn from(error: LoginError) -> EtcdError {
         match error {
-            LoginError::NotEnabled => {
-                Failure::new(Code::FailedPrecondition, "etcdserver: authentication is not enabled")
-            }
+            LoginError::NotEnabled => EtcdError::new(
+                Code::FailedPrecondition,
+                "etcdserver: authentication is not enabled",
+            ),
             LoginError::Wrong => {
-                Failure::invalid("etcdserver: authentication failed, invalid user ID or password")
+                EtcdError::invalid("etcdserver: authentication failed, invalid user ID or password")
             }
             // etcd returns this error without a code.
-            LoginError::NoPassword => Failure::new(
+            LoginError::NoPassword => EtcdError::new(
                 Code::Unknown,
                 "auth: authentication failed, password was given for no password user",
             ),
             LoginError::Busy => {
-                Failure::new(Code::ResourceExhausted, "etcdserver: too many requests")
+                EtcdError::new(Code::ResourceExhausted, "etcdserver: too many requests")
             }
-            LoginError::TooLong { .. } => Failure::too_large(),
+            LoginError::TooLong { .. } => EtcdError::too_large(),
             LoginError::NoLeader => ReadError::NoLeader.into(),
-            LoginError::Failed(_) => Failure::new(Code::Unknown, error.to_string()),
+            LoginError::Failed(_) => EtcdError::new(Code::Unknown, error.to_string()),
         }
     }
 }
 
-impl From<RangeError> for Failure {
-    fn from(error: RangeError) -> Failure {
+impl From<RangeError> for EtcdError {
+    fn from(error: RangeError) -> EtcdError {
         CommandRejected::from(error).into()
     }
 }

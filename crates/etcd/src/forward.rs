@@ -20,7 +20,7 @@ use remora_net::http::AuditEntry;
 use remora_etcd_proto::RangeRequest;
 
 use super::auth_interceptor::default_token;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::{EtcdContext, kv, watch};
 
 const GRPC_WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -53,9 +53,9 @@ fn placement(call: Call) -> Option<Lifetime> {
 }
 
 /// Rejects a call that an edge has forwarded although it should have served it itself.
-pub(super) fn check_origin(call: Option<Call>, extensions: &Extensions) -> Result<(), Failure> {
+pub(super) fn check_origin(call: Option<Call>, extensions: &Extensions) -> Result<(), EtcdError> {
     if extensions.get::<FromEdge>().is_some() && call.and_then(placement).is_none() {
-        return Err(Failure::new(Code::PermissionDenied, NOT_FORWARDED));
+        return Err(EtcdError::new(Code::PermissionDenied, NOT_FORWARDED));
     }
     Ok(())
 }
@@ -77,7 +77,7 @@ impl<'a> ForwardedCall<'a> {
         call: Call,
         head: &Parts,
         credential: &Credential,
-    ) -> Result<Option<ForwardedCall<'a>>, Failure> {
+    ) -> Result<Option<ForwardedCall<'a>>, EtcdError> {
         let Some(lifetime) = placement(call) else { return Ok(None) };
         if !frontend.forwarder.is_needed(&Subject::Keys).await? {
             return Ok(None);
@@ -98,7 +98,7 @@ impl<'a> ForwardedCall<'a> {
         Ok(Some(ForwardedCall { frontend, call, lifetime, head, audit }))
     }
 
-    pub async fn send(self, mut body: Body) -> Result<Response<Body>, Failure> {
+    pub async fn send(self, mut body: Body) -> Result<Response<Body>, EtcdError> {
         if let Some((entry, caller)) = self.audit
             && self.head.uri.path() == GRPC_WATCH
         {
@@ -107,7 +107,7 @@ impl<'a> ForwardedCall<'a> {
         }
         let request = Request::from_parts(self.head, body);
         let response = self.frontend.forwarder.send(request, self.lifetime).await;
-        response.map_err(|error| failure(self.call, error))
+        response.map_err(|error| etcd_error(self.call, error))
     }
 
     /// Forwards a range request with its encoded `body`. Returns `None` if no server answers, and
@@ -116,7 +116,7 @@ impl<'a> ForwardedCall<'a> {
         self,
         request: &RangeRequest,
         body: &Bytes,
-    ) -> Result<Option<Response<Body>>, Failure> {
+    ) -> Result<Option<Response<Body>>, EtcdError> {
         let forwarder = &self.frontend.forwarder;
         let build = || Request::from_parts(self.head.clone(), Body::from(body.clone()));
         match kv::query(request) {
@@ -125,27 +125,27 @@ impl<'a> ForwardedCall<'a> {
             }
             _ => {
                 let response = forwarder.read(build, self.lifetime).await;
-                response.map(Some).map_err(|error| failure(self.call, error))
+                response.map(Some).map_err(|error| etcd_error(self.call, error))
             }
         }
     }
 }
 
-fn failure(call: Call, error: ForwardError) -> Failure {
+fn etcd_error(call: Call, error: ForwardError) -> EtcdError {
     match error {
         // etcd's Go client gives up a watch that fails with "no leader".
         ForwardError::Unreachable if call == Call::Watch => ReadError::NoLeader.into(),
-        ForwardError::Unreachable => Failure::no_leader(),
+        ForwardError::Unreachable => EtcdError::no_leader(),
         ForwardError::Lost => connection_lost(),
         ForwardError::Busy => {
-            Failure::new(Code::ResourceExhausted, "etcdserver: too many requests")
+            EtcdError::new(Code::ResourceExhausted, "etcdserver: too many requests")
         }
     }
 }
 
 /// Returns etcd's error for a request whose outcome is unknown.
-fn connection_lost() -> Failure {
-    Failure::cut("etcdserver: request timed out, possibly due to connection lost")
+fn connection_lost() -> EtcdError {
+    EtcdError::cut("etcdserver: request timed out, possibly due to connection lost")
 }
 
 /// Ends a forwarded gRPC response that breaks off with a status that makes clients retry.

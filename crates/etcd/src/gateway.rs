@@ -23,14 +23,14 @@ use remora_net::http::{BodyError, collect, encode_body};
 use remora_telemetry::set_route;
 
 use super::auth_interceptor::{CallContext, credential_of_gateway};
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::forward::{self, ForwardedCall};
 use super::gateway_routes::{GatewayRoute, route_of};
 use super::{
     EtcdContext, auth, election, grpc_timeout, json, kv, lease, lock, maintenance, members, watch,
 };
 
-type Answers<A> = BoxStream<'static, Result<A, Failure>>;
+type Answers<A> = BoxStream<'static, Result<A, EtcdError>>;
 
 const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
@@ -40,7 +40,7 @@ pub async fn answer(
 ) -> Response<Body> {
     let response = match serve(&frontend, request).await {
         Ok(response) => response,
-        Err(failure) => failure.into_response(),
+        Err(error) => error.into_response(),
     };
     frontend.requests.count("etcd", response.status());
     response
@@ -49,7 +49,7 @@ pub async fn answer(
 async fn serve(
     frontend: &Arc<EtcdContext>,
     request: Request<Body>,
-) -> Result<Response<Body>, Failure> {
+) -> Result<Response<Body>, EtcdError> {
     if request.method() == Method::OPTIONS {
         return Ok(Response::new(Body::empty()));
     }
@@ -61,17 +61,17 @@ async fn serve(
         GatewayRoute::Unknown => None,
     };
     let Some(call) = call else {
-        return Err(Failure::new(Code::NotFound, "Not Found"));
+        return Err(EtcdError::new(Code::NotFound, "Not Found"));
     };
     if request.method() != Method::POST {
-        return Err(Failure::new(Code::Unimplemented, "Method Not Allowed"));
+        return Err(EtcdError::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let deadline = grpc_timeout::of(request.headers(), Instant::now())?;
     let needs_leader = request.headers().get("grpc-metadata-hasleader");
     if needs_leader.is_some_and(|needs_leader| needs_leader == "true")
         && frontend.cluster.cluster_status().leader.is_none()
     {
-        return Err(Failure::no_leader());
+        return Err(EtcdError::no_leader());
     }
     let (head, body) = request.into_parts();
     forward::check_origin(Some(call), &head.extensions)?;
@@ -80,7 +80,7 @@ async fn serve(
     let most = frontend.config.message_limit();
     let body = collect(body, 2 * most, limits::HTTP_BODY_TIMEOUT).await;
     let body = body.map_err(|error| body_failure(error, most))?;
-    check_json_size(&body).map_err(|error| Failure::invalid(error.to_string()))?;
+    check_json_size(&body).map_err(|error| EtcdError::invalid(error.to_string()))?;
     let answer = async {
         if frontend.cluster.may_forward()
             && let Some(response) =
@@ -90,13 +90,13 @@ async fn serve(
         }
         match CallContext::begin(frontend, call, credential, &head.extensions).await {
             Ok(ctx) => dispatch(ctx, call, &body).await,
-            Err(failure) if is_stream(call) => Ok(failure.into_stream()),
-            Err(failure) => Err(failure),
+            Err(error) if is_stream(call) => Ok(error.into_stream()),
+            Err(error) => Err(error),
         }
     };
     let answer = grpc_timeout::within(deadline, answer).await;
     // A stream is counted when it begins: a later error is only a line of its body.
-    frontend.counts.handled.ended(call, answer.as_ref().err().map(|failure| failure.code));
+    frontend.counts.handled.ended(call, answer.as_ref().err().map(|error| error.code));
     answer
 }
 
@@ -107,7 +107,7 @@ async fn try_forward(
     head: &Parts,
     credential: &Credential,
     body: &Bytes,
-) -> Result<Option<Response<Body>>, Failure> {
+) -> Result<Option<Response<Body>>, EtcdError> {
     let Some(forwarded) = ForwardedCall::of(frontend, call, head, credential).await? else {
         return Ok(None);
     };
@@ -179,12 +179,12 @@ fn call_at(path: &str) -> Option<Call> {
     ROUTES.get(route).map(|(_, call)| *call)
 }
 
-async fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Response<Body>, Failure> {
+async fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Response<Body>, EtcdError> {
     let most = ctx.frontend.config.message_limit();
     match call {
         Call::Range => unary(ctx, body, kv::range).await,
         // This call has no path in the gateway, as in etcd.
-        Call::RangeStream => Err(Failure::new(Code::NotFound, "Not Found")),
+        Call::RangeStream => Err(EtcdError::new(Code::NotFound, "Not Found")),
         Call::Put => unary(ctx, body, kv::put).await,
         Call::DeleteRange => unary(ctx, body, kv::delete_range).await,
         Call::Txn => unary(ctx, body, kv::txn).await,
@@ -242,8 +242,8 @@ async fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Response
 async fn bidi_stream<Q, A>(
     ctx: CallContext,
     body: &[u8],
-    handler: impl FnOnce(CallContext, BoxStream<'static, Result<Q, Failure>>) -> Answers<A>,
-) -> Result<Response<Body>, Failure>
+    handler: impl FnOnce(CallContext, BoxStream<'static, Result<Q, EtcdError>>) -> Answers<A>,
+) -> Result<Response<Body>, EtcdError>
 where
     Q: DeserializeOwned + Send + 'static,
     A: Serialize + Send + 'static,
@@ -261,11 +261,11 @@ async fn unary<Q, A, F>(
     ctx: CallContext,
     body: &[u8],
     handler: impl FnOnce(CallContext, Q) -> F,
-) -> Result<Response<Body>, Failure>
+) -> Result<Response<Body>, EtcdError>
 where
     Q: Message + DeserializeOwned + Default,
     A: Serialize,
-    F: Future<Output = Result<A, Failure>>,
+    F: Future<Output = Result<A, EtcdError>>,
 {
     let request = json::read(body, ctx.frontend.config.message_limit())?;
     let answer = handler(ctx, request).await?;
@@ -276,18 +276,18 @@ where
 /// error.
 async fn lines<A: Serialize + Send + 'static>(
     mut answers: Answers<A>,
-) -> Result<Response<Body>, Failure> {
+) -> Result<Response<Body>, EtcdError> {
     let first = match answers.next().await {
         None => {
             let nothing = stream::empty::<Result<Bytes, Infallible>>();
             return Ok(Response::new(Body::from_stream(nothing)));
         }
-        Some(Err(failure)) => return Ok(failure.into_stream()),
+        Some(Err(error)) => return Ok(error.into_stream()),
         Some(Ok(first)) => first,
     };
     let lines = stream::iter([Ok(first)]).chain(answers).map(|answer| match answer {
         Ok(answer) => result_line(&answer),
-        Err(failure) => failure.line(),
+        Err(error) => error.line(),
     });
     Ok(json_response(Body::from_stream(lines.map(Ok::<_, Infallible>))))
 }
@@ -309,13 +309,13 @@ fn encode<A: Serialize>(answer: &A, end: &[u8]) -> Vec<u8> {
     })
 }
 
-fn body_failure(error: BodyError, most: usize) -> Failure {
+fn body_failure(error: BodyError, most: usize) -> EtcdError {
     match error {
         // The text has the size of the message, which base64 makes a third longer.
         BodyError::TooLarge { len, .. } => kv::too_long(len / 4 * 3, most),
-        BodyError::Slow(_) => Failure::new(Code::Unavailable, error.to_string()),
-        BodyError::Busy(_) => Failure::new(Code::ResourceExhausted, error.to_string()),
-        BodyError::Broken(_) => Failure::invalid(error.to_string()),
+        BodyError::Slow(_) => EtcdError::new(Code::Unavailable, error.to_string()),
+        BodyError::Busy(_) => EtcdError::new(Code::ResourceExhausted, error.to_string()),
+        BodyError::Broken(_) => EtcdError::invalid(error.to_string()),
     }
 }
 

@@ -7,7 +7,7 @@ use futures::stream::{BoxStream, StreamExt as _};
 use remora_access::Call;
 use remora_telemetry::{Counter, Family, Labels, Metrics};
 
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::gateway::ROUTES;
 
 /// Metrics of gRPC calls. Clones share their counters.
@@ -47,8 +47,8 @@ impl GrpcMetrics {
     pub(super) fn count_stream<A: Send + 'static>(
         &self,
         call: Call,
-        answers: BoxStream<'static, Result<A, Failure>>,
-    ) -> BoxStream<'static, Result<A, Failure>> {
+        answers: BoxStream<'static, Result<A, EtcdError>>,
+    ) -> BoxStream<'static, Result<A, EtcdError>> {
         let mut ending = CallEndGuard { handled: self.clone(), call, code: None };
         answers.inspect(move |answer| ending.note(answer)).boxed()
     }
@@ -61,8 +61,8 @@ struct CallEndGuard {
 }
 
 impl CallEndGuard {
-    fn note<A>(&mut self, answer: &Result<A, Failure>) {
-        self.code = answer.as_ref().err().map(|failure| failure.code);
+    fn note<A>(&mut self, answer: &Result<A, EtcdError>) {
+        self.code = answer.as_ref().err().map(|error| error.code);
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
         }
         assert_eq!(counted(&handled, Call::Range, None), 2);
         assert_eq!(counted(&handled, Call::Range, Some(Code::Unavailable)), 1);
-        let responses = [Ok(1), Err(Failure::no_leader())];
+        let responses = [Ok(1), Err(EtcdError::no_leader())];
         let code = responses[1].as_ref().unwrap_err().code;
         let mut answers = handled.count_stream(Call::Watch, stream::iter(responses).boxed());
         while answers.next().await.is_some() {}

@@ -8,18 +8,18 @@ use http::{HeaderMap, Response};
 use http_body::Body as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 
 const HEADER: &str = "grpc-timeout";
 
 /// Returns the deadline of a call; none if the client didn't set one.
-pub(super) fn of(headers: &HeaderMap, now: Instant) -> Result<Option<Instant>, Failure> {
+pub(super) fn of(headers: &HeaderMap, now: Instant) -> Result<Option<Instant>, EtcdError> {
     let Some(value) = headers.get(HEADER) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
     match duration(&text) {
         // A time beyond the clock's range is no deadline.
         Some(duration) => Ok(now.checked_add(duration)),
-        None => Err(Failure::invalid(format!("invalid grpc-timeout: {text}"))),
+        None => Err(EtcdError::invalid(format!("invalid grpc-timeout: {text}"))),
     }
 }
 
@@ -43,8 +43,8 @@ fn duration(text: &str) -> Option<Duration> {
 /// Returns the response, or an error once the deadline has passed. A stream ends with that error.
 pub(super) async fn within(
     deadline: Option<Instant>,
-    answer: impl Future<Output = Result<Response<Body>, Failure>>,
-) -> Result<Response<Body>, Failure> {
+    answer: impl Future<Output = Result<Response<Body>, EtcdError>>,
+) -> Result<Response<Body>, EtcdError> {
     let Some(at) = deadline else { return answer.await };
     let response = timeout_at(at, answer).await.unwrap_or_else(|_| Err(deadline_exceeded()))?;
     Ok(response.map(|body| until(body, at)))
@@ -64,8 +64,8 @@ fn until(body: Body, at: Instant) -> Body {
     Body::from_stream(lines)
 }
 
-pub(super) fn deadline_exceeded() -> Failure {
-    Failure::new(Code::DeadlineExceeded, "context deadline exceeded")
+pub(super) fn deadline_exceeded() -> EtcdError {
+    EtcdError::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
 #[cfg(test)]

@@ -7,14 +7,14 @@ use remora_state::{
 };
 
 use super::EtcdContext;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 
 /// Reads a range at a past revision, in as many pages as necessary. The result is filtered, sorted
 /// and limited here.
 pub(super) async fn range(
     frontend: &EtcdContext,
     query: &RangeQuery,
-) -> Result<RangeResult, Failure> {
+) -> Result<RangeResult, EtcdError> {
     let (mut rows, mut after) = (Vec::new(), None);
     while !query.count_only && query.first().is_none_or(|first| rows.len() < first) {
         let (range, revision) = (query.range.clone(), query.revision);
@@ -58,7 +58,7 @@ pub(super) async fn events(
 }
 
 /// Returns the number of keys at the revision, without their rows.
-async fn count(frontend: &EtcdContext, query: &RangeQuery) -> Result<u64, Failure> {
+async fn count(frontend: &EtcdContext, query: &RangeQuery) -> Result<u64, EtcdError> {
     let query = RangeQuery { count_only: true, ..query.clone() };
     let alone = Txn { success: vec![TxnOp::Range(query)], ..Txn::default() };
     match txn(frontend, alone).await?.answers.pop() {
@@ -68,20 +68,20 @@ async fn count(frontend: &EtcdContext, query: &RangeQuery) -> Result<u64, Failur
 }
 
 /// Has a server execute a read-only transaction.
-pub(super) async fn txn(frontend: &EtcdContext, txn: Txn) -> Result<TxnDone, Failure> {
+pub(super) async fn txn(frontend: &EtcdContext, txn: Txn) -> Result<TxnDone, EtcdError> {
     match frontend.cluster.read_history(&HistoryQuery::Txn(txn)).await? {
         HistoryPage::Txn(done) => Ok(done),
         other => Err(unexpected(other)),
     }
 }
 
-fn unexpected(answer: HistoryPage) -> Failure {
+fn unexpected(answer: HistoryPage) -> EtcdError {
     match answer {
         HistoryPage::Refused(refusal) => refusal.into(),
         _ => unexpected_type(),
     }
 }
 
-fn unexpected_type() -> Failure {
-    Failure::new(Code::Unknown, "unexpected response type")
+fn unexpected_type() -> EtcdError {
+    EtcdError::new(Code::Unknown, "unexpected response type")
 }

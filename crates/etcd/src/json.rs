@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, Map, Value};
 
-use super::error::Failure;
+use super::error::EtcdError;
 use super::kv::too_long;
 
 /// Most unknown enum names in a message. The message is parsed again for each of them.
@@ -13,7 +13,7 @@ const UNKNOWN_NAMES: usize = 8;
 
 /// Parses the first object of a body; an empty body is an empty message. `most` limits its size in
 /// protobuf encoding.
-pub(super) fn read<M>(body: &[u8], most: usize) -> Result<M, Failure>
+pub(super) fn read<M>(body: &[u8], most: usize) -> Result<M, EtcdError>
 where
     M: Message + DeserializeOwned + Default,
 {
@@ -33,14 +33,14 @@ pub(super) fn each<M: DeserializeOwned>(body: &[u8]) -> Vec<M> {
 
 /// Parses a message. JSON in etcd's own form is parsed directly. Other forms are normalized and
 /// parsed a second time.
-fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M, Failure> {
+fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M, EtcdError> {
     let mut stream = Deserializer::from_slice(body);
     let strict = match M::deserialize(&mut stream) {
         Ok(message) => return Ok(message),
-        Err(error) if error.is_eof() => return Err(Failure::invalid("unexpected EOF")),
+        Err(error) if error.is_eof() => return Err(EtcdError::invalid("unexpected EOF")),
         Err(error) => error,
     };
-    let refused = || Failure::invalid(format!("proto: {}", located::<M>(body, &strict)));
+    let refused = || EtcdError::invalid(format!("proto: {}", located::<M>(body, &strict)));
     let mut values = Deserializer::from_slice(body).into_iter::<Value>();
     let Some(Ok(mut value)) = values.next() else { return Err(refused()) };
     // A `Value` keeps the last of two fields with the same name, which are an error in a message.

@@ -19,7 +19,7 @@ use remora_etcd_proto::{
 };
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::{EtcdContext, history, members, txn};
 
 /// Bytes that etcd's log adds to a request.
@@ -70,14 +70,14 @@ pub(super) fn count(number: u64) -> i64 {
 }
 
 /// Returns the query for a request.
-pub(super) fn query(request: &RangeRequest) -> Result<RangeQuery, Failure> {
+pub(super) fn query(request: &RangeRequest) -> Result<RangeQuery, EtcdError> {
     let sort_by = match request.sort_target {
         0 => SortBy::Key,
         1 => SortBy::Version,
         2 => SortBy::Create,
         3 => SortBy::Modified,
         4 => SortBy::Value,
-        _ => return Err(Failure::invalid("etcdserver: invalid sort option")),
+        _ => return Err(EtcdError::invalid("etcdserver: invalid sort option")),
     };
     // With an unknown order the result isn't sorted, whatever the target.
     let known = (0..=2).contains(&request.sort_order);
@@ -95,22 +95,22 @@ pub(super) fn query(request: &RangeRequest) -> Result<RangeQuery, Failure> {
     })
 }
 
-pub(super) fn range_of(key: &Key, end: &Key) -> Result<KeyRange, Failure> {
+pub(super) fn range_of(key: &Key, end: &Key) -> Result<KeyRange, EtcdError> {
     if key.is_empty() {
-        return Err(Failure::invalid("etcdserver: key is not provided"));
+        return Err(EtcdError::invalid("etcdserver: key is not provided"));
     }
     Ok(KeyRange { key: key.clone(), end: end.clone() })
 }
 
-pub(super) fn put_of(request: &PutRequest) -> Result<Put, Failure> {
+pub(super) fn put_of(request: &PutRequest) -> Result<Put, EtcdError> {
     if request.key.is_empty() {
-        return Err(Failure::invalid("etcdserver: key is not provided"));
+        return Err(EtcdError::invalid("etcdserver: key is not provided"));
     }
     if request.ignore_value && !request.value.is_empty() {
-        return Err(Failure::invalid("etcdserver: value is provided"));
+        return Err(EtcdError::invalid("etcdserver: value is provided"));
     }
     if request.ignore_lease && request.lease != 0 {
-        return Err(Failure::invalid("etcdserver: lease is provided"));
+        return Err(EtcdError::invalid("etcdserver: lease is provided"));
     }
     Ok(Put {
         key: request.key.clone(),
@@ -122,26 +122,26 @@ pub(super) fn put_of(request: &PutRequest) -> Result<Put, Failure> {
     })
 }
 
-pub(super) fn deletion_of(request: &DeleteRangeRequest) -> Result<DeleteRange, Failure> {
+pub(super) fn deletion_of(request: &DeleteRangeRequest) -> Result<DeleteRange, EtcdError> {
     let range = range_of(&request.key, &request.range_end)?;
     Ok(DeleteRange { range, prev_kv: request.prev_kv })
 }
 
 /// Rejects a request that is too large for the log. `len` is its protobuf size.
-fn fits(frontend: &EtcdContext, len: usize) -> Result<(), Failure> {
+fn fits(frontend: &EtcdContext, len: usize) -> Result<(), EtcdError> {
     match len {
         len if len > frontend.config.message_limit() => {
             Err(too_long(len as u64, frontend.config.message_limit()))
         }
-        len if len + LOG_OVERHEAD > frontend.config.request_limit => Err(Failure::too_large()),
+        len if len + LOG_OVERHEAD > frontend.config.request_limit => Err(EtcdError::too_large()),
         _ => Ok(()),
     }
 }
 
 /// Returns gRPC's own error for a message above the limit.
-pub(super) fn too_long(len: u64, max: usize) -> Failure {
+pub(super) fn too_long(len: u64, max: usize) -> EtcdError {
     let text = format!("grpc: received message larger than max ({len} vs. {max})");
-    Failure::new(Code::ResourceExhausted, text)
+    EtcdError::new(Code::ResourceExhausted, text)
 }
 
 /// Returns a state to read from: linearizable, or this agent's own if the client sets
@@ -151,7 +151,7 @@ async fn read(
     ctx: &CallContext,
     serializable: bool,
     latest: Revision,
-) -> Result<Arc<State>, Failure> {
+) -> Result<Arc<State>, EtcdError> {
     let cluster = &ctx.frontend.cluster;
     if serializable {
         let state = cluster.read(Consistency::Local).await?;
@@ -165,7 +165,7 @@ async fn read(
 pub(super) async fn range(
     ctx: CallContext,
     request: RangeRequest,
-) -> Result<RangeResponse, Failure> {
+) -> Result<RangeResponse, EtcdError> {
     let (result, header) = read_range(&ctx, &request).await?;
     let response = range_response(&result, request.keys_only, header);
     let max = max_response_size();
@@ -174,7 +174,7 @@ pub(super) async fn range(
             "etcdserver: response is too large: this agent's memory allows at most {max} bytes; \
              set a limit or narrow the range"
         );
-        return Err(Failure::new(Code::ResourceExhausted, message));
+        return Err(EtcdError::new(Code::ResourceExhausted, message));
     }
     Ok(response)
 }
@@ -183,7 +183,7 @@ pub(super) async fn range(
 pub(super) async fn read_range(
     ctx: &CallContext,
     request: &RangeRequest,
-) -> Result<(RangeResult, ResponseHeader), Failure> {
+) -> Result<(RangeResult, ResponseHeader), EtcdError> {
     let query = query(request)?;
     ctx.audit(|entry| entry.add_range(&query.range));
     let state = read(ctx, request.serializable, query.revision).await?;
@@ -206,11 +206,11 @@ fn held_range(
     state: &State,
     serializable: bool,
     query: &RangeQuery,
-) -> Result<RangeResult, Failure> {
+) -> Result<RangeResult, EtcdError> {
     if !serializable || query.revision > 0 {
-        return Err(Failure::no_leader());
+        return Err(EtcdError::no_leader());
     }
-    let not_held = |why| Failure::new(Code::Unavailable, format!("etcdserver: no leader: {why}"));
+    let not_held = |why| EtcdError::new(Code::Unavailable, format!("etcdserver: no leader: {why}"));
     state.holds_range(&query.range).map_err(not_held)?;
     Ok(state.range(query)?)
 }
@@ -229,7 +229,7 @@ pub(super) fn range_response(
 }
 
 /// Has the leader apply a command. A rejected command is an error.
-pub(super) async fn propose(ctx: &CallContext, command: Command) -> Result<Outcome, Failure> {
+pub(super) async fn propose(ctx: &CallContext, command: Command) -> Result<Outcome, EtcdError> {
     Ok(write(ctx, command).await?.0)
 }
 
@@ -238,7 +238,7 @@ pub(super) async fn propose(ctx: &CallContext, command: Command) -> Result<Outco
 pub(super) async fn write(
     ctx: &CallContext,
     command: Command,
-) -> Result<(Outcome, ResponseHeader), Failure> {
+) -> Result<(Outcome, ResponseHeader), EtcdError> {
     let cluster = &ctx.frontend.cluster;
     match cluster.apply_for(&ctx.requester, command).await? {
         (Outcome::Refused(refusal), _) => Err(refusal.into()),
@@ -248,7 +248,7 @@ pub(super) async fn write(
     }
 }
 
-pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResponse, Failure> {
+pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResponse, EtcdError> {
     let put = put_of(&request)?;
     ctx.audit(|entry| entry.add_key(&put.key));
     fits(&ctx.frontend, request.encoded_len())?;
@@ -265,7 +265,7 @@ pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResp
 pub(super) async fn delete_range(
     ctx: CallContext,
     request: DeleteRangeRequest,
-) -> Result<DeleteRangeResponse, Failure> {
+) -> Result<DeleteRangeResponse, EtcdError> {
     let deletion = deletion_of(&request)?;
     // The response of a transaction is bounded. If the deleted rows exceed the limit, none is
     // deleted.
@@ -293,7 +293,7 @@ pub(super) async fn delete_range(
 
 /// Executes a transaction. One that writes nothing is read like a range: it may be stale only if
 /// all of its ranges may be.
-pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResponse, Failure> {
+pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
     fits(&ctx.frontend, request.encoded_len())?;
     let asked = txn::checked(&request, ctx.frontend.config.txn_ops)?;
     ctx.audit(|entry| entry.add_etcd_txn(&asked));
@@ -303,7 +303,7 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResp
         state.permits_reading(&ctx.requester.caller, &asked)?;
         let done = match state.read_txn(&asked) {
             Err(CommandRejected::NoHistory) => history::txn(&ctx.frontend, asked).await?,
-            done => done.map_err(Failure::from)?,
+            done => done.map_err(EtcdError::from)?,
         };
         // The server that has read the history may be ahead of this agent.
         let revision = done.revision().unwrap_or(0).max(state.revision());
@@ -324,7 +324,7 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResp
 pub(super) async fn compact(
     ctx: CallContext,
     request: CompactionRequest,
-) -> Result<CompactionResponse, Failure> {
+) -> Result<CompactionResponse, EtcdError> {
     let (cluster, wanted) = (&ctx.frontend.cluster, request.revision);
     // The state must be current to tell whether the revision is in the future. Then nothing is
     // compacted.
@@ -346,6 +346,6 @@ pub(super) async fn compact(
     }
 }
 
-pub(super) fn unexpected(outcome: &Outcome) -> Failure {
-    Failure::new(Code::Unknown, format!("unexpected outcome {outcome:?}"))
+pub(super) fn unexpected(outcome: &Outcome) -> EtcdError {
+    EtcdError::new(Code::Unknown, format!("unexpected outcome {outcome:?}"))
 }

@@ -19,17 +19,17 @@ use remora_etcd_proto::{
 };
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::kv::{header, write};
 
 /// Attempts to draw an unused lease id.
 const ID_ATTEMPTS: usize = 8;
 
 /// Returns the TTL to grant, which is at least `limits::LEASE_TTL_MIN`.
-fn granted(seconds: i64) -> Result<Duration, Failure> {
+fn granted(seconds: i64) -> Result<Duration, EtcdError> {
     let seconds = u64::try_from(seconds).unwrap_or(0);
     if seconds > limits::LEASE_TTL_MAX.as_secs() {
-        return Err(Failure::new(Code::OutOfRange, "etcdserver: too large lease TTL"));
+        return Err(EtcdError::new(Code::OutOfRange, "etcdserver: too large lease TTL"));
     }
     Ok(Duration::from_secs(seconds).max(limits::LEASE_TTL_MIN))
 }
@@ -44,7 +44,7 @@ fn seconds(left: Duration) -> i64 {
 pub(super) async fn grant(
     ctx: CallContext,
     request: LeaseGrantRequest,
-) -> Result<LeaseGrantResponse, Failure> {
+) -> Result<LeaseGrantResponse, EtcdError> {
     let ttl = granted(request.ttl)?;
     let mut draws = if request.id == 0 { ID_ATTEMPTS } else { 1 };
     loop {
@@ -55,7 +55,7 @@ pub(super) async fn grant(
         };
         match write(&ctx, Command::LeaseGrant { id, ttl }).await {
             Err(taken) if draws > 0 && taken == CommandRejected::LeaseExists(id).into() => {}
-            Err(failure) => return Err(failure),
+            Err(error) => return Err(error),
             Ok((_, header)) => {
                 ctx.frontend.counts.granted.inc();
                 let (ttl, error, header) = (seconds(ttl), String::new(), Some(header));
@@ -69,7 +69,7 @@ pub(super) async fn grant(
 pub(super) async fn revoke(
     ctx: CallContext,
     request: LeaseRevokeRequest,
-) -> Result<LeaseRevokeResponse, Failure> {
+) -> Result<LeaseRevokeResponse, EtcdError> {
     let (_, header) = write(&ctx, Command::LeaseRevoke(LeaseId(request.id))).await?;
     ctx.frontend.counts.revoked.inc();
     Ok(LeaseRevokeResponse { header: Some(header) })
@@ -79,7 +79,7 @@ pub(super) async fn revoke(
 async fn keep_alive(
     ctx: &CallContext,
     request: LeaseKeepAliveRequest,
-) -> Result<LeaseKeepAliveResponse, Failure> {
+) -> Result<LeaseKeepAliveResponse, EtcdError> {
     let id = LeaseId(request.id);
     ctx.audit(|entry| entry.add_lease(id));
     // Permissions may be revoked while the stream is open. Renewing a lease also keeps its keys, so
@@ -104,8 +104,8 @@ async fn keep_alive(
 /// etcd's clients renew all their leases on one stream. The first error ends the stream.
 pub(super) fn answers(
     ctx: CallContext,
-    asked: BoxStream<'static, Result<LeaseKeepAliveRequest, Failure>>,
-) -> BoxStream<'static, Result<LeaseKeepAliveResponse, Failure>> {
+    asked: BoxStream<'static, Result<LeaseKeepAliveRequest, EtcdError>>,
+) -> BoxStream<'static, Result<LeaseKeepAliveResponse, EtcdError>> {
     let answers = asked.map(move |asked| {
         let ctx = ctx.clone();
         async move { keep_alive(&ctx, asked?).await }
@@ -122,7 +122,7 @@ pub(super) fn answers(
 pub(super) async fn time_to_live(
     ctx: CallContext,
     request: LeaseTimeToLiveRequest,
-) -> Result<LeaseTimeToLiveResponse, Failure> {
+) -> Result<LeaseTimeToLiveResponse, EtcdError> {
     let (frontend, id) = (&ctx.frontend, LeaseId(request.id));
     ctx.audit(|entry| entry.add_lease(id));
     ctx.may(&frontend.cluster.snapshot(), RequiredPermission::User)?;
@@ -151,7 +151,7 @@ pub(super) async fn time_to_live(
 pub(super) async fn leases(
     ctx: CallContext,
     _: LeaseLeasesRequest,
-) -> Result<LeaseLeasesResponse, Failure> {
+) -> Result<LeaseLeasesResponse, EtcdError> {
     let state = ctx.frontend.cluster.read(Consistency::Local).await?;
     let rights = ctx.authorizer(&state)?;
     rights.may(RequiredPermission::User)?;

@@ -5,12 +5,15 @@ use remora_state::{Command, DeleteRange};
 use remora_etcd_proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 use super::auth_interceptor::CallContext;
-use super::error::Failure;
+use super::error::EtcdError;
 use super::kv::{header_now, range_of, write};
 use super::lock_queue::{queue, without_code};
 
 /// Returns once the lock is held. The caller holds it while the lease lives, or until it unlocks.
-pub(super) async fn lock(ctx: CallContext, request: LockRequest) -> Result<LockResponse, Failure> {
+pub(super) async fn lock(
+    ctx: CallContext,
+    request: LockRequest,
+) -> Result<LockResponse, EtcdError> {
     let turn = queue(&ctx, &request.name, request.lease, &Default::default()).await;
     let turn = turn.map_err(without_code)?;
     Ok(LockResponse { header: Some(header_now(&ctx.frontend)), key: turn.key })
@@ -20,7 +23,7 @@ pub(super) async fn lock(ctx: CallContext, request: LockRequest) -> Result<LockR
 pub(super) async fn unlock(
     ctx: CallContext,
     request: UnlockRequest,
-) -> Result<UnlockResponse, Failure> {
+) -> Result<UnlockResponse, EtcdError> {
     let range = range_of(&request.key, &Default::default()).map_err(without_code)?;
     let delete = Command::DeleteRange(DeleteRange { range, prev_kv: false });
     let (_, header) = write(&ctx, delete).await.map_err(without_code)?;

@@ -21,7 +21,7 @@ use remora_state::{
 use remora_etcd_proto::LeaseGrantRequest;
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::kv::{propose, unexpected};
 use super::lease;
 
@@ -100,7 +100,7 @@ fn queue_keys<'a>(
 }
 
 /// Grants a new lease to a caller without one.
-pub(super) async fn grant_lease(ctx: &CallContext) -> Result<LeaseId, Failure> {
+pub(super) async fn grant_lease(ctx: &CallContext) -> Result<LeaseId, EtcdError> {
     let ttl = i64::try_from(LEASE.as_secs()).unwrap_or(i64::MAX);
     let granted = lease::grant(ctx.clone(), LeaseGrantRequest { ttl, id: 0 }).await?;
     Ok(LeaseId(granted.id))
@@ -114,7 +114,7 @@ pub(super) async fn queue(
     name: &Bytes,
     lease: i64,
     value: &Bytes,
-) -> Result<QueueEntry, Failure> {
+) -> Result<QueueEntry, EtcdError> {
     ctx.audit(|entry| entry.add_range(&KeyRange::prefix(&queue_prefix(name))));
     let (lease, owns_lease) = match lease {
         0 => (grant_lease(ctx).await?, true),
@@ -166,7 +166,7 @@ pub(super) async fn queue(
     tokio::select! {
         reached = wait_for_turn(ctx, name, &turn, owns_lease) => reached?,
         () = ctx.frontend.context.shutdown.begun() => {
-            return Err(Failure::new(Code::Unavailable, "etcdserver: server stopped"));
+            return Err(EtcdError::new(Code::Unavailable, "etcdserver: server stopped"));
         }
     }
     waiting.leave = None;
@@ -179,7 +179,7 @@ async fn wait_for_turn(
     name: &Bytes,
     turn: &QueueEntry,
     owns_lease: bool,
-) -> Result<(), Failure> {
+) -> Result<(), EtcdError> {
     let (frontend, prefix) = (&ctx.frontend, queue_prefix(name));
     let mut renewal = Instant::now() + LEASE / 3;
     loop {
@@ -208,7 +208,7 @@ async fn wait_for_turn(
 }
 
 /// Returns the key right before this one in the queue.
-fn predecessor(state: &State, prefix: &Key, turn: &QueueEntry) -> Result<Option<Key>, Failure> {
+fn predecessor(state: &State, prefix: &Key, turn: &QueueEntry) -> Result<Option<Key>, EtcdError> {
     if state.key(&turn.key).is_none_or(|row| row.create != turn.created) {
         return Err(expired());
     }
@@ -216,8 +216,8 @@ fn predecessor(state: &State, prefix: &Key, turn: &QueueEntry) -> Result<Option<
     Ok(earlier.max_by_key(|(_, row)| row.create).map(|(key, _)| key.clone()))
 }
 
-fn expired() -> Failure {
-    Failure::new(Code::Unknown, "mutex: session is expired")
+fn expired() -> EtcdError {
+    EtcdError::new(Code::Unknown, "mutex: session is expired")
 }
 
 /// A waiter in the queue. It leaves the queue if it is dropped before it reaches the front.
@@ -242,14 +242,14 @@ impl Drop for WaiterGuard {
 
 /// Replaces the code of a rejected request by Unknown: etcd's lock and election services return
 /// such errors without a code.
-pub(super) fn without_code(failure: Failure) -> Failure {
-    match failure.code {
+pub(super) fn without_code(error: EtcdError) -> EtcdError {
+    match error.code {
         Code::InvalidArgument
         | Code::NotFound
         | Code::PermissionDenied
         | Code::FailedPrecondition
         | Code::OutOfRange
-        | Code::Unauthenticated => Failure::new(Code::Unknown, failure.message),
-        _ => failure,
+        | Code::Unauthenticated => EtcdError::new(Code::Unknown, error.message),
+        _ => error,
     }
 }

@@ -15,7 +15,7 @@ use remora_etcd_proto::{
 };
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::kv::{count, header, header_at, header_now, unexpected, write};
 use super::members::{id_of, member_of};
 use super::{ETCD_VERSION, EtcdContext};
@@ -23,12 +23,12 @@ use super::{ETCD_VERSION, EtcdContext};
 pub(super) use downgrade::{downgrade, without_action};
 pub(super) use snapshot::snapshot;
 
-fn kind(alarm: i32) -> Result<Option<AlarmKind>, Failure> {
+fn kind(alarm: i32) -> Result<Option<AlarmKind>, EtcdError> {
     match AlarmType::try_from(alarm) {
         Ok(AlarmType::None) => Ok(None),
         Ok(AlarmType::Nospace) => Ok(Some(AlarmKind::NoSpace)),
         Ok(AlarmType::Corrupt) => Ok(Some(AlarmKind::Corrupt)),
-        Err(_) => Err(Failure::invalid(format!("etcdserver: unknown alarm {alarm}"))),
+        Err(_) => Err(EtcdError::invalid(format!("etcdserver: unknown alarm {alarm}"))),
     }
 }
 
@@ -45,7 +45,7 @@ fn alarm_member(state: &State, alarm: Alarm) -> AlarmMember {
 pub(super) async fn alarm(
     ctx: CallContext,
     request: AlarmRequest,
-) -> Result<AlarmResponse, Failure> {
+) -> Result<AlarmResponse, EtcdError> {
     let frontend = &ctx.frontend;
     let kind = kind(request.alarm)?;
     let on = match AlarmAction::try_from(request.action) {
@@ -60,7 +60,7 @@ pub(super) async fn alarm(
         Ok(AlarmAction::Deactivate) => false,
         Err(_) => {
             let text = format!("etcdserver: unknown action {}", request.action);
-            return Err(Failure::invalid(text));
+            return Err(EtcdError::invalid(text));
         }
     };
     let state = frontend.cluster.snapshot();
@@ -80,12 +80,15 @@ pub(super) async fn alarm(
 
 /// Returns the error for an admin request to an edge: only a server can handle it, and the text
 /// names the servers.
-pub(super) fn needs_server(error: AdminError) -> Failure {
-    Failure::new(Code::FailedPrecondition, format!("etcdserver: not capable: {error}"))
+pub(super) fn needs_server(error: AdminError) -> EtcdError {
+    EtcdError::new(Code::FailedPrecondition, format!("etcdserver: not capable: {error}"))
 }
 
 /// Returns the status of this agent only, also on an edge.
-pub(super) async fn status(ctx: CallContext, _: StatusRequest) -> Result<StatusResponse, Failure> {
+pub(super) async fn status(
+    ctx: CallContext,
+    _: StatusRequest,
+) -> Result<StatusResponse, EtcdError> {
     let frontend = &ctx.frontend;
     let state = frontend.cluster.read(Consistency::Local).await?;
     Ok(status_response(frontend, &state, &frontend.cluster.cluster_status()))
@@ -127,13 +130,13 @@ fn status_response(
 pub(super) async fn defragment(
     ctx: CallContext,
     _: DefragmentRequest,
-) -> Result<DefragmentResponse, Failure> {
+) -> Result<DefragmentResponse, EtcdError> {
     ctx.frontend.cluster.read(Consistency::Local).await?;
     Ok(DefragmentResponse { header: None })
 }
 
 /// Returns the checksum of this agent's whole state at its applied index.
-pub(super) async fn hash(ctx: CallContext, _: HashRequest) -> Result<HashResponse, Failure> {
+pub(super) async fn hash(ctx: CallContext, _: HashRequest) -> Result<HashResponse, EtcdError> {
     let frontend = &ctx.frontend;
     let state = frontend.cluster.read(Consistency::Local).await?;
     let part =
@@ -146,7 +149,7 @@ pub(super) async fn hash(ctx: CallContext, _: HashRequest) -> Result<HashRespons
 pub(super) async fn hash_kv(
     ctx: CallContext,
     request: HashKvRequest,
-) -> Result<HashKvResponse, Failure> {
+) -> Result<HashKvResponse, EtcdError> {
     let frontend = &ctx.frontend;
     let hash = frontend.cluster.key_hash(&ctx.requester, request.revision).await?;
     let state = frontend.cluster.snapshot();
@@ -165,8 +168,8 @@ pub(super) async fn hash_kv(
 pub(super) async fn move_leader(
     ctx: CallContext,
     request: MoveLeaderRequest,
-) -> Result<MoveLeaderResponse, Failure> {
-    let failed_precondition = |text| Failure::new(Code::FailedPrecondition, text);
+) -> Result<MoveLeaderResponse, EtcdError> {
+    let failed_precondition = |text| EtcdError::new(Code::FailedPrecondition, text);
     let cluster = &ctx.frontend.cluster;
     let to = member_of(&cluster.snapshot(), request.target_id);
     let cluster_status = cluster.cluster_status();
@@ -185,7 +188,7 @@ pub(super) async fn move_leader(
             Err(failed_precondition("etcdserver: bad leader transferee"))
         }
         Err(AdminError::Propose(error)) => Err(error.into()),
-        Err(_) => Err(Failure::new(
+        Err(_) => Err(EtcdError::new(
             Code::Unavailable,
             "etcdserver: request timed out, leader transfer took too long",
         )),

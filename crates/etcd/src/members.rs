@@ -15,7 +15,7 @@ use remora_etcd_proto::{
 
 use super::EtcdContext;
 use super::auth_interceptor::{CallContext, LoopbackUrl};
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::kv::header_at;
 use super::maintenance::needs_server;
 
@@ -40,7 +40,7 @@ fn id_mask(state: &State) -> u64 {
 pub(super) async fn list(
     ctx: CallContext,
     request: MemberListRequest,
-) -> Result<MemberListResponse, Failure> {
+) -> Result<MemberListResponse, EtcdError> {
     let frontend = &ctx.frontend;
     let how = if request.linearizable { Consistency::Linearizable } else { Consistency::Local };
     let state = frontend.cluster.read(how).await?;
@@ -76,16 +76,16 @@ fn member_list(frontend: &EtcdContext, state: &State) -> (Option<ResponseHeader>
     (Some(header_at(frontend, state, 0)), members.collect())
 }
 
-fn failed_precondition(text: impl Into<String>) -> Failure {
-    Failure::new(Code::FailedPrecondition, text)
+fn failed_precondition(text: impl Into<String>) -> EtcdError {
+    EtcdError::new(Code::FailedPrecondition, text)
 }
 
-fn not_found() -> Failure {
-    Failure::new(Code::NotFound, "etcdserver: member not found")
+fn not_found() -> EtcdError {
+    EtcdError::new(Code::NotFound, "etcdserver: member not found")
 }
 
 /// Returns the server with that member id. An edge isn't a member in etcd's sense.
-async fn server(frontend: &EtcdContext, id: u64) -> Result<NodeId, Failure> {
+async fn server(frontend: &EtcdContext, id: u64) -> Result<NodeId, EtcdError> {
     let state = frontend.cluster.read(Consistency::Linearizable).await?;
     let member = state.member(member_of(&state, id)).filter(|member| member.role == Role::Server);
     member.map(|member| member.id).ok_or_else(not_found)
@@ -103,11 +103,11 @@ fn address(url: &str) -> Option<&str> {
 pub(super) async fn add(
     ctx: CallContext,
     request: MemberAddRequest,
-) -> Result<MemberAddResponse, Failure> {
+) -> Result<MemberAddResponse, EtcdError> {
     let addresses: Option<Vec<&str>> = request.peer_ur_ls.iter().map(|url| address(url)).collect();
     let addresses = addresses.filter(|addresses| !addresses.is_empty());
     let addresses =
-        addresses.ok_or_else(|| Failure::invalid("etcdserver: given member URLs are invalid"))?;
+        addresses.ok_or_else(|| EtcdError::invalid("etcdserver: given member URLs are invalid"))?;
     let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     if state.servers().any(|server| addresses.contains(&server.peer_addr.to_string().as_str())) {
         return Err(failed_precondition("etcdserver: Peer URLs already exists"));
@@ -122,13 +122,13 @@ pub(super) async fn add(
 pub(super) async fn remove(
     ctx: CallContext,
     request: MemberRemoveRequest,
-) -> Result<MemberRemoveResponse, Failure> {
+) -> Result<MemberRemoveResponse, EtcdError> {
     let frontend = &ctx.frontend;
     let id = server(frontend, request.id).await?;
     admin_request(frontend, AdminRequest::RemoveServer(id), || {
         // etcd returns this error without a code.
         let text = "etcdserver: re-configuration failed due to not enough started members";
-        Failure::new(Code::Unknown, text)
+        EtcdError::new(Code::Unknown, text)
     })
     .await?;
     let (header, members) = member_list(frontend, &frontend.cluster.snapshot());
@@ -138,8 +138,8 @@ pub(super) async fn remove(
 async fn admin_request(
     frontend: &EtcdContext,
     operation: AdminRequest,
-    refusal: impl FnOnce() -> Failure,
-) -> Result<(), Failure> {
+    refusal: impl FnOnce() -> EtcdError,
+) -> Result<(), EtcdError> {
     let done = frontend.cluster.admin_request(operation).await;
     done.map_err(|error| match error {
         AdminError::NotServer(_) => needs_server(error),
@@ -151,7 +151,7 @@ async fn admin_request(
         AdminError::Propose(error) => error.into(),
         AdminError::Failed(why) => {
             tracing::warn!(?operation, why, "admin request failed");
-            Failure::new(Code::Unavailable, "etcdserver: unhealthy cluster")
+            EtcdError::new(Code::Unavailable, "etcdserver: unhealthy cluster")
         }
     })
 }
@@ -160,7 +160,7 @@ async fn admin_request(
 pub(super) async fn update(
     ctx: CallContext,
     request: MemberUpdateRequest,
-) -> Result<MemberUpdateResponse, Failure> {
+) -> Result<MemberUpdateResponse, EtcdError> {
     let frontend = &ctx.frontend;
     server(frontend, request.id).await?;
     let (header, members) = member_list(frontend, &frontend.cluster.snapshot());
@@ -182,7 +182,7 @@ pub(super) async fn update(
 pub(super) async fn promote(
     ctx: CallContext,
     request: MemberPromoteRequest,
-) -> Result<MemberPromoteResponse, Failure> {
+) -> Result<MemberPromoteResponse, EtcdError> {
     let frontend = &ctx.frontend;
     let id = server(frontend, request.id).await?;
     if frontend.cluster.cluster_status().voters.contains(&id) {

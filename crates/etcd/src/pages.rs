@@ -11,13 +11,13 @@ use remora_state::{Key, KeyRow, RangeResult};
 use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::kv::{count, key_value, read_range};
 
 /// A piece ends once it has this many bytes of keys and values.
 const PIECE: usize = 256 * 1024;
 
-type Answers = BoxStream<'static, Result<RangeStreamResponse, Failure>>;
+type Answers = BoxStream<'static, Result<RangeStreamResponse, EtcdError>>;
 
 /// Streams a range in pieces, all of the same revision. Only the last one has the header and the
 /// counts.
@@ -25,7 +25,7 @@ pub(super) fn range_stream(ctx: CallContext, request: RangeRequest) -> Answers {
     stream::once(begin(ctx, request)).try_flatten().boxed()
 }
 
-async fn begin(ctx: CallContext, request: RangeRequest) -> Result<Answers, Failure> {
+async fn begin(ctx: CallContext, request: RangeRequest) -> Result<Answers, EtcdError> {
     supported(&request)?;
     let (RangeResult { rows, more, count: total }, header) = read_range(&ctx, &request).await?;
     let last = RangeResponse { header: Some(header), more, count: count(total), kvs: vec![] };
@@ -34,7 +34,7 @@ async fn begin(ctx: CallContext, request: RangeRequest) -> Result<Answers, Failu
 
 /// Returns an error for a range that is sorted or filtered. etcd doesn't stream such a range
 /// either, and its clients then call `Range`.
-fn supported(request: &RangeRequest) -> Result<(), Failure> {
+fn supported(request: &RangeRequest) -> Result<(), EtcdError> {
     let bounds = [
         request.min_mod_revision,
         request.max_mod_revision,
@@ -45,7 +45,7 @@ fn supported(request: &RangeRequest) -> Result<(), Failure> {
     let sorted = !matches!((request.sort_order, request.sort_target), (0, _) | (1, 0));
     if sorted || bounds != [0; 4] {
         let text = "etcdserver: RangeStream neither sorts nor filters by revision: use Range";
-        return Err(Failure::new(Code::Unimplemented, text));
+        return Err(EtcdError::new(Code::Unimplemented, text));
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use remora_access::Call;
 
 use super::EtcdContext;
 use super::auth_interceptor::{CallContext, credential_of_rpc};
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 
 pub(super) use router::SERVICES;
 pub use router::{GrpcRouter, Rpc};
@@ -28,10 +28,10 @@ type Answers<A> = BoxStream<'static, Result<A, Status>>;
 type Reply<A> = BoxFuture<'static, Result<Response<A>, Status>>;
 
 /// The responses of a handler.
-type HandlerStream<A> = BoxStream<'static, Result<A, Failure>>;
+type HandlerStream<A> = BoxStream<'static, Result<A, EtcdError>>;
 
 /// The requests of a client's stream.
-type RequestStream<Q> = BoxStream<'static, Result<Q, Failure>>;
+type RequestStream<Q> = BoxStream<'static, Result<Q, EtcdError>>;
 
 fn answers<A: Send + 'static>(answers: HandlerStream<A>) -> Answers<A> {
     answers.map(|answer| answer.map_err(Status::from)).boxed()
@@ -52,20 +52,20 @@ impl Services {
         handler: impl FnOnce(CallContext, Q) -> F + Send + 'static,
     ) -> Reply<A>
     where
-        F: Future<Output = Result<A, Failure>> + Send,
+        F: Future<Output = Result<A, EtcdError>> + Send,
     {
         let services = self.clone();
         async move {
             let begun = Instant::now();
             let answer = match services.begin(call, &request).await {
                 Ok(ctx) => handler(ctx, request.into_inner()).await,
-                Err(failure) => Err(failure),
+                Err(error) => Err(error),
             };
             // These wait for another client.
             if !matches!(call, Call::Lock | Call::Campaign) {
                 services.frontend.requests.time("grpc", begun);
             }
-            let code = answer.as_ref().err().map(|failure| failure.code);
+            let code = answer.as_ref().err().map(|error| error.code);
             services.frontend.counts.handled.ended(call, code);
             services.answered(answer)
         }
@@ -80,7 +80,7 @@ impl Services {
         handler: impl FnOnce(CallContext, RequestStream<Q>) -> HandlerStream<A> + Send + 'static,
     ) -> Reply<Answers<A>> {
         let asked = request.map(|asked| -> RequestStream<Q> {
-            asked.map(|asked| asked.map_err(|status| Failure::cut(status.message()))).boxed()
+            asked.map(|asked| asked.map_err(|status| EtcdError::cut(status.message()))).boxed()
         });
         self.server_stream(call, asked, handler)
     }
@@ -108,11 +108,11 @@ impl Services {
         &self,
         call: Call,
         needs_leader: bool,
-        begun: Result<HandlerStream<A>, Failure>,
+        begun: Result<HandlerStream<A>, EtcdError>,
     ) -> Result<Response<Answers<A>>, Status> {
         let handled = &self.frontend.counts.handled;
-        if let Err(failure) = &begun {
-            handled.ended(call, Some(failure.code));
+        if let Err(error) = &begun {
+            handled.ended(call, Some(error.code));
         }
         self.answered(begun.map(|responses| {
             let kept =
@@ -125,7 +125,7 @@ impl Services {
         &self,
         call: Call,
         request: &Request<Q>,
-    ) -> Result<CallContext, Failure> {
+    ) -> Result<CallContext, EtcdError> {
         if require_leader::is_requested(request.metadata().as_ref()) {
             require_leader::check_leader(&self.frontend)?;
         }
@@ -133,7 +133,7 @@ impl Services {
         CallContext::begin(&self.frontend, call, credential, request.extensions()).await
     }
 
-    fn answered<T>(&self, answer: Result<T, Failure>) -> Result<Response<T>, Status> {
+    fn answered<T>(&self, answer: Result<T, EtcdError>) -> Result<Response<T>, Status> {
         let answer = answer.map(Response::new).map_err(Status::from);
         let status = answer.as_ref().map_or_else(|status| status.code(), |_| RpcCode::Ok);
         self.frontend.requests.count("grpc", http_of(status));
@@ -141,9 +141,9 @@ impl Services {
     }
 }
 
-impl From<Failure> for Status {
-    fn from(failure: Failure) -> Status {
-        let code = match failure.code {
+impl From<EtcdError> for Status {
+    fn from(error: EtcdError) -> Status {
+        let code = match error.code {
             Code::Unknown => RpcCode::Unknown,
             Code::InvalidArgument => RpcCode::InvalidArgument,
             Code::DeadlineExceeded => RpcCode::DeadlineExceeded,
@@ -157,7 +157,7 @@ impl From<Failure> for Status {
             Code::Unavailable => RpcCode::Unavailable,
             Code::DataLoss => RpcCode::DataLoss,
         };
-        Status::new(code, failure.message)
+        Status::new(code, error.message)
     }
 }
 

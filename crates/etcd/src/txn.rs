@@ -13,12 +13,12 @@ use remora_etcd_proto::{
     ResponseOp, TxnRequest, TxnResponse,
 };
 
-use super::error::Failure;
+use super::error::EtcdError;
 use super::kv;
 
 /// Returns the requested transaction after checks of both branches. It may have at most `most`
 /// operations.
-pub(super) fn checked(request: &TxnRequest, most: usize) -> Result<Txn, Failure> {
+pub(super) fn checked(request: &TxnRequest, most: usize) -> Result<Txn, EtcdError> {
     check_total(request, 1, &mut 0)?;
     let txn = within(request, most)?;
     distinct(&request.success)?;
@@ -27,7 +27,7 @@ pub(super) fn checked(request: &TxnRequest, most: usize) -> Result<Txn, Failure>
 }
 
 /// Checks the depth and the total size. etcd's own limit allows their product to reach millions.
-fn check_total(request: &TxnRequest, depth: usize, total: &mut usize) -> Result<(), Failure> {
+fn check_total(request: &TxnRequest, depth: usize, total: &mut usize) -> Result<(), EtcdError> {
     if depth > limits::TXN_NESTING {
         return Err(too_deep());
     }
@@ -41,25 +41,25 @@ fn check_total(request: &TxnRequest, depth: usize, total: &mut usize) -> Result<
     })
 }
 
-pub(super) fn too_deep() -> Failure {
+pub(super) fn too_deep() -> EtcdError {
     let max = limits::TXN_NESTING;
-    Failure::invalid(format!("etcdserver: txn request is nested more than {max} levels deep"))
+    EtcdError::invalid(format!("etcdserver: txn request is nested more than {max} levels deep"))
 }
 
-pub(super) fn too_many_in_total() -> Failure {
-    Failure::invalid(format!(
+pub(super) fn too_many_in_total() -> EtcdError {
+    EtcdError::invalid(format!(
         "etcdserver: too many operations in txn request: at most {} with all nested ones",
         limits::TXN_TOTAL_OPS
     ))
 }
 
 /// Converts a transaction. A nested one may use only what the outer one left of the limit.
-fn within(request: &TxnRequest, most: usize) -> Result<Txn, Failure> {
+fn within(request: &TxnRequest, most: usize) -> Result<Txn, EtcdError> {
     let size = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = most
         .checked_sub(size)
-        .ok_or_else(|| Failure::invalid("etcdserver: too many operations in txn request"))?;
-    let ops = |ops: &[RequestOp]| -> Result<Vec<TxnOp>, Failure> {
+        .ok_or_else(|| EtcdError::invalid("etcdserver: too many operations in txn request"))?;
+    let ops = |ops: &[RequestOp]| -> Result<Vec<TxnOp>, EtcdError> {
         ops.iter().map(|op| operation(op, left)).collect()
     };
     Ok(Txn {
@@ -69,19 +69,19 @@ fn within(request: &TxnRequest, most: usize) -> Result<Txn, Failure> {
     })
 }
 
-fn operation(op: &RequestOp, left: usize) -> Result<TxnOp, Failure> {
+fn operation(op: &RequestOp, left: usize) -> Result<TxnOp, EtcdError> {
     match &op.request {
         Some(Request::RequestRange(range)) => Ok(TxnOp::Range(kv::query(range)?)),
         Some(Request::RequestPut(put)) => Ok(TxnOp::Put(kv::put_of(put)?)),
         Some(Request::RequestDeleteRange(delete)) => Ok(TxnOp::Delete(kv::deletion_of(delete)?)),
         Some(Request::RequestTxn(inner)) => Ok(TxnOp::Txn(within(inner, left)?)),
-        None => Err(Failure::invalid("etcdserver: key not found")),
+        None => Err(EtcdError::invalid("etcdserver: key not found")),
     }
 }
 
 /// Converts a comparison. `target` selects what is compared: a value for another target counts as
 /// unset.
-fn compare(compare: &proto::Compare) -> Result<Compare, Failure> {
+fn compare(compare: &proto::Compare) -> Result<Compare, EtcdError> {
     let given = compare.target_union.as_ref();
     let target = match compare.target {
         1 => Target::Create(match given {
@@ -126,7 +126,7 @@ struct Writes {
 
 /// Returns an error if a key is put twice, or put and deleted. etcd allows one exception: a nested
 /// transaction may delete what an earlier one puts.
-fn distinct(ops: &[RequestOp]) -> Result<Writes, Failure> {
+fn distinct(ops: &[RequestOp]) -> Result<Writes, EtcdError> {
     let mut all = Writes::default();
     for op in ops {
         if let Some(Request::RequestDeleteRange(delete)) = &op.request {
@@ -156,14 +156,14 @@ fn distinct(ops: &[RequestOp]) -> Result<Writes, Failure> {
 
 impl Writes {
     /// Returns an error if one of the keys is put or deleted.
-    fn are_free<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<(), Failure> {
+    fn are_free<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<(), EtcdError> {
         let mut keys = keys.into_iter();
         let taken = keys.any(|key| self.puts.contains(key) || self.is_deleted(key));
         if taken { Err(duplicate()) } else { Ok(()) }
     }
 
     /// Returns an error if one of the keys is deleted.
-    fn are_kept(&self, keys: &BTreeSet<Key>) -> Result<(), Failure> {
+    fn are_kept(&self, keys: &BTreeSet<Key>) -> Result<(), EtcdError> {
         if keys.iter().any(|key| self.is_deleted(key)) { Err(duplicate()) } else { Ok(()) }
     }
 
@@ -197,8 +197,8 @@ impl Writes {
     }
 }
 
-fn duplicate() -> Failure {
-    Failure::invalid("etcdserver: duplicate key given in txn request")
+fn duplicate() -> EtcdError {
+    EtcdError::invalid("etcdserver: duplicate key given in txn request")
 }
 
 /// Returns whether all ranges may be stale.

@@ -9,7 +9,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 
 use remora_cluster::Consistency;
 
-use super::error::Failure;
+use super::error::EtcdError;
 use super::{ETCD_VERSION, EtcdContext};
 
 pub async fn version(
@@ -56,8 +56,8 @@ async fn problem(frontend: &EtcdContext, query: &str) -> Option<String> {
         return Some("RAFT NO LEADER".to_owned());
     }
     let how = if local { Consistency::Local } else { Consistency::Linearizable };
-    let failure = frontend.cluster.read(how).await.err().map(Failure::from)?;
-    Some(format!("RANGE ERROR:{failure}"))
+    let error = frontend.cluster.read(how).await.err().map(EtcdError::from)?;
+    Some(format!("RANGE ERROR:{error}"))
 }
 
 fn health_of(why: Option<String>) -> Response<Body> {

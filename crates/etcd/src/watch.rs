@@ -38,7 +38,7 @@ use remora_etcd_proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use watcher::{Next, WatchRejected, Watcher};
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, Failure};
+use super::error::{Code, EtcdError};
 use super::history;
 use super::kv::{header, header_at};
 use super::metrics::GaugeGuard;
@@ -57,9 +57,9 @@ const HISTORY_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Durati
 const NO_WATCH: i64 = -1;
 
 /// The client's side of a watch stream.
-pub(super) type Requests = BoxStream<'static, Result<WatchRequest, Failure>>;
+pub(super) type Requests = BoxStream<'static, Result<WatchRequest, EtcdError>>;
 /// The agent's side of a watch stream.
-pub(super) type Answers = BoxStream<'static, Result<WatchResponse, Failure>>;
+pub(super) type Answers = BoxStream<'static, Result<WatchResponse, EtcdError>>;
 
 /// Responds until the client is gone, even if it has closed its side of the stream.
 pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
@@ -70,11 +70,11 @@ pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
         let _stream = GaugeGuard::new(&counts.streams, 1);
         let mut watch_stream = WatchStream::new(ctx, out.clone());
         tokio::select! {
-            ended = watch_stream.run(requests) => if let Err(End::Failed(failure)) = ended {
-                let _ = out.send(Err(failure)).await;
+            ended = watch_stream.run(requests) => if let Err(End::Failed(error)) = ended {
+                let _ = out.send(Err(error)).await;
             },
             () = ending.begun() => {
-                let stopped = Failure::new(Code::Unavailable, "etcdserver: server stopped");
+                let stopped = EtcdError::new(Code::Unavailable, "etcdserver: server stopped");
                 let _ = out.send(Err(stopped)).await;
             }
         }
@@ -99,14 +99,14 @@ fn audit_watch(entry: &AuditEntry, range: &KeyRange, is_allowed: bool) {
 
 /// Why a stream ends.
 enum End {
-    Failed(Failure),
+    Failed(EtcdError),
     /// The client no longer reads the responses.
     Gone,
 }
 
 struct WatchStream {
     ctx: CallContext,
-    out: mpsc::Sender<Result<WatchResponse, Failure>>,
+    out: mpsc::Sender<Result<WatchResponse, EtcdError>>,
     watchers: BTreeMap<i64, OpenWatch>,
     /// Where the search for an unused id begins.
     free: i64,
@@ -160,7 +160,7 @@ async fn fetch_history(cluster: Cluster, id: i64, serial: u64, query: EventsQuer
 }
 
 impl WatchStream {
-    fn new(ctx: CallContext, out: mpsc::Sender<Result<WatchResponse, Failure>>) -> WatchStream {
+    fn new(ctx: CallContext, out: mpsc::Sender<Result<WatchResponse, EtcdError>>) -> WatchStream {
         let counted = GaugeGuard::new(&ctx.frontend.counts.watchers, 0);
         WatchStream {
             ctx,
@@ -183,7 +183,7 @@ impl WatchStream {
             tokio::select! {
                 request = requests.next(), if receiving => match request {
                     Some(Ok(request)) => self.handle_request(request).await?,
-                    Some(Err(failure)) => return Err(End::Failed(failure)),
+                    Some(Err(error)) => return Err(End::Failed(error)),
                     None => receiving = false,
                 },
                 Some((id, wake)) = self.wakes.next() => self.wake(id, wake).await?,

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::cli::api::{Api, escape};
 use crate::cli::output::{self, CommonArgs, printable};
-use crate::cli::{Failure, Result};
+use crate::cli::{CliError, Result};
 
 /// Length of a full ID.
 const ID_LEN: usize = 36;
@@ -79,7 +79,7 @@ impl Kind {
             more => {
                 let (count, name) = (more.len(), self.name);
                 let why = anyhow!("{count} {name} IDs begin with {prefix:?}: give a longer prefix");
-                Err(Failure::usage(why))
+                Err(CliError::usage(why))
             }
         }
     }

@@ -8,7 +8,7 @@ use super::entries::{Entry, Kind, Name};
 use super::links::add_text;
 use crate::cli::input::read_value;
 use crate::cli::output::CommonArgs;
-use crate::cli::{Failure, Result};
+use crate::cli::{CliError, Result};
 
 const POLICY: Kind =
     Kind { name: "policy", list: "policies", id: "ID", columns: &["Name", "ID", "Description"] };
@@ -123,7 +123,7 @@ impl PolicyArgs {
 }
 
 fn rules(given: &str) -> Result<String> {
-    let usage = |error: anyhow::Error| Failure::usage(error.context("--rules"));
+    let usage = |error: anyhow::Error| CliError::usage(error.context("--rules"));
     let bytes = read_value(given, limits::HTTP_BODY).map_err(|failure| usage(failure.error))?;
     let text = decode_text(&bytes).ok_or_else(|| usage(anyhow!("that is not text")))?;
     Ok(text.into_owned())

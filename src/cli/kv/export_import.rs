@@ -18,7 +18,7 @@ use crate::cli::api::Api;
 use crate::cli::input::read_file;
 use crate::cli::output::{self, CommonArgs};
 use crate::cli::progress::{Progress, Unit};
-use crate::cli::{Failure, Result};
+use crate::cli::{CliError, Result};
 
 /// Maximum number of concurrent writes of an import.
 const MAX_CONCURRENT_WRITES: usize = 32;
@@ -115,7 +115,7 @@ fn binary_keys(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
 /// Imports a file. The whole file is validated before the first key is written.
 pub(super) fn import(args: &ImportArgs) -> Result {
     let pairs = parse(&read_file(Path::new(&args.file), limits::CLI_RESPONSE)?, &args.prefix)
-        .map_err(|why| Failure::usage(anyhow!("{}: {why}", args.file)))?;
+        .map_err(|why| CliError::usage(anyhow!("{}: {why}", args.file)))?;
     let api = args.common.api.open()?;
     let count = pairs.len();
     let mut written = 0;
@@ -132,7 +132,7 @@ pub(super) fn import(args: &ImportArgs) -> Result {
     drop(progress);
     if let Err(failure) = imported {
         let message = format!("{written} of {count} keys were written; importing again is safe");
-        return Err(Failure { error: failure.error.context(message), ..failure });
+        return Err(CliError { error: failure.error.context(message), ..failure });
     }
     if args.common.output.json {
         return output::print_json(&json!({ "imported": count }));
@@ -212,7 +212,7 @@ async fn put(api: &Api, pair: Pair) -> Result {
     let Pair { key, flags, value } = pair;
     let url_path = std::str::from_utf8(&key).ok().and_then(|key| prefix_path(key).ok());
     let key_text = String::from_utf8_lossy(&key).into_owned();
-    let failed = |failure: Failure| Failure {
+    let failed = |failure: CliError| CliError {
         error: failure.error.context(format!("{key_text:?} was not written")),
         ..failure
     };

@@ -19,7 +19,7 @@ use remora_lifecycle::Backoff;
 use super::{format_value, prefix_range};
 use crate::cli::api::{Api, Lines};
 use crate::cli::output::{self, CommonArgs};
-use crate::cli::{Failure, Result, exit_result};
+use crate::cli::{CliError, Result, exit_result};
 
 use key_revisions::{KeyRevisions, list, value};
 
@@ -105,7 +105,7 @@ fn number(text: &str) -> Result<i64> {
 /// The reason why a watch stream ended.
 enum StreamEnd {
     /// The stream failed or was closed. A new stream may succeed.
-    Disconnected(Failure),
+    Disconnected(CliError),
     /// The next events were compacted up to this revision, or a backup was restored at this
     /// revision.
     Compacted(i64),
@@ -115,7 +115,7 @@ pub(super) fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
     let range = match args.prefix {
         false if args.key.is_empty() => {
-            return Err(Failure::usage(anyhow!("a key must not be empty")));
+            return Err(CliError::usage(anyhow!("a key must not be empty")));
         }
         false => json!({"key": STANDARD.encode(&args.key)}),
         true => prefix_range(&args.key),
@@ -228,7 +228,7 @@ impl<'a> KeyWatch<'a> {
 
     /// Reports the changes that were missed, by comparing with a new listing, and resumes after
     /// that listing. Returns a failure inside `Ok` if the caller should retry.
-    async fn catch_up(&mut self, to: i64) -> Result<Option<Failure>> {
+    async fn catch_up(&mut self, to: i64) -> Result<Option<CliError>> {
         let from = self.next.unwrap_or(0);
         let listing = match list(self.api, &self.range, None).await {
             Ok(listing) => listing,

@@ -4,37 +4,37 @@ use remora_etcd_proto::downgrade_request::DowngradeAction;
 use remora_etcd_proto::{DowngradeRequest, DowngradeResponse};
 
 use crate::auth_interceptor::CallContext;
-use crate::error::{Code, Failure};
+use crate::error::{Code, EtcdError};
 
 pub(crate) async fn downgrade(
     _: CallContext,
     request: DowngradeRequest,
-) -> Result<DowngradeResponse, Failure> {
+) -> Result<DowngradeResponse, EtcdError> {
     Err(refused(&request))
 }
 
-pub(super) fn refused(request: &DowngradeRequest) -> Failure {
+pub(super) fn refused(request: &DowngradeRequest) -> EtcdError {
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
-            Failure::invalid(match is_version(&request.version) {
+            EtcdError::invalid(match is_version(&request.version) {
                 true => "etcdserver: invalid downgrade target version",
                 false => "etcdserver: wrong downgrade target version format",
             })
         }
         Ok(DowngradeAction::Cancel) => {
-            Failure::new(Code::FailedPrecondition, "etcdserver: no inflight downgrade job")
+            EtcdError::new(Code::FailedPrecondition, "etcdserver: no inflight downgrade job")
         }
         Err(_) => unknown(),
     }
 }
 
-fn unknown() -> Failure {
-    Failure::new(Code::Unknown, "etcdserver: unknown method")
+fn unknown() -> EtcdError {
+    EtcdError::new(Code::Unknown, "etcdserver: unknown method")
 }
 
 /// Replaces the gateway's parse error for an unknown action number by etcd's own error.
-pub(crate) fn without_action(failure: Failure) -> Failure {
-    if failure.message.contains("invalid value: integer") { unknown() } else { failure }
+pub(crate) fn without_action(error: EtcdError) -> EtcdError {
+    if error.message.contains("invalid value: integer") { unknown() } else { error }
 }
 
 /// Returns whether the text is `X.Y` or `X.Y.Z`.

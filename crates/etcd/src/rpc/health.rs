@@ -15,7 +15,7 @@ use remora_etcd_proto::healthpb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::{Answers, Reply, Services, answers};
 use crate::EtcdContext;
-use crate::error::{Code, Failure};
+use crate::error::{Code, EtcdError};
 
 /// How often the status is checked for a watch.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ impl Health for Services {
 fn check(services: Services, service: String) -> Reply<HealthCheckResponse> {
     async move {
         services.answered(match serving(&services.frontend, &service).await {
-            ServingStatus::ServiceUnknown => Err(Failure::new(Code::NotFound, "unknown service")),
+            ServingStatus::ServiceUnknown => Err(EtcdError::new(Code::NotFound, "unknown service")),
             status => Ok(response(status)),
         })
     }

@@ -15,7 +15,7 @@ use tower::BoxError;
 use remora_model::limits;
 use remora_net::http::{BodyError, collect};
 
-use crate::error::Failure;
+use crate::error::EtcdError;
 use crate::txn;
 
 /// A compression flag and the length precede each message.
@@ -109,7 +109,7 @@ impl http_body::Body for Reader {
 
 /// Checks the depth and the total size of an encoded `TxnRequest`. Decoded, each operation of two
 /// bytes takes more than a hundred.
-fn check_txn(message: &[u8], depth: usize, total: &mut usize) -> Result<(), Failure> {
+fn check_txn(message: &[u8], depth: usize, total: &mut usize) -> Result<(), EtcdError> {
     if depth > limits::TXN_NESTING {
         return Err(txn::too_deep());
     }

@@ -8,7 +8,7 @@ use http::HeaderMap;
 use tokio::time::sleep;
 
 use crate::EtcdContext;
-use crate::error::Failure;
+use crate::error::EtcdError;
 
 /// How often the leader is checked: an election in etcd may take as long.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,8 +19,8 @@ pub(super) fn is_requested(metadata: &HeaderMap) -> bool {
     metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
-pub(super) fn check_leader(frontend: &EtcdContext) -> Result<(), Failure> {
-    frontend.cluster.cluster_status().leader.map(drop).ok_or_else(Failure::no_leader)
+pub(super) fn check_leader(frontend: &EtcdContext) -> Result<(), EtcdError> {
+    frontend.cluster.cluster_status().leader.map(drop).ok_or_else(EtcdError::no_leader)
 }
 
 /// Returns the same stream. If the client requires a leader, it ends once there has been none for a
@@ -28,8 +28,8 @@ pub(super) fn check_leader(frontend: &EtcdContext) -> Result<(), Failure> {
 pub(super) fn until_leader_lost<A: Send + 'static>(
     frontend: Arc<EtcdContext>,
     wanted: bool,
-    answers: BoxStream<'static, Result<A, Failure>>,
-) -> BoxStream<'static, Result<A, Failure>> {
+    answers: BoxStream<'static, Result<A, EtcdError>>,
+) -> BoxStream<'static, Result<A, EtcdError>> {
     if !wanted {
         return answers;
     }
@@ -46,14 +46,14 @@ async fn lost(is_there: impl Fn() -> bool) {
 }
 
 fn until<A: Send + 'static>(
-    answers: BoxStream<'static, Result<A, Failure>>,
+    answers: BoxStream<'static, Result<A, EtcdError>>,
     lost: impl Future<Output = ()> + Send + 'static,
-) -> impl futures::Stream<Item = Result<A, Failure>> + Send {
+) -> impl futures::Stream<Item = Result<A, EtcdError>> + Send {
     stream::unfold(Some((answers, Box::pin(lost))), async |rest| {
         let (mut answers, mut lost) = rest?;
         tokio::select! {
             answer = answers.next() => Some((answer?, Some((answers, lost)))),
-            () = &mut lost => Some((Err(Failure::no_leader()), None)),
+            () = &mut lost => Some((Err(EtcdError::no_leader()), None)),
         }
     })
 }
@@ -81,7 +81,7 @@ mod tests {
             assert!(tokio::time::timeout(after, responses.next()).await.is_err());
             there.store(is_there, Ordering::Relaxed);
         }
-        assert_eq!(responses.next().await, Some(Err(Failure::no_leader())));
+        assert_eq!(responses.next().await, Some(Err(EtcdError::no_leader())));
         assert_eq!(responses.next().await, None);
         assert_eq!(begun.elapsed().as_secs(), 20);
     }

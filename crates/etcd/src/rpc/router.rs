@@ -36,7 +36,7 @@ use remora_net::http::{BodyError, collect};
 
 use super::{Services, request_body, require_leader};
 use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
-use crate::error::{Code, Failure};
+use crate::error::{Code, EtcdError};
 use crate::forward::{self, ForwardedCall};
 use crate::tonic_errors::reworded;
 use crate::{EtcdContext, grpc_metrics, grpc_timeout, kv};
@@ -111,7 +111,7 @@ impl Rpc {
         let deadline = match grpc_timeout::of(request.headers(), Instant::now()) {
             Ok(deadline) => deadline,
             // gRPC itself reports this as an internal error.
-            Err(failure) => return status_response(Status::internal(failure.message)),
+            Err(error) => return status_response(Status::internal(error.message)),
         };
         let frontend = &self.services.frontend;
         let response = async {
@@ -129,7 +129,7 @@ impl Rpc {
             }
             return status_response(deadline_exceeded.into());
         };
-        response.unwrap_or_else(|failure| status_response(failure.into()))
+        response.unwrap_or_else(|error| status_response(error.into()))
     }
 
     /// Serves a call at either end of a tunnel: forwards it, handles it, or rejects it.
@@ -138,7 +138,7 @@ impl Rpc {
         service: &str,
         method: &str,
         request: Request<Body>,
-    ) -> Result<Response<Body>, Failure> {
+    ) -> Result<Response<Body>, EtcdError> {
         let frontend = &*self.services.frontend;
         let call = grpc_metrics::call_of(service, method);
         let (head, mut body) = request.into_parts();
@@ -189,13 +189,13 @@ impl Rpc {
 async fn read_range_request(
     frontend: &EtcdContext,
     body: Body,
-) -> Result<(RangeRequest, Bytes), Failure> {
+) -> Result<(RangeRequest, Bytes), EtcdError> {
     let max = frontend.config.message_limit();
     let encoded =
         collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await.map_err(|error| match error {
             BodyError::TooLarge { len, .. } => kv::too_long(len, max),
-            BodyError::Busy(_) => Failure::new(Code::ResourceExhausted, error.to_string()),
-            other => Failure::cut(&other.to_string()),
+            BodyError::Busy(_) => EtcdError::new(Code::ResourceExhausted, error.to_string()),
+            other => EtcdError::cut(&other.to_string()),
         })?;
     let decoder = ProstCodec::<RangeRequest, RangeRequest>::default().decoder();
     let mut messages =

@@ -25,7 +25,7 @@ use remora_telemetry::Metrics;
 use super::watcher::{Next, Watcher};
 use super::{Answers, PROGRESS, WatchStream, answers, fragments};
 use crate::auth_interceptor::CallContext;
-use crate::error::{Code, Failure};
+use crate::error::{Code, EtcdError};
 use crate::event::Events;
 use crate::metrics::EtcdMetrics;
 use crate::{Config, EtcdContext};
@@ -52,7 +52,7 @@ impl Client {
             EtcdContext::new(config, cluster.clone(), forwarder, requests, counts.clone(), context);
         let (requests, asked) = mpsc::unbounded_channel();
         let asked = stream::unfold(asked, |mut asked| async {
-            asked.recv().await.map(|request| (Ok::<_, Failure>(request), asked))
+            asked.recv().await.map(|request| (Ok::<_, EtcdError>(request), asked))
         });
         let answers = answers(
             CallContext {
@@ -159,9 +159,9 @@ async fn no_watch_begins_before_the_agent_has_joined() {
     let mut client = Client::of(Cluster::outside(NodeName::new("n1").unwrap()));
     client.create("a", from(7));
     let refused = client.answers.next().await.unwrap().unwrap_err();
-    // etcd's Go client would close the watch on `Failure::no_leader`.
+    // etcd's Go client would close the watch on `EtcdError::no_leader`.
     assert_eq!(refused, ReadError::NotSynced.into());
-    assert!(refused.code == Code::Unavailable && refused != Failure::no_leader());
+    assert!(refused.code == Code::Unavailable && refused != EtcdError::no_leader());
     assert!(client.answers.next().await.is_none());
 }
 
