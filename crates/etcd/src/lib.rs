@@ -11,6 +11,7 @@ mod event;
 mod forward;
 mod gateway;
 mod gateway_routes;
+mod grpc_framing;
 mod grpc_metrics;
 mod grpc_timeout;
 mod history;

@@ -16,10 +16,9 @@ use remora_model::limits;
 use remora_net::http::{BodyError, collect};
 
 use crate::error::EtcdError;
+use crate::grpc_framing::{PREFIX, message_len};
 use crate::txn;
 
-/// A compression flag and the length precede each message.
-const PREFIX: usize = 5;
 /// The field numbers of `TxnRequest`.
 const COMPARE: u32 = 1;
 const FAILURE: u32 = 3;
@@ -60,10 +59,7 @@ impl Reader {
             self.unread = frame?;
         }
         let prefix = self.read(PREFIX).await?;
-        let len = match *prefix {
-            [_, a, b, c, d] => u32::from_be_bytes([a, b, c, d]) as usize,
-            _ => 0,
-        };
+        let len = message_len(&prefix).unwrap_or(0);
         let content = if len <= max { self.read(len).await? } else { Bytes::new() };
         Ok(Some([prefix, content]))
     }

@@ -2,7 +2,7 @@
 //! them: they are created after it has sent the headers of its response.
 
 use axum::body::Body;
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::BytesMut;
 use http_body_util::BodyExt as _;
 use prost::Message as _;
 
@@ -14,9 +14,7 @@ use remora_net::http::AuditEntry;
 
 use super::audit_watch;
 use super::watcher::Watcher;
-
-/// Bytes before each gRPC message: a flag, and the length.
-const PREFIX: usize = 5;
+use crate::grpc_framing::{PREFIX, take_message};
 
 /// Returns the request body unchanged, and records each watch in it. The verdict comes from this
 /// agent's copy of the users and tokens.
@@ -44,30 +42,4 @@ pub(crate) fn audit_watches(
         }
         frame
     }))
-}
-
-/// Removes the first message from the buffer, if it is complete.
-fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
-    let len = usize::try_from(buffer.get(1..PREFIX)?.get_u32()).ok()?;
-    if buffer.len() - PREFIX < len {
-        return None;
-    }
-    buffer.advance(PREFIX);
-    Some(buffer.split_to(len).freeze())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_are_found_wherever_the_frames_end() {
-        let mut buffer = BytesMut::new();
-        let mut messages = Vec::new();
-        for byte in b"\0\0\0\0\x02ab\0\0\0\0\0\0\0\0\0\x02c" {
-            buffer.extend_from_slice(&[*byte]);
-            messages.extend(take_message(&mut buffer));
-        }
-        assert_eq!(messages, ["ab", ""]);
-    }
 }
