@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use remora_access::{Denied, UserError};
 use remora_cluster::{ExportError, LoginError, ProposeError, ReadError};
-use remora_net::http::AuditEntry;
+use remora_net::http::{AuditEntry, BodyError};
 use remora_state::{CommandRejected, RangeError};
 
 /// gRPC status codes, as far as etcd uses them here.
@@ -49,6 +49,14 @@ impl Code {
     }
 }
 
+/// How a request has arrived.
+#[derive(Debug, Clone, Copy)]
+pub enum Transport {
+    Grpc,
+    /// As JSON, at `/v3/`.
+    Gateway,
+}
+
 /// An error response: a gRPC code and a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -73,6 +81,42 @@ impl EtcdError {
 
     pub fn too_large() -> EtcdError {
         EtcdError::invalid("etcdserver: request is too large")
+    }
+
+    /// Returns gRPC's own error for a message above the limit.
+    pub fn message_too_long(len: u64, max: usize) -> EtcdError {
+        let text = format!("grpc: received message larger than max ({len} vs. {max})");
+        EtcdError::new(Code::ResourceExhausted, text)
+    }
+
+    /// Returns the error for a request body that cannot be read. `max` is the limit of a message.
+    pub fn from_body(error: &BodyError, transport: Transport, max: usize) -> EtcdError {
+        match (error, transport) {
+            (BodyError::TooLarge { len, .. }, Transport::Grpc) => {
+                EtcdError::message_too_long(*len, max)
+            }
+            // The text has the size of the message, which base64 makes a third longer.
+            (BodyError::TooLarge { len, .. }, Transport::Gateway) => {
+                EtcdError::message_too_long(len / 4 * 3, max)
+            }
+            (BodyError::Busy(_), _) => EtcdError::new(Code::ResourceExhausted, error.to_string()),
+            (BodyError::Slow(_), _) | (BodyError::Broken(_), Transport::Grpc) => {
+                EtcdError::cut(&error.to_string())
+            }
+            (BodyError::Broken(_), Transport::Gateway) => EtcdError::invalid(error.to_string()),
+        }
+    }
+
+    pub fn empty_key() -> EtcdError {
+        EtcdError::invalid("etcdserver: key is not provided")
+    }
+
+    pub fn too_many_requests() -> EtcdError {
+        EtcdError::new(Code::ResourceExhausted, "etcdserver: too many requests")
+    }
+
+    pub fn deadline_exceeded() -> EtcdError {
+        EtcdError::new(Code::DeadlineExceeded, "context deadline exceeded")
     }
 
     pub fn stopped() -> EtcdError {
@@ -181,14 +225,10 @@ impl From<ExportError> for EtcdError {
 impl From<ProposeError> for EtcdError {
     fn from(error: ProposeError) -> EtcdError {
         match error {
-            ProposeError::NoLeader | ProposeError::NoQuorum => {
-                EtcdError::new(Code::DeadlineExceeded, "context deadline exceeded")
-            }
+            ProposeError::NoLeader | ProposeError::NoQuorum => EtcdError::deadline_exceeded(),
             // Nothing was appended, so a client may retry these on another server.
             ProposeError::NotSynced | ProposeError::Outdated(_) => EtcdError::no_leader(),
-            ProposeError::Busy(_) => {
-                EtcdError::new(Code::ResourceExhausted, "etcdserver: too many requests")
-            }
+            ProposeError::Busy(_) => EtcdError::too_many_requests(),
             ProposeError::TooLarge { .. } => EtcdError::too_large(),
             ProposeError::NoSpace => EtcdError::no_space(),
             // etcd's text for an unknown outcome.
@@ -203,7 +243,7 @@ impl From<ProposeError> for EtcdError {
 impl From<CommandRejected> for EtcdError {
     fn from(refusal: CommandRejected) -> EtcdError {
         match refusal {
-            CommandRejected::EmptyKey => EtcdError::invalid("etcdserver: key is not provided"),
+            CommandRejected::EmptyKey => EtcdError::empty_key(),
             CommandRejected::KeyNotFound => EtcdError::invalid("etcdserver: key not found"),
             CommandRejected::KeyTooLong { .. } => EtcdError::too_large(),
             CommandRejected::AnswerTooLarge(_) | CommandRejected::ScanTooLarge(_) => {
@@ -296,9 +336,7 @@ impl From<LoginError> for EtcdError {
                 Code::Unknown,
                 "auth: authentication failed, password was given for no password user",
             ),
-            LoginError::Busy => {
-                EtcdError::new(Code::ResourceExhausted, "etcdserver: too many requests")
-            }
+            LoginError::Busy => EtcdError::too_many_requests(),
             LoginError::TooLong { .. } => EtcdError::too_large(),
             LoginError::NoLeader => ReadError::NoLeader.into(),
             LoginError::Failed(_) => EtcdError::new(Code::Unknown, error.to_string()),
@@ -309,5 +347,40 @@ impl From<LoginError> for EtcdError {
 impl From<RangeError> for EtcdError {
     fn from(error: RangeError) -> EtcdError {
         CommandRejected::from(error).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use remora_net::http::collect;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_body_error_has_its_code_on_both_transports() {
+        let stalled = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
+        let slow = collect(stalled, 1, Duration::from_secs(1)).await.unwrap_err();
+        for (error, grpc, gateway) in [
+            (BodyError::Busy(1), Code::ResourceExhausted, Code::ResourceExhausted),
+            (slow, Code::Unavailable, Code::Unavailable),
+            (BodyError::Broken("reset".to_owned()), Code::Unavailable, Code::InvalidArgument),
+        ] {
+            for (transport, code) in [(Transport::Grpc, grpc), (Transport::Gateway, gateway)] {
+                let expected = EtcdError::new(code, error.to_string());
+                assert_eq!(EtcdError::from_body(&error, transport, 100), expected, "{transport:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_body_that_is_too_large_is_reported_with_the_size_of_its_message() {
+        let error = BodyError::TooLarge { len: 400, max: 200 };
+        for (transport, len) in [(Transport::Grpc, 400), (Transport::Gateway, 300)] {
+            let text = format!("grpc: received message larger than max ({len} vs. 100)");
+            let expected = EtcdError::new(Code::ResourceExhausted, text);
+            assert_eq!(EtcdError::from_body(&error, transport, 100), expected);
+        }
     }
 }

@@ -137,9 +137,7 @@ fn etcd_error(call: Call, error: ForwardError) -> EtcdError {
         ForwardError::Unreachable if call == Call::Watch => ReadError::NoLeader.into(),
         ForwardError::Unreachable => EtcdError::no_leader(),
         ForwardError::Lost => connection_lost(),
-        ForwardError::Busy => {
-            EtcdError::new(Code::ResourceExhausted, "etcdserver: too many requests")
-        }
+        ForwardError::Busy => EtcdError::too_many_requests(),
     }
 }
 

@@ -19,11 +19,11 @@ use tokio::time::Instant;
 use remora_access::Call;
 use remora_cluster::Credential;
 use remora_model::{check_json_size, limits};
-use remora_net::http::{BodyError, collect, encode_body};
+use remora_net::http::{collect, encode_body};
 use remora_telemetry::set_route;
 
 use super::auth_interceptor::{CallContext, credential_of_gateway};
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Transport};
 use super::forward::{self, ForwardedCall};
 use super::gateway_routes::{GatewayRoute, route_of};
 use super::{
@@ -79,7 +79,7 @@ async fn serve(
     // Base64 of the largest message, with room for the field names.
     let most = frontend.config.message_limit();
     let body = collect(body, 2 * most, limits::HTTP_BODY_TIMEOUT).await;
-    let body = body.map_err(|error| body_failure(error, most))?;
+    let body = body.map_err(|error| EtcdError::from_body(&error, Transport::Gateway, most))?;
     check_json_size(&body).map_err(|error| EtcdError::invalid(error.to_string()))?;
     let answer = async {
         if frontend.cluster.may_forward()
@@ -307,16 +307,6 @@ fn encode<A: Serialize>(answer: &A, end: &[u8]) -> Vec<u8> {
         let _ = serde_json::to_writer(&mut *out, answer);
         out.put(end);
     })
-}
-
-fn body_failure(error: BodyError, most: usize) -> EtcdError {
-    match error {
-        // The text has the size of the message, which base64 makes a third longer.
-        BodyError::TooLarge { len, .. } => kv::too_long(len / 4 * 3, most),
-        BodyError::Slow(_) => EtcdError::new(Code::Unavailable, error.to_string()),
-        BodyError::Busy(_) => EtcdError::new(Code::ResourceExhausted, error.to_string()),
-        BodyError::Broken(_) => EtcdError::invalid(error.to_string()),
-    }
 }
 
 fn json_response(body: Body) -> Response<Body> {

@@ -8,7 +8,7 @@ use http::{HeaderMap, Response};
 use http_body::Body as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::error::{Code, EtcdError};
+use super::error::EtcdError;
 
 const HEADER: &str = "grpc-timeout";
 
@@ -46,7 +46,8 @@ pub(super) async fn within(
     answer: impl Future<Output = Result<Response<Body>, EtcdError>>,
 ) -> Result<Response<Body>, EtcdError> {
     let Some(at) = deadline else { return answer.await };
-    let response = timeout_at(at, answer).await.unwrap_or_else(|_| Err(deadline_exceeded()))?;
+    let response =
+        timeout_at(at, answer).await.unwrap_or_else(|_| Err(EtcdError::deadline_exceeded()))?;
     Ok(response.map(|body| until(body, at)))
 }
 
@@ -58,14 +59,10 @@ fn until(body: Body, at: Instant) -> Body {
         let mut rest = rest?;
         match timeout_at(at, rest.next()).await {
             Ok(line) => Some((line?, Some(rest))),
-            Err(_) => Some((Ok(deadline_exceeded().line()), None)),
+            Err(_) => Some((Ok(EtcdError::deadline_exceeded().line()), None)),
         }
     });
     Body::from_stream(lines)
-}
-
-pub(super) fn deadline_exceeded() -> EtcdError {
-    EtcdError::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
 #[cfg(test)]
@@ -90,6 +87,6 @@ mod tests {
         let at = Instant::now() + Duration::from_secs(1);
         let response = within(Some(at), async { Ok(response) }).await.unwrap();
         let body = axum::body::to_bytes(response.into_body(), 1000).await.unwrap();
-        assert_eq!(body, [b"one\n", &*deadline_exceeded().line()].concat());
+        assert_eq!(body, [b"one\n", &*EtcdError::deadline_exceeded().line()].concat());
     }
 }

@@ -6,7 +6,6 @@ use serde_json::value::RawValue;
 use serde_json::{Deserializer, Map, Value};
 
 use super::error::EtcdError;
-use super::kv::too_long;
 
 /// Most unknown enum names in a message. The message is parsed again for each of them.
 const UNKNOWN_NAMES: usize = 8;
@@ -22,7 +21,7 @@ where
     }
     let message = first(body)?;
     let len = M::encoded_len(&message);
-    if len > most { Err(too_long(len as u64, most)) } else { Ok(message) }
+    if len > most { Err(EtcdError::message_too_long(len as u64, most)) } else { Ok(message) }
 }
 
 /// Parses the messages of a body one after the other, up to the first invalid one.

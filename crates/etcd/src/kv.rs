@@ -97,14 +97,14 @@ pub(super) fn query(request: &RangeRequest) -> Result<RangeQuery, EtcdError> {
 
 pub(super) fn range_of(key: &Key, end: &Key) -> Result<KeyRange, EtcdError> {
     if key.is_empty() {
-        return Err(EtcdError::invalid("etcdserver: key is not provided"));
+        return Err(EtcdError::empty_key());
     }
     Ok(KeyRange { key: key.clone(), end: end.clone() })
 }
 
 pub(super) fn put_of(request: &PutRequest) -> Result<Put, EtcdError> {
     if request.key.is_empty() {
-        return Err(EtcdError::invalid("etcdserver: key is not provided"));
+        return Err(EtcdError::empty_key());
     }
     if request.ignore_value && !request.value.is_empty() {
         return Err(EtcdError::invalid("etcdserver: value is provided"));
@@ -131,17 +131,11 @@ pub(super) fn deletion_of(request: &DeleteRangeRequest) -> Result<DeleteRange, E
 fn fits(frontend: &EtcdContext, len: usize) -> Result<(), EtcdError> {
     match len {
         len if len > frontend.config.message_limit() => {
-            Err(too_long(len as u64, frontend.config.message_limit()))
+            Err(EtcdError::message_too_long(len as u64, frontend.config.message_limit()))
         }
         len if len + LOG_OVERHEAD > frontend.config.request_limit => Err(EtcdError::too_large()),
         _ => Ok(()),
     }
-}
-
-/// Returns gRPC's own error for a message above the limit.
-pub(super) fn too_long(len: u64, max: usize) -> EtcdError {
-    let text = format!("grpc: received message larger than max ({len} vs. {max})");
-    EtcdError::new(Code::ResourceExhausted, text)
 }
 
 /// Returns a state to read from: linearizable, or this agent's own if the client sets

@@ -166,7 +166,7 @@ pub(super) async fn queue(
     tokio::select! {
         reached = wait_for_turn(ctx, name, &turn, owns_lease) => reached?,
         () = ctx.frontend.context.shutdown.begun() => {
-            return Err(EtcdError::new(Code::Unavailable, "etcdserver: server stopped"));
+            return Err(EtcdError::stopped());
         }
     }
     waiting.leave = None;

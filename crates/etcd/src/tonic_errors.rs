@@ -4,7 +4,7 @@ use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Response};
 use tonic::{Code, Status};
 
-use super::kv::too_long;
+use super::error::EtcdError;
 
 /// tonic's text for a message above the limit, percent-encoded as in the header.
 const TOO_LONG: &str = "message%20length%20too%20large:%20found%20";
@@ -14,7 +14,9 @@ const TOO_LONG: &str = "message%20length%20too%20large:%20found%20";
 pub(super) fn reworded(mut response: Response<Body>, most: usize) -> Response<Body> {
     let headers = response.headers();
     let replacement = match code(headers) {
-        Some(Code::OutOfRange) => length(headers).map(|len| Status::from(too_long(len, most))),
+        Some(Code::OutOfRange) => {
+            length(headers).map(|len| Status::from(EtcdError::message_too_long(len, most)))
+        }
         _ => None,
     };
     if let Some(status) = replacement

@@ -38,7 +38,7 @@ use remora_etcd_proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use watcher::{Next, WatchRejected, Watcher};
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, EtcdError};
+use super::error::EtcdError;
 use super::history;
 use super::kv::{header, header_at};
 use super::metrics::GaugeGuard;
@@ -74,8 +74,7 @@ pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
                 let _ = out.send(Err(error)).await;
             },
             () = ending.begun() => {
-                let stopped = EtcdError::new(Code::Unavailable, "etcdserver: server stopped");
-                let _ = out.send(Err(stopped)).await;
+                let _ = out.send(Err(EtcdError::stopped())).await;
             }
         }
     };

@@ -15,7 +15,7 @@ use tower::BoxError;
 use remora_model::limits;
 use remora_net::http::{BodyError, collect};
 
-use crate::error::EtcdError;
+use crate::error::{EtcdError, Transport};
 use crate::grpc_framing::{PREFIX, message_len};
 use crate::txn;
 
@@ -58,19 +58,18 @@ impl Reader {
             let Some(frame) = self.frames.next().await else { return Ok(None) };
             self.unread = frame?;
         }
-        let prefix = self.read(PREFIX).await?;
+        let to_status =
+            |error: BodyError| Status::from(EtcdError::from_body(&error, Transport::Grpc, max));
+        let prefix = self.read(PREFIX).await.map_err(to_status)?;
         let len = message_len(&prefix).unwrap_or(0);
-        let content = if len <= max { self.read(len).await? } else { Bytes::new() };
+        let content =
+            if len <= max { self.read(len).await.map_err(to_status)? } else { Bytes::new() };
         Ok(Some([prefix, content]))
     }
 
-    async fn read(&mut self, len: usize) -> Result<Bytes, BoxError> {
+    async fn read(&mut self, len: usize) -> Result<Bytes, BodyError> {
         self.left = len;
-        let read = collect(self, len, limits::HTTP_BODY_TIMEOUT).await;
-        read.map_err(|error| match error {
-            BodyError::Busy(_) => Status::resource_exhausted(error.to_string()).into(),
-            _ => Status::unavailable(error.to_string()).into(),
-        })
+        collect(self, len, limits::HTTP_BODY_TIMEOUT).await
     }
 }
 

@@ -32,14 +32,14 @@ use remora_etcd_proto::maintenance_server::MaintenanceServer;
 use remora_etcd_proto::watch_server::WatchServer;
 use remora_forward::FromEdge;
 use remora_model::limits;
-use remora_net::http::{BodyError, collect};
+use remora_net::http::collect;
 
 use super::{Services, request_body, require_leader};
 use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
-use crate::error::{Code, EtcdError};
+use crate::error::{EtcdError, Transport};
 use crate::forward::{self, ForwardedCall};
 use crate::tonic_errors::reworded;
-use crate::{EtcdContext, grpc_metrics, grpc_timeout, kv};
+use crate::{EtcdContext, grpc_metrics, grpc_timeout};
 
 /// Defines all services, each with the server that handles its requests.
 macro_rules! services {
@@ -123,7 +123,7 @@ impl Rpc {
             }
         };
         let Some(response) = in_time(deadline, response).await else {
-            let deadline_exceeded = grpc_timeout::deadline_exceeded();
+            let deadline_exceeded = EtcdError::deadline_exceeded();
             if let Some(call) = grpc_metrics::call_of(service, method) {
                 frontend.counts.handled.ended(call, Some(deadline_exceeded.code));
             }
@@ -191,12 +191,8 @@ async fn read_range_request(
     body: Body,
 ) -> Result<(RangeRequest, Bytes), EtcdError> {
     let max = frontend.config.message_limit();
-    let encoded =
-        collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await.map_err(|error| match error {
-            BodyError::TooLarge { len, .. } => kv::too_long(len, max),
-            BodyError::Busy(_) => EtcdError::new(Code::ResourceExhausted, error.to_string()),
-            other => EtcdError::cut(&other.to_string()),
-        })?;
+    let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
+    let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
     let decoder = ProstCodec::<RangeRequest, RangeRequest>::default().decoder();
     let mut messages =
         Streaming::new_request(decoder, Body::from(encoded.clone()), None, Some(max));
