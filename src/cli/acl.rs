@@ -2,6 +2,7 @@
 
 mod entries;
 mod links;
+mod named;
 mod policy;
 mod role;
 mod token;
@@ -56,9 +57,9 @@ enum Command {
     /// List, read, create, update and delete ACL tokens
     Token(token::Args),
     /// List, read, create, update and delete policies: what a token may do
-    Policy(policy::Args),
+    Policy(named::Args<policy::PolicyArgs>),
     /// List, read, create, update and delete roles: named sets of policies
-    Role(role::Args),
+    Role(named::Args<role::RoleArgs>),
 }
 
 #[derive(Deserialize)]
@@ -92,8 +93,8 @@ pub(super) fn run(args: &Args) -> Result {
         Some(Command::Bootstrap { common }) => bootstrap(common, Vec::new()),
         Some(Command::Reset { data_dir, common }) => reset(common, data_dir),
         Some(Command::Token(args)) => token::run(args),
-        Some(Command::Policy(args)) => policy::run(args),
-        Some(Command::Role(args)) => role::run(args),
+        Some(Command::Policy(args)) => named::run(args),
+        Some(Command::Role(args)) => named::run(args),
     }
 }
 
