@@ -3,24 +3,22 @@
 use serde_json::json;
 
 use super::Result;
-use super::api::{ApiArgs, escape};
-use super::output::{self, OutputArgs};
+use super::api::escape;
+use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     /// ID of the instance, as `remora services NAME` shows it
     id: String,
     #[command(flatten)]
-    api: ApiArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.api.open()?;
+    let api = args.common.api.open()?;
     let path = format!("/v1/agent/service/deregister/{}", escape(&args.id));
     api.put(&path, Vec::new())?.success()?;
-    if args.output.json {
+    if args.common.output.json {
         return output::print_json(&json!({ "deregistered": args.id }));
     }
     output::print(&format!("deregistered {}", output::printable(&args.id)))

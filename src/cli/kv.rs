@@ -286,6 +286,24 @@ fn path(key: &str) -> Result<String> {
     prefix_path(key)
 }
 
+/// The response of etcd's JSON gateway to a range request.
+#[derive(Deserialize)]
+pub(super) struct RangeResponse {
+    #[serde(default)]
+    pub(super) kvs: Vec<RangeRow>,
+}
+
+/// A key of a [`RangeResponse`]. Key and value are in base64.
+#[derive(Deserialize)]
+pub(super) struct RangeRow {
+    pub(super) key: String,
+    #[serde(default)]
+    pub(super) value: String,
+    pub(super) create_revision: String,
+    #[serde(default)]
+    pub(super) lease: String,
+}
+
 /// Returns the range of all keys that start with `prefix`, for etcd's JSON gateway.
 pub(super) fn prefix_range(prefix: &str) -> Value {
     let mut end = prefix.as_bytes().to_vec();

@@ -8,7 +8,6 @@ use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{Method, StatusCode};
-use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -17,7 +16,7 @@ use remora_model::{LeaseId, lease_of_lock_key, lock_key};
 
 use super::api::{Api, Reply, escape_path};
 use super::held_lock::HeldLock;
-use super::kv::prefix_range;
+use super::kv::{RangeResponse, RangeRow, prefix_range};
 use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke};
 use super::lease_lock::LockRequest;
 use super::{CliError, Result, output};
@@ -238,23 +237,6 @@ fn guard_id(name: &str, slot: u32) -> i64 {
     (id & i64::MAX).max(1)
 }
 
-/// The response to an etcd range request for the keys below the lock's name.
-#[derive(Deserialize)]
-struct RangeResponse {
-    #[serde(default)]
-    kvs: Vec<Row>,
-}
-
-#[derive(Deserialize)]
-struct Row {
-    key: String,
-    #[serde(default)]
-    value: String,
-    create_revision: String,
-    #[serde(default)]
-    lease: String,
-}
-
 /// A holder or waiter in the queue.
 #[derive(Debug, PartialEq, Eq)]
 struct QueueEntry {
@@ -265,7 +247,7 @@ struct QueueEntry {
 
 /// Returns the queue's entries, oldest first. Other keys below the lock's name are ignored.
 fn queue_entries(name: &str, listed: RangeResponse) -> Vec<QueueEntry> {
-    let entry = |row: Row| {
+    let entry = |row: RangeRow| {
         let (key, lease) = (STANDARD.decode(row.key).ok()?, row.lease.parse().ok()?);
         let is_entry = lease_of_lock_key(&key) == Some(LeaseId(lease))
             && key == lock_key(name.as_bytes(), LeaseId(lease));
@@ -296,7 +278,7 @@ mod tests {
     use super::*;
 
     fn listed(rows: &[(&str, i64, u64, &str)]) -> RangeResponse {
-        let row = |(key, lease, created, value): &(&str, i64, u64, &str)| Row {
+        let row = |(key, lease, created, value): &(&str, i64, u64, &str)| RangeRow {
             key: STANDARD.encode(key),
             value: STANDARD.encode(value),
             create_revision: created.to_string(),

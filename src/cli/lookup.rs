@@ -6,9 +6,8 @@ use serde_json::json;
 use remora_model::Health;
 
 use super::Result;
-use super::api::ApiArgs;
 use super::health_entries::{self, Entry};
-use super::output::{self, OutputArgs};
+use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -18,17 +17,15 @@ pub(super) struct Args {
     #[arg(long)]
     tag: Option<String>,
     #[command(flatten)]
-    api: ApiArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.api.open()?;
+    let api = args.common.api.open()?;
     let (_, mut instances) = health_entries::of_service(&api, &args.name, args.tag.as_deref())?;
     let registered = instances.len();
     instances.retain(|entry| entry.health() != Health::Critical);
-    if args.output.json {
+    if args.common.output.json {
         let rows: Vec<_> = instances
             .iter()
             .map(|entry| {

@@ -4,15 +4,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Result;
-use super::api::ApiArgs;
-use super::output::{self, OutputArgs};
+use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
-    api: ApiArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 /// A member as `/status` lists it.
@@ -39,13 +36,13 @@ struct Status<T> {
 pub(super) const TITLES: [&str; 6] = ["NODE", "ID", "ADDRESS", "ROLE", "STATUS", "VERSION"];
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.api.open()?;
+    let api = args.common.api.open()?;
     let reply = api.get("/status")?.success()?;
     let members = reply.json::<Status<Member>>()?.members;
     if members.is_empty() {
         return api.explain_empty_list();
     }
-    if args.output.json {
+    if args.common.output.json {
         return output::print_json(&reply.json::<Status<Value>>()?.members);
     }
     let rows = members.into_iter().map(row).collect();

@@ -10,9 +10,8 @@ use remora_model::{
     CheckDef, CheckKind, Locality, NamedPort, ServiceDef, Target, TlsTarget, given_meta, limits,
 };
 
-use super::api::ApiArgs;
 use super::input::read_file;
-use super::output::{self, OutputArgs};
+use super::output::{self, CommonArgs};
 use super::{CliError, Result};
 use crate::agent::config;
 
@@ -23,9 +22,7 @@ pub(super) struct Args {
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    api: ApiArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
@@ -36,7 +33,7 @@ pub(super) fn run(args: &Args) -> Result {
         let why = format!("{}: defines no service and no check", args.file.display());
         return Err(CliError::usage(anyhow::Error::msg(why)));
     }
-    let api = args.api.open()?;
+    let api = args.common.api.open()?;
     let mut bodies = Vec::new();
     for definition in &definitions {
         let (path, body) = match definition {
@@ -45,13 +42,13 @@ pub(super) fn run(args: &Args) -> Result {
         };
         let path = format!("/v1/agent/{path}/register");
         api.put(&path, body.to_string().into_bytes())?.success()?;
-        if !args.output.json {
+        if !args.common.output.json {
             output::print(&success_message(definition))?;
         }
         bodies.push(body);
     }
     match &bodies[..] {
-        _ if !args.output.json => Ok(()),
+        _ if !args.common.output.json => Ok(()),
         [body] => output::print_json(body),
         bodies => output::print_json(&bodies),
     }

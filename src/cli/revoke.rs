@@ -4,17 +4,15 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::Result;
-use super::api::{ApiArgs, escape};
-use super::output::{self, OutputArgs};
+use super::api::escape;
+use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     /// Name or ID of the agent
     node: String,
     #[command(flatten)]
-    api: ApiArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 #[derive(Deserialize)]
@@ -24,8 +22,8 @@ struct RevokeResponse {
 
 pub(super) fn run(args: &Args) -> Result {
     let path = format!("/admin/revoke/{}", escape(&args.node));
-    let reply = args.api.open()?.post(&path, Vec::new())?.success()?;
-    if args.output.json {
+    let reply = args.common.api.open()?.post(&path, Vec::new())?.success()?;
+    if args.common.output.json {
         return output::print_json(&reply.json::<Value>()?);
     }
     let RevokeResponse { revoked } = reply.json()?;

@@ -6,9 +6,9 @@ use anyhow::anyhow;
 use serde_json::{Map, Value};
 
 use super::Result;
-use super::api::{Api, ApiArgs};
+use super::api::Api;
 use super::health_entries::{self, Entry};
-use super::output::{self, OutputArgs};
+use super::output::{self, CommonArgs, OutputArgs};
 use super::service_health::{self, ServiceHealth};
 
 #[derive(clap::Args)]
@@ -16,16 +16,14 @@ pub(super) struct Args {
     /// Name of the service whose instances to list
     name: Option<String>,
     #[command(flatten)]
-    api: ApiArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.api.open()?;
+    let api = args.common.api.open()?;
     match &args.name {
-        None => list_services(&api, args.output),
-        Some(name) => list_instances(&api, name, args.output),
+        None => list_services(&api, args.common.output),
+        Some(name) => list_instances(&api, name, args.common.output),
     }
 }
 

@@ -3,23 +3,20 @@
 use serde_json::{Map, Value};
 
 use super::Result;
-use super::api::ApiArgs;
 use super::diagnosis;
-use super::output::{self, OutputArgs};
+use super::output::{self, CommonArgs};
 use super::service_health;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
-    api: ApiArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.api.open()?;
+    let api = args.common.api.open()?;
     let status: Value = api.get("/status")?.success()?.json()?;
-    if args.output.json {
+    if args.common.output.json {
         return output::print_json(&status);
     }
     let services = api.block_on(service_health::fetch(&api))?;

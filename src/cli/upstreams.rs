@@ -4,8 +4,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Result;
-use super::api::ApiArgs;
-use super::output::{self, OutputArgs};
+use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -21,9 +20,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "ID", requires = "service")]
     readmit: Option<String>,
     #[command(flatten)]
-    api: ApiArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 #[derive(Deserialize)]
@@ -53,7 +50,7 @@ struct Instance {
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.api.open()?;
+    let api = args.common.api.open()?;
     let (eject, readmit) = (args.eject.as_ref(), args.readmit.as_ref());
     if let Some(id) = eject.or(readmit) {
         let mut instance = json!({ "service": args.service, "id": id });
@@ -69,7 +66,7 @@ pub(super) fn run(args: &Args) -> Result {
     if let Some(service) = &args.service {
         rows.retain(|row| row["service"].as_str() == Some(service));
     }
-    if args.output.json {
+    if args.common.output.json {
         return output::print_json(&rows);
     }
     let rows = rows.into_iter().map(|row| Ok(cells(serde_json::from_value(row)?)));

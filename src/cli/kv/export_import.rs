@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use remora_model::{decode_text, limits};
 
-use super::{add_limit_hint, prefix_path, prefix_range};
+use super::{RangeResponse, RangeRow, add_limit_hint, prefix_path, prefix_range};
 use crate::cli::api::Api;
 use crate::cli::input::read_file;
 use crate::cli::output::{self, CommonArgs};
@@ -89,21 +89,10 @@ pub(super) fn export(args: &ExportArgs) -> Result {
 
 /// Fetches the keys that are not UTF-8 through etcd's API. Consul's JSON cannot represent them.
 fn binary_keys(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
-    #[derive(Deserialize)]
-    struct RangeResponse {
-        #[serde(default)]
-        kvs: Vec<Row>,
-    }
-    #[derive(Deserialize)]
-    struct Row {
-        key: String,
-        #[serde(default)]
-        value: String,
-    }
     let body = prefix_range(prefix).to_string().into_bytes();
     let response: RangeResponse = api.post("/v3/kv/range", body)?.success()?.json()?;
     let mut entries = Vec::new();
-    for Row { key, value } in response.kvs {
+    for RangeRow { key, value, .. } in response.kvs {
         let bytes = STANDARD.decode(&key).context("a key that is not base64")?;
         if std::str::from_utf8(&bytes).is_err() {
             entries.push(Entry { key: None, key64: Some(key), flags: 0, value });

@@ -1,6 +1,6 @@
 //! Translates the settings of confd.
 
-use super::consul_template::{mode, reload};
+use super::consul_template::{attributes, reload};
 use super::output::{Map, Migrated, Yaml};
 use super::settings::{Block, shell};
 
@@ -58,17 +58,7 @@ fn template(mut block: Block, prefix: Option<&str>, dir: &str, migrated: &mut Mi
     let prefix = prefix.map(str::to_owned).or(own);
     template.extend(prefix.map(|prefix| ("prefix", Yaml::Text(prefix))));
     template.push(("destination", Yaml::Text(dest)));
-    if let Some(given) = block.value("mode") {
-        match mode(&given) {
-            Some(mode) => template.push(("mode", Yaml::Text(mode))),
-            None => migrated.notes.push(block.note("mode", "is no mode such as 0644")),
-        }
-    }
-    for (key, names) in [("owner", ["owner", "uid"]), ("group", ["group", "gid"])] {
-        let given = names.map(|name| block.text(name));
-        let account = given.into_iter().flatten().find(|account| account != "-1");
-        template.extend(account.map(|account| (key, Yaml::Text(account))));
-    }
+    template.extend(attributes(&mut block, "mode", "owner", migrated));
     if let Some(check) = block.text("check_cmd") {
         template.extend(shell(&staged(&check)).map(|check| ("check", Yaml::List(check))));
     }

@@ -111,18 +111,7 @@ fn template(mut block: Block, defaults: &Defaults, migrated: &mut Migrated) {
     if block.is_set("create_dest_dirs", false) {
         template.push(("create_dirs", Yaml::Word("false".to_owned())));
     }
-    if let Some(perms) = block.value("perms") {
-        match mode(&perms) {
-            Some(mode) => template.push(("mode", Yaml::Text(mode))),
-            None => migrated.notes.push(block.note("perms", "is no mode such as 0644")),
-        }
-    }
-    for (key, names) in [("owner", ["user", "uid"]), ("group", ["group", "gid"])] {
-        let given = names.map(|name| block.text(name));
-        // -1 stands for the account of the process.
-        let account = given.into_iter().flatten().find(|account| account != "-1");
-        template.extend(account.map(|account| (key, Yaml::Text(account))));
-    }
+    template.extend(attributes(&mut block, "perms", "user", migrated));
     if block.is_set("backup", true) {
         template.push(("backup", Yaml::Word("true".to_owned())));
     }
@@ -155,6 +144,30 @@ pub(super) fn reload(command: Vec<String>, timeout: Option<String>) -> Yaml {
         Some(timeout) => Yaml::Map(vec![("command", command), ("timeout", Yaml::Text(timeout))]),
         None => command,
     }
+}
+
+/// Translates a file's mode, owner and group. consul-template and confd have different keys for the
+/// first two.
+pub(super) fn attributes(
+    block: &mut Block,
+    mode_key: &str,
+    owner_key: &str,
+    migrated: &mut Migrated,
+) -> Map {
+    let mut attributes = Map::new();
+    if let Some(given) = block.value(mode_key) {
+        match mode(&given) {
+            Some(mode) => attributes.push(("mode", Yaml::Text(mode))),
+            None => migrated.notes.push(block.note(mode_key, "is no mode such as 0644")),
+        }
+    }
+    for (key, names) in [("owner", [owner_key, "uid"]), ("group", ["group", "gid"])] {
+        let given = names.map(|name| block.text(name));
+        // -1 stands for the account of the process.
+        let account = given.into_iter().flatten().find(|account| account != "-1");
+        attributes.extend(account.map(|account| (key, Yaml::Text(account))));
+    }
+    attributes
 }
 
 /// Normalizes a file mode to the form `0644`. Accepts a string, or a number from HCL (octal) or
