@@ -1,4 +1,9 @@
 //! Metrics in Prometheus' older text format, and as samples.
+//!
+//! Both are derived from the OpenMetrics text. `remora top` needs that parser in any case, because
+//! it reads `/metrics` from another process. Inside the agent, prometheus-client offers no cheaper
+//! way: its encoders cannot be extended, the members of a family and the buckets of a histogram are
+//! private, and its protobuf encoder needs `protoc` or protox in the build.
 
 use std::collections::{BTreeMap, BTreeSet};
 
