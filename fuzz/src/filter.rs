@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use remora_filter::{Datum, Fields, Kind, Row};
-use remora_state::{GoRegex, PatternBudget};
+use remora_go::regexp::{GoRegex, PatternBudget};
 
 use super::{Target, split_part, text_seeds};
 

@@ -8,8 +8,8 @@ mod tests;
 use http::StatusCode;
 
 use remora_filter::{CheckedFilter, Fields, parse, typecheck_within};
+use remora_go::regexp::PatternBudget;
 use remora_model::limits;
-use remora_state::PatternBudget;
 
 use super::http::error::Failure;
 use super::http::params::Params;

@@ -4,7 +4,6 @@ pub mod auth;
 pub mod decode;
 pub mod error;
 pub mod forward;
-pub mod go_duration;
 pub mod go_json;
 pub mod gzip;
 pub mod params;

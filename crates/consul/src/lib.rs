@@ -9,7 +9,6 @@ mod catalog;
 mod coordinate;
 mod definition_file;
 mod filter;
-mod go_base64;
 mod http;
 mod kv;
 mod operator;

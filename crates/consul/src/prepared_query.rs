@@ -13,7 +13,7 @@ use serde::Serialize;
 use uuid::Builder;
 
 use remora_access::{Level, RequiredPermission, Resource};
-use remora_filter::parse_bool;
+use remora_go::strconv::{atoi, parse_bool};
 use remora_lifecycle::rng::Rng;
 use remora_model::{Folded, QueryId, limits};
 use remora_state::{Command, CommandRejected, Outcome, QueryRejected, QueryRow, State, Topic};
@@ -279,8 +279,6 @@ fn limit(call: &ConsulRequest<'_>) -> Result<usize, Failure> {
     let Some(text) = call.params.get("limit").filter(|text| !text.is_empty()) else {
         return Ok(usize::MAX);
     };
-    let number: i64 = text.parse().map_err(|_| {
-        Failure::internal(format!("Bad limit: strconv.Atoi: parsing {text:?}: invalid syntax"))
-    })?;
+    let number = atoi(text).map_err(|error| Failure::internal(format!("Bad limit: {error}")))?;
     Ok(usize::try_from(number).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX))
 }

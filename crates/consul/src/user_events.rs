@@ -9,9 +9,10 @@ use uuid::{Builder, Uuid};
 
 use remora_access::Resource;
 use remora_cluster::Consistency;
+use remora_go::regexp::PatternBudget;
 use remora_lifecycle::rng::Rng;
 use remora_model::limits;
-use remora_state::{Command, CommandRejected, EventDef, Outcome, PatternBudget, State, Topic};
+use remora_state::{Command, CommandRejected, EventDef, Outcome, State, Topic};
 
 use super::agent::user_events::NumberedEvent;
 use super::blocking;

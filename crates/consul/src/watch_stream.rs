@@ -13,6 +13,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Response};
 use tokio::time::Instant;
 
+use remora_go::duration;
 use remora_model::limits;
 
 use super::blocking::rights::RightsWatch;
@@ -21,7 +22,7 @@ use super::http::error::Failure;
 use super::http::forward::ForwardedRequest;
 use super::http::params::{self, Options};
 use super::http::request::{ConsulRequest, HttpResult};
-use super::http::{go_duration, response};
+use super::http::response;
 use cursor::Cursor;
 use events::EventStream;
 
@@ -102,7 +103,7 @@ pub fn until(call: &ConsulRequest<'_>) -> Result<Option<Instant>, Failure> {
     let Some(text) = call.params.get("wait").filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
-    let wait = go_duration::parse(text).and_then(go_duration::positive);
+    let wait = duration::parse(text).ok().and_then(duration::positive);
     let wait = wait.ok_or_else(|| Failure::bad("Invalid wait time"))?;
     Ok(Some(Instant::now() + wait.min(limits::STREAM_WAIT_MAX)))
 }

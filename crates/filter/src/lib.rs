@@ -6,12 +6,11 @@ mod ast;
 mod evaluate;
 mod kind;
 mod parse;
-mod quoting;
 mod typecheck;
 
 pub use evaluate::{Datum, Row};
 pub use kind::{Fields, Kind};
 pub use parse::parse;
-pub use typecheck::{CheckedFilter, parse_bool, typecheck, typecheck_within};
+pub use typecheck::{CheckedFilter, typecheck, typecheck_within};
 
 pub use ast::{Expression, Match, Operator, is_name};

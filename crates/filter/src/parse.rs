@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use remora_go::unquote::unquote;
 use remora_model::limits;
 
 use super::ast::{Expression, Match, Operator};
-use super::quoting::unquote;
 
 /// Parses a filter that is not empty. The error has one line per problem.
 pub fn parse(text: &str) -> Result<Expression, String> {
@@ -386,10 +386,10 @@ impl<'a> Parser<'a> {
             }
         }
         let quoted = self.text.get(from..self.at).unwrap_or_default();
-        let text = unquote(quoted);
-        if text.is_none() {
+        let Ok(bytes) = unquote(quoted) else {
             self.add_error(from, "string", "invalid syntax");
-        }
-        text
+            return None;
+        };
+        Some(String::from_utf8_lossy(&bytes).into_owned())
     }
 }

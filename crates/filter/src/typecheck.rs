@@ -1,6 +1,7 @@
 //! Checks a filter against the fields of a row.
 
-use remora_state::{Pattern, PatternBudget, PatternError};
+use remora_go::regexp::{Pattern, PatternBudget, PatternError};
+use remora_go::strconv::{ParseError, parse_bool, parse_int};
 
 use super::ast::{Expression, Match, Operator};
 use super::kind::{Fields, Kind};
@@ -64,13 +65,13 @@ fn field_test(of: &Match, fields: Fields, budget: &mut PatternBudget) -> Result<
         let operator = of.operator.name();
         return Err(format!("Invalid match operator {operator:?} for selector {selector:?}"));
     }
-    let uncoerced = |why: String| {
+    let uncoerced = |why: ParseError| {
         let value = &of.value;
         format!("Failed to coerce value {value:?} for selector {selector:?}: {why}")
     };
     let test = match of.operator {
         Operator::Equal | Operator::NotEqual => match kind {
-            Kind::Number => Test::Number(number(&of.value).map_err(uncoerced)?),
+            Kind::Number => Test::Number(parse_int(&of.value).map_err(uncoerced)?),
             Kind::Bool => Test::Bool(parse_bool(&of.value).map_err(uncoerced)?),
             _ => Test::Text(of.value.clone()),
         },
@@ -111,58 +112,4 @@ fn kind_of(selector: &[String], fields: Fields) -> Result<&'static Kind, String>
         }
     }
     found.ok_or_else(|| invalid(0))
-}
-
-/// Parses a boolean as Go does.
-pub fn parse_bool(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
-        "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
-        _ => Err(format!("strconv.ParseBool: parsing {text:?}: invalid syntax")),
-    }
-}
-
-/// Parses an integer as Go does: its prefix determines the base.
-fn number(text: &str) -> Result<i64, String> {
-    let (sign, digits) = match text.as_bytes().first() {
-        Some(b'-') => ("-", text.get(1..)),
-        Some(b'+') => ("", text.get(1..)),
-        _ => ("", Some(text)),
-    };
-    let digits = digits.unwrap_or_default();
-    let lower = digits.to_ascii_lowercase();
-    let (radix, digits) = match lower.get(..2) {
-        Some("0x") => (16, lower.get(2..)),
-        Some("0b") => (2, lower.get(2..)),
-        Some("0o") => (8, lower.get(2..)),
-        Some(other) if other.starts_with('0') => (8, lower.get(1..)),
-        _ => (10, Some(&*lower)),
-    };
-    let digits = digits.unwrap_or_default();
-    let well_formed = !digits.is_empty() && digits.chars().all(|digit| digit.is_digit(radix));
-    let why = if well_formed { "value out of range" } else { "invalid syntax" };
-    match i64::from_str_radix(&format!("{sign}{digits}"), radix) {
-        Ok(number) if well_formed => Ok(number),
-        _ => Err(format!("strconv.ParseInt: parsing {text:?}: {why}")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn integers_are_gos() {
-        for (text, expected) in
-            [("80", 80), ("-8", -8), ("+8", 8), ("0x50", 80), ("010", 8), ("0", 0), ("0b11", 3)]
-        {
-            assert_eq!(number(text), Ok(expected), "{text}");
-        }
-        for bad in ["", "abc", "8.5", "0x", "- 8", "08", "--8", "é"] {
-            let expected = format!("strconv.ParseInt: parsing {bad:?}: invalid syntax");
-            assert_eq!(number(bad), Err(expected));
-        }
-        let far = "9223372036854775808";
-        assert!(number(far).is_err_and(|why| why.ends_with("value out of range")));
-    }
 }

@@ -5,17 +5,40 @@ use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 /// Requires padding, and ignores the unused bits at the end.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &alphabet::STANDARD,
-    GeneralPurposeConfig::new()
-        .with_decode_allow_trailing_bits(true)
-        .with_decode_padding_mode(DecodePaddingMode::RequireCanonical),
-);
+const CONFIG: GeneralPurposeConfig = GeneralPurposeConfig::new()
+    .with_decode_allow_trailing_bits(true)
+    .with_decode_padding_mode(DecodePaddingMode::RequireCanonical);
 
-/// Decodes base64. The error is the position of the first invalid byte.
-pub fn decode(text: &str) -> Result<Vec<u8>, usize> {
-    let unbroken: Vec<u8> = text.bytes().filter(|byte| !is_break(*byte)).collect();
-    BASE64.decode(unbroken).map_err(|_| corrupt_at(text.as_bytes()))
+/// Go's `base64.StdEncoding`.
+pub static STANDARD: Encoding =
+    Encoding { engine: GeneralPurpose::new(&alphabet::STANDARD, CONFIG), symbols: *b"+/" };
+/// Go's `base64.URLEncoding`.
+pub static URL: Encoding =
+    Encoding { engine: GeneralPurpose::new(&alphabet::URL_SAFE, CONFIG), symbols: *b"-_" };
+
+/// A padded encoding.
+pub struct Encoding {
+    engine: GeneralPurpose,
+    /// The two characters of the alphabet that are neither letters nor digits.
+    symbols: [u8; 2],
+}
+
+/// The position of the first invalid byte.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("illegal base64 data at input byte {0}")]
+pub struct CorruptInput(usize);
+
+impl Encoding {
+    pub fn encode(&self, bytes: impl AsRef<[u8]>) -> String {
+        self.engine.encode(bytes)
+    }
+
+    /// Decodes a text, which may have line breaks anywhere.
+    pub fn decode(&self, text: &str) -> Result<Vec<u8>, CorruptInput> {
+        let unbroken: Vec<u8> = text.bytes().filter(|byte| !is_break(*byte)).collect();
+        let decoded = self.engine.decode(unbroken);
+        decoded.map_err(|_| CorruptInput(corrupt_at(text.as_bytes(), self.symbols)))
+    }
 }
 
 /// Returns whether Go's decoder skips the byte.
@@ -25,13 +48,13 @@ fn is_break(byte: u8) -> bool {
 
 /// Returns the position at which Go reports invalid base64: that of the first byte that is not
 /// allowed there, or the start of the last group if bytes are missing.
-fn corrupt_at(text: &[u8]) -> usize {
+fn corrupt_at(text: &[u8], symbols: [u8; 2]) -> usize {
     let mut bytes = text.iter().enumerate().filter(|(_, byte)| !is_break(**byte));
     loop {
         for place in 0..4 {
             let Some((at, byte)) = bytes.next() else { return text.len() - place };
             match byte {
-                b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'+' | b'/' => {}
+                _ if byte.is_ascii_alphanumeric() || symbols.contains(byte) => {}
                 b'=' if place == 2 => {
                     return match bytes.next() {
                         None => text.len(),
@@ -54,7 +77,7 @@ mod tests {
     #[test]
     fn base64_is_decoded_as_in_go() {
         for (text, read) in [("", ""), ("dm==", "v"), ("dmFs\ndWU=", "value"), ("dg=\r\n=", "v")] {
-            assert_eq!(decode(text), Ok(read.as_bytes().to_vec()), "{text:?}");
+            assert_eq!(STANDARD.decode(text), Ok(read.as_bytes().to_vec()), "{text:?}");
         }
         for (text, at) in [
             ("d", 0),
@@ -70,7 +93,14 @@ mod tests {
             ("dmF=x", 4),
             ("dm=FsdWU", 2),
         ] {
-            assert_eq!(decode(text), Err(at), "{text:?}");
+            assert_eq!(STANDARD.decode(text), Err(CorruptInput(at)), "{text:?}");
         }
+    }
+
+    #[test]
+    fn each_encoding_has_its_own_symbols() {
+        assert_eq!(URL.decode("Pz8-Pg=="), Ok(b"??>>".to_vec()));
+        assert_eq!(URL.decode("Pz8-P+=="), Err(CorruptInput(5)));
+        assert_eq!(STANDARD.decode("Pz8+P-=="), Err(CorruptInput(5)));
     }
 }

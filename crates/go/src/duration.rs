@@ -2,67 +2,72 @@
 
 use std::time::Duration;
 
-/// Parses a duration to nanoseconds, which may be negative. Returns `None` for an invalid text: a
-/// number without a unit, an unknown unit, or more than an `i64` holds.
-pub fn parse(text: &str) -> Option<i64> {
-    let (negative, mut rest) = match text.as_bytes().first()? {
-        b'-' => (true, text.get(1..)?),
-        b'+' => (false, text.get(1..)?),
-        _ => (false, text),
-    };
+/// Why a text is not a duration.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    /// The text is malformed, or more than an `i64` of nanoseconds holds.
+    #[error("time: invalid duration {0:?}")]
+    Invalid(String),
+    #[error("time: missing unit in duration {0:?}")]
+    MissingUnit(String),
+    #[error("time: unknown unit {unit:?} in duration {text:?}")]
+    UnknownUnit { unit: String, text: String },
+}
+
+/// Parses a duration to nanoseconds, which may be negative, as `time.ParseDuration` does.
+pub fn parse(text: &str) -> Result<i64, DurationError> {
+    let invalid = || DurationError::Invalid(text.to_owned());
+    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
-        return Some(0);
+        return Ok(0);
     }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total: f64 = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (number, tail) = rest.split_at(digits);
+    let mut total: i128 = 0;
+    loop {
+        let (whole, tail) = split_digits(rest);
+        let (fraction, tail) = tail.strip_prefix('.').map_or(("", tail), split_digits);
+        if whole.is_empty() && fraction.is_empty() {
+            return Err(invalid());
+        }
         let unit_len = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_len);
-        if !number.bytes().any(|b| b.is_ascii_digit()) {
-            return None;
+        let unit = unit_nanoseconds(unit, text)?;
+        let nanoseconds = scale(whole, fraction, unit).ok_or_else(invalid)?;
+        total += i128::from(nanoseconds);
+        if tail.is_empty() {
+            break;
         }
-        total += number.parse::<f64>().ok()? * nanoseconds(unit)?;
         rest = tail;
     }
-    let total = if negative { -total } else { total };
-    (total.abs() < i64::MAX as f64).then_some(total as i64)
+    i64::try_from(if text.starts_with('-') { -total } else { total }).map_err(|_| invalid())
 }
 
-/// A bare number below this is in seconds: no client means so few nanoseconds.
-const SECONDS_BELOW: i64 = 1000;
+fn split_digits(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
+}
 
-/// Converts a bare number, which clients mean as Go's nanoseconds or as seconds. Returns `None` if
-/// it can be neither.
-pub fn of_number(number: &serde_json::Number) -> Option<i64> {
-    let number = number.as_i64().or_else(|| number.as_f64().map(|number| number as i64))?;
-    match number {
-        seconds if (1..SECONDS_BELOW).contains(&seconds) => Some(seconds * 1_000_000_000),
-        SECONDS_BELOW..1_000_000 => None,
-        nanoseconds => Some(nanoseconds),
+fn unit_nanoseconds(unit: &str, text: &str) -> Result<u64, DurationError> {
+    match unit {
+        "ns" => Ok(1),
+        "us" | "µs" | "μs" => Ok(1_000),
+        "ms" => Ok(1_000_000),
+        "s" => Ok(1_000_000_000),
+        "m" => Ok(60_000_000_000),
+        "h" => Ok(3_600_000_000_000),
+        "" => Err(DurationError::MissingUnit(text.to_owned())),
+        _ => Err(DurationError::UnknownUnit { unit: unit.to_owned(), text: text.to_owned() }),
     }
 }
 
-fn nanoseconds(unit: &str) -> Option<f64> {
-    Some(match unit {
-        "ns" => 1.0,
-        "us" | "µs" | "μs" => 1e3,
-        "ms" => 1e6,
-        "s" => 1e9,
-        "m" => 60e9,
-        "h" => 3600e9,
-        _ => return None,
-    })
-}
-
-/// Returns Go's error text for an invalid duration.
-pub fn error_text(text: &str) -> String {
-    let lacks_unit = parse(&format!("{text}s")).is_some();
-    let what = if lacks_unit { "missing unit in" } else { "invalid" };
-    format!("time: {what} duration {text:?}")
+/// Multiplies a decimal number by a unit. Returns `None` on overflow.
+fn scale(whole: &str, fraction: &str, unit: u64) -> Option<u64> {
+    let number =
+        |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<u64>().ok() };
+    // More digits would overflow, and are far below a nanosecond.
+    let fraction = fraction.get(..19).unwrap_or(fraction);
+    let denominator = 10_u64.pow(u32::try_from(fraction.len()).ok()?);
+    // Go calculates the fraction in floating point, and the result has to round in the same way.
+    let part = number(fraction)? as f64 * (unit as f64 / denominator as f64);
+    number(whole)?.checked_mul(unit)?.checked_add(part as u64)
 }
 
 /// Converts nanoseconds to a duration. Returns `None` if they are not above zero.
@@ -123,28 +128,37 @@ mod tests {
             ("+2us", 2_000),
             ("0", 0),
             (".5s", 500_000_000),
+            ("1.s", 1_000_000_000),
+            ("1.001s", 1_001_000_000),
+            ("1.9ns", 1),
+            ("0.3333333333333333333h", 1_200_000_000_000),
+            ("9007199254740993ns", 9_007_199_254_740_993),
+            ("2562047h47m16.854775807s", i64::MAX),
+            ("-2562047h47m16.854775808s", i64::MIN),
         ];
         for (text, nanoseconds) in good {
-            assert_eq!(parse(text), Some(nanoseconds), "{text}");
+            assert_eq!(parse(text), Ok(nanoseconds), "{text}");
         }
-        for text in ["", "5", "abc", "s", "1x", "1.2.3s", ".s", "-", "1 s", "99999999999h"] {
-            assert_eq!(parse(text), None, "{text}");
-        }
-        assert_eq!(error_text("10"), "time: missing unit in duration \"10\"");
-        assert_eq!(error_text("1m30"), "time: missing unit in duration \"1m30\"");
-        assert_eq!(error_text("x"), "time: invalid duration \"x\"");
     }
 
     #[test]
-    fn a_bare_number_is_one_of_seconds_where_it_is_too_small_for_nanoseconds() {
-        for (number, nanoseconds) in [
-            (0_i64, Some(0)),
-            (90, Some(90_000_000_000)),
-            (5_000, None),
-            (10_000_000_000, Some(10_000_000_000)),
-            (-1, Some(-1)),
+    fn errors_have_gos_texts() {
+        for (text, what) in [
+            ("", "invalid"),
+            ("-", "invalid"),
+            ("x", "invalid"),
+            (".s", "invalid"),
+            ("--1s", "invalid"),
+            ("99999999999h", "invalid"),
+            ("2562047h47m16.854775808s", "invalid"),
+            ("10", "missing unit in"),
+            ("1m30", "missing unit in"),
+            ("1.2.3s", "missing unit in"),
+            ("1d", "unknown unit \"d\" in"),
+            ("1 s", "unknown unit \" s\" in"),
         ] {
-            assert_eq!(of_number(&number.into()), nanoseconds, "{number}");
+            let expected = format!("time: {what} duration \"{text}\"");
+            assert_eq!(parse(text).unwrap_err().to_string(), expected);
         }
     }
 
@@ -163,5 +177,7 @@ mod tests {
         for (duration, text) in cases {
             assert_eq!(format(duration), text);
         }
+        assert_eq!(format_signed(-1_500), "-1.5µs");
+        assert_eq!(format_signed(i64::MIN), "-2562047h47m16.854775808s");
     }
 }

@@ -2,7 +2,7 @@
 
 /// Writes a float by verb `e`, `f` or `g`. Without a precision it gets as few digits as tell it
 /// apart from all others.
-pub(super) fn format(value: f64, verb: char, precision: Option<usize>) -> String {
+pub fn format(value: f64, verb: char, precision: Option<usize>) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
     }

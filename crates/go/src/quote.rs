@@ -1,7 +1,7 @@
 //! Writes quoted strings as Go's `strconv.Quote` does.
 
 /// Returns whether Go writes the character as it is: a letter, mark, number, sign or a plain space.
-pub(super) fn is_printable(c: char) -> bool {
+pub fn is_printable(c: char) -> bool {
     if c.is_ascii() {
         return (' '..='~').contains(&c);
     }
@@ -10,12 +10,13 @@ pub(super) fn is_printable(c: char) -> bool {
     shown.chars().nth(1) == Some(c)
 }
 
-pub(super) fn quoted(text: &str, quote: char) -> String {
+/// Encloses a text in `quote`, and escapes what is not printable.
+pub fn quoted(text: &str, quote: char) -> String {
     escaped(text, quote, is_printable)
 }
 
 /// Escapes all characters that are not ASCII, too.
-pub(super) fn quoted_ascii(text: &str) -> String {
+pub fn quoted_ascii(text: &str) -> String {
     escaped(text, '"', |c| c.is_ascii() && is_printable(c))
 }
 

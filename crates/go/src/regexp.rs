@@ -1,13 +1,17 @@
 //! Go's regular expressions, with Go's error texts.
 
+mod pattern;
+
 use std::fmt::Write as _;
 
 use regex::{Regex, RegexBuilder};
 
 use remora_model::limits;
 
+pub use pattern::{Pattern, PatternBudget, PatternError};
+
 /// A compiled pattern of a template. Matching takes time linear in the text, whatever the pattern
-/// is. Patterns that clients send are compiled with a [`super::PatternBudget`] instead.
+/// is. Patterns that clients send are compiled with a [`PatternBudget`] instead.
 #[derive(Debug, Clone)]
 pub struct GoRegex(Regex);
 

@@ -3,7 +3,6 @@
 mod compare;
 mod decode;
 mod expression;
-mod float;
 mod functions;
 mod json;
 mod letters;
@@ -13,7 +12,6 @@ mod machine;
 mod parser;
 mod print;
 mod printf;
-mod quote;
 mod spew;
 mod syntax;
 mod time;

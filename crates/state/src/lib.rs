@@ -13,12 +13,10 @@ mod catalog;
 mod change;
 mod command;
 mod commands;
-mod go_regex;
 mod held_keys;
 pub mod interpolation;
 mod mvcc;
 pub mod names;
-mod pattern;
 mod prepared_query;
 mod rows;
 mod snapshot;
@@ -61,13 +59,11 @@ pub use command::{
     Admission, CatalogOp, ClusterBootstrap, Command, CommandRejected, DeleteRange, Effect,
     KvCommand, OnBehalfOf, Outcome, Proposal, Put, TokenDef, TokenPut, Trust,
 };
-pub use go_regex::{BadRegex, GoRegex};
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
 pub use mvcc::hash::KeyHash;
 pub use mvcc::history::{History, KeyEvent, RevisionLog};
 pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};
 pub use mvcc::range::{KeyRange, RangeError, RangeQuery, RangeResult, SortBy};
-pub use pattern::{Pattern, PatternBudget, PatternError};
 pub use prepared_query::{
     QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
 };

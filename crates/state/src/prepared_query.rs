@@ -11,10 +11,10 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use remora_access::Caller;
+use remora_go::regexp::{Pattern, PatternBudget};
 use remora_model::{Digest, Index, QueryId, SessionId, limits};
 
 use super::State;
-use super::pattern::{Pattern, PatternBudget};
 use super::topic::{Topic, Touch};
 
 pub use execute::{is_near_agent, near};

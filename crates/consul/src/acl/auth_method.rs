@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 use remora_access::{AclCommand, AclRow, AuthMethod, AuthMethodCommand, AuthMethodPut};
 use remora_auth_method::Config;
 use remora_cluster::Consistency;
+use remora_go::duration;
 use remora_model::{Index, limits};
 
 use super::{change, delete, fields, listed, read, shown, undecoded};
@@ -19,7 +20,7 @@ use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::Failure;
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::{go_duration, response};
+use crate::http::response;
 
 const KIND: &str = "AuthMethod";
 
@@ -60,7 +61,7 @@ impl<'a> AuthMethodJson<'a> {
 
     fn new(method: &'a AuthMethod) -> AuthMethodJson<'a> {
         AuthMethodJson {
-            token_ttl: method.token_ttl.map(go_duration::format),
+            token_ttl: method.token_ttl.map(duration::format),
             config: serde_json::from_str(&method.config).ok(),
             ..AuthMethodJson::listed(method)
         }
@@ -183,13 +184,13 @@ fn requested(
 /// Checks `MaxTokenTTL`. Only 0 stands for tokens that never expire, a negative value does not.
 fn check_ttl(nanoseconds: i64) -> Result<Option<Duration>, Failure> {
     let (min, max) = limits::ACL_TTL;
-    let (word, bound) = match go_duration::positive(nanoseconds) {
+    let (word, bound) = match duration::positive(nanoseconds) {
         None if nanoseconds == 0 => return Ok(None),
         Some(ttl) if ttl > max => ("more", max),
         Some(ttl) if ttl >= min => return Ok(Some(ttl)),
         _ => ("less", min),
     };
-    let ttl = go_duration::format_signed(nanoseconds);
-    let bound = go_duration::format(bound);
+    let ttl = duration::format_signed(nanoseconds);
+    let bound = duration::format(bound);
     Err(Failure::internal(format!("MaxTokenTTL {ttl} cannot be {word} than {bound}")))
 }

@@ -11,6 +11,7 @@ use remora_access::{
     ANONYMOUS, ANONYMOUS_SECRET, AclCommand, AclRow, AclToken, AclTokenPut, Level, Links,
     RequiredPermission, Resource, SecretId,
 };
+use remora_go::duration;
 use remora_model::{AclId, limits};
 use remora_state::{Outcome, State};
 
@@ -19,7 +20,7 @@ use super::{change, delete, draw, fields, id, links, missing, read, shown, undec
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::Failure;
 use crate::http::request::{ConsulRequest, HttpResult, whole};
-use crate::http::{go_duration, response};
+use crate::http::response;
 
 const KIND: &str = "Token";
 /// The number of secrets that are requested from other agents at once.
@@ -338,7 +339,7 @@ fn requested_ttl(ttl: i64, time: &str, created: u64) -> Result<Option<Duration>,
     let ttl = match (ttl, time) {
         (0, "") => return Ok(None),
         (0, time) => date(time)?.duration_since(created).unwrap_or_default(),
-        (ttl, "") => go_duration::positive(ttl).unwrap_or_default(),
+        (ttl, "") => duration::positive(ttl).unwrap_or_default(),
         _ => {
             let why = "Expiration TTL and Expiration Time cannot both be set";
             return Err(Failure::internal(why));
@@ -346,7 +347,7 @@ fn requested_ttl(ttl: i64, time: &str, created: u64) -> Result<Option<Duration>,
     };
     let (least, most) = limits::ACL_TTL;
     let bound = |word: &str, bound: Duration| {
-        let (bound, was) = (go_duration::format(bound), go_duration::format(ttl));
+        let (bound, was) = (duration::format(bound), duration::format(ttl));
         let why = format!("ExpirationTime cannot be {word} than {bound} in the future (was {was})");
         Failure::internal(why)
     };

@@ -9,13 +9,14 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use remora_cluster::{ClusterStatus, Consistency, RaftRole};
+use remora_go::duration;
 use remora_model::{CheckKind, Health, Role};
 use remora_state::State;
 
 use super::is_registered;
 use super::members::{CONSUL_VERSION, MemberJson, member};
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::{go_duration, params, response};
+use crate::http::{params, response};
 
 const REVISION: &str = concat!("remora-", env!("CARGO_PKG_VERSION"));
 /// The build date. It is unknown, so this is Go's zero time.
@@ -140,7 +141,7 @@ fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &Cluste
         "SerfAdvertiseAddrLAN": format!("tcp://{}", agent_settings.peer),
         "ServerMode": cluster_status.role == Role::Server,
         "ServerPort": agent_settings.peer.port(),
-        "SessionTTLMin": go_duration::format(config.session_ttl_min),
+        "SessionTTLMin": duration::format(config.session_ttl_min),
         "TxnMaxReqLen": config.txn_body_limit,
         "Version": CONSUL_VERSION,
     })
@@ -207,7 +208,7 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
             words(&[
                 ("applied_index", state.applied().index.to_string()),
                 ("commit_index", cluster_status.committed.to_string()),
-                ("last_contact", go_duration::format(cluster_status.last_contact)),
+                ("last_contact", duration::format(cluster_status.last_contact)),
                 ("num_peers", peers.to_string()),
                 ("state", part.to_owned()),
                 ("term", cluster_status.term.to_string()),

@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::ser::SerializeMap;
 
+use remora_go::duration;
 use remora_model::{CheckKind, HttpTarget, Target, TlsTarget};
 
 use crate::http::decode::{DecodeError, Fields};
-use crate::http::go_duration;
 
 /// The kind and target of a check, without its interval.
 pub enum CheckRequest {
@@ -89,7 +89,7 @@ pub struct CheckFieldsWriter<M>(pub M);
 
 impl<M: SerializeMap> CheckFieldsWriter<M> {
     pub fn span(&mut self, name: &str, span: Duration) -> Result<(), M::Error> {
-        self.put(name, !span.is_zero(), &go_duration::format(span))
+        self.put(name, !span.is_zero(), &duration::format(span))
     }
 
     pub fn asked(&mut self, kind: &CheckKind) -> Result<(), M::Error> {

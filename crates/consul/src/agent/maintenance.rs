@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 
+use remora_go::strconv::parse_bool;
 use remora_model::{CheckDef, CheckKind, Folded, Health};
 use remora_registration::RegistrationError;
 use remora_state::CheckRow;
@@ -38,12 +39,8 @@ pub async fn of_node(call: ConsulRequest<'_>) -> HttpResult {
 }
 
 fn enable(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
-    match call.params.get("enable") {
-        None => Err(Failure::bad("Missing value for enable")),
-        Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
-        Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
-        Some(other) => Err(Failure::bad(format!("Invalid value for enable: {other:?}"))),
-    }
+    let text = call.params.get("enable").ok_or_else(|| Failure::bad("Missing value for enable"))?;
+    parse_bool(text).map_err(|_| Failure::bad(format!("Invalid value for enable: {text:?}")))
 }
 
 fn check(id: &str, subject: &str, call: &ConsulRequest<'_>) -> CheckDef {

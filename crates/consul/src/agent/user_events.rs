@@ -6,9 +6,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use remora_cluster::Cluster;
+use remora_go::regexp::PatternBudget;
 use remora_lifecycle::{Gate, ReadinessGates};
 use remora_model::{NodeName, limits};
-use remora_state::{EventDef, PatternBudget, State, Topic};
+use remora_state::{EventDef, State, Topic};
 
 use super::is_registered;
 

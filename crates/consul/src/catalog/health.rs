@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use remora_go::strconv::parse_bool;
 use remora_model::{Folded, Health};
 use remora_state::{CheckRow, State, Topic};
 
@@ -62,9 +63,9 @@ impl CacheableQuery for ServiceHealthQuery {
 /// Parses a boolean in Go's spellings. The parameter without a value is true.
 fn passing(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
     match call.params.get("passing") {
-        None | Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
-        Some("" | "1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
-        Some(_) => Err(Failure::bad("Invalid value for ?passing")),
+        None => Ok(false),
+        Some("") => Ok(true),
+        Some(text) => parse_bool(text).map_err(|_| Failure::bad("Invalid value for ?passing")),
     }
 }
 

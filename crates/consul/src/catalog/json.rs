@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::ser::{SerializeMap as _, SerializeStruct};
 use serde::{Serialize, Serializer};
 
+use remora_go::duration;
 use remora_model::{
     CheckDef, CheckKind, Health, Index, ServiceDef, Source, TaggedAddress, Weights,
 };
@@ -15,7 +16,6 @@ use remora_state::{CheckRow, InstanceRow, InstanceView, KeyRow, NodeRow, State};
 
 use crate::agent::check_target::CheckFieldsWriter;
 use crate::attributes::{self, LocalityJson, MetaJson, PortJson};
-use crate::http::go_duration;
 
 /// A key of `/v1/kv`.
 pub struct KeyJson<'a> {
@@ -369,7 +369,7 @@ impl Serialize for CheckJson<'_> {
 pub fn interval_and_timeout(def: &CheckDef) -> (String, String) {
     match &def.kind {
         CheckKind::Probe { interval, timeout, .. } => {
-            (go_duration::format(*interval), go_duration::format(*timeout))
+            (duration::format(*interval), duration::format(*timeout))
         }
         _ => (String::new(), String::new()),
     }

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize as _;
-use serde_json::{Map, Value};
+use serde_json::{Map, Number, Value};
 
+use remora_go::base64::STANDARD;
+use remora_go::duration::{self, DurationError};
 use remora_model::{check_json_size, read_text};
-
-use super::go_duration;
-use crate::go_base64;
 
 /// An error in a body, with Go's text, or in a file, with a text for the person who wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -332,8 +331,7 @@ impl Fields {
             Some(Value::String(text)) => text,
             Some(other) => return Err(self.mismatch(&other, first(names), "[]uint8")),
         };
-        go_base64::decode(&text)
-            .map_err(|at| DecodeError::new(format!("illegal base64 data at input byte {at}")))
+        STANDARD.decode(&text).map_err(|error| DecodeError::new(error.to_string()))
     }
 
     pub fn strings(&mut self, names: &[&str]) -> Result<Vec<String>> {
@@ -431,24 +429,24 @@ impl Fields {
             None => return Ok(0),
             Some(Value::String(text)) if text.is_empty() => return Ok(0),
             Some(Value::String(text)) => {
-                let parsed = go_duration::parse(&text);
+                let parsed = duration::parse(&text);
                 (text, parsed)
             }
-            Some(Value::Number(number)) => (number.to_string(), go_duration::of_number(&number)),
+            Some(Value::Number(number)) => (number.to_string(), number_to_nanoseconds(&number)),
             Some(other) => return Err(self.mismatch(&other, first(names), "time.Duration")),
         };
-        parsed.ok_or_else(|| match self.source {
+        parsed.map_err(|error| match self.source {
             Source::File(_) => {
                 let path = format!("{}{}", self.path, self.taken);
                 self.at(&path, &format!("{text:?} is no duration: write it like 10s or 1m30s"))
             }
-            _ => DecodeError::new(go_duration::error_text(&text)),
+            _ => DecodeError::new(error.to_string()),
         })
     }
 
     /// Returns `None` if the field is missing or not above zero.
     pub fn duration(&mut self, names: &[&str]) -> Result<Option<Duration>> {
-        Ok(go_duration::positive(self.nanoseconds(names)?))
+        Ok(duration::positive(self.nanoseconds(names)?))
     }
 
     /// Discards fields that are known and have no meaning here.
@@ -523,6 +521,16 @@ impl Shape {
     }
 }
 
+/// Converts a bare number, which clients mean as Go's nanoseconds or as seconds.
+fn number_to_nanoseconds(number: &Number) -> std::result::Result<i64, DurationError> {
+    match number.as_i64().or_else(|| number.as_f64().map(|number| number as i64)) {
+        // No client means so few nanoseconds.
+        Some(seconds @ 1..1_000) => Ok(seconds * 1_000_000_000),
+        Some(1_000..1_000_000) | None => Err(DurationError::MissingUnit(number.to_string())),
+        Some(nanoseconds) => Ok(nanoseconds),
+    }
+}
+
 fn first<'a>(names: &[&'a str]) -> &'a str {
     names.first().copied().unwrap_or_default()
 }
@@ -541,6 +549,19 @@ fn kind(value: &Value) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bare_number_is_one_of_seconds_where_it_is_too_small_for_nanoseconds() {
+        for (number, nanoseconds) in [
+            (0_i64, Some(0)),
+            (90, Some(90_000_000_000)),
+            (5_000, None),
+            (10_000_000_000, Some(10_000_000_000)),
+            (-1, Some(-1)),
+        ] {
+            assert_eq!(number_to_nanoseconds(&number.into()).ok(), nanoseconds, "{number}");
+        }
+    }
 
     #[test]
     fn type_errors_name_the_full_path() {

@@ -1,10 +1,9 @@
-//! Encodes JSON as Go does.
-
-use std::io;
+//! Encodes responses as Go encodes JSON, within the size that a response may have.
 
 use serde::Serialize;
 use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter, Serializer};
 
+use remora_go::json::Escaping;
 use remora_net::http::{BodyWriter, encode_body_within, max_response_size};
 
 use super::error::Failure;
@@ -33,11 +32,14 @@ pub fn to_vec<T: Serialize>(value: &T, pretty: bool) -> Result<Vec<u8>, TooLarge
 fn to_vec_within<T: Serialize>(value: &T, pretty: bool, max: usize) -> Result<Vec<u8>, TooLarge> {
     let body = encode_body_within(max, |out| {
         if pretty {
-            let indented = Escaping(PrettyFormatter::with_indent(b"    "));
+            let indented = Escaping::html(PrettyFormatter::with_indent(b"    "));
             write(value, &mut Serializer::with_formatter(&mut *out, indented));
             out.put(b"\n");
         } else {
-            write(value, &mut Serializer::with_formatter(&mut *out, Escaping(CompactFormatter)));
+            write(
+                value,
+                &mut Serializer::with_formatter(&mut *out, Escaping::html(CompactFormatter)),
+            );
         }
     });
     body.ok_or(TooLarge { max })
@@ -49,78 +51,6 @@ fn write<T: Serialize, F: Formatter>(value: &T, into: &mut Serializer<&mut BodyW
         && !error.is_io()
     {
         unreachable!("responses have string keys: {error}");
-    }
-}
-
-/// A formatter that escapes strings for HTML, as Go's encoder does.
-struct Escaping<F>(F);
-
-impl<F: Formatter> Formatter for Escaping<F> {
-    fn write_string_fragment<W: ?Sized + io::Write>(
-        &mut self,
-        writer: &mut W,
-        fragment: &str,
-    ) -> io::Result<()> {
-        let bytes = fragment.as_bytes();
-        let mut from = 0;
-        for (at, byte) in bytes.iter().enumerate() {
-            let (escape, len): (&[u8], usize) = match byte {
-                b'<' => (b"\\u003c", 1),
-                b'>' => (b"\\u003e", 1),
-                b'&' => (b"\\u0026", 1),
-                0xe2 if bytes.get(at..at + 3) == Some(b"\xe2\x80\xa8") => (b"\\u2028", 3),
-                0xe2 if bytes.get(at..at + 3) == Some(b"\xe2\x80\xa9") => (b"\\u2029", 3),
-                _ => continue,
-            };
-            writer.write_all(bytes.get(from..at).unwrap_or_default())?;
-            writer.write_all(escape)?;
-            from = at + len;
-        }
-        writer.write_all(bytes.get(from..).unwrap_or_default())
-    }
-
-    fn begin_array<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.0.begin_array(writer)
-    }
-
-    fn end_array<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.0.end_array(writer)
-    }
-
-    fn begin_array_value<W: ?Sized + io::Write>(
-        &mut self,
-        writer: &mut W,
-        first: bool,
-    ) -> io::Result<()> {
-        self.0.begin_array_value(writer, first)
-    }
-
-    fn end_array_value<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.0.end_array_value(writer)
-    }
-
-    fn begin_object<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.0.begin_object(writer)
-    }
-
-    fn end_object<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.0.end_object(writer)
-    }
-
-    fn begin_object_key<W: ?Sized + io::Write>(
-        &mut self,
-        writer: &mut W,
-        first: bool,
-    ) -> io::Result<()> {
-        self.0.begin_object_key(writer, first)
-    }
-
-    fn begin_object_value<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.0.begin_object_value(writer)
-    }
-
-    fn end_object_value<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.0.end_object_value(writer)
     }
 }
 

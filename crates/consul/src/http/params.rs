@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use remora_go::{duration, strconv};
 use remora_model::limits;
 use remora_net::http::url::{self, BadEscape};
 
 use super::error::Failure;
-use super::go_duration;
 
 /// Name and value of every parameter in order. Invalid UTF-8 is replaced.
 #[derive(Debug, Clone, Default)]
@@ -57,12 +57,7 @@ impl<'a> Params<'a> {
     /// missing.
     pub fn number(&self, name: &str) -> Result<Option<u64>, Failure> {
         let Some(text) = self.get(name) else { return Ok(None) };
-        let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-        let why = if digits { "value out of range" } else { "invalid syntax" };
-        match text.parse() {
-            Ok(number) if digits => Ok(Some(number)),
-            _ => Err(Failure::internal(format!("strconv.ParseUint: parsing {text:?}: {why}"))),
-        }
+        strconv::parse_uint(text).map(Some).map_err(|error| Failure::internal(error.to_string()))
     }
 }
 
@@ -126,9 +121,9 @@ impl Options {
 pub fn consistency(params: &Params<'_>) -> Result<(Mode, Option<Duration>), Failure> {
     let max_stale = match params.get("max_stale").filter(|text| !text.is_empty()) {
         None => None,
-        Some(text) => match go_duration::parse(text) {
-            Some(nanoseconds) => Some(go_duration::positive(nanoseconds).unwrap_or_default()),
-            None => return Err(Failure::bad(format!("Invalid max_stale value {text:?}"))),
+        Some(text) => match duration::parse(text) {
+            Ok(nanoseconds) => Some(duration::positive(nanoseconds).unwrap_or_default()),
+            Err(_) => return Err(Failure::bad(format!("Invalid max_stale value {text:?}"))),
         },
     };
     let stale = params.has("stale") || max_stale.is_some();
@@ -184,8 +179,8 @@ fn check_cache_control(header: Option<&str>) -> Result<(), Failure> {
 fn waiting(params: &Params<'_>) -> Result<(u64, Duration), Failure> {
     let wait = match params.get("wait").filter(|text| !text.is_empty()) {
         None => WAIT_DEFAULT,
-        Some(text) => match go_duration::parse(text).or_else(|| seconds(text)) {
-            Some(nanoseconds) => go_duration::positive(nanoseconds).unwrap_or(WAIT_DEFAULT),
+        Some(text) => match duration::parse(text).ok().or_else(|| seconds(text)) {
+            Some(nanoseconds) => duration::positive(nanoseconds).unwrap_or(WAIT_DEFAULT),
             None => return Err(Failure::bad("Invalid wait time")),
         },
     };
@@ -203,7 +198,7 @@ fn waiting(params: &Params<'_>) -> Result<(u64, Duration), Failure> {
 /// Parses a number without a unit, which some clients send, as seconds.
 fn seconds(text: &str) -> Option<i64> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    digits.then(|| go_duration::parse(&format!("{text}s"))).flatten()
+    digits.then(|| duration::parse(&format!("{text}s")).ok()).flatten()
 }
 
 /// Returns the `node-meta=key:value` pairs. A node must have all of them.

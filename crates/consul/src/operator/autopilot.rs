@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use remora_cluster::{Cluster, ClusterStatus};
+use remora_go::duration;
 use remora_model::{Member, limits};
 use remora_state::{Autopilot, Command, Outcome, State};
 
@@ -17,7 +18,7 @@ use super::{id, servers};
 use crate::http::decode::{self, DecodeError};
 use crate::http::error::Failure;
 use crate::http::request::{ConsulRequest, HttpResult, whole};
-use crate::http::{go_duration, response};
+use crate::http::response;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -42,10 +43,10 @@ pub(super) fn configuration(call: &ConsulRequest<'_>) -> HttpResult {
     let modified = row.modified.max(1);
     let shown = Configuration {
         cleanup_dead_servers: settings.cleanup_dead_servers,
-        last_contact_threshold: go_duration::format_signed(settings.last_contact_threshold),
+        last_contact_threshold: duration::format_signed(settings.last_contact_threshold),
         max_trailing_logs: settings.max_trailing_logs,
         min_quorum: settings.min_quorum,
-        server_stabilization_time: go_duration::format_signed(settings.stabilization),
+        server_stabilization_time: duration::format_signed(settings.stabilization),
         redundancy_zone_tag: &settings.redundancy_zone_tag,
         disable_upgrade_migration: settings.disable_upgrade_migration,
         upgrade_version_tag: &settings.upgrade_version_tag,
@@ -184,7 +185,7 @@ pub(super) async fn health(call: &ConsulRequest<'_>) -> HttpResult {
             serf_status: status(server),
             version: &server.member.version,
             leader: server.leader,
-            last_contact: go_duration::format(server.last_contact),
+            last_contact: duration::format(server.last_contact),
             last_term: cluster_status.term,
             last_index: server.last_index,
             healthy: server.healthy,
@@ -242,7 +243,7 @@ pub(super) async fn state(call: &ConsulRequest<'_>) -> HttpResult {
             address: server.member.peer_addr.to_string(),
             node_status: self::status(server),
             version: &server.member.version,
-            last_contact: go_duration::format(server.last_contact),
+            last_contact: duration::format(server.last_contact),
             last_term: cluster_status.term,
             last_index: server.last_index,
             healthy: server.healthy,

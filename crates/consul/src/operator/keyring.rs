@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 
 use axum::body::Body;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use http::Method;
 
+use remora_go::base64::STANDARD;
+use remora_go::strconv;
 use remora_model::limits;
 
 use crate::http::decode::{self, DecodeError};
@@ -16,14 +16,13 @@ use crate::http::request::{ConsulRequest, HttpResult, whole};
 pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let bad = |why: String| Failure::bad(format!("Bad request: {why}"));
     if let Some(factor) = call.params.get("relay-factor").filter(|factor| !factor.is_empty()) {
-        match factor.parse::<i64>() {
+        match strconv::atoi(factor) {
             Ok(0..=5) => {}
             Ok(_) => {
                 let why = "Invalid relay-factor: Relay factor must be in range: [0, 5]";
                 return Err(bad(why.to_owned()));
             }
-            Err(_) => {
-                let why = format!("strconv.Atoi: parsing {factor:?}: invalid syntax");
+            Err(why) => {
                 return Err(bad(format!("Error parsing relay factor: {why}")));
             }
         }
@@ -43,9 +42,8 @@ pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             let why = "No keyring to modify (encryption not enabled)";
             Err(failed(node.as_str(), datacenter, why, false))
         }
-        Err(_) => Err(Failure::internal(format!(
-            "2 errors occurred:\n\t* WAN error: illegal base64 data at input byte 0\n\t* \
-             {datacenter} (LAN) error: illegal base64 data at input byte 0\n\n"
+        Err(error) => Err(Failure::internal(format!(
+            "2 errors occurred:\n\t* WAN error: {error}\n\t* {datacenter} (LAN) error: {error}\n\n"
         ))),
     }
 }

@@ -1,12 +1,12 @@
 //! Decodes and validates a prepared query.
 
+use remora_go::duration;
 use remora_model::{QueryId, SessionId, limits};
 use remora_state::{QueryDef, QueryTarget, QueryTemplate};
 
 use crate::acl::HIDDEN;
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::Failure;
-use crate::http::go_duration;
 
 /// A decoded query that has not been validated yet.
 pub struct RawQuery {
@@ -53,13 +53,12 @@ impl RawQuery {
         }
         if !def.ttl_text.is_empty() {
             let text = &def.ttl_text;
-            let nanoseconds = go_duration::parse(text).ok_or_else(|| {
-                invalid(format!("Bad DNS TTL '{text}': {}", go_duration::error_text(text)))
-            })?;
+            let nanoseconds = duration::parse(text)
+                .map_err(|error| invalid(format!("Bad DNS TTL '{text}': {error}")))?;
             if nanoseconds < 0 {
                 return Err(invalid(format!("DNS TTL '{nanoseconds}', must be >=0")));
             }
-            def.ttl = Some(go_duration::positive(nanoseconds).unwrap_or_default());
+            def.ttl = Some(duration::positive(nanoseconds).unwrap_or_default());
         }
         def.session = session_of(&session)?;
         def.template.is_set = match template.as_str() {

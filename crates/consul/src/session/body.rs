@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use remora_go::duration;
 use remora_model::{SessionId, limits};
 use remora_state::{Behavior, PRESENCE_CHECK, ServiceCheck, SessionDef};
 
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::Failure;
-use crate::http::go_duration;
 
 const LOCK_DELAY: i64 = 15_000_000_000;
 /// A lock-delay below this number of nanoseconds is in seconds, whatever its unit.
@@ -92,8 +92,9 @@ fn checks(
 fn lock_delay(given: Option<Value>) -> Result<i64, DecodeError> {
     let nanoseconds = match given {
         None => return Ok(LOCK_DELAY),
-        Some(Value::String(text)) => go_duration::parse(&text)
-            .ok_or_else(|| DecodeError::new(go_duration::error_text(&text)))?,
+        Some(Value::String(text)) => {
+            duration::parse(&text).map_err(|error| DecodeError::new(error.to_string()))?
+        }
         Some(Value::Number(number)) => number.as_f64().unwrap_or_default() as i64,
         Some(_) => 0,
     };
@@ -108,18 +109,16 @@ fn ttl(text: &str, least: Duration) -> Result<Option<Duration>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }
-    let nanoseconds = go_duration::parse(text).ok_or_else(|| {
-        let why = go_duration::error_text(text);
-        Failure::internal(format!("Session TTL '{text}' invalid: {why}"))
-    })?;
+    let nanoseconds = duration::parse(text)
+        .map_err(|why| Failure::internal(format!("Session TTL '{text}' invalid: {why}")))?;
     let most = limits::SESSION_TTL.1;
-    match go_duration::positive(nanoseconds) {
+    match duration::positive(nanoseconds) {
         None if nanoseconds == 0 => Ok(None),
         Some(ttl) if (least..=most).contains(&ttl) => Ok(Some(ttl)),
         _ => Err(Failure::internal(format!(
             "Invalid Session TTL '{nanoseconds}', must be between [{}={}]",
-            go_duration::format(least),
-            go_duration::format(most)
+            duration::format(least),
+            duration::format(most)
         ))),
     }
 }

@@ -14,7 +14,7 @@ use regex_automata::util::syntax;
 
 use remora_model::limits;
 
-use super::go_regex::{BadRegex, Translated, translate};
+use super::{BadRegex, Translated, translate};
 
 /// Why a pattern is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -86,13 +86,13 @@ impl PatternBudget {
     }
 
     /// Compiles a pattern for [`Pattern::groups`].
-    pub(super) fn compile_groups(&mut self, text: &str) -> Result<Pattern, PatternError> {
+    pub fn compile_groups(&mut self, text: &str) -> Result<Pattern, PatternError> {
         self.compile_with(text, WhichCaptures::All)
     }
 
     /// Returns a budget for a pattern that is stored already. Earlier versions had no budget, and
     /// what they accepted has to keep working.
-    pub(super) fn unlimited() -> PatternBudget {
+    pub fn unlimited() -> PatternBudget {
         PatternBudget { max_folds: usize::MAX, ..PatternBudget::new(usize::MAX, u64::MAX) }
     }
 
@@ -159,7 +159,7 @@ impl Pattern {
 
     /// Returns the whole match and the text of each group, or `None` if the pattern doesn't match.
     /// A group that didn't participate is empty.
-    pub(super) fn groups<'a>(&self, text: &'a str) -> Option<Vec<&'a str>> {
+    pub fn groups<'a>(&self, text: &'a str) -> Option<Vec<&'a str>> {
         let mut captures = self.vm.create_captures();
         self.vm.captures(&mut self.vm.create_cache(), text, &mut captures);
         let group = |span: Option<regex_automata::Span>| {

@@ -1,8 +1,8 @@
 //! Writes values as Go's `encoding/json` does.
 
+use remora_go::{float, json};
 use remora_model::limits;
 
-use super::float;
 use super::machine::Stop;
 use super::print::NESTING;
 use super::time::RFC3339_NANO;
@@ -115,36 +115,15 @@ impl Writer<'_> {
     }
 
     fn float(&mut self, n: f64) -> Result<(), Stop> {
-        if !n.is_finite() {
+        let Some(text) = json::format_float(n) else {
             return Err(format!("JSON has no number for {}", float::format(n, 'g', None)).into());
-        }
-        let is_long = n != 0.0 && !(1e-6..1e21).contains(&n.abs());
-        let text = float::format(n, if is_long { 'e' } else { 'f' }, None);
-        self.out.push_str(&text.replace("e-0", "e-"));
+        };
+        self.out.push_str(&text);
         Ok(())
     }
 
     fn text(&mut self, text: &str) {
-        self.out.push('"');
-        for c in text.chars() {
-            match c {
-                '"' | '\\' => self.out.extend(['\\', c]),
-                '\n' => self.out.push_str("\\n"),
-                '\r' => self.out.push_str("\\r"),
-                '\t' => self.out.push_str("\\t"),
-                '\u{8}' => self.out.push_str("\\b"),
-                '\u{c}' => self.out.push_str("\\f"),
-                '<' | '>' | '&' if self.style.is_escaped => self.code(c),
-                '\u{2028}' | '\u{2029}' => self.code(c),
-                c if c < ' ' => self.code(c),
-                c => self.out.push(c),
-            }
-        }
-        self.out.push('"');
-    }
-
-    fn code(&mut self, c: char) {
-        self.out.push_str(&format!("\\u{:04x}", u32::from(c)));
+        self.out.push_str(&json::format_string(text, self.style.is_escaped));
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use remora_go::unquote::unquote_char;
+
 use super::literal;
 use super::syntax::Number;
 use crate::syntax::Delimiters;
@@ -221,25 +223,21 @@ impl<'a> Lexer<'a> {
     fn quoted(&mut self, quote: char) -> Result<TokenKind, SyntaxError> {
         let rest = self.rest().get(1..).unwrap_or_default();
         let end = if quote == '`' { rest.find('`') } else { literal::end_of_quoted(rest, '"') };
-        let Some(inside) = end.and_then(|end| rest.get(..end)) else {
+        let Some(quoted) = end.and_then(|end| self.rest().get(..end + 2)) else {
             return self.fail(format!("the string has no end: `{quote}` is missing"));
         };
-        let text = match quote {
-            '`' => Ok(inside.replace('\r', "")),
-            _ => literal::unquote(inside),
-        };
-        let text = match text {
+        let text = match literal::string(quoted) {
             Ok(text) => text,
             Err(what) => return self.fail(what),
         };
-        self.skip(inside.len() + 2);
+        self.skip(quoted.len());
         Ok(TokenKind::Text(text.into()))
     }
 
     fn character(&mut self) -> Result<TokenKind, SyntaxError> {
         let rest = self.rest().get(1..).unwrap_or_default();
         let inside = literal::end_of_quoted(rest, '\'').and_then(|end| rest.get(..end));
-        let Some((inside, c)) = inside.and_then(|s| Some((s, literal::character(s)?))) else {
+        let Some((inside, c)) = inside.and_then(|s| Some((s, unquote_char(s)?))) else {
             return self.fail("a character constant needs one character: `'a'`");
         };
         self.skip(inside.len() + 2);

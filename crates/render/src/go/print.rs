@@ -1,10 +1,10 @@
 //! Writes values as Go's package `fmt` does.
 
+use remora_go::quote::{is_printable, quoted, quoted_ascii};
+use remora_go::{duration, float};
 use remora_model::limits;
 
-use super::float;
 use super::machine::Stop;
-use super::quote::{is_printable, quoted, quoted_ascii};
 use super::types::Type;
 use super::value::Value;
 
@@ -110,7 +110,7 @@ pub(super) fn write_value(
             Value::Float(n) => write_float(out, value, *n, verb),
             Value::Text(text) => write_text(out, value, text, verb),
             Value::Duration(n) if verb.verb == 'd' => write_int(out, value, i128::from(*n), verb),
-            Value::Duration(n) => write_text(out, value, &super::time::duration(*n), verb),
+            Value::Duration(n) => write_text(out, value, &duration::format_signed(*n), verb),
             Value::Time(time) => write_text(out, value, &time.to_string(), verb),
             Value::List(list) => return write_list(out, &list.items, list.kind, verb, depth),
             Value::Map(_) => return write_map(out, value, verb, depth),

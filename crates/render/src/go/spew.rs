@@ -1,10 +1,10 @@
 //! Dumps values with their types, as the library `spew` does.
 
+use remora_go::quote::quoted;
 use remora_model::limits;
 
 use super::machine::Stop;
 use super::print::{NESTING, Verb, write_value};
-use super::quote::quoted;
 use super::types::Type;
 use super::value::Value;
 

@@ -1,4 +1,4 @@
-//! Points in time, durations, and Go's layouts for them (`2006-01-02 15:04:05`). All are in UTC.
+//! Points in time, and Go's layouts for them (`2006-01-02 15:04:05`). All are in UTC.
 
 use std::fmt;
 use std::time::Duration;
@@ -454,65 +454,4 @@ fn parse_zone<'a>(zone: &str, text: &'a str) -> Option<(i64, &'a str)> {
     let part = |from: usize| digits.get(from..from + 2).map_or(Some(0), |two| two.parse().ok());
     let seconds: i64 = part(0)? * 3600 + part(2)? * 60 + part(4)?;
     Some((sign * seconds, rest))
-}
-
-/// Writes a duration in nanoseconds as Go does: `1h2m3.5s`.
-pub(super) fn duration(nanos: i64) -> String {
-    let size = nanos.unsigned_abs();
-    let sign = if nanos < 0 { "-" } else { "" };
-    let decimal = |n: u64, unit: u64| {
-        let digits = unit.ilog10() as usize;
-        let fraction = format!("{:0digits$}", n % unit);
-        let fraction = fraction.trim_end_matches('0');
-        let point = if fraction.is_empty() || digits == 0 { "" } else { "." };
-        format!("{}{point}{}", n / unit, if digits == 0 { "" } else { fraction })
-    };
-    match size {
-        0 => "0s".to_owned(),
-        1..1_000 => format!("{sign}{size}ns"),
-        1_000..1_000_000 => format!("{sign}{}µs", decimal(size, 1_000)),
-        1_000_000..1_000_000_000 => format!("{sign}{}ms", decimal(size, 1_000_000)),
-        _ => {
-            let minutes = size / 60_000_000_000;
-            let seconds = decimal(size % 60_000_000_000, 1_000_000_000);
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => format!("{sign}{seconds}s"),
-                (0, minutes) => format!("{sign}{minutes}m{seconds}s"),
-                (hours, minutes) => format!("{sign}{hours}h{minutes}m{seconds}s"),
-            }
-        }
-    }
-}
-
-/// Reads a duration such as `1h30m` or `-1.5s`. Returns nanoseconds.
-pub(super) fn parse_duration(text: &str) -> Option<i64> {
-    let (sign, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (-1.0, rest),
-        None => (1.0, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut nanos = 0.0;
-    while !rest.is_empty() {
-        let len = rest.bytes().take_while(|b| b.is_ascii_digit() || *b == b'.').count();
-        let number: f64 = rest.get(..len)?.parse().ok()?;
-        rest = rest.get(len..)?;
-        let len = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let unit = match rest.get(..len)? {
-            "ns" => 1.0,
-            "us" | "µs" | "μs" => 1e3,
-            "ms" => 1e6,
-            "s" => 1e9,
-            "m" => 6e10,
-            "h" => 3.6e12,
-            _ => return None,
-        };
-        nanos += number * unit;
-        rest = rest.get(len..)?;
-    }
-    (nanos < 9.2e18).then_some((sign * nanos).round() as i64)
 }

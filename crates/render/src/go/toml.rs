@@ -1,6 +1,7 @@
 //! Writes values as TOML, in the layout of consul-template.
 
-use super::float;
+use remora_go::{duration, float};
+
 use super::machine::{Stop, check_text_len};
 use super::print::NESTING;
 use super::time::RFC3339_NANO;
@@ -108,7 +109,7 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) -> Result<(), Sto
             out.push_str(&format!("{text}{point}"));
         }
         Value::Text(text) => out.push_str(&quoted(text)),
-        Value::Duration(n) => out.push_str(&quoted(&super::time::duration(*n))),
+        Value::Duration(n) => out.push_str(&quoted(&duration::format_signed(*n))),
         Value::Time(time) => out.push_str(&time.format(RFC3339_NANO)),
         Value::List(list) => {
             out.push('[');

@@ -2,10 +2,10 @@
 
 use std::cmp::Ordering;
 
+use remora_go::strconv::parse_wide_int;
+use remora_go::{duration, float};
 use remora_model::limits;
 
-use super::float;
-use super::literal::parse_int;
 use super::machine::Stop;
 use super::print::NESTING;
 use super::time::{RFC3339_NANO, Time};
@@ -132,7 +132,7 @@ fn scalar(value: &Value) -> String {
         Value::Float(n) if n.is_nan() => ".nan".to_owned(),
         Value::Float(n) if n.is_infinite() => if *n > 0.0 { ".inf" } else { "-.inf" }.to_owned(),
         Value::Float(n) => float::format(*n, 'g', None),
-        Value::Duration(n) => super::time::duration(*n),
+        Value::Duration(n) => duration::format_signed(*n),
         Value::Time(time) => time.format(RFC3339_NANO),
         _ => "null".to_owned(),
     }
@@ -203,7 +203,7 @@ fn has_other_meaning(text: &str) -> bool {
         text.as_bytes().get(4) == Some(&b'-')
             && layouts.iter().any(|layout| Time::parse(layout, text).is_some())
     };
-    parse_int(&plain).is_some() || is_float(&plain) || is_clock() || is_time()
+    parse_wide_int(&plain).is_ok() || is_float(&plain) || is_clock() || is_time()
 }
 
 /// Returns whether YAML has the character as it is.

@@ -1,11 +1,10 @@
 //! Templates of prepared queries: `${name.full}`.
 
+use remora_go::regexp::{GoRegex, Pattern, PatternBudget, PatternError};
 use remora_model::limits;
 
 use super::{QueryDef, QueryTarget};
-use crate::go_regex::GoRegex;
 use crate::interpolation::{fill, pieces};
-use crate::pattern::{Pattern, PatternBudget, PatternError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Variable {

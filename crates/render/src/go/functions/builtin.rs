@@ -1,12 +1,13 @@
 //! The built-in functions of Go's templates.
 
+use remora_go::quote::is_printable;
+
 use super::{Arguments, Function, function};
 use crate::go::compare::{Order, compare, is_equal};
 use crate::go::expression::key_of;
 use crate::go::machine::Stop;
 use crate::go::print::{print, printed};
 use crate::go::printf::printf;
-use crate::go::quote::is_printable;
 use crate::go::types::Type;
 use crate::go::value::Value;
 

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use remora_go::base64::STANDARD;
 
 use super::host::{now, variable};
 use super::records::PlainRecord;
@@ -17,7 +16,7 @@ use crate::go::machine::{Machine, Stop};
 use crate::go::types::{DICT, LIST, TEXTS, Type};
 use crate::go::value::{Key, Value};
 
-use super::text::{decoded, line, parts, replace_text};
+use super::text::{decoded, parts, replace_text};
 use super::{Arguments, Function, collections, convert, function, keys, paths};
 
 const INT: Type = Type::Int;
@@ -86,7 +85,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         .missing("use gets, or the functions of consul-template for services"),
     function("fileExists", ONE, |m, a| Ok(Value::Bool(m.session.host.exists(a.text(0))))),
     function("base64Encode", ONE, |_, a| Ok(Value::text(STANDARD.encode(a.text(0))))),
-    function("base64Decode", ONE, |_, a| decoded(STANDARD.decode(line(a.text(0))))),
+    function("base64Decode", ONE, |_, a| decoded(STANDARD.decode(a.text(0)))),
     function("parseBool", ONE, |_, a| match a.text(0) {
         "" => Err("an empty text is not true or false".into()),
         text => convert::parse_bool(text),

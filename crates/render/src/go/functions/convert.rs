@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use remora_go::strconv;
+
 use super::{Function, function};
 use crate::go::json::{self, Style};
 use crate::go::machine::{Machine, Stop};
@@ -51,9 +53,8 @@ fn not(text: &str, what: &str) -> String {
 
 pub(super) fn parse_bool(text: &str) -> Result<Value, Stop> {
     match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
-        "" | "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
-        other => Err(not(other, "true or false").into()),
+        "" => Ok(Value::Bool(false)),
+        text => Ok(Value::Bool(strconv::parse_bool(text).map_err(|_| not(text, "true or false"))?)),
     }
 }
 

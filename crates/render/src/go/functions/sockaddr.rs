@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::net::IpAddr;
 
-use remora_state::GoRegex;
+use remora_go::regexp::GoRegex;
 
 use super::records::PlainRecord;
 use super::{Arguments, Dialect, Function, function};

@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE};
-
-use remora_state::GoRegex;
+use remora_go::base64::{CorruptInput, STANDARD, URL};
+use remora_go::regexp::GoRegex;
 
 use super::{Function, function};
 use crate::digests;
@@ -21,10 +19,10 @@ const TWO: &[Type] = &[TEXT, TEXT];
 const THREE: &[Type] = &[TEXT, TEXT, TEXT];
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    function("base64Decode", ONE, |_, a| decoded(STANDARD.decode(line(a.text(0))))),
+    function("base64Decode", ONE, |_, a| decoded(STANDARD.decode(a.text(0)))),
     function("base64Encode", ONE, |_, a| Ok(Value::text(STANDARD.encode(a.text(0))))),
-    function("base64URLDecode", ONE, |_, a| decoded(URL_SAFE.decode(line(a.text(0))))),
-    function("base64URLEncode", ONE, |_, a| Ok(Value::text(URL_SAFE.encode(a.text(0))))),
+    function("base64URLDecode", ONE, |_, a| decoded(URL.decode(a.text(0)))),
+    function("base64URLEncode", ONE, |_, a| Ok(Value::text(URL.encode(a.text(0))))),
     function("split", TWO, |m, a| {
         m.spend(a.text(1).len() * 64)?;
         Ok(match a.text(1).trim() {
@@ -86,12 +84,7 @@ pub(super) fn replace_pattern(pattern: &str, text: &str, new: &str) -> Result<Va
     Ok(Value::text(replace_matches(pattern.regex(), text, new).ok_or(Stop::TooLarge)?))
 }
 
-/// Takes out line breaks, which Go's decoders skip.
-pub(super) fn line(text: &str) -> String {
-    text.chars().filter(|c| !matches!(c, '\n' | '\r')).collect()
-}
-
-pub(super) fn decoded(bytes: Result<Vec<u8>, base64::DecodeError>) -> Result<Value, Stop> {
+pub(super) fn decoded(bytes: Result<Vec<u8>, CorruptInput>) -> Result<Value, Stop> {
     let text = String::from_utf8(bytes?);
     Ok(Value::text(text.map_err(|_| "the bytes are not UTF-8, so they can't be text")?))
 }

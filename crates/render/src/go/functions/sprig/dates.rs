@@ -1,9 +1,11 @@
 //! Sprig's functions for dates. All times are in UTC.
 
+use remora_go::duration;
+
 use crate::go::functions::host::now;
 use crate::go::functions::{Arguments, Function, function};
 use crate::go::machine::{Machine, Stop};
-use crate::go::time::{Time, duration, parse_duration};
+use crate::go::time::Time;
 use crate::go::types::Type;
 use crate::go::value::Value;
 
@@ -37,7 +39,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("unixEpoch", &[TIME], |m, a| Ok(Value::text(time(m, a.get(0)).seconds.to_string()))),
     function("ago", &[ANY], |m, a| {
         let nanos = now(m).since(time(m, a.get(0))).saturating_add(SECOND / 2);
-        Ok(Value::text(duration(nanos.div_euclid(SECOND).saturating_mul(SECOND))))
+        Ok(Value::text(duration::format_signed(nanos.div_euclid(SECOND).saturating_mul(SECOND))))
     }),
     function("duration", &[ANY], |_, a| {
         let seconds = match a.get(0) {
@@ -45,11 +47,11 @@ pub(super) static FUNCTIONS: &[Function] = &[
             Value::Int64(seconds) => *seconds,
             _ => 0,
         };
-        Ok(Value::text(duration(seconds.saturating_mul(SECOND))))
+        Ok(Value::text(duration::format_signed(seconds.saturating_mul(SECOND))))
     }),
     function("durationRound", &[ANY], |m, a| {
         let nanos = match a.get(0) {
-            Value::Text(text) => parse_duration(text).unwrap_or_default(),
+            Value::Text(text) => duration::parse(text).unwrap_or_default(),
             Value::Int64(nanos) => *nanos,
             Value::Time(time) => now(m).since(*time),
             _ => 0,
@@ -80,8 +82,8 @@ fn in_zone(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 }
 
 fn modified(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    let nanos = parse_duration(a.text(0));
-    let nanos = nanos.ok_or_else(|| format!("{:?} is not a duration", a.text(0)))?;
+    let nanos = duration::parse(a.text(0));
+    let nanos = nanos.map_err(|_| format!("{:?} is not a duration", a.text(0)))?;
     Ok(Value::Time(time(m, a.get(1)).plus(nanos)))
 }
 

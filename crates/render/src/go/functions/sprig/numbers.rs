@@ -1,8 +1,9 @@
 //! Sprig's functions for numbers. They take texts and floats for integers.
 
+use remora_go::strconv::parse_int;
+
 use super::text_of;
 use crate::go::functions::{Arguments, Function, function};
-use crate::go::literal::parse_int;
 use crate::go::machine::{Machine, Stop};
 use crate::go::types::Type;
 use crate::go::value::Value;
@@ -66,7 +67,7 @@ pub(super) fn integer(value: &Value) -> i64 {
                 Some((whole, zeros)) if zeros.bytes().all(|b| b == b'0') => whole,
                 _ => text,
             };
-            parse_int(whole).and_then(|n| i64::try_from(n).ok()).unwrap_or_default()
+            parse_int(whole).unwrap_or_default()
         }
         _ => value.signed().or(value.unsigned().map(|n| n as i64)).unwrap_or_default(),
     }

@@ -1,16 +1,14 @@
 //! Sprig's functions for text.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-
-use remora_state::GoRegex;
+use remora_go::base64::STANDARD;
+use remora_go::quote::quoted;
+use remora_go::regexp::GoRegex;
 
 use super::{text_of, words};
-use crate::go::functions::text::{any_of, decoded, line, parts, replace_pattern, replace_text};
+use crate::go::functions::text::{any_of, decoded, parts, replace_pattern, replace_text};
 use crate::go::functions::{Arguments, Function, function};
 use crate::go::letters::{lower, upper};
 use crate::go::machine::{Machine, Stop, check_text_len};
-use crate::go::quote::quoted;
 use crate::go::types::{TEXT_MAP, Type};
 use crate::go::value::{Key, Value};
 
@@ -104,7 +102,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         Ok(numbered(all))
     }),
     function("b64enc", ONE, |_, a| Ok(Value::text(STANDARD.encode(a.text(0))))),
-    function("b64dec", ONE, |_, a| decoded(STANDARD.decode(line(a.text(0))))),
+    function("b64dec", ONE, |_, a| decoded(STANDARD.decode(a.text(0)))),
     function("regexMatch", TWO, |_, a| {
         Ok(Value::Bool(GoRegex::new(a.text(0))?.matches(a.text(1))))
     }),
