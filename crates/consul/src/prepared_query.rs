@@ -59,7 +59,7 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     if !read.id.is_empty() {
         return Err(Failure::internal("ID must be empty when creating a new prepared query"));
     }
-    let mut def = read.check()?;
+    let mut def = read.check(call.frontend.cluster.snapshot().identity().level)?;
     for _ in 0..ID_ATTEMPTS {
         def.id = QueryId(Builder::from_random_bytes(Rng.random()).into_uuid().as_u128());
         let command = Command::QueryPut { def: def.clone(), new: true };
@@ -146,7 +146,7 @@ async fn replace(call: &ConsulRequest<'_>, name: &str, body: Body) -> HttpResult
     let read = body::read(&body)?;
     // An invalid id is reported before the body is validated.
     let id = known(name)?;
-    let mut def = read.check()?;
+    let mut def = read.check(call.frontend.cluster.snapshot().identity().level)?;
     def.id = id;
     call.propose(Command::QueryPut { def, new: false }).await?;
     Ok(response::empty(StatusCode::OK))

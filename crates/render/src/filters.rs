@@ -57,7 +57,8 @@ fn python_method(
 /// Replaces every match. `$1` in the replacement is the first group.
 fn regex_replace(text: &str, pattern: &str, with: &str) -> Result<String, Error> {
     // A failed write is reported as a text that is too large.
-    replace_matches(&regex(pattern)?, text, with).ok_or_else(|| ErrorKind::WriteFailure.into())
+    replace_matches(&regex(pattern)?, text, with, |groups, with, out| groups.expand(with, out))
+        .ok_or_else(|| ErrorKind::WriteFailure.into())
 }
 
 /// `text is matching("^web-")`

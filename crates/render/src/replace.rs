@@ -1,13 +1,18 @@
 //! Replaces the matches of a pattern. The result can be as long as the product of text and
 //! replacement, so its length is checked while it grows.
 
-use regex::Regex;
+use regex::{Captures, Regex};
 
 use remora_model::limits;
 
-/// Replaces every match. `$1` in the replacement is the first group. Returns none if the result
-/// would exceed `limits::RENDERED_FILE`.
-pub(super) fn replace_matches(pattern: &Regex, text: &str, replacement: &str) -> Option<String> {
+/// Replaces every match. `expand` appends the replacement, in which `$1` is the first group.
+/// Returns none if the result would exceed `limits::RENDERED_FILE`.
+pub(super) fn replace_matches(
+    pattern: &Regex,
+    text: &str,
+    replacement: &str,
+    expand: impl Fn(&Captures<'_>, &str, &mut String),
+) -> Option<String> {
     let references = replacement.matches('$').count();
     let mut out = String::new();
     let mut copied = 0;
@@ -20,7 +25,7 @@ pub(super) fn replace_matches(pattern: &Regex, text: &str, replacement: &str) ->
         if out.len().saturating_add(max_len) > limits::RENDERED_FILE {
             return None;
         }
-        groups.expand(replacement, &mut out);
+        expand(&groups, replacement, &mut out);
     }
     out.push_str(text.get(copied..)?);
     Some(out)

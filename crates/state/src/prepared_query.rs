@@ -131,9 +131,10 @@ impl QueryDef {
         (!self.token.is_empty()).then(held)
     }
 
-    /// Returns the error in the query's template, if it is one and has an error.
-    pub fn template_error(&self) -> Option<String> {
-        template::find_error(self)
+    /// Returns the error in the query's template, if it is one and has an error. `level` is the
+    /// cluster's feature level.
+    pub fn template_error(&self, level: u32) -> Option<String> {
+        template::find_error(self, level)
     }
 
     fn folded(&self) -> String {
@@ -149,8 +150,9 @@ pub(super) struct Queries {
     pub(super) index: Index,
     /// Derived: the queries with a name, and the template without one.
     names: OrdMap<String, QueryId>,
-    /// Derived: the compiled patterns of templates.
-    patterns: OrdMap<QueryId, Arc<Pattern>>,
+    /// Derived: the compiled patterns of templates. One that doesn't compile has an entry too, so
+    /// that the count in [`Queries::check`] is the same whatever syntax a release accepts.
+    patterns: OrdMap<QueryId, Option<Arc<Pattern>>>,
     /// Derived: the queries of each session.
     of_sessions: OrdSet<(SessionId, QueryId)>,
 }
@@ -180,11 +182,9 @@ impl Queries {
         if def.is_named() {
             self.names.insert(def.folded(), id);
         }
-        if def.template.is_set
-            && !def.template.regexp.is_empty()
-            && let Ok(pattern) = PatternBudget::unlimited().compile_groups(&def.template.regexp)
-        {
-            self.patterns.insert(id, Arc::new(pattern));
+        if def.template.is_set && !def.template.regexp.is_empty() {
+            let pattern = PatternBudget::unlimited().compile_groups(&def.template.regexp);
+            self.patterns.insert(id, pattern.ok().map(Arc::new));
         }
         if let Some(session) = def.session {
             self.of_sessions.insert((session, id));
@@ -271,7 +271,7 @@ impl State {
         }
         let pattern = self.queries.patterns.get(&row.def.id);
         let mut row = QueryRow::clone(row);
-        template::fill_in(&mut row.def, pattern.map(|pattern| &**pattern), asked);
+        template::fill_in(&mut row.def, pattern.and_then(Option::as_deref), asked);
         Arc::new(row)
     }
 }

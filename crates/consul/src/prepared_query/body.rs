@@ -24,8 +24,8 @@ pub fn read(body: &[u8]) -> Result<RawQuery, Failure> {
 }
 
 impl RawQuery {
-    /// Validates the query and returns its definition.
-    pub fn check(self) -> Result<QueryDef, Failure> {
+    /// Validates the query and returns its definition. `level` is the cluster's feature level.
+    pub fn check(self, level: u32) -> Result<QueryDef, Failure> {
         let RawQuery { mut def, session, template, .. } = self;
         let invalid = |why: String| Failure::internal(format!("Invalid prepared query: {why}"));
         if session.is_empty() && def.name.is_empty() && def.token.is_empty() && template.is_empty()
@@ -73,7 +73,7 @@ impl RawQuery {
                 format!("Service has {count} list and map entries, at most {max} are allowed");
             return Err(Failure::bad(why));
         }
-        match def.template_error() {
+        match def.template_error(level) {
             Some(flaw) => Err(template_failure(&flaw)),
             None => Ok(def),
         }

@@ -14,7 +14,8 @@ use regex_automata::util::syntax;
 
 use remora_model::limits;
 
-use super::{BadRegex, Translated, translate};
+use super::BadRegex;
+use super::translate::translate;
 
 /// Why a pattern is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -54,6 +55,7 @@ pub struct Pattern {
     /// The maximum steps for one byte of text.
     width: u64,
     steps: Arc<AtomicU64>,
+    has_new_syntax: bool,
 }
 
 impl Default for PatternBudget {
@@ -118,7 +120,9 @@ impl PatternBudget {
         if translated.depth > limits::PATTERN_DEPTH as usize {
             return Err(PatternError::TooDeep(limits::PATTERN_DEPTH));
         }
-        self.folds += count_folds(&translated);
+        if translated.ignores_case {
+            self.folds += translated.wide_classes + translated.negated_classes;
+        }
         if self.folds > self.max_folds {
             return Err(PatternError::TooManyFolds(self.max_folds));
         }
@@ -140,11 +144,22 @@ impl PatternBudget {
             return Err(PatternError::OverBudget(self.max_bytes));
         }
         let width = width(vm.get_nfa());
-        Ok(Pattern { vm, cache: Mutex::default(), width, steps: self.steps.clone() })
+        Ok(Pattern {
+            vm,
+            cache: Mutex::default(),
+            width,
+            steps: self.steps.clone(),
+            has_new_syntax: translated.has_new_syntax,
+        })
     }
 }
 
 impl Pattern {
+    /// Returns whether agents below feature level 4 may reject the pattern, or read it differently.
+    pub fn has_new_syntax(&self) -> bool {
+        self.has_new_syntax
+    }
+
     /// Returns whether the pattern matches anywhere in the text. Returns false once the budget has
     /// no steps left.
     pub fn matches(&self, text: &str) -> bool {
@@ -167,17 +182,6 @@ impl Pattern {
         };
         captures.is_match().then(|| captures.iter().map(group).collect())
     }
-}
-
-/// Returns an upper bound of the classes whose case folding may visit all of Unicode.
-fn count_folds(translated: &Translated) -> usize {
-    if !translated.ignores_case {
-        return 0;
-    }
-    let text = translated.text.as_str();
-    let classes = ["\\p", "\\P", "[^", "[:^", "-\\x{"].map(|start| text.matches(start).count());
-    let ends_wide_range = |rest: &&str| rest.starts_with(|end: char| end.len_utf8() > 2);
-    classes.iter().sum::<usize>() + text.split('-').skip(1).filter(ends_wide_range).count()
 }
 
 /// Returns the bytes of the automaton and of the PikeVM's cache. For each state, the cache has a

@@ -6,6 +6,9 @@ use remora_model::limits;
 use super::{QueryDef, QueryTarget};
 use crate::interpolation::{fill, pieces};
 
+/// From this feature level on, every agent accepts all of Go's syntax for regular expressions.
+const GO_SYNTAX_LEVEL: u32 = 4;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Variable {
     Full,
@@ -44,14 +47,20 @@ pub(super) fn texts(target: &mut QueryTarget) -> Vec<(String, &mut String)> {
 }
 
 /// Returns the error in a template, in Consul's words.
-pub(super) fn find_error(def: &QueryDef) -> Option<String> {
+pub(super) fn find_error(def: &QueryDef, level: u32) -> Option<String> {
     if !def.template.is_set {
         return None;
     }
-    if !def.template.regexp.is_empty()
-        && let Err(error) = check_pattern(&def.template.regexp)
-    {
-        return Some(format!("Bad Regexp: {error}"));
+    if !def.template.regexp.is_empty() {
+        match compile(&def.template.regexp) {
+            Err(error) => return Some(format!("Bad Regexp: {error}")),
+            // An older agent would neither count the pattern nor fill in the same groups.
+            Ok(pattern) if pattern.has_new_syntax() && level < GO_SYNTAX_LEVEL => {
+                let why = "its syntax needs every agent of the cluster upgraded to this release";
+                return Some(format!("Bad Regexp: {why}"));
+            }
+            Ok(_) => {}
+        }
     }
     let mut target = def.target.clone();
     texts(&mut target).into_iter().find_map(|(place, text)| {
@@ -60,11 +69,12 @@ pub(super) fn find_error(def: &QueryDef) -> Option<String> {
     })
 }
 
-fn check_pattern(text: &str) -> Result<(), PatternError> {
-    PatternBudget::new(limits::QUERY_PATTERN_PROGRAM, u64::MAX).compile_groups(text)?;
+fn compile(text: &str) -> Result<Pattern, PatternError> {
+    let pattern =
+        PatternBudget::new(limits::QUERY_PATTERN_PROGRAM, u64::MAX).compile_groups(text)?;
     // Agents of earlier versions apply the same log, and compile the pattern in this way.
     GoRegex::new(text)?;
-    Ok(())
+    Ok(pattern)
 }
 
 pub(super) fn fill_in(def: &mut QueryDef, pattern: Option<&Pattern>, asked: &str) {
@@ -161,7 +171,7 @@ mod tests {
 
     #[test]
     fn invalid_templates_have_consuls_error_texts() {
-        let find_error = |def: &QueryDef| def.template_error().unwrap_or_default();
+        let find_error = |def: &QueryDef| def.template_error(crate::LEVEL).unwrap_or_default();
         assert_eq!(find_error(&query("a", "", "b${name.suffix}", &[])), "");
         assert_eq!(
             find_error(&query("a", "(", "b", &[])),
@@ -181,6 +191,15 @@ mod tests {
         assert!(find_error(&query("a", "", "${match(x)}", &[])).contains("1:3: match takes"));
     }
 
+    #[test]
+    fn syntax_that_older_agents_lack_waits_for_the_feature_level() {
+        let new = query("a", r"^a([\w-.]+)", "${match(1)}", &[]);
+        assert!(new.template_error(3).unwrap().contains("every agent of the cluster upgraded"));
+        assert_eq!(new.template_error(4), None);
+        assert_eq!(filled_in(new, "ab-c.d").0, "b-c.d");
+        assert_eq!(query("a", r"^a([\w.-]+)", "${match(1)}", &[]).template_error(3), None);
+    }
+
     proptest::proptest! {
         #[test]
         fn no_input_panics(
@@ -188,7 +207,7 @@ mod tests {
             asked in ".{0,8}",
         ) {
             let def = query("é", "", &text, &[]);
-            _ = def.template_error();
+            _ = def.template_error(crate::LEVEL);
             _ = filled_in(def, &asked);
         }
     }

@@ -176,7 +176,8 @@ fn names_are_unique_ignoring_case_and_differ_from_ids() {
 fn patterns_are_bounded_because_each_is_compiled() {
     let mut store = TestStore::founded();
     for id in 0..limits::QUERY_PATTERNS as u128 {
-        let def = template(id + 1, &format!("t{id}-"), "a");
+        // Whether this release can compile a pattern must not change a decision.
+        let def = template(id + 1, &format!("t{id}-"), if id == 0 { "(" } else { "a" });
         assert_eq!(put(&mut store, def), Outcome::Done);
     }
     let refused = put(&mut store, template(100_000, "one-more", "a"));

@@ -81,7 +81,10 @@ pub(super) fn replace_text(
 
 pub(super) fn replace_pattern(pattern: &str, text: &str, new: &str) -> Result<Value, Stop> {
     let pattern = GoRegex::new(pattern)?;
-    Ok(Value::text(replace_matches(pattern.regex(), text, new).ok_or(Stop::TooLarge)?))
+    let replaced = replace_matches(pattern.regex(), text, new, |groups, new, out| {
+        pattern.expand(groups, new, out)
+    });
+    Ok(Value::text(replaced.ok_or(Stop::TooLarge)?))
 }
 
 pub(super) fn decoded(bytes: Result<Vec<u8>, CorruptInput>) -> Result<Value, Stop> {
