@@ -16,6 +16,11 @@ use translate::translate;
 
 pub use pattern::{Pattern, PatternBudget, PatternError};
 
+/// The work of parsing one byte of a pattern, in the unit of [`GoRegex::metered`].
+const WORK_PER_BYTE: usize = 16;
+/// The work of folding the case of a class that may span all of Unicode, which takes milliseconds.
+const WORK_PER_FOLD: usize = 256 * 1024;
+
 /// A compiled pattern of a template. Matching takes time linear in the text, whatever the pattern
 /// is. Patterns that clients send are compiled with a [`PatternBudget`] instead.
 #[derive(Debug, Clone)]
@@ -23,6 +28,7 @@ pub struct GoRegex {
     regex: Regex,
     /// The name and the index of each named group.
     names: Arc<[(String, usize)]>,
+    size: usize,
 }
 
 /// Why a text isn't a valid pattern, in Go's words.
@@ -35,18 +41,39 @@ pub struct BadRegex {
 
 impl GoRegex {
     pub fn new(text: &str) -> Result<GoRegex, BadRegex> {
+        GoRegex::metered(text, |_| Ok(()))
+    }
+
+    /// Compiles a pattern, and calls `pay` before each part of the work. Its argument is the size
+    /// in bytes of a program that takes about as long to build.
+    pub fn metered<E: From<BadRegex>>(
+        text: &str,
+        mut pay: impl FnMut(usize) -> Result<(), E>,
+    ) -> Result<GoRegex, E> {
         if text.len() > limits::PATTERN {
-            return Err(BadRegex::too_large(text));
+            return Err(BadRegex::too_large(text).into());
         }
         let translated = translate(text)?;
+        let folds = if translated.ignores_case { translated.wide_classes } else { 0 };
+        let parsing = text.len() * WORK_PER_BYTE + folds * WORK_PER_FOLD;
         let mut builder = RegexBuilder::new(&translated.text);
-        builder.size_limit(limits::PATTERN_PROGRAM).dfa_size_limit(limits::PATTERN_PROGRAM);
-        builder.nest_limit(limits::PATTERN_DEPTH);
-        match builder.build() {
-            Ok(regex) => Ok(GoRegex { regex, names: translated.names.into() }),
-            Err(regex::Error::CompiledTooBig(_)) => Err(BadRegex::too_large(text)),
-            Err(_) => Err(BadRegex::unsupported(text)),
+        builder.dfa_size_limit(limits::PATTERN_PROGRAM).nest_limit(limits::PATTERN_DEPTH);
+        // The library does not report the size of a program, so its limit is raised in steps.
+        for divisor in [256, 64, 16, 4, 1] {
+            let size = limits::PATTERN_PROGRAM / divisor;
+            pay(parsing + size)?;
+            match builder.size_limit(size).build() {
+                Ok(regex) => return Ok(GoRegex { regex, names: translated.names.into(), size }),
+                Err(regex::Error::CompiledTooBig(_)) => {}
+                Err(_) => return Err(BadRegex::unsupported(text).into()),
+            }
         }
+        Err(BadRegex::too_large(text).into())
+    }
+
+    /// Returns the smallest of the tried size limits, in bytes, within which the pattern compiled.
+    pub fn size(&self) -> usize {
+        self.size
     }
 
     /// Returns true if the pattern matches anywhere in the text.

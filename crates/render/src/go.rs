@@ -12,6 +12,7 @@ mod machine;
 mod parser;
 mod print;
 mod printf;
+mod regex_cache;
 mod spew;
 mod syntax;
 mod time;

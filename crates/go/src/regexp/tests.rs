@@ -115,6 +115,22 @@ fn a_name_refers_to_the_first_of_its_groups_that_participated() {
 }
 
 #[test]
+fn large_programs_and_case_folding_are_more_work() {
+    let work = |text: &str| {
+        let mut total = 0;
+        let pay = |work: usize| {
+            total += work;
+            Ok::<(), BadRegex>(())
+        };
+        GoRegex::metered(text, pay).unwrap();
+        total
+    };
+    assert!(work(r"\pL{5}") > 10 * work("a+b"));
+    assert!(work(r"(?i)\p{Greek}") > 10 * work("a+b"));
+    assert!(work("(?i)[^a]") < 10 * work("a+b"));
+}
+
+#[test]
 fn invalid_patterns_have_gos_error_texts() {
     let bad = [
         ("(", "missing closing ): `(`"),

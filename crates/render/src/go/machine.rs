@@ -6,9 +6,11 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use remora_go::regexp::GoRegex;
 use remora_model::limits;
 
 use super::print::{self, PrintContext};
+use super::regex_cache::RegexCache;
 use super::syntax::{Action, Block, Branch, Node, Tree};
 use super::types::{CHANNEL, DICT};
 use super::value::{Key, List, Map, Value};
@@ -24,6 +26,7 @@ pub(super) struct Machine<'t> {
     pub(super) tree: &'t Tree,
     out: String,
     fuel: u64,
+    regexes: RegexCache,
     /// Nested blocks, calls and parentheses.
     depth: usize,
     /// The line that is evaluated.
@@ -63,6 +66,8 @@ enum Flow {
 const BYTES_PER_FUEL: usize = 64;
 /// Bytes that an item of a new list or map is charged as.
 const BYTES_PER_ITEM: usize = 16;
+/// Bytes that one unit of work for a regular expression is charged as.
+const BYTES_PER_REGEX_WORK: usize = 4;
 
 /// Checks the length of a text. No function builds one that is longer than a file may be.
 pub(super) fn check_text_len(len: usize) -> Result<(), Stop> {
@@ -78,27 +83,35 @@ impl<'t> Machine<'t> {
             tree,
             out: String::new(),
             fuel: limits::TEMPLATE_FUEL,
+            regexes: RegexCache::default(),
             depth: 0,
             line: 1,
             changed: RefCell::default(),
         }
     }
 
-    pub(super) fn with_fuel(self, fuel: u64) -> Machine<'t> {
-        Machine { fuel, ..self }
-    }
-
     /// Runs the file. Returns the text, or the line that failed.
-    pub(super) fn run(mut self) -> Result<String, (usize, Stop)> {
+    pub(super) fn run(&mut self) -> Result<String, (usize, Stop)> {
         let result = self.template(&self.tree.main, Value::Nil);
         for map in self.changed.take() {
             let entries = std::mem::take(&mut *map.entries.borrow_mut());
             drop(entries);
         }
         match result {
-            Ok(()) => Ok(self.out),
+            Ok(()) => Ok(std::mem::take(&mut self.out)),
             Err(stop) => Err((self.line, stop)),
         }
+    }
+
+    /// Runs another parsed template on this rendering's fuel, and returns its text.
+    pub(super) fn run_nested(&mut self, tree: &Tree) -> Result<String, Stop> {
+        let mut nested = Machine::new(tree, self.session, "");
+        nested.fuel = self.fuel;
+        nested.regexes = std::mem::take(&mut self.regexes);
+        let result = nested.run();
+        self.fuel = nested.fuel;
+        self.regexes = nested.regexes;
+        result.map_err(|(_, stop)| stop)
     }
 
     /// Runs a defined template and returns its text.
@@ -131,6 +144,16 @@ impl<'t> Machine<'t> {
     pub(super) fn reserve_text(&mut self, len: usize) -> Result<(), Stop> {
         self.spend(len)?;
         check_text_len(len)
+    }
+
+    /// Compiles a regular expression and pays for that, unless it is compiled already.
+    pub(super) fn regex(&mut self, pattern: &str) -> Result<GoRegex, Stop> {
+        if let Some(regex) = self.regexes.get(pattern) {
+            return Ok(regex);
+        }
+        let regex = GoRegex::metered(pattern, |work| self.spend(work * BYTES_PER_REGEX_WORK))?;
+        self.regexes.insert(pattern, regex.clone());
+        Ok(regex)
     }
 
     /// Runs a function or method, and charges for the value that it has built.

@@ -76,6 +76,36 @@ fn work_on_large_values_costs_fuel() {
     assert!(matches!(outcome, Outcome::Text(_)), "{outcome:?}");
 }
 
+#[test]
+fn compiling_a_regular_expression_costs_fuel_once() {
+    for action in [
+        r#"regexMatch $p "a""#,
+        r#"regexReplaceAll $p "b" "a""#,
+        r#"sprig_regexMatch $p "a""#,
+        r#"sprig_regexFind $p "a""#,
+        r#"sprig_regexFindAll $p "a" -1"#,
+        r#"sprig_regexReplaceAll $p "a" "b""#,
+        r#"sprig_regexSplit $p "a" -1"#,
+    ] {
+        let run = |pattern: &str| {
+            let body = format!("{{{{ $p := {pattern} }}}}{{{{ $_ := {action} }}}}");
+            let source = format!("{DRAIN}{{{{ range 1000 }}}}{body}{{{{ end }}}}");
+            render(&source, Engine::ConsulTemplate)
+        };
+        let distinct = run(r#"print "a" ."#);
+        assert!(matches!(distinct, Outcome::Failed(Error::Endless { .. })), "{action}");
+        assert_eq!(run(r#"print "a" 1"#), Outcome::Text(String::new()), "{action}");
+    }
+}
+
+#[test]
+fn a_sockaddr_expression_uses_the_fuel_of_its_template() {
+    let action = r#"sockaddr "range 1000 }}{{ end""#;
+    let source = format!("{DRAIN}{{{{ range 200 }}}}{{{{ {action} }}}}{{{{ end }}}}");
+    let outcome = render(&source, Engine::ConsulTemplate);
+    assert!(matches!(outcome, Outcome::Failed(Error::Endless { .. })), "{outcome:?}");
+}
+
 /// Copying the remaining tokens for each declaration would exceed the tests' time limit.
 #[test]
 fn a_long_action_is_parsed_in_linear_time() {

@@ -4,8 +4,6 @@
 use std::cmp::Ordering;
 use std::net::IpAddr;
 
-use remora_go::regexp::GoRegex;
-
 use super::records::PlainRecord;
 use super::{Arguments, Dialect, Function, function};
 use crate::go::machine::{Machine, Stop};
@@ -36,8 +34,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("GetPublicIPs", &[], |m, _| Ok(joined(&of_scope(m, false)?))),
     function("GetInterfaceIP", &[TEXT], |m, a| Ok(first(&of_interface(m, a)?))),
     function("GetInterfaceIPs", &[TEXT], |m, a| Ok(joined(&of_interface(m, a)?))),
-    function("include", &[TEXT, TEXT, ADDRESSES], |_, a| selected(a, true)),
-    function("exclude", &[TEXT, TEXT, ADDRESSES], |_, a| selected(a, false)),
+    function("include", &[TEXT, TEXT, ADDRESSES], |m, a| selected(m, a, true)),
+    function("exclude", &[TEXT, TEXT, ADDRESSES], |m, a| selected(m, a, false)),
     function("sort", &[TEXT, ADDRESSES], sort),
     function("unique", &[TEXT, ADDRESSES], |_, a| {
         let mut kept: Vec<Value> = Vec::new();
@@ -70,9 +68,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
 ];
 
-/// Steps that one expression may take.
-const FUEL: u64 = 10_000;
-
 /// Evaluates the arguments as one expression.
 pub(super) fn sockaddr(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let words: Vec<&str> = (0..a.len()).map(|at| a.text(at)).collect();
@@ -80,8 +75,7 @@ pub(super) fn sockaddr(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop
     let tree = parse(&source, &Delimiters::default(), Dialect::Sockaddr);
     let tree = tree.map_err(|error| error.what)?;
     m.spend(source.len() * 64)?;
-    let result = Machine::new(&tree, m.session, "").with_fuel(FUEL).run();
-    Ok(Value::text(result.map_err(|(_, stop)| stop)?))
+    Ok(Value::text(m.run_nested(&tree)?))
 }
 
 fn all(m: &Machine<'_>) -> Result<Vec<HostAddress>, Stop> {
@@ -161,8 +155,8 @@ fn of_scope(m: &Machine<'_>, wants_private: bool) -> Result<Vec<HostAddress>, St
     Ok(found)
 }
 
-fn of_interface(m: &Machine<'_>, a: &Arguments) -> Result<Vec<HostAddress>, Stop> {
-    let pattern = GoRegex::new(a.text(0))?;
+fn of_interface(m: &mut Machine<'_>, a: &Arguments) -> Result<Vec<HostAddress>, Stop> {
+    let pattern = m.regex(a.text(0))?;
     let mut found = all(m)?;
     found.retain(|address| pattern.matches(&address.interface) && is_forwardable(address.ip));
     found.sort_by_key(|address| (address.ip.is_ipv6(), address.prefix_len));
@@ -182,23 +176,28 @@ fn attribute(value: &Value, name: &str) -> Result<String, Stop> {
 }
 
 /// Keeps the addresses for which a selector holds, or the others.
-fn selected(a: &Arguments, keeps: bool) -> Result<Value, Stop> {
+fn selected(m: &mut Machine<'_>, a: &Arguments, keeps: bool) -> Result<Value, Stop> {
     let mut kept = Vec::new();
     for item in a.items(2) {
         let Some(address) = address_of(item) else { continue };
-        if holds(&address, a.text(0), a.text(1))? == keeps {
+        if holds(m, &address, a.text(0), a.text(1))? == keeps {
             kept.push(item.clone());
         }
     }
     Ok(Value::list_of(ADDRESSES, kept))
 }
 
-fn holds(address: &HostAddress, selector: &str, wanted: &str) -> Result<bool, Stop> {
+fn holds(
+    m: &mut Machine<'_>,
+    address: &HostAddress,
+    selector: &str,
+    wanted: &str,
+) -> Result<bool, Stop> {
     let ip = address.ip;
     let mut words = wanted.split('|');
     Ok(match selector.to_lowercase().as_str() {
-        "name" => GoRegex::new(wanted)?.matches(&address.interface),
-        "address" => GoRegex::new(wanted)?.matches(&ip.to_string()),
+        "name" => m.regex(wanted)?.matches(&address.interface),
+        "address" => m.regex(wanted)?.matches(&ip.to_string()),
         "size" => address.prefix_len.to_string() == wanted.trim_start_matches('/'),
         "type" => words.any(|word| match word.to_lowercase().as_str() {
             "ipv4" => ip.is_ipv4(),

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use remora_go::base64::{CorruptInput, STANDARD, URL};
-use remora_go::regexp::GoRegex;
 
 use super::{Function, function};
 use crate::digests;
@@ -51,10 +50,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     function("trimSpace", ONE, |_, a| Ok(Value::text(a.text(0).trim()))),
     function("replaceAll", THREE, |m, a| replace_text(m, a.text(2), a.text(0), a.text(1), None)),
-    function("regexReplaceAll", THREE, |_, a| replace_pattern(a.text(0), a.text(2), a.text(1))),
-    function("regexMatch", TWO, |_, a| {
-        Ok(Value::Bool(GoRegex::new(a.text(0))?.matches(a.text(1))))
-    }),
+    function("regexReplaceAll", THREE, |m, a| replace_pattern(m, a.text(0), a.text(2), a.text(1))),
+    function("regexMatch", TWO, |m, a| Ok(Value::Bool(m.regex(a.text(0))?.matches(a.text(1))))),
     function("toLower", ONE, |_, a| Ok(Value::text(lower(a.text(0))))),
     function("toUpper", ONE, |_, a| Ok(Value::text(upper(a.text(0))))),
     function("toTitle", ONE, |_, a| Ok(Value::text(titled(a.text(0))))),
@@ -79,8 +76,13 @@ pub(super) fn replace_text(
     Ok(Value::text(text.replacen(old, new, count)))
 }
 
-pub(super) fn replace_pattern(pattern: &str, text: &str, new: &str) -> Result<Value, Stop> {
-    let pattern = GoRegex::new(pattern)?;
+pub(super) fn replace_pattern(
+    m: &mut Machine<'_>,
+    pattern: &str,
+    text: &str,
+    new: &str,
+) -> Result<Value, Stop> {
+    let pattern = m.regex(pattern)?;
     let replaced = replace_matches(pattern.regex(), text, new, |groups, new, out| {
         pattern.expand(groups, new, out)
     });

@@ -2,7 +2,6 @@
 
 use remora_go::base64::STANDARD;
 use remora_go::quote::quoted;
-use remora_go::regexp::GoRegex;
 
 use super::{text_of, words};
 use crate::go::functions::text::{any_of, decoded, parts, replace_pattern, replace_text};
@@ -103,20 +102,16 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     function("b64enc", ONE, |_, a| Ok(Value::text(STANDARD.encode(a.text(0))))),
     function("b64dec", ONE, |_, a| decoded(STANDARD.decode(a.text(0)))),
-    function("regexMatch", TWO, |_, a| {
-        Ok(Value::Bool(GoRegex::new(a.text(0))?.matches(a.text(1))))
-    }),
-    function("mustRegexMatch", TWO, |_, a| {
-        Ok(Value::Bool(GoRegex::new(a.text(0))?.matches(a.text(1))))
-    }),
+    function("regexMatch", TWO, |m, a| Ok(Value::Bool(m.regex(a.text(0))?.matches(a.text(1))))),
+    function("mustRegexMatch", TWO, |m, a| Ok(Value::Bool(m.regex(a.text(0))?.matches(a.text(1))))),
     function("regexFind", TWO, find),
     function("mustRegexFind", TWO, find),
     function("regexFindAll", &[TEXT, TEXT, INT], find_all),
     function("mustRegexFindAll", &[TEXT, TEXT, INT], find_all),
-    function("regexReplaceAll", THREE, |_, a| replace(a, false)),
-    function("mustRegexReplaceAll", THREE, |_, a| replace(a, false)),
-    function("regexReplaceAllLiteral", THREE, |_, a| replace(a, true)),
-    function("mustRegexReplaceAllLiteral", THREE, |_, a| replace(a, true)),
+    function("regexReplaceAll", THREE, |m, a| replace(m, a, false)),
+    function("mustRegexReplaceAll", THREE, |m, a| replace(m, a, false)),
+    function("regexReplaceAllLiteral", THREE, |m, a| replace(m, a, true)),
+    function("mustRegexReplaceAllLiteral", THREE, |m, a| replace(m, a, true)),
     function("regexSplit", &[TEXT, TEXT, INT], split),
     function("mustRegexSplit", &[TEXT, TEXT, INT], split),
     function("regexQuoteMeta", ONE, |_, a| {
@@ -158,25 +153,25 @@ fn numbered(parts: Vec<&str>) -> Value {
     Value::map_of(TEXT_MAP, parts.into_iter().enumerate().map(entry).collect())
 }
 
-fn find(_: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    let pattern = GoRegex::new(a.text(0))?;
+fn find(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
+    let pattern = m.regex(a.text(0))?;
     Ok(Value::text(pattern.regex().find(a.text(1)).map_or("", |found| found.as_str())))
 }
 
 fn find_all(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    let pattern = GoRegex::new(a.text(0))?;
+    let pattern = m.regex(a.text(0))?;
     m.spend(a.text(1).len() * 64)?;
     let most = usize::try_from(a.int(2)).unwrap_or(usize::MAX);
     Ok(Value::texts(pattern.regex().find_iter(a.text(1)).take(most).map(|found| found.as_str())))
 }
 
-fn replace(a: &Arguments, is_literal: bool) -> Result<Value, Stop> {
+fn replace(m: &mut Machine<'_>, a: &Arguments, is_literal: bool) -> Result<Value, Stop> {
     let new: &str = if is_literal { &a.text(2).replace('$', "$$") } else { a.text(2) };
-    replace_pattern(a.text(0), a.text(1), new)
+    replace_pattern(m, a.text(0), a.text(1), new)
 }
 
 fn split(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    let pattern = GoRegex::new(a.text(0))?;
+    let pattern = m.regex(a.text(0))?;
     m.spend(a.text(1).len() * 64)?;
     Ok(match usize::try_from(a.int(2)) {
         Ok(most) => Value::texts(pattern.regex().splitn(a.text(1), most)),
