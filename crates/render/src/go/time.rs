@@ -3,6 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime, datetime};
+
 use super::value::Value;
 
 /// A point in time in UTC.
@@ -18,6 +21,12 @@ pub(super) const RFC3339_NANO: &str = "2006-01-02T15:04:05.999999999Z07:00";
 
 /// The most seconds before and after 1970.
 const MAX_SECONDS: i64 = 300_000_000_000;
+
+const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
+/// jiff's years end at 9999 and Go's do not. Dates and weekdays repeat after this many years, so
+/// jiff is given the position within the cycle.
+const CYCLE_YEARS: i64 = 400;
+const CYCLE_SECONDS: i64 = 146_097 * 86_400;
 
 const MONTHS: [&str; 12] = [
     "January",
@@ -76,22 +85,19 @@ const PARTS: [&str; 36] = [
     ",",
 ];
 
-/// Year, month and day from 1, and the day of the year from 1.
-struct Date {
-    year: i64,
-    month: usize,
-    day: i64,
-    day_of_year: i64,
+/// Returns the first day of a month, in a year with the same calendar as `year`.
+fn first_of_month(year: i64, month: i64) -> Option<Date> {
+    let year = i16::try_from(year.rem_euclid(CYCLE_YEARS)).ok()?;
+    Date::new(year, i8::try_from(month).ok()?, 1).ok()
 }
 
-fn days_to(year: i64) -> i64 {
-    let before = year - 1;
-    before * 365 + before.div_euclid(4) - before.div_euclid(100) + before.div_euclid(400) - 719_162
+fn month_name(civil: DateTime) -> &'static str {
+    MONTHS.get(usize::from(civil.month().unsigned_abs()) - 1).copied().unwrap_or_default()
 }
 
-fn month_lengths(year: i64) -> [i64; 12] {
-    let is_leap = (year % 4 == 0 && year % 100 != 0) || year % 400 == 0;
-    [31, if is_leap { 29 } else { 28 }, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
+fn weekday_name(civil: DateTime) -> &'static str {
+    let since_sunday = civil.weekday().to_sunday_zero_offset();
+    DAYS.get(usize::from(since_sunday.unsigned_abs())).copied().unwrap_or_default()
 }
 
 impl Time {
@@ -126,31 +132,18 @@ impl Time {
             .saturating_add(i64::from(self.nanos) - i64::from(earlier.nanos))
     }
 
-    fn date(self) -> Date {
-        let days = self.seconds.div_euclid(86_400);
-        let mut year = 1970 + days.div_euclid(if days < 0 { 365 } else { 366 });
-        while days_to(year + 1) <= days {
-            year += 1;
-        }
-        let day_of_year = days - days_to(year) + 1;
-        let (mut month, mut day) = (1, day_of_year);
-        for length in month_lengths(year) {
-            if day <= length {
-                break;
-            }
-            day -= length;
-            month += 1;
-        }
-        Date { year, month, day, day_of_year }
+    /// Returns the year, and the date and time in a year with the same calendar.
+    fn civil(self) -> (i64, DateTime) {
+        let within_cycle = SignedDuration::from_secs(self.seconds.rem_euclid(CYCLE_SECONDS));
+        let civil = EPOCH.saturating_add(within_cycle);
+        (i64::from(civil.year()) + self.seconds.div_euclid(CYCLE_SECONDS) * CYCLE_YEARS, civil)
     }
 
-    fn of_date(year: i64, month: usize, day: i64, seconds: i64) -> Time {
-        let before: i64 = month_lengths(year).iter().take(month.saturating_sub(1)).sum();
-        Time::from_seconds((days_to(year) + before + day - 1) * 86_400 + seconds)
-    }
-
-    fn weekday(self) -> usize {
-        usize::try_from((self.seconds.div_euclid(86_400) + 4).rem_euclid(7)).unwrap_or_default()
+    /// Returns the time `seconds` after the start of a day, which may lie outside its month.
+    fn of_date(year: i64, month: i64, day: i64, seconds: i64) -> Option<Time> {
+        let within_cycle = first_of_month(year, month)?.duration_since(EPOCH.date()).as_secs();
+        let month_start = year.div_euclid(CYCLE_YEARS) * CYCLE_SECONDS + within_cycle;
+        Some(Time::from_seconds(month_start + (day - 1) * 86_400 + seconds))
     }
 
     /// Writes the time by a layout.
@@ -186,35 +179,32 @@ impl Time {
     }
 
     fn format_part(self, part: &str) -> String {
-        let date = self.date();
-        let seconds = self.seconds.rem_euclid(86_400);
-        let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+        let (year, civil) = self.civil();
+        let hour = civil.hour();
         let half_day = if hour % 12 == 0 { 12 } else { hour % 12 };
-        let month = MONTHS.get(date.month - 1).copied().unwrap_or_default();
-        let day = DAYS.get(self.weekday()).copied().unwrap_or_default();
         match part {
-            "January" => month.to_owned(),
-            "Jan" => month.chars().take(3).collect(),
-            "Monday" => day.to_owned(),
-            "Mon" => day.chars().take(3).collect(),
+            "January" => month_name(civil).to_owned(),
+            "Jan" => month_name(civil).chars().take(3).collect(),
+            "Monday" => weekday_name(civil).to_owned(),
+            "Mon" => weekday_name(civil).chars().take(3).collect(),
             "MST" => "UTC".to_owned(),
-            "2006" => format!("{:04}", date.year),
-            "_2006" => format!("_{:04}", date.year),
-            "06" => format!("{:02}", date.year.rem_euclid(100)),
-            "01" => format!("{:02}", date.month),
-            "1" => date.month.to_string(),
-            "02" => format!("{:02}", date.day),
-            "_2" => format!("{:2}", date.day),
-            "2" => date.day.to_string(),
-            "002" => format!("{:03}", date.day_of_year),
-            "__2" => format!("{:3}", date.day_of_year),
+            "2006" => format!("{year:04}"),
+            "_2006" => format!("_{year:04}"),
+            "06" => format!("{:02}", year.rem_euclid(100)),
+            "01" => format!("{:02}", civil.month()),
+            "1" => civil.month().to_string(),
+            "02" => format!("{:02}", civil.day()),
+            "_2" => format!("{:2}", civil.day()),
+            "2" => civil.day().to_string(),
+            "002" => format!("{:03}", civil.day_of_year()),
+            "__2" => format!("{:3}", civil.day_of_year()),
             "15" => format!("{hour:02}"),
             "03" => format!("{half_day:02}"),
             "3" => half_day.to_string(),
-            "04" => format!("{minute:02}"),
-            "4" => minute.to_string(),
-            "05" => format!("{second:02}"),
-            "5" => second.to_string(),
+            "04" => format!("{:02}", civil.minute()),
+            "4" => civil.minute().to_string(),
+            "05" => format!("{:02}", civil.second()),
+            "5" => civil.second().to_string(),
             "PM" => if hour >= 12 { "PM" } else { "AM" }.to_owned(),
             "pm" => if hour >= 12 { "pm" } else { "am" }.to_owned(),
             zone if zone.starts_with('Z') => "Z".to_owned(),
@@ -253,8 +243,7 @@ impl Time {
 
     /// Calls a method of Go's `time.Time`. Returns `None` if there is none of this name.
     pub(super) fn call(self, method: &str, arguments: &[Value]) -> Option<Result<Value, String>> {
-        let date = self.date();
-        let seconds = self.seconds.rem_euclid(86_400);
+        let (year, civil) = self.civil();
         let int = |n: i64| Ok(Value::Int(n));
         let other = || match arguments {
             [Value::Time(other)] => Ok(*other),
@@ -269,14 +258,14 @@ impl Time {
             "Unix" => Ok(Value::Int64(self.seconds)),
             "UnixNano" => Ok(Value::Int64(self.since(Time::from_seconds(0)))),
             "UnixMilli" => Ok(Value::Int64(self.since(Time::from_seconds(0)) / 1_000_000)),
-            "Year" => int(date.year),
-            "Month" => Ok(Value::text(MONTHS.get(date.month - 1).copied().unwrap_or_default())),
-            "Day" => int(date.day),
-            "YearDay" => int(date.day_of_year),
-            "Weekday" => Ok(Value::text(DAYS.get(self.weekday()).copied().unwrap_or_default())),
-            "Hour" => int(seconds / 3600),
-            "Minute" => int(seconds / 60 % 60),
-            "Second" => int(seconds % 60),
+            "Year" => int(year),
+            "Month" => Ok(Value::text(month_name(civil))),
+            "Day" => int(civil.day().into()),
+            "YearDay" => int(civil.day_of_year().into()),
+            "Weekday" => Ok(Value::text(weekday_name(civil))),
+            "Hour" => int(civil.hour().into()),
+            "Minute" => int(civil.minute().into()),
+            "Second" => int(civil.second().into()),
             "Nanosecond" => int(i64::from(self.nanos)),
             "UTC" | "Local" => Ok(Value::Time(self)),
             "IsZero" => Ok(Value::Bool(self == Time::ZERO)),
@@ -299,14 +288,13 @@ impl Time {
     }
 
     fn plus_date(self, years: i64, months: i64, days: i64) -> Time {
-        let date = self.date();
-        let month =
-            i64::try_from(date.month).unwrap_or(1) - 1 + months.clamp(-1_000_000, 1_000_000);
-        let year = date.year + years.clamp(-1_000_000, 1_000_000) + month.div_euclid(12);
-        let month = usize::try_from(month.rem_euclid(12)).unwrap_or_default() + 1;
-        let day = date.day + days.clamp(-1_000_000_000, 1_000_000_000);
+        let (year, civil) = self.civil();
+        let month = i64::from(civil.month()) - 1 + months.clamp(-1_000_000, 1_000_000);
+        let year = year + years.clamp(-1_000_000, 1_000_000) + month.div_euclid(12);
+        let day = i64::from(civil.day()) + days.clamp(-1_000_000_000, 1_000_000_000);
         let seconds = self.seconds.rem_euclid(86_400);
-        Time { nanos: self.nanos, ..Time::of_date(year, month, day, seconds) }
+        let sum = Time::of_date(year, month.rem_euclid(12) + 1, day, seconds).unwrap_or(self);
+        Time { nanos: self.nanos, ..sum }
     }
 }
 
@@ -314,7 +302,7 @@ impl Time {
 #[derive(Default)]
 struct ParsedTime {
     year: i64,
-    month: usize,
+    month: i64,
     day: i64,
     day_of_year: Option<i64>,
     hour: i64,
@@ -341,16 +329,13 @@ impl ParsedTime {
         let number = || text.get(..len)?.parse::<i64>().ok();
         let place = match part {
             "2006" => &mut self.year,
+            "01" | "1" => &mut self.month,
             "02" | "2" | "_2" => &mut self.day,
             "15" | "03" | "3" => &mut self.hour,
             "04" | "4" => &mut self.minute,
             "05" | "5" => &mut self.second,
             "06" => {
                 self.year = number()? + if number()? >= 69 { 1900 } else { 2000 };
-                return text.get(len..);
-            }
-            "01" | "1" => {
-                self.month = usize::try_from(number()?).ok()?;
                 return text.get(len..);
             }
             "002" | "__2" => {
@@ -368,7 +353,7 @@ impl ParsedTime {
         match part {
             "January" | "Jan" => {
                 let (at, rest) = name_at(&MONTHS, part.len() == 3, text)?;
-                self.month = at + 1;
+                self.month = i64::try_from(at).ok()? + 1;
                 Some(rest)
             }
             "Monday" | "Mon" => name_at(&DAYS, part.len() == 3, text).map(|(_, rest)| rest),
@@ -399,15 +384,15 @@ impl ParsedTime {
             Some(is_afternoon) => self.hour % 12 + if is_afternoon { 12 } else { 0 },
             None => self.hour,
         };
-        let length = *month_lengths(self.year).get(self.month.checked_sub(1)?)?;
+        let length = i64::from(first_of_month(self.year, self.month)?.days_in_month());
         let is_valid = (1..=length).contains(&self.day)
             && (0..24).contains(&hour)
             && (0..60).contains(&self.minute)
             && (0..60).contains(&self.second);
         let (month, day) = self.day_of_year.map_or((self.month, self.day), |day| (1, day));
         let seconds = hour * 3600 + self.minute * 60 + self.second - self.offset;
-        is_valid
-            .then(|| Time { nanos: self.nanos, ..Time::of_date(self.year, month, day, seconds) })
+        let time = Time::of_date(self.year, month, day, seconds)?;
+        is_valid.then_some(Time { nanos: self.nanos, ..time })
     }
 }
 
@@ -454,4 +439,42 @@ fn parse_zone<'a>(zone: &str, text: &'a str) -> Option<(i64, &'a str)> {
     let part = |from: usize| digits.get(from..from + 2).map_or(Some(0), |two| two.parse().ok());
     let seconds: i64 = part(0)? * 3600 + part(2)? * 60 + part(4)?;
     Some((sign * seconds, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected values are those of Go 1.26.
+    #[test]
+    fn dates_are_gos_in_every_cycle() {
+        for (seconds, expected) in [
+            (-62_135_596_800, "0001-01-01 00:00:00 Mon 001"),
+            (-1, "1969-12-31 23:59:59 Wed 365"),
+            (951_827_696, "2000-02-29 12:34:56 Tue 060"),
+            (4_107_542_400, "2100-03-01 00:00:00 Mon 060"),
+            (12_622_780_800, "2370-01-01 00:00:00 Thu 001"),
+            (300_000_000_000, "11476-08-15 05:20:00 Tue 228"),
+        ] {
+            let time = Time::from_seconds(seconds);
+            assert_eq!(time.format("2006-01-02 15:04:05 Mon 002"), expected);
+            assert_eq!(time.plus_date(0, 0, 0), time);
+        }
+    }
+
+    #[test]
+    fn parsing_checks_the_day_and_adding_overflows_into_the_next_month() {
+        let parse = |text: &str| Time::parse("2006-01-02", text);
+        for invalid in ["2100-02-29", "2023-04-31", "2023-00-01", "2023-13-01"] {
+            assert_eq!(parse(invalid), None, "{invalid}");
+        }
+        for (from, (years, months, days), expected) in [
+            ("2000-02-29", (1, 0, 0), "2001-03-01"),
+            ("2000-01-31", (0, -2, 0), "1999-12-01"),
+            ("9999-12-31", (0, 0, 1), "10000-01-01"),
+        ] {
+            let sum = parse(from).unwrap().plus_date(years, months, days);
+            assert_eq!(sum.format("2006-01-02"), expected);
+        }
+    }
 }
