@@ -1,4 +1,7 @@
 //! Limits queries per second and source, against amplification attacks.
+//!
+//! The keyed limiter of the governor crate keeps an entry for every source until it is swept, so
+//! spoofed addresses would grow it without a bound.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;

@@ -1,4 +1,7 @@
 //! Numbers and names of the DNS wire format (RFC 1035).
+//!
+//! Queries for Remora's own zone are parsed and answered in this format directly: hickory-proto
+//! allocates for every message, and takes many times as long. It handles forwarded messages.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,7 @@
 //! Serves one client connection of an HTTP upstream.
+//!
+//! Messages are parsed with httparse and passed on as bytes. hyper rejects request targets that
+//! browsers send, and hides interim responses.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Go's `text/template`, with the functions of consul-template and of confd.
+//!
+//! Existing templates must render the same bytes, and a rendering must be bounded. The gtmpl crate
+//! lacks `html`, `js` and parts of `printf`, and has no limit on steps or memory.
 
 mod compare;
 mod decode;

@@ -1,5 +1,8 @@
 //! An interval tree of the key ranges that subscriptions wait for. Balanced by priorities that are
 //! a hash of the watch's number, so that no order of arrivals makes it deep. Pure.
+//!
+//! Ranges are byte strings, may have no end, and are added and removed one at a time, also when
+//! they are equal. The intervaltree crate is immutable, and rust-lapper has integer bounds.
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,7 @@
 //! Limits failed join requests per address. Pure.
+//!
+//! A request is checked before it is served, and charged only if it is rejected. The governor crate
+//! charges with every check, and its table of keys has no bound.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

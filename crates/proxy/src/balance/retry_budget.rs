@@ -1,4 +1,6 @@
 //! A retry budget. Without one, an outage multiplies the load on the remaining endpoints.
+//!
+//! tower's `TpsBudget` reads the clock itself and takes a lock, and this module is pure.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
