@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Once;
 use std::time::Duration;
 
-use remora_cluster::RaftRole;
+use remora_cluster::{ClusterStatus, RaftRole};
+use remora_model::NodeId;
 use remora_state::SnapshotScope;
 
 use super::clock::Now;
@@ -38,6 +39,8 @@ pub struct Watchdog {
     next: Now,
     next_checksums: Now,
     leaders: BTreeMap<u64, usize>,
+    /// The last term that each host reported, by its member id.
+    terms: BTreeMap<(usize, NodeId), u64>,
     members: BTreeMap<u64, (String, u128)>,
     checksums: BTreeMap<u64, (u32, usize)>,
     voters: Vec<u64>,
@@ -77,6 +80,7 @@ impl Watchdog {
         }
         let Some(cluster) = host.cluster() else { return };
         let Some(cluster_status) = host.cluster_status() else { return };
+        self.compare_term(host.index, &cluster_status);
         if cluster_status.raft == Some(RaftRole::Leader) {
             let led = self.leaders.entry(cluster_status.term).or_insert_with(|| {
                 self.elections += 1;
@@ -105,6 +109,28 @@ impl Watchdog {
                 self.violations.push(format!("id {id} was {before}'s and is {name}'s"));
                 *known = (name, nonce);
             }
+        }
+    }
+
+    /// Checks the term of a host between two steps, such as just before it crashes.
+    pub fn check_term(&mut self, host: &Host) {
+        if let Some(cluster_status) = host.cluster_status() {
+            self.compare_term(host.index, &cluster_status);
+        }
+    }
+
+    /// Checks that a server's term never decreases, not even in a restart. A server reports the
+    /// term of a vote once its storage has confirmed the vote, which is also when it answers. If it
+    /// forgot the vote, it could vote twice in one term.
+    fn compare_term(&mut self, host: usize, cluster_status: &ClusterStatus) {
+        // The status has neither voters nor a term until Raft has reported for the first time.
+        if cluster_status.raft.is_none() || cluster_status.voters.is_empty() {
+            return;
+        }
+        let term = cluster_status.term;
+        let before = self.terms.insert((host, cluster_status.id), term);
+        if let Some(before) = before.filter(|before| *before > term) {
+            self.violations.push(format!("h{host} forgot its vote: term {before}, then {term}"));
         }
     }
 
