@@ -17,6 +17,9 @@ use super::trace::Trace;
 
 const KEYS: u32 = 6;
 const COUNT: usize = 8;
+/// Number of an additional client, which only reads. The others soon wait for a write if their
+/// agent is cut off.
+const READER: usize = COUNT;
 /// Padding of each value. It is large enough that the log reaches the size for a snapshot within
 /// seconds.
 const PADDING: usize = 60;
@@ -35,6 +38,8 @@ pub struct Clients {
     known: Vec<Revision>,
     /// Clients start operations only while this is true.
     pub open: bool,
+    /// The host that the reader uses. Without one, the reader is idle.
+    pub reader_host: Option<usize>,
 }
 
 struct Client {
@@ -50,7 +55,7 @@ struct Busy {
 
 impl Clients {
     pub fn new() -> Clients {
-        let clients = (0..COUNT).map(|_| Client { next: Now::ZERO, busy: None }).collect();
+        let clients = (0..=READER).map(|_| Client { next: Now::ZERO, busy: None }).collect();
         Clients {
             clients,
             finished: Arc::default(),
@@ -59,6 +64,7 @@ impl Clients {
             history: History::default(),
             known: vec![0; KEYS as usize],
             open: true,
+            reader_host: None,
         }
     }
 
@@ -114,12 +120,7 @@ impl Clients {
     }
 
     fn start_operation(&mut self, number: usize, hosts: &[Host]) {
-        // Most operations go to the client's own agent. So the clients of other agents go on while
-        // one agent is cut off.
-        let host = match Rng.random_range(0..10) {
-            0 => Rng.random_range(0..hosts.len()),
-            _ => number % hosts.len(),
-        };
+        let Some(host) = self.draw_host(number, hosts.len()) else { return };
         let Some(cluster) = hosts[host].cluster() else {
             self.clients[number].next += Duration::from_millis(20);
             return;
@@ -135,9 +136,24 @@ impl Clients {
         });
     }
 
+    /// Returns mostly the client's own host. So the clients of other agents go on while one agent
+    /// is cut off.
+    fn draw_host(&self, number: usize, hosts: usize) -> Option<usize> {
+        if number == READER {
+            return self.reader_host;
+        }
+        match Rng.random_range(0..10) {
+            0 => Some(Rng.random_range(0..hosts)),
+            _ => Some(number % hosts),
+        }
+    }
+
     fn draw(&mut self, number: usize) -> Action {
         let place = Rng.random_range(0..KEYS);
         let key = format!("k{place}");
+        if number == READER {
+            return Action::Get { key };
+        }
         self.written += 1;
         let value = format!("v{number}.{:05}{}", self.written, "x".repeat(PADDING));
         match Rng.random_range(0..100) {

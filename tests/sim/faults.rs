@@ -162,7 +162,8 @@ fn draw(world: &World) -> Fault {
     }
 }
 
-fn millis(range: std::ops::Range<u64>) -> Duration {
+/// Draws a duration from a range of milliseconds.
+pub fn millis(range: std::ops::Range<u64>) -> Duration {
     Duration::from_millis(Rng.random_range(range))
 }
 

@@ -20,6 +20,10 @@ const COUNT: usize = 6;
 /// Interval at which the hosts' states are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(12);
 const TTLS: std::ops::Range<u64> = 1200..2500;
+/// TTLs of pinned keepers. They are short, so that a lease can expire during a single fault.
+const PINNED_TTLS: std::ops::Range<u64> = 500..900;
+/// Number of keep-alives of a pinned keeper, which last for longer than such a fault.
+const PINNED_KEEP_ALIVES: u32 = 20;
 /// Maximum time that a lease exists without a keep-alive, even if the leader changes.
 pub const MAX_LIFETIME: Duration = Duration::from_millis(2 * TTLS.end);
 
@@ -97,6 +101,8 @@ struct Keeper {
     object: TtlObject,
     lease: Lease,
     granted: bool,
+    /// If set, all calls go to this host, and none is late.
+    pinned: Option<usize>,
     /// Number of keep-alives still to be sent.
     left: u32,
     next: Now,
@@ -121,7 +127,8 @@ pub struct Leases {
 impl Leases {
     pub fn step(&mut self, now: Now, open: bool, hosts: &[Host], trace: &mut Trace) {
         while open && self.keepers.len() < COUNT {
-            self.begin(now);
+            let keeper = self.new_keeper(Rng.random_range(TTLS), now);
+            self.keepers.push(keeper);
         }
         self.record_responses(trace);
         if self.last_check + CHECK_INTERVAL <= now {
@@ -142,26 +149,34 @@ impl Leases {
         }
     }
 
-    fn begin(&mut self, now: Now) {
+    /// Adds a keeper that starts at once, and uses only this host.
+    pub fn keep_alive_through(&mut self, host: usize, now: Now) {
+        let keeper = self.new_keeper(Rng.random_range(PINNED_TTLS), now);
+        let pinned = Some(host);
+        self.keepers.push(Keeper { pinned, left: PINNED_KEEP_ALIVES, next: now, ..keeper });
+    }
+
+    /// Returns the keeper of a new lease or session, whose TTL is `ttl` milliseconds.
+    fn new_keeper(&mut self, ttl: u64, now: Now) -> Keeper {
         self.next += 1;
-        let ttl = Rng.random_range(TTLS);
         let (name, object) = match self.next % 2 {
             0 => ("s", TtlObject::Session(SessionId(u128::from(self.next.unsigned_abs())))),
             _ => ("l", TtlObject::Lease(LeaseId(self.next))),
         };
         let name = format!("{name}{}", self.next);
         let lease = Lease { name, ttl: ttl * 1000, ..Lease::default() };
-        self.keepers.push(Keeper {
+        Keeper {
             id: self.next,
             object,
             lease,
             granted: false,
+            pinned: None,
             left: Rng.random_range(0..20),
             next: now + Duration::from_millis(Rng.random_range(0..500)),
             busy: None,
             seen_on: BTreeSet::new(),
             ended: false,
-        });
+        }
     }
 
     fn record_responses(&mut self, trace: &mut Trace) {
@@ -249,13 +264,13 @@ impl Keeper {
     }
 
     fn call(&mut self, now: Now, open: bool, hosts: &[Host], responses: &Responses) {
-        let host = self.host(hosts);
+        let host = self.pinned.unwrap_or_else(|| self.host(hosts));
         let Some(cluster) = hosts[host].cluster().cloned() else { return };
         if (!open || self.left == 0) && self.granted {
             return;
         }
         // Some keep-alives are sent when the lease is just expiring.
-        let late = Rng.random_bool(0.1);
+        let late = self.pinned.is_none() && Rng.random_bool(0.1);
         let thirds = if late { Rng.random_range(2.7..3.5) } else { 1.0 };
         self.next = now + Duration::from_micros(self.lease.ttl / 3).mul_f64(thirds);
         self.busy = Some(host);

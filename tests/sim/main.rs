@@ -15,6 +15,7 @@ mod history;
 mod host;
 mod leases;
 mod net;
+mod openings;
 mod pipe;
 mod quorum_loss;
 mod run;

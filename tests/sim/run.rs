@@ -19,6 +19,7 @@ use super::faults::{self, Fault, Faults};
 use super::host::Host;
 use super::leases::{Leases, MAX_LIFETIME};
 use super::net::Net;
+use super::openings;
 use super::trace::Trace;
 use super::watchdog::{Watchdog, listen_for_panics};
 use super::watchers::Watchers;
@@ -27,8 +28,8 @@ use super::watchers::Watchers;
 pub const TICK: Duration = Duration::from_millis(4);
 /// Number of writes that are acknowledged before the first fault.
 const WARM_UP_WRITES: usize = 50;
-/// Duration of the phase with faults, in milliseconds.
-const FAULTS_DURATION: std::ops::Range<u64> = 4_000..8_000;
+/// Duration of the phase with random faults, in milliseconds.
+const FAULTS_DURATION: std::ops::Range<u64> = 3_000..7_000;
 /// Time in which a healthy cluster has to bootstrap, or to recover.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -55,8 +56,8 @@ pub struct World {
     pub net: Net,
     pub faults: Faults,
     pub trace: Trace,
-    clients: Clients,
-    leases: Leases,
+    pub clients: Clients,
+    pub leases: Leases,
     watchers: Watchers,
     watchdog: Watchdog,
     faults_on: bool,
@@ -69,7 +70,7 @@ pub struct World {
 pub fn run(seed: u64) -> Report {
     let mut world = World::begin(seed);
     world.set_delays(Delays::draw());
-    if let Err(why) = world.run_phases() {
+    if let Err(why) = world.run_phases(seed) {
         world.watchdog.violations.push(why);
     }
     world.report(seed)
@@ -129,6 +130,7 @@ impl World {
         if !self.hosts[host].is_running() {
             return;
         }
+        self.watchdog.check_term(&self.hosts[host]);
         self.clients.host_stopped(host, &mut self.trace);
         self.leases.host_stopped(host, self.now);
         self.watchers.host_stopped(host);
@@ -225,7 +227,7 @@ impl World {
         Ok((leader, cluster))
     }
 
-    fn run_phases(&mut self) -> Result<(), String> {
+    fn run_phases(&mut self, seed: u64) -> Result<(), String> {
         self.bootstrap()?;
         let already = self.clients.history.acknowledged();
         self.until("the first writes", |world| {
@@ -233,6 +235,7 @@ impl World {
         })?;
         self.initial_ids = self.ids();
         self.trace.note("faults begin");
+        openings::play(self, seed)?;
         self.faults.begin(self.now);
         self.faults_on = true;
         self.pass(Duration::from_millis(Rng.random_range(FAULTS_DURATION)))?;
