@@ -69,9 +69,11 @@ fn the_same_seed_gives_the_same_trace() {
 fn nothing_is_lost_whatever_happens() {
     let (first, count) = (setting("REMORA_SIM_FIRST", 1), setting("REMORA_SIM_SEEDS", SEEDS));
     let (next, reports) = (AtomicU64::new(first), Mutex::new(Vec::new()));
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = setting("REMORA_SIM_THREADS", cores as u64);
     let began = Instant::now();
     std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+        for _ in 0..threads {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
