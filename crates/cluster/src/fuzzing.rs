@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::rpc::messages::{PeerResponse, decode, decode_request, encode};
+use crate::peer::messages::{PeerResponse, decode, decode_request, encode};
 
-pub use super::replication::fuzzing::{recode_replication_frame, recode_replication_request};
+pub use crate::replication::fuzzing::{recode_replication_frame, recode_replication_request};
 
 pub fn recode_request(bytes: &[u8]) -> Option<Bytes> {
     Some(encode(&decode_request(bytes).ok()?.0))

@@ -1,32 +1,18 @@
-//! The backend of all API frontends: propose, read at a consistency, watch, keep alive.
+//! The handle through which the frontends use the cluster.
 
-mod auth;
-mod backup;
-mod config;
-mod edge;
-mod error;
-mod event_log;
-#[cfg(feature = "fuzzing")]
-pub mod fuzzing;
-mod leader;
-mod liveness;
-mod membership;
-mod relay;
-mod replication;
-mod requests;
-mod rpc;
-mod server;
-mod server_stability;
-mod server_tasks;
-mod settings_drift;
-#[cfg(any(test, feature = "test-util"))]
-mod single_node;
-mod status;
-#[cfg(test)]
-mod tests;
+pub mod acl_bootstrap;
+pub mod audit;
+mod audit_targets;
+mod authenticate;
+pub mod client_forwarding;
+pub mod etcd_trailer;
+pub mod event_log;
+pub mod probe;
+pub mod restore;
+pub mod server_stability;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use futures::FutureExt;
 use tokio::time::timeout;
@@ -35,33 +21,17 @@ use remora_model::{LeaseId, NodeId, NodeName, Revision, SessionId, limits};
 use remora_replica::{Replica, Watch};
 use remora_state::{Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
 
-use auth::login::Authenticator;
-use backup::export::ScanLimiter;
-use membership::credentials::AgentCredentials;
-use requests::backend_slot::BackendSlot;
-use rpc::messages::Heartbeat;
+use crate::backend::{Backend, BackendSlot};
+use crate::edge::history;
+use crate::membership::credentials::AgentCredentials;
+use crate::membership::login::Authenticator;
+use crate::peer::error::{ProposeError, ReadError};
+use crate::peer::export::ScanLimiter;
+use crate::peer::messages::Heartbeat;
+use crate::peer::own_tokens::OwnTokens;
+use crate::peer::retry;
+use crate::peer::status::{ClusterStatus, HeaderInfo, TtlStatus};
 use server_stability::ServerStability;
-
-pub use auth::acl_bootstrap::AclReset;
-pub use auth::agent_tokens::{OwnToken, OwnTokens};
-pub use auth::authenticate::audit::AuditOps;
-pub use auth::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};
-pub use auth::login::{AuthenticatedCaller, Credential, LoginError};
-pub use backup::etcd_trailer::{TrailerStripper, padding};
-pub use backup::export::{Backup, ExportError};
-pub use backup::force_recovery::ForceRecovery;
-pub use backup::restore::{RestoreError, Restored};
-pub use config::{Clock, Config, ConfiguredRole, Environment, RaftTimings};
-pub use error::{ClusterError, ProposeError, ReadError};
-pub use leader::admin::{AdminError, AdminRequest};
-pub use membership::probe::ProbeResult;
-pub use membership::startup::start;
-pub use requests::client_forwarding::ServerConnection;
-pub use settings_drift::ConfiguredSettings;
-pub use status::{ClusterStatus, HeaderInfo, RaftRole};
-
-/// Entry of this module on the status board.
-const SUBJECT: &str = "cluster";
 
 /// How fresh the result of a read must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,51 +53,19 @@ pub enum KeepAlive {
     Session(SessionId),
 }
 
-/// The leader's answer to a heartbeat, confirmed by a quorum.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TtlStatus {
-    /// Lives for at least this long from the moment the heartbeat was sent.
-    For(Duration),
-    /// Has expired, or never existed.
-    Gone,
-}
-
 /// Handle of the cluster for all frontends. Its inner futures are boxed. The frontends' own futures
 /// would otherwise contain everything down to the connection that a call is sent on.
 #[derive(Clone)]
 pub struct Cluster {
-    name: NodeName,
-    replica: Replica,
-    backend_slot: Arc<BackendSlot>,
+    pub(crate) name: NodeName,
+    pub(crate) replica: Replica,
+    pub(crate) backend_slot: Arc<BackendSlot>,
     /// `None` in tests of the modules that use the cluster.
-    agent_credentials: Option<Arc<AgentCredentials>>,
-    authenticator: Arc<Authenticator>,
-    scans: ScanLimiter,
-    own: OwnTokens,
-    server_stability: Arc<ServerStability>,
-}
-
-/// How this agent reaches the state and the leader.
-#[derive(Clone)]
-enum Backend {
-    Server(Arc<server::Server>),
-    Edge(Arc<edge::Edge>),
-    #[cfg(any(test, feature = "test-util"))]
-    SingleNode(Arc<single_node::SingleNode>),
-}
-
-impl Backend {
-    /// Returns once this agent has a state to answer from.
-    async fn synced(&self) {
-        match self {
-            Backend::Server(server) => {
-                server_tasks::synced(server).await;
-            }
-            Backend::Edge(edge) => edge.until_synced().await,
-            #[cfg(any(test, feature = "test-util"))]
-            Backend::SingleNode(_) => {}
-        }
-    }
+    pub(crate) agent_credentials: Option<Arc<AgentCredentials>>,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) scans: ScanLimiter,
+    pub(crate) own: OwnTokens,
+    pub(crate) server_stability: Arc<ServerStability>,
 }
 
 impl Cluster {
@@ -193,7 +131,7 @@ impl Cluster {
     pub async fn read_history(&self, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
         match self.backend_slot.backend() {
             Some(Backend::Edge(edge)) => {
-                requests::history::read_via_upstream(edge, &self.replica, query).boxed().await
+                history::read_via_upstream(edge, &self.replica, query).boxed().await
             }
             _ => Ok(self.snapshot().read_history(query)),
         }
@@ -212,10 +150,10 @@ impl Cluster {
         let applied = match self.backend_slot.backend() {
             Some(Backend::Server(server)) => {
                 let command = self.authenticator.seal(command);
-                requests::retry::propose_and_wait(&**server, &self.replica, &command).boxed().await
+                retry::propose_and_wait(&**server, &self.replica, &command).boxed().await
             }
             Some(Backend::Edge(edge)) => {
-                requests::retry::propose_and_wait(&**edge, &self.replica, &command).boxed().await
+                retry::propose_and_wait(&**edge, &self.replica, &command).boxed().await
             }
             #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(solo)) => {
@@ -248,10 +186,10 @@ impl Cluster {
     ) -> Result<TtlStatus, ReadError> {
         match self.backend_slot.backend() {
             Some(Backend::Server(server)) => {
-                requests::retry::keep_alive(&**server, heartbeat(server.id())).boxed().await
+                retry::keep_alive(&**server, heartbeat(server.id())).boxed().await
             }
             Some(Backend::Edge(edge)) => {
-                requests::retry::keep_alive(&**edge, heartbeat(edge.id())).boxed().await
+                retry::keep_alive(&**edge, heartbeat(edge.id())).boxed().await
             }
             #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(solo)) => Ok(solo.keep_alive(heartbeat(NodeId(1)))),

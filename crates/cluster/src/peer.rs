@@ -1,10 +1,17 @@
-//! Requests between agents: messages, authorization, dispatch.
+//! What all agents have in common: the config, the messages between them, who may send which, and
+//! the retries and batches on the way to the leader.
 
+pub mod addresses;
 pub mod authorization;
-pub mod authorizer;
-pub mod handler;
+pub mod config;
+pub mod error;
+pub mod export;
 pub mod messages;
-pub mod passthrough;
-pub mod peer_addresses;
+pub mod own_tokens;
 pub mod raft_transport;
+pub mod read_batch;
+pub mod read_index_batch;
+pub mod retry;
+pub mod settings_drift;
+pub mod status;
 pub mod traced;

@@ -1,26 +1,15 @@
-//! Replication to agents without a log.
+//! Replication to agents without a log: the stream's format, its sender, and how it is applied.
 
-mod apply_stream;
-mod checksum;
-mod downstream;
-mod exposed_ranges;
-mod followed_keys;
-#[cfg(any(test, feature = "test-util"))]
-pub(super) mod fuzzing;
+pub mod apply_stream;
+pub mod checksum;
+pub mod downstream;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod heartbeat_interval;
-mod local_node;
-mod messages;
-mod receiver;
+pub mod messages;
 mod sender;
 mod snapshot_cache;
 #[cfg(test)]
 mod tests;
-mod upstream_selection;
-mod view_sender;
-
-pub(super) use downstream::{UpstreamState, replication_service};
-pub(super) use followed_keys::changed_keys;
-pub(super) use local_node::LocalNode;
-pub(super) use messages::UpstreamStatus;
-pub(super) use receiver::{ReplicationReceiver, Upstream};
-pub(super) use view_sender::advance_view;
+pub mod upstream_selection;
+pub mod view_sender;

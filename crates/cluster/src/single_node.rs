@@ -16,15 +16,18 @@ use remora_state::{
 };
 use remora_telemetry::Metrics;
 
-use super::auth::login::Authenticator;
-use super::backup::export::ScanLimiter;
-use super::requests::backend_slot::BackendSlot;
-use super::rpc::messages::Heartbeat;
-use super::server_stability::ServerStability;
-use super::{Backend, Cluster, ClusterStatus, Config, OwnTokens, RaftRole, TtlStatus};
+use crate::backend::{Backend, BackendSlot};
+use crate::handle::Cluster;
+use crate::handle::server_stability::ServerStability;
+use crate::membership::login::Authenticator;
+use crate::peer::config::Config;
+use crate::peer::export::ScanLimiter;
+use crate::peer::messages::Heartbeat;
+use crate::peer::own_tokens::OwnTokens;
+use crate::peer::status::{ClusterStatus, RaftRole, TtlStatus};
 
 /// The backend for tests: applies commands directly, without Raft.
-pub(super) struct SingleNode {
+pub struct SingleNode {
     writer: Mutex<Writer>,
     /// Every request to the leader waits for this lock. Tests hold it to do something in between.
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -35,13 +38,13 @@ pub(super) struct SingleNode {
 }
 
 impl SingleNode {
-    pub(super) async fn propose(&self, command: Command) -> (Outcome, Revision) {
+    pub async fn propose(&self, command: Command) -> (Outcome, Revision) {
         self.turn().await;
         let behind = self.behind.lock().clone();
         self.decide([command].into_iter().chain(behind))
     }
 
-    pub(super) async fn turn(&self) {
+    pub async fn turn(&self) {
         drop(self.turn.lock().await);
     }
 
@@ -61,7 +64,7 @@ impl SingleNode {
         first.expect("a command")
     }
 
-    pub(super) fn keep_alive(&self, heartbeat: Heartbeat) -> TtlStatus {
+    pub fn keep_alive(&self, heartbeat: Heartbeat) -> TtlStatus {
         let writer = self.writer.lock();
         match heartbeat {
             Heartbeat::Presence(_) => TtlStatus::For(Duration::from_secs(10)),
@@ -78,7 +81,7 @@ impl SingleNode {
         }
     }
 
-    pub(super) fn cluster_status(&self) -> ClusterStatus {
+    pub fn cluster_status(&self) -> ClusterStatus {
         ClusterStatus {
             id: NodeId(1),
             role: Role::Server,

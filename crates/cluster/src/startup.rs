@@ -1,5 +1,8 @@
 //! Starts the cluster module: bootstraps, joins, or resumes after a restart.
 
+pub mod bootstrap_wait;
+mod follower;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,33 +17,40 @@ use remora_replica::{Replica, Writer};
 use remora_state::{Admission, ClusterBootstrap, Command, Effect, Outcome, SnapshotScope};
 use remora_telemetry::{Gauge, Metrics};
 
-use super::bootstrap_expect::{BootstrapCandidate, BootstrapDecision, Discovered, advice, decide};
-use super::bootstrap_wait::BootstrapWait;
-use super::cert_renewal::CertRenewal;
-use super::credentials::AgentCredentials;
-use super::damaged_log::wait_for_quorum;
-use super::discovery::{JoinRejection, discover};
-use super::identity_store::IdentityStore;
-use super::join_client::join_any;
-use super::join_log::{JoinFailures, bootstrapped, joined, resumed};
-use super::join_server::TOO_MANY;
-use super::name_conflict::{is_conflict, watch_conflicts};
-use super::probe::Prober;
-use super::server_copy::CopyCheck;
-use crate::auth::login::Authenticator;
-use crate::backup::export::ScanLimiter;
-use crate::config::{Config, ConfiguredRole};
-use crate::requests::read_batch::ReadBatcher;
-use crate::requests::retry;
-use crate::rpc::handler::{MemberRole, PeerService, services};
-use crate::rpc::messages::PeerInfo;
-use crate::rpc::passthrough::RelayedNetwork;
-use crate::rpc::peer_addresses::PeerAddresses;
-use crate::rpc::raft_transport::RaftTransport;
-use crate::server::{Server, ServerParts};
-use crate::server_stability::ServerStability;
-use crate::server_tasks::ServerTasks;
-use crate::{Backend, BackendSlot, Cluster, ClusterError, SUBJECT, event_log};
+use crate::backend::{Backend, BackendSlot};
+use crate::dispatch::handler::{MemberRole, PeerService, services};
+use crate::edge::passthrough::RelayedNetwork;
+use crate::handle::Cluster;
+use crate::handle::event_log;
+use crate::handle::probe::Prober;
+use crate::handle::server_stability::ServerStability;
+use crate::membership::bootstrap_expect::{
+    BootstrapCandidate, BootstrapDecision, Discovered, advice, decide,
+};
+use crate::membership::cert_renewal::CertRenewal;
+use crate::membership::credentials::AgentCredentials;
+use crate::membership::damaged_log::wait_for_quorum;
+use crate::membership::discovery::{JoinRejection, discover};
+use crate::membership::identity_store::IdentityStore;
+use crate::membership::join_client::join_any;
+use crate::membership::join_log::{JoinFailures, bootstrapped, joined, resumed};
+use crate::membership::login::Authenticator;
+use crate::membership::name_conflict::{is_conflict, watch_conflicts};
+use crate::membership::server_copy::CopyCheck;
+use crate::peer::addresses::PeerAddresses;
+use crate::peer::config::{Config, ConfiguredRole};
+use crate::peer::error::ClusterError;
+use crate::peer::export::ScanLimiter;
+use crate::peer::messages::PeerInfo;
+use crate::peer::raft_transport::RaftTransport;
+use crate::peer::read_batch::ReadBatcher;
+use crate::peer::retry;
+use crate::peer::status::SUBJECT;
+use crate::server::Server;
+use crate::server::backend::ServerParts;
+use crate::server::join_server::TOO_MANY;
+use crate::server::tasks::ServerTasks;
+use bootstrap_wait::BootstrapWait;
 
 /// Starts the cluster module. Returns at once if other agents have to be asked first. Until they
 /// have answered, the handle reports that it has not synced.
@@ -114,21 +124,21 @@ pub async fn start(
 }
 
 /// An agent that is starting, and has not taken its place in the cluster yet.
-pub(super) struct Startup {
-    pub config: Config,
-    pub context: TaskContext,
-    pub metrics: Metrics,
+struct Startup {
+    config: Config,
+    context: TaskContext,
+    metrics: Metrics,
     tls: PeerTls,
-    pub agent_credentials: Arc<AgentCredentials>,
-    pub pool: ConnectionPool,
-    pub peer_service: Arc<PeerService>,
-    pub replica: Replica,
-    pub backend_slot: Arc<BackendSlot>,
+    agent_credentials: Arc<AgentCredentials>,
+    pool: ConnectionPool,
+    peer_service: Arc<PeerService>,
+    replica: Replica,
+    backend_slot: Arc<BackendSlot>,
     authenticator: Arc<Authenticator>,
     /// Begins once the server's Raft has stopped, which needs the connections until then.
-    pub closing: Shutdown,
+    closing: Shutdown,
     /// Stops only the listener for other agents, which an edge does not need.
-    pub listening: Shutdown,
+    listening: Shutdown,
 }
 
 /// Why a server cannot use its log, and has to join as a new member.

@@ -8,11 +8,12 @@ use tokio::time::Instant;
 use remora_model::{NodeId, Role};
 use remora_telemetry::{Counter, Gauge, Histogram, Metrics, latencies};
 
-use super::read_batch::ReadBatcher;
-use crate::config::Config;
-use crate::membership::probe::Prober;
+use super::Backend;
+use crate::handle::probe::Prober;
+use crate::peer::config::Config;
+use crate::peer::read_batch::ReadBatcher;
+use crate::peer::status::ClusterStatus;
 use crate::server::Server;
-use crate::{Backend, ClusterStatus};
 
 /// Holds the backend once the agent has joined, and the metrics of proposals.
 pub struct BackendSlot {

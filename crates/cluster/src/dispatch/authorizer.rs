@@ -13,14 +13,15 @@ use remora_replica::Replica;
 use remora_state::Outcome;
 use remora_telemetry::Tracer;
 
-use super::authorization::{decode_permitted, may_report};
 use super::handler::PeerService;
-use super::messages::{self, Heartbeat, PeerInfo, PeerRequest, PeerResponse};
-use super::traced;
-use crate::membership::changed_token;
+use crate::edge::changed_token;
+use crate::edge::followed_keys::changed_keys;
 use crate::membership::credentials::AgentCredentials;
-use crate::membership::join_server::JoinServer;
-use crate::replication::{advance_view, changed_keys};
+use crate::peer::authorization::{decode_permitted, may_report};
+use crate::peer::messages::{self, Heartbeat, PeerInfo, PeerRequest, PeerResponse};
+use crate::peer::traced;
+use crate::replication::view_sender::advance_view;
+use crate::server::join_server::JoinServer;
 
 /// Checks the permission of each peer request, and passes allowed ones to the [`PeerService`].
 pub struct RequestAuthorizer {

@@ -12,12 +12,12 @@ use remora_model::limits;
 use remora_net::rpc::{RpcChannel, StreamSender, Streamer};
 use remora_state::{CommandRejected, State};
 
-use super::export::{ExportError, ExportKind, Frame, Request, ScanLimiter};
-use crate::ReadError;
+use super::handler::{MemberRole, PeerService};
 use crate::edge::Edge;
-use crate::requests::retry;
-use crate::rpc::handler::{MemberRole, PeerService};
-use crate::rpc::messages;
+use crate::peer::error::ReadError;
+use crate::peer::export::{ExportError, ExportKind, Frame, Request, ScanLimiter};
+use crate::peer::messages;
+use crate::peer::retry;
 use crate::server::Server;
 
 /// Exports the state to agents that replicate from this one.

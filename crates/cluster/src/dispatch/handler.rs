@@ -14,14 +14,15 @@ use remora_replica::Replica;
 use remora_telemetry::{Gauge, Tracer};
 
 use super::authorizer::RequestAuthorizer;
-use super::messages::{self, PeerInfo, PeerRequest, PeerResponse};
-use crate::backup::export::{ScanLimiter, export_service};
-use crate::liveness::{PeerContacts, silent};
-use crate::membership::bootstrap_wait::Bootstrap;
+use super::export_server::export_service;
+use crate::edge::relay::Relay;
 use crate::membership::credentials::AgentCredentials;
-use crate::relay::Relay;
-use crate::replication::{self, UpstreamState};
+use crate::peer::export::ScanLimiter;
+use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
+use crate::replication::downstream::{UpstreamState, replication_service};
 use crate::server::Server;
+use crate::server::liveness::{PeerContacts, silent};
+use crate::startup::bootstrap_wait::Bootstrap;
 
 /// Dispatches authorized peer requests to this agent's server or relay.
 pub struct PeerService {
@@ -173,11 +174,7 @@ pub fn services(
         requests(RpcChannel::Join),
         (
             RpcChannel::Replication,
-            Service::Stream(replication::replication_service(
-                replica.clone(),
-                followers,
-                upstream_state,
-            )),
+            Service::Stream(replication_service(replica.clone(), followers, upstream_state)),
         ),
         (
             RpcChannel::Export,

@@ -21,23 +21,27 @@ use remora_net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
 use remora_replica::Replica;
 use remora_state::{Admission, Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
 
-use super::membership::credentials::AgentCredentials;
-use super::membership::discovery::JoinRejection;
-use super::membership::join_client::request_join;
-use super::membership::join_server::nonce_hash;
-use super::membership::rejoin::REJOIN_FAILED;
-use super::replication::{self, LocalNode, Upstream, UpstreamState};
-use super::requests::history;
-use super::requests::read_index_batch::{ReadIndexBatcher, Urgency};
-use super::requests::retry::{self, LeaderClient, ProposeAttempt};
-use super::rpc::authorization::is_own;
-use super::rpc::messages::{
+use super::history;
+use super::local_node::LocalNode;
+use super::receiver::Upstream;
+use super::rejoin::REJOIN_FAILED;
+use crate::membership::credentials::AgentCredentials;
+use crate::membership::discovery::JoinRejection;
+use crate::membership::join_client::request_join;
+use crate::peer::authorization::is_own;
+use crate::peer::error::ProposeError;
+use crate::peer::messages::{
     self, Forwarding, Heartbeat, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
-use super::rpc::traced;
-use super::server::{DEPOSED_LEADER_GRACE, LEADERLESS, forwarded};
-use super::server_tasks::contact;
-use super::{ClusterStatus, HeaderInfo, ProposeError, SUBJECT};
+use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
+use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
+use crate::peer::status::{ClusterStatus, HeaderInfo, SUBJECT};
+use crate::peer::traced;
+use crate::replication::downstream::UpstreamState;
+use crate::replication::messages::UpstreamStatus;
+use crate::server::backend::{DEPOSED_LEADER_GRACE, LEADERLESS, forwarded};
+use crate::server::join_server::nonce_hash;
+use crate::server::tasks::contact;
 
 /// Timeout of a proposal: the upstream waits for a leader, and then for the log.
 const PROPOSE_TIMEOUT: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(6));
@@ -51,17 +55,17 @@ const CUT_OFF: Duration = Duration::from_secs(1);
 
 /// The backend of an edge or a relay: a replica of the state, and the upstream that gets its
 /// requests.
-pub(super) struct Edge {
+pub struct Edge {
     me: Arc<LocalNode>,
     /// Tells this process from others with the same member id.
-    pub(super) run: u128,
+    pub run: u128,
     /// Begins when this agent has released its name, or stops.
-    pub(super) released: Shutdown,
-    pub(super) replica: Replica,
-    pub(super) pool: ConnectionPool,
-    pub(super) upstream: watch::Receiver<Option<Upstream>>,
+    pub released: Shutdown,
+    pub replica: Replica,
+    pub pool: ConnectionPool,
+    pub upstream: watch::Receiver<Option<Upstream>>,
     /// Round-robin index of the server that this agent asks while its upstream is a relay.
-    pub(super) server_index: AtomicUsize,
+    pub server_index: AtomicUsize,
     read_index_batcher: OnceLock<ReadIndexBatcher>,
     since: Instant,
 }
@@ -230,7 +234,7 @@ impl Edge {
         };
         let cluster_status = self.cluster_status();
         let path = last.path.iter().copied().chain([self.id()]).collect();
-        let status = replication::UpstreamStatus {
+        let status = UpstreamStatus {
             id: self.id(),
             leader: cluster_status.leader,
             term: last.term,
@@ -279,7 +283,7 @@ impl Edge {
                 let since = last.heard.elapsed().saturating_add(last.status.last_contact);
                 (last.status.clone(), since)
             }
-            None => (replication::UpstreamStatus::default(), self.since.elapsed()),
+            None => (UpstreamStatus::default(), self.since.elapsed()),
         };
         let leader = status.leader.filter(|_| last_contact < LEADERLESS);
         ClusterStatus {

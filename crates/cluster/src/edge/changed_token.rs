@@ -14,14 +14,14 @@ use remora_lifecycle::{Backoff, Level, Repeats};
 use remora_model::{NodeId, TokenId, limits};
 use remora_state::{State, Topic};
 
-use super::discovery::{JoinRejection, ask_servers};
-use super::join_client::request_join;
-use super::join_server::TOO_MANY;
+use super::Edge;
 use super::rejoin::Rejoin;
-use crate::edge::Edge;
-use crate::requests::retry;
-use crate::rpc::messages::{PeerRequest, PeerResponse, TokenComparison};
+use crate::membership::discovery::{JoinRejection, ask_servers};
+use crate::membership::join_client::request_join;
+use crate::peer::messages::{PeerRequest, PeerResponse, TokenComparison};
+use crate::peer::retry;
 use crate::server::Server;
+use crate::server::join_server::TOO_MANY;
 
 const SUBJECT: &str = "cluster/token";
 

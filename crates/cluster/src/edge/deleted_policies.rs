@@ -4,7 +4,7 @@ use remora_lifecycle::{Level, StatusBoard};
 use remora_model::NodeId;
 use remora_state::{State, Topic};
 
-use crate::edge::Edge;
+use super::Edge;
 
 const SUBJECT: &str = "cluster/policies";
 

@@ -9,10 +9,10 @@ use remora_model::limits;
 use remora_net::rpc::{RpcChannel, StreamReceiver};
 use remora_state::KeyHash;
 
-use super::export::{Backup, ExportError, Frame, Request};
-use crate::ReadError;
-use crate::edge::Edge;
-use crate::rpc::messages;
+use super::Edge;
+use crate::peer::error::ReadError;
+use crate::peer::export::{Backup, ExportError, Frame, Request};
+use crate::peer::messages;
 
 pub async fn key_hash(edge: &Edge, request: &Request) -> Result<KeyHash, ExportError> {
     match begin(edge, request).await? {

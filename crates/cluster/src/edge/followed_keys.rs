@@ -16,9 +16,9 @@ use remora_net::rpc::NotHandled;
 use remora_replica::Replica;
 use remora_state::{HeldKeys, Topic};
 
+use super::Edge;
 use super::exposed_ranges::ExposedRanges;
-use crate::edge::Edge;
-use crate::rpc::messages::{FollowedKeys, PeerRequest, PeerResponse};
+use crate::peer::messages::{FollowedKeys, PeerRequest, PeerResponse};
 
 /// How long a server waits for a change before it answers that there was none.
 const LONG_POLL: Duration = Duration::from_secs(10);

@@ -11,10 +11,10 @@ use remora_net::rpc::CallError;
 use remora_replica::Replica;
 use remora_state::{HistoryPage, HistoryQuery};
 
-use super::retry::{LeaderClient, pause, pauses};
-use crate::ReadError;
-use crate::edge::Edge;
-use crate::rpc::messages::{self, PeerResponse};
+use super::Edge;
+use crate::peer::error::ReadError;
+use crate::peer::messages::{self, PeerResponse};
+use crate::peer::retry::{LeaderClient, pause, pauses};
 
 /// Time for a server to apply as much of the log as the caller has. The request is retried.
 const CATCH_UP: Duration = Duration::from_secs(1);

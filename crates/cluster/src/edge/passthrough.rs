@@ -15,9 +15,8 @@ use remora_model::{Role, limits};
 use remora_net::rpc::{ConnectionPool, PeerCaller, RpcChannel};
 use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 
-use crate::Backend;
-use crate::relay::Relay;
-use crate::requests::backend_slot::BackendSlot;
+use super::relay::Relay;
+use crate::backend::{Backend, BackendSlot};
 
 /// How long a direct connection is tried before the relay is asked as well. It is short, because
 /// the relays of a chain wait one after the other.

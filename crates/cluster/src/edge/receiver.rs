@@ -15,13 +15,13 @@ use remora_net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
 use remora_replica::Writer;
 use remora_telemetry::Counter;
 
-use super::apply_stream::{StreamApplier, StreamError};
-use super::checksum::{ChecksumComparison, compute_checksums};
+use super::Edge;
 use super::followed_keys::{KeyFollower, KeyUpdate};
 use super::local_node::LocalNode;
-use super::messages::UpstreamStatus;
-use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
-use crate::edge::Edge;
+use crate::replication::apply_stream::{StreamApplier, StreamError};
+use crate::replication::checksum::{ChecksumComparison, compute_checksums};
+use crate::replication::messages::UpstreamStatus;
+use crate::replication::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
 
 /// An upstream that has lost the leader for this long is replaced if there are others.
 const LEADERLESS: Duration = Duration::from_secs(3);

@@ -10,11 +10,11 @@ use remora_net::rpc::ConnectionPool;
 use remora_replica::Replica;
 use remora_state::Admission;
 
-use super::credentials::AgentCredentials;
-use super::discovery::ask_servers;
-use super::join_client::request_join;
-use super::name_conflict::{NameConflict, is_conflict};
-use crate::edge::Edge;
+use super::Edge;
+use crate::membership::credentials::AgentCredentials;
+use crate::membership::discovery::ask_servers;
+use crate::membership::join_client::request_join;
+use crate::membership::name_conflict::{NameConflict, is_conflict};
 
 const SUBJECT: &str = "cluster/admission";
 /// Logged for an agent that has to join again.

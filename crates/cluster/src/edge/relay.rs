@@ -6,15 +6,15 @@ use remora_model::{NodeId, limits};
 use remora_net::SourceLimit;
 use remora_replica::Replica;
 
-use super::edge::Edge;
-use super::replication::UpstreamState;
-use super::requests::propagation;
-use super::requests::read_index_batch::Urgency;
-use super::requests::retry;
-use super::rpc::messages::{Forwarding, PeerInfo, PeerRequest, PeerResponse};
+use super::Edge;
+use crate::peer::messages::{Forwarding, PeerInfo, PeerRequest, PeerResponse};
+use crate::peer::read_index_batch::Urgency;
+use crate::peer::retry;
+use crate::replication::downstream::UpstreamState;
+use crate::server::propagation;
 
 /// The serving side of a relay: answers or forwards the requests of the agents below it.
-pub(super) struct Relay {
+pub struct Relay {
     pub edge: Arc<Edge>,
     pub replica: Replica,
     /// Constant part of the answer to `Hello`. The method `peer_info` adds the rest.

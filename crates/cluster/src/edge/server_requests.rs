@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use remora_net::rpc::{BareConnection, ConnectionPool, RpcChannel};
 use remora_state::HeldKeys;
 
-use crate::edge::Edge;
-use crate::replication::Upstream;
-use crate::rpc::messages::{self, PeerRequest, PeerResponse};
+use super::Edge;
+use super::receiver::Upstream;
+use crate::peer::messages::{self, PeerRequest, PeerResponse};
 
 /// How often an agent checks that the server in use is up to date.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

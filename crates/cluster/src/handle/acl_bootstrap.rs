@@ -10,8 +10,11 @@ use remora_lifecycle::run_blocking;
 use remora_raft::RealDisk;
 use remora_state::{Command, Outcome};
 
+use super::Cluster;
+use crate::backend::Backend;
 use crate::membership::credentials::AgentCredentials;
-use crate::{AuthenticatedCaller, Backend, Cluster, ClusterError, ProposeError};
+use crate::membership::login::AuthenticatedCaller;
+use crate::peer::error::{ClusterError, ProposeError};
 
 impl Cluster {
     /// Creates a management token. The first caller gets the first token. Any later one needs the

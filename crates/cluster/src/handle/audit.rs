@@ -7,9 +7,9 @@ use remora_net::http::AuditEntry;
 use remora_state::{CatalogOp, Command, ConsulTxnOp, KeyOp, KvCommand, Txn, TxnOp};
 use remora_telemetry::Redactor;
 
+use super::Cluster;
 use super::audit_targets::{catalog_target, targets};
-use crate::Cluster;
-use crate::auth::login::caller_of_secret;
+use crate::membership::login::caller_of_secret;
 
 impl Cluster {
     /// Sets the caller in a request's line in the audit log.

@@ -1,8 +1,5 @@
 //! Authenticates callers. A server verifies credentials itself; an edge asks a server.
 
-pub mod audit;
-mod audit_targets;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +13,14 @@ use remora_model::{AclId, Revision, limits};
 use remora_net::http::AuditEntry;
 use remora_state::{Command, CommandRejected, Outcome};
 
-use super::login::{self, AuthenticatedCaller, Credential, LoginError};
+use super::{Cluster, Consistency};
+use crate::backend::Backend;
 use crate::edge::Edge;
-use crate::requests::retry;
-use crate::rpc::messages::{PeerRequest, PeerResponse, Secret};
+use crate::membership::login::{self, AuthenticatedCaller, Credential, LoginError};
+use crate::peer::error::{ProposeError, ReadError};
+use crate::peer::messages::{PeerRequest, PeerResponse, Secret};
+use crate::peer::retry;
 use crate::server::Server;
-use crate::{Backend, Cluster, Consistency, ProposeError, ReadError};
 
 /// The user name with which etcd's clients send the secret of an ACL token as their password.
 const TOKEN: &str = "token";

@@ -8,7 +8,8 @@ use futures::future::BoxFuture;
 use remora_net::Connection;
 use remora_net::rpc::{BareService, RpcChannel};
 
-use crate::{Backend, Cluster};
+use super::Cluster;
+use crate::backend::Backend;
 
 /// A connection to a server for clients' requests.
 pub struct ServerConnection {

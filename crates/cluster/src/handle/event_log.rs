@@ -11,9 +11,12 @@ use remora_lifecycle::{Level, StatusBoard, TaskContext};
 use remora_model::{Member, NodeId, Role};
 use remora_state::{State, Topic};
 
-use super::liveness::{PeerContacts, silent};
-use super::server::{LEADERLESS, Server};
-use super::{Backend, Cluster, ClusterStatus};
+use super::Cluster;
+use crate::backend::Backend;
+use crate::peer::status::ClusterStatus;
+use crate::server::Server;
+use crate::server::backend::LEADERLESS;
+use crate::server::liveness::{PeerContacts, silent};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of names in one log line. The rest are only counted.
@@ -220,7 +223,7 @@ pub fn watch(cluster: &Cluster, context: &TaskContext) {
 }
 
 /// Logs the events of the cluster. Runs on every agent once it has joined.
-pub(super) async fn run(cluster: Cluster, status_board: StatusBoard) {
+async fn run(cluster: Cluster, status_board: StatusBoard) {
     let mut watch = cluster.watch([Topic::Members, Topic::Presences]);
     let mut event_log = EventLog::default();
     loop {

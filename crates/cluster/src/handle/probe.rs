@@ -6,9 +6,9 @@ use std::sync::Arc;
 use remora_net::os_error_text;
 use remora_net::rpc::{ConnectionPool, RpcChannel};
 
-use super::discovery;
-use crate::Cluster;
-use crate::rpc::handler::PeerService;
+use super::Cluster;
+use crate::dispatch::handler::PeerService;
+use crate::membership::discovery;
 
 /// The result of probing an address.
 #[derive(Debug, Clone, PartialEq, Eq)]

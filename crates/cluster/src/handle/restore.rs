@@ -12,7 +12,10 @@ use remora_lifecycle::rng;
 use remora_model::{Revision, limits};
 use remora_state::{BackupError, BackupReader, Command, CommandRejected, Outcome};
 
-use crate::{AuthenticatedCaller, Cluster, ProposeError, TrailerStripper};
+use super::Cluster;
+use super::etcd_trailer::TrailerStripper;
+use crate::membership::login::AuthenticatedCaller;
+use crate::peer::error::ProposeError;
 
 /// The reason why a backup was not restored. Only an unknown outcome may have changed anything.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

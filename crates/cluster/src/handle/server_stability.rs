@@ -9,7 +9,7 @@ use remora_model::NodeId;
 use remora_replica::Replica;
 use remora_state::{State, Topic};
 
-use super::liveness::PeerContacts;
+use crate::server::liveness::PeerContacts;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SeenServer {
@@ -20,7 +20,7 @@ struct SeenServer {
 /// Tracks since when each server has been up or down, with one row per server. For a server without
 /// a row, it returns when this agent began to observe.
 #[derive(Debug)]
-pub(super) struct ServerStability {
+pub struct ServerStability {
     began: SystemTime,
     seen: Mutex<BTreeMap<NodeId, SeenServer>>,
     /// This agent's own contacts with other members, if it is a server.
@@ -70,8 +70,8 @@ mod tests {
     use remora_model::{Health, NodeName, Source};
     use remora_state::{CatalogOp, Command, NodeDef, presence_check};
 
-    use super::super::Cluster;
     use super::*;
+    use crate::Cluster;
 
     async fn report(cluster: &Cluster, status: Health) {
         let node = cluster.name().folded();

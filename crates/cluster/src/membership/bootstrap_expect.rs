@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use remora_identity::{BootstrapPledge, BootstrapPromise};
 use remora_model::{Folded, NodeName};
 
-use crate::rpc::messages::PeerInfo;
+use crate::peer::messages::PeerInfo;
 
 /// An agent that can bootstrap a cluster together with others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,9 +23,9 @@ use remora_replica::Replica;
 use remora_state::{State, TokenDef};
 
 use super::identity_store::IdentityStore;
-use crate::ClusterError;
-use crate::config::{Clock, Config};
-use crate::rpc::authorization::{self, PeerKind};
+use crate::peer::authorization::{self, PeerKind};
+use crate::peer::config::{Clock, Config};
+use crate::peer::error::ClusterError;
 
 /// This agent's certificate, key and trust anchors. Also authenticates peers in TLS handshakes.
 pub struct AgentCredentials {

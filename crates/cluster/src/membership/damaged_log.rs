@@ -9,7 +9,7 @@ use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
 use remora_net::rpc::{ConnectionPool, RpcChannel};
 use remora_raft::OpenError;
 
-use crate::rpc::messages::{self, Forwarding, PeerRequest};
+use crate::peer::messages::{self, Forwarding, PeerRequest};
 
 /// Timeout for one server to have a quorum confirm the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);

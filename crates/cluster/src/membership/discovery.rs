@@ -14,7 +14,7 @@ use remora_replica::Replica;
 
 use super::bootstrap_expect::Discovered;
 use super::name_conflict::is_conflict;
-use crate::rpc::messages::{self, PeerInfo, PeerRequest, PeerResponse};
+use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 
 /// Timeout for an agent to say who it is.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use remora_state::Admission;
 
 use super::credentials::{AgentCredentials, Membership};
 use super::discovery::{JoinRejection, connect_error_text};
-use crate::rpc::messages::{self, JoinRequest, JoinResponse, PeerInfo, PeerRequest, PeerResponse};
+use crate::peer::messages::{self, JoinRequest, JoinResponse, PeerInfo, PeerRequest, PeerResponse};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -10,9 +10,9 @@ use remora_lifecycle::{Level, Repeats, StatusBoard};
 use remora_model::{NodeId, NodeName, Role};
 
 use super::discovery::JoinRejection;
-use super::join_server::TOO_MANY;
 use super::name_conflict::{NameConflict, is_conflict};
-use crate::SUBJECT;
+use crate::peer::status::SUBJECT;
+use crate::server::join_server::TOO_MANY;
 
 /// No warning is logged before this time: agents that start together take a moment to find each
 /// other.

@@ -20,8 +20,8 @@ use remora_lifecycle::{rng, run_blocking};
 use remora_model::limits;
 use remora_state::{Command, State};
 
-use crate::membership::credentials::AgentCredentials;
-use crate::{ProposeError, ReadError};
+use super::credentials::AgentCredentials;
+use crate::peer::error::{ProposeError, ReadError};
 
 /// How a client authenticates.
 #[derive(Clone, PartialEq, Eq)]

@@ -13,10 +13,12 @@ use remora_state::names::NameCommand;
 use remora_state::{CatalogOp, Command, CommandRejected, Outcome, State, Topic};
 
 use super::name_conflict::{NameConflict, conflict_text};
+use crate::backend::Backend;
 use crate::edge::Edge;
-use crate::requests::retry::{self, LeaderClient};
-use crate::rpc::messages::Heartbeat;
-use crate::{Backend, Cluster, ProposeError};
+use crate::handle::Cluster;
+use crate::peer::error::ProposeError;
+use crate::peer::messages::Heartbeat;
+use crate::peer::retry::{self, LeaderClient};
 
 /// Interval of the heartbeats for a challenged holder: a third of the shortest TTL.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(330);

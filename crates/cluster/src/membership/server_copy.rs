@@ -22,7 +22,7 @@ use super::bootstrap_expect::Discovered;
 use super::damaged_log::has_quorum;
 use super::discovery::{discover, hello};
 use super::name_conflict::{NameConflict, OWN_NAME};
-use crate::rpc::messages::{self, Forwarding, PeerInfo, PeerRequest};
+use crate::peer::messages::{self, Forwarding, PeerInfo, PeerRequest};
 
 /// How long a starting server waits for any other one to tell where it is known.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,7 +14,9 @@ use remora_raft::{Disk, LogSizes, RealDisk};
 use remora_state::{LEVEL, Settings};
 use remora_telemetry::Tracer;
 
-use super::{ClusterError, ConfiguredSettings, OwnTokens};
+use super::error::ClusterError;
+use super::own_tokens::OwnTokens;
+use super::settings_drift::ConfiguredSettings;
 
 /// Role of the agent, as configured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -132,7 +134,7 @@ impl Default for RaftTimings {
 
 impl RaftTimings {
     /// Returns the timeout of a proposal: how long a server without a quorum may take to report it.
-    pub(super) fn proposal_timeout(&self) -> Duration {
+    pub(crate) fn proposal_timeout(&self) -> Duration {
         self.election_max * 2 + Duration::from_secs(1)
     }
 }
@@ -164,7 +166,7 @@ impl Config {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), ClusterError> {
+    pub(crate) fn check(&self) -> Result<(), ClusterError> {
         if self.advertise.ip().is_unspecified() {
             let why = format!("{} is not an address that others can reach", self.advertise.ip());
             return Err(ClusterError::Config { key: "cluster.advertise", why });
@@ -203,7 +205,7 @@ impl Config {
     }
 
     /// Returns whether this agent may become a server.
-    pub(super) fn may_serve(&self) -> bool {
+    pub(crate) fn may_serve(&self) -> bool {
         let allowed = self.token.as_ref().is_none_or(|token| !token.role().follows());
         let follows = matches!(self.role, ConfiguredRole::Edge | ConfiguredRole::Relay);
         !follows && self.data_dir.is_some() && allowed
@@ -211,7 +213,7 @@ impl Config {
 
     /// Returns the role of this agent if it is not a server. It is a relay if the config or the
     /// token says so.
-    pub(super) fn follower_role(&self) -> Role {
+    pub(crate) fn follower_role(&self) -> Role {
         let token = self.token.as_ref().map(JoinToken::role);
         match (self.role, token) {
             (ConfiguredRole::Relay, _) | (ConfiguredRole::Auto, Some(Role::Relay)) => Role::Relay,

@@ -15,9 +15,11 @@ use remora_model::{Revision, limits};
 use remora_net::http::written;
 use remora_state::{CommandRejected, KeyHash, State};
 
-use crate::{AuthenticatedCaller, Backend, Cluster, Consistency, ReadError};
-
-pub use super::export_server::export_service;
+use super::error::ReadError;
+use crate::backend::Backend;
+use crate::edge::export_client;
+use crate::handle::{Cluster, Consistency};
+use crate::membership::login::AuthenticatedCaller;
 
 /// The reason why a checksum or a backup failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -171,7 +173,7 @@ impl Cluster {
         match self.backend_slot.backend() {
             Some(Backend::Edge(edge)) => {
                 let request = self.request(requester, ExportKind::KeyHash(revision));
-                super::export_client::key_hash(edge, &request).await
+                export_client::key_hash(edge, &request).await
             }
             _ => self.scans.key_hash(state, revision).await,
         }
@@ -190,11 +192,8 @@ impl Cluster {
         requester: &AuthenticatedCaller,
     ) -> Result<Backup, ExportError> {
         if let Some(Backend::Edge(edge)) = self.backend_slot.backend() {
-            return super::export_client::back_up(
-                edge,
-                &self.request(requester, ExportKind::Backup),
-            )
-            .await;
+            return export_client::back_up(edge, &self.request(requester, ExportKind::Backup))
+                .await;
         }
         let state = self.read(consistency).await?;
         self.scans.back_up(state).await

@@ -14,13 +14,13 @@ use remora_model::{AclId, KeyRange, LeaseId, NodeId, Revision, SessionId, TokenI
 use remora_net::rpc::{CallError, NotHandled};
 use remora_state::{Admission, Command, Effect, HeldKeys, HistoryPage, HistoryQuery, Outcome};
 
-use crate::ProposeError;
-use crate::auth::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};
-use crate::auth::login::{LoginError, TokenInfo};
-use crate::leader::admin::{AdminRequest, AdminResponse};
-use crate::leader::state_checksum::{ChecksumReport, ChecksumVerdict};
-use crate::leader::ttl_table;
+use super::error::ProposeError;
 use crate::membership::bootstrap_expect::BootstrapCandidate;
+use crate::membership::login::{LoginError, TokenInfo};
+use crate::server::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};
+use crate::server::leader::admin::{AdminRequest, AdminResponse};
+use crate::server::leader::state_checksum::{ChecksumReport, ChecksumVerdict};
+use crate::server::leader::ttl_table;
 
 /// Request from one agent to another. Released variants are frozen; a change is a new variant.
 #[derive(Debug, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 
 use remora_access::Caller;
 
-use super::login;
-use crate::Cluster;
+use crate::handle::Cluster;
+use crate::membership::login;
 
 /// The purpose of one of the agent's own tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

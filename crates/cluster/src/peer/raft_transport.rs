@@ -11,7 +11,7 @@ use remora_model::NodeId;
 use remora_net::rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
 use remora_raft::Transport;
 
-use super::peer_addresses::PeerAddresses;
+use super::addresses::PeerAddresses;
 
 /// Length of the header: cluster, sender and receiver.
 const HEAD: usize = 16 + 8 + 8;

@@ -14,8 +14,8 @@ use remora_replica::Replica;
 use remora_state::State;
 use remora_telemetry::Scope;
 
+use super::error::ReadError;
 use super::retry::{self, LeaderClient};
-use crate::ReadError;
 
 /// Maximum number of times that a batch yields to other tasks before it is sent.
 const MAX_YIELDS: u8 = 16;

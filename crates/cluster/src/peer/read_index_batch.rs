@@ -16,7 +16,7 @@ use remora_lifecycle::TaskContext;
 use remora_model::limits;
 use remora_telemetry::Scope;
 
-use crate::rpc::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
+use super::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
 
 /// Minimum time between two messages that are not urgent.
 pub const MERGE_INTERVAL: Duration = Duration::from_millis(20);

@@ -12,9 +12,10 @@ use remora_model::{Revision, limits};
 use remora_replica::Replica;
 use remora_state::{Command, Effect, Outcome, State};
 
-use crate::leader::ttl_table::TtlVerdict;
-use crate::rpc::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
-use crate::{ProposeError, ReadError, TtlStatus};
+use super::error::{ProposeError, ReadError};
+use super::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
+use super::status::TtlStatus;
+use crate::server::leader::ttl_table::TtlVerdict;
 
 /// A leader without a quorum is not asked again if less than this is left before the deadline.
 pub const LAST_TRY: Duration = Duration::from_millis(200);

@@ -36,7 +36,7 @@ impl ConfiguredSettings {
 }
 
 /// Keeps the warning on the status board up to date.
-pub(super) async fn report(
+pub async fn report(
     configured_settings: ConfiguredSettings,
     replica: &Replica,
     status_board: &StatusBoard,

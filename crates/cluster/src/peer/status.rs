@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{NodeId, Role};
 
+/// Entry of the cluster on the status board.
+pub const SUBJECT: &str = "cluster";
+
 /// Role of a server in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -47,4 +50,13 @@ pub struct ClusterStatus {
     pub last_contact: Duration,
     /// Address of the agent that an edge or a relay replicates from.
     pub upstream: Option<SocketAddr>,
+}
+
+/// The leader's answer to a heartbeat, confirmed by a quorum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TtlStatus {
+    /// Lives for at least this long from the moment the heartbeat was sent.
+    For(Duration),
+    /// Has expired, or never existed.
+    Gone,
 }

@@ -93,7 +93,7 @@ fn record(span: &Span, answer: Option<&[u8]>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::messages::PeerRequest;
+    use crate::peer::messages::PeerRequest;
 
     #[test]
     fn an_older_release_reads_a_traced_request() {

@@ -17,7 +17,7 @@ use super::messages::{BadFrame, ReplicationFrame, ReplicationRequest, UpstreamSt
 
 /// Why a replication stream cannot continue.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum StreamError {
+pub enum StreamError {
     #[error(transparent)]
     Garbled(#[from] BadFrame),
     #[error("the upstream's snapshot cannot be read: {0}")]
@@ -40,7 +40,7 @@ pub(super) enum StreamError {
 }
 
 /// Applies the frames of replication streams to this agent's state.
-pub(super) struct StreamApplier {
+pub struct StreamApplier {
     writer: Writer,
     /// A partly received snapshot, the number of missing bytes, and whose view it is.
     arriving: Option<(Decoder, u64, Option<NodeId>)>,

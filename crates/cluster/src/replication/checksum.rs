@@ -8,7 +8,7 @@ use remora_state::SnapshotScope;
 use remora_telemetry::Counter;
 
 /// The checksums of this agent and of the servers, which arrive in any order.
-pub(super) struct ChecksumComparison {
+pub struct ChecksumComparison {
     own: watch::Sender<Option<Checksum>>,
     /// The servers' checksum, until this agent has computed its own for that index.
     theirs: Option<Checksum>,
@@ -57,7 +57,7 @@ impl ChecksumComparison {
 }
 
 /// Computes the checksum of the state after each checkpoint, on a blocking thread.
-pub(super) async fn compute_checksums(replica: Replica, own: watch::Sender<Option<Checksum>>) {
+pub async fn compute_checksums(replica: Replica, own: watch::Sender<Option<Checksum>>) {
     let mut checkpoints = replica.checkpoints();
     while checkpoints.changed().await.is_ok() {
         let Some(state) = replica.take_checkpoint() else { continue };

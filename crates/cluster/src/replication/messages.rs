@@ -99,7 +99,7 @@ pub(super) fn before_changes(changes: &Bytes) -> [u8; 9] {
 /// A frame that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the upstream sent garbage: {0}")]
-pub(super) struct BadFrame(pub &'static str);
+pub struct BadFrame(pub &'static str);
 
 impl ReplicationFrame {
     pub fn encode(&self) -> Bytes {

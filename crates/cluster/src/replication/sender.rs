@@ -173,9 +173,9 @@ mod tests {
 
     use super::*;
     use crate::Cluster;
-    use crate::replication::messages::ReplicationRequest;
+    use crate::replication::downstream::{UpstreamState, replication_service};
+    use crate::replication::messages::{ReplicationRequest, UpstreamStatus};
     use crate::replication::tests::read_frame;
-    use crate::replication::{UpstreamState, UpstreamStatus, replication_service};
 
     fn put(value: Vec<u8>) -> Command {
         let (key, value) = (Bytes::from_static(b"k"), value.into());

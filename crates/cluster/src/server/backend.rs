@@ -21,37 +21,39 @@ use remora_replica::Replica;
 use remora_state::{Command, CommandRejected, Effect};
 use remora_telemetry::Metrics;
 
-use super::auth::login::Authenticator;
+use super::join_server::is_reachable;
 use super::leader::consistency_check;
 use super::leader::expiry_loop::LeaderTasks;
-use super::membership::join_server::is_reachable;
-use super::requests::history;
-use super::requests::propagation;
-use super::requests::read_index_batch::{ReadIndexBatcher, Urgency};
-use super::requests::retry::{self, LeaderClient, ProposeAttempt};
-use super::rpc::messages::{
+use super::propagation;
+use crate::edge::history;
+use crate::membership::login::Authenticator;
+use crate::peer::addresses::{PeerAddresses, has_room};
+use crate::peer::error::ProposeError;
+use crate::peer::messages::{
     self, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
     ReadIndexUnavailable, Secret,
 };
-use super::rpc::peer_addresses::{PeerAddresses, has_room};
-use super::rpc::raft_transport;
-use super::rpc::traced;
-use super::{ClusterStatus, HeaderInfo, ProposeError, RaftRole, replication};
+use crate::peer::raft_transport;
+use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
+use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
+use crate::peer::status::{ClusterStatus, HeaderInfo, RaftRole};
+use crate::peer::traced;
+use crate::replication::messages::UpstreamStatus;
 
 /// Timeout of a proposal that was forwarded to the leader. It is longer than the leader's own
 /// timeout for the log.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a deposed leader to answer requests that it received before.
-pub(super) const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(500);
+pub const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(500);
 /// Timeout of one read-index request: three round trips between servers that are far apart.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a leadership transfer. An election takes less.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leader that has been silent for this long may have been deposed.
-pub(super) const LEADERLESS: Duration = Duration::from_secs(2);
+pub const LEADERLESS: Duration = Duration::from_secs(2);
 
 /// The backend of an agent that holds the Raft log.
-pub(super) struct Server {
+pub struct Server {
     pub me: LocalMember,
     pub raft: RaftHandle,
     pub replica: Replica,
@@ -78,7 +80,7 @@ struct ServerCount {
 }
 
 /// The arguments of [`Server::start`].
-pub(super) struct ServerParts {
+pub struct ServerParts {
     pub me: LocalMember,
     pub raft: RaftHandle,
     pub replica: Replica,
@@ -444,9 +446,9 @@ impl Server {
     }
 
     /// Returns the status that edges and relays receive several times a second.
-    pub fn upstream_status(&self) -> replication::UpstreamStatus {
+    pub fn upstream_status(&self) -> UpstreamStatus {
         let cluster_status = self.cluster_status();
-        replication::UpstreamStatus {
+        UpstreamStatus {
             id: cluster_status.id,
             leader: cluster_status.leader,
             term: cluster_status.term,
@@ -512,7 +514,7 @@ impl LeaderClient for Server {
 
 /// Converts the response to a forwarded proposal. If the leader may have handled the proposal, the
 /// outcome is unknown.
-pub(super) fn forwarded(answer: Result<Bytes, CallError>) -> ProposeAttempt {
+pub fn forwarded(answer: Result<Bytes, CallError>) -> ProposeAttempt {
     let unknown = |why: String| ProposeAttempt::Failed(ProposeError::Unknown(why));
     match answer {
         Ok(answer) => match messages::decode(&answer) {
@@ -530,6 +532,6 @@ pub(super) fn forwarded(answer: Result<Bytes, CallError>) -> ProposeAttempt {
 }
 
 /// Returns how long a quorum has been silent, or zero if that is too short to doubt the leader.
-pub(super) fn reported_silence(silence: Duration) -> Duration {
+pub fn reported_silence(silence: Duration) -> Duration {
     if silence > LEADERLESS { silence } else { Duration::ZERO }
 }

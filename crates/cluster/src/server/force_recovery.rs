@@ -9,7 +9,7 @@ use remora_model::{NodeId, NodeName, Role};
 use remora_raft::{Disk, RealDisk, RecoveredLog};
 use remora_state::{Command, State};
 
-use crate::ClusterError;
+use crate::peer::error::ClusterError;
 
 /// A stopped server that can become a cluster of its own. Its data directory is locked against
 /// other processes.

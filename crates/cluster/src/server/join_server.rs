@@ -15,15 +15,15 @@ use remora_net::rpc::{Peer, PeerCaller, RpcChannel};
 use remora_state::names::NameCommand;
 use remora_state::{Admission, Command, CommandRejected, Outcome, State};
 
-use super::credentials::AgentCredentials;
-use super::discovery::hello;
+use super::Server;
 use super::join_limit::JoinRateLimiter;
-use super::name_claim::acquire;
-use super::name_conflict::{OWN_NAME, conflict_text, is_conflict};
-use crate::requests::retry;
-use crate::rpc::messages::{self, JoinRequest, JoinResponse, PeerRequest, PeerResponse};
-use crate::server::Server;
-use crate::{ProposeError, ReadError};
+use crate::membership::credentials::AgentCredentials;
+use crate::membership::discovery::hello;
+use crate::membership::name_claim::acquire;
+use crate::membership::name_conflict::{OWN_NAME, conflict_text, is_conflict};
+use crate::peer::error::{ProposeError, ReadError};
+use crate::peer::messages::{self, JoinRequest, JoinResponse, PeerRequest, PeerResponse};
+use crate::peer::retry;
 
 /// Returns the hash of an agent's nonce. An agent that knows another one's nonce can take its id.
 /// So the member table, which every agent has, and the answers of candidates to unknown agents

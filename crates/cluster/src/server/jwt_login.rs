@@ -17,10 +17,11 @@ use remora_lifecycle::rng;
 use remora_model::{AclId, limits};
 use remora_state::{Command, Outcome};
 
-use crate::requests::retry;
-use crate::rpc::messages::{PeerRequest, PeerResponse, Secret};
-use crate::server::Server;
-use crate::{Backend, Cluster};
+use super::Server;
+use crate::backend::Backend;
+use crate::handle::Cluster;
+use crate::peer::messages::{PeerRequest, PeerResponse, Secret};
+use crate::peer::retry;
 
 /// A request to log in with a JWT.
 #[derive(Debug, Clone, Serialize, Deserialize)]

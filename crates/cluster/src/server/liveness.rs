@@ -13,12 +13,14 @@ use tokio::time::{Instant, sleep, timeout};
 use remora_model::{Member, NodeId, Role};
 use remora_state::State;
 
-use super::membership::discovery::hello;
-use super::server::{LEADERLESS, Server};
-use super::{Backend, Cluster};
+use super::Server;
+use super::backend::LEADERLESS;
+use crate::backend::Backend;
+use crate::handle::Cluster;
+use crate::membership::discovery::hello;
 
 /// A server whose calls have failed for this long does not answer.
-pub(super) const SILENCE: Duration = LEADERLESS;
+pub const SILENCE: Duration = LEADERLESS;
 /// Timeout of a call to a candidate for the leadership.
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 /// Interval at which a stopping agent checks whether the cluster is reachable.
@@ -26,7 +28,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Last contact with one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Contact {
+pub struct Contact {
     /// When the member was last heard from, or first called.
     pub last: Instant,
     /// Why the last call to the member failed; `None` if it succeeded.
@@ -42,7 +44,7 @@ impl Contact {
 /// Last contact with each member. Clones are cheap and share the table, which has at most one row
 /// per member.
 #[derive(Debug, Clone, Default)]
-pub(super) struct PeerContacts(Arc<Mutex<BTreeMap<NodeId, Contact>>>);
+pub struct PeerContacts(Arc<Mutex<BTreeMap<NodeId, Contact>>>);
 
 impl PeerContacts {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Contact>> {
@@ -81,7 +83,7 @@ impl PeerContacts {
 }
 
 /// A server's view of the other members at one moment.
-pub(super) struct LivenessCheck<'a> {
+pub struct LivenessCheck<'a> {
     pub me: NodeId,
     pub state: &'a State,
     /// How long there has been no quorum, and so no leader that tracks heartbeats. `None` while
@@ -112,7 +114,7 @@ impl LivenessCheck<'_> {
 }
 
 /// Returns the members that do not answer, as this server sees it.
-pub(super) fn silent(server: &Server, contacts: &PeerContacts) -> BTreeSet<NodeId> {
+pub fn silent(server: &Server, contacts: &PeerContacts) -> BTreeSet<NodeId> {
     let (state, cluster_status) = (server.replica.snapshot(), server.cluster_status());
     let undecided = cluster_status.leader.is_none().then_some(cluster_status.last_contact);
     let check = LivenessCheck { me: server.id(), state: &state, undecided, now: Instant::now() };
@@ -169,7 +171,7 @@ async fn reaches_quorum(server: &Server) -> bool {
 }
 
 /// Returns the voters that answer right now, this server included.
-pub(super) async fn answering_voters(server: &Server) -> BTreeSet<NodeId> {
+pub async fn answering_voters(server: &Server) -> BTreeSet<NodeId> {
     let voters = server.raft.status().borrow().voters.clone();
     let others = voters.into_iter().filter(|id| *id != server.id());
     let calls = others.map(|id| timeout(CALL_TIMEOUT, call(server, id)));
@@ -179,7 +181,7 @@ pub(super) async fn answering_voters(server: &Server) -> BTreeSet<NodeId> {
 }
 
 /// Calls another server once. Returns its id, and the reason if the call failed.
-pub(super) async fn call(server: &Server, id: NodeId) -> (NodeId, Option<String>) {
+pub async fn call(server: &Server, id: NodeId) -> (NodeId, Option<String>) {
     let Some(addr) = server.peer_addresses.addr(id) else {
         return (id, Some("its address is not known".to_owned()));
     };

@@ -9,10 +9,11 @@ use remora_model::Member;
 use remora_net::rpc::RpcChannel;
 use remora_replica::Replica;
 
+use super::Server;
+use crate::backend::Backend;
 use crate::edge::Edge;
-use crate::rpc::messages::{self, PeerRequest, PeerResponse};
-use crate::server::Server;
-use crate::{Backend, Cluster};
+use crate::handle::Cluster;
+use crate::peer::messages::{self, PeerRequest, PeerResponse};
 
 /// How long an agent waits until its receivers have been sent an entry.
 const WAIT: Duration = Duration::from_secs(2);

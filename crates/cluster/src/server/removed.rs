@@ -4,8 +4,8 @@ use std::future::pending;
 
 use remora_model::NodeId;
 
-use super::credentials::AgentCredentials;
-use crate::server::Server;
+use super::Server;
+use crate::membership::credentials::AgentCredentials;
 
 /// Returns once enough voters have rejected this server as a removed one.
 pub async fn until_removed(server: &Server, agent_credentials: &AgentCredentials) {

@@ -14,21 +14,21 @@ use remora_raft::Role;
 use remora_state::{Admission, Command, State, Topic};
 use remora_telemetry::Gauge;
 
-use super::SUBJECT;
-use super::config::RaftTimings;
+use super::Server;
 use super::leader::{consistency_check, voters};
 use super::liveness::answering_voters;
-use super::membership::bootstrap_expect::Discovered;
-use super::membership::credentials::AgentCredentials;
-use super::membership::discovery::{discover, hello};
-use super::membership::identity_store::IdentityStore;
-use super::membership::removed::until_removed;
-use super::membership::server_copy::CopyCheck;
-use super::requests::retry;
-use super::rpc::handler::PeerService;
-use super::rpc::messages::PeerInfo;
-use super::server::Server;
-use super::settings_drift::{self, ConfiguredSettings};
+use super::removed::until_removed;
+use crate::dispatch::handler::PeerService;
+use crate::membership::bootstrap_expect::Discovered;
+use crate::membership::credentials::AgentCredentials;
+use crate::membership::discovery::{discover, hello};
+use crate::membership::identity_store::IdentityStore;
+use crate::membership::server_copy::CopyCheck;
+use crate::peer::config::RaftTimings;
+use crate::peer::messages::PeerInfo;
+use crate::peer::retry;
+use crate::peer::settings_drift::{self, ConfiguredSettings};
+use crate::peer::status::SUBJECT;
 
 const DISK: &str = "cluster/disk";
 const FULL: &str = "the disk has no room for more log: writes are refused until it has";
@@ -38,7 +38,7 @@ const ANNOUNCE: Duration = Duration::from_millis(500);
 const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Everything that a server's background tasks need.
-pub(super) struct ServerTasks {
+pub struct ServerTasks {
     pub server: Arc<Server>,
     pub peer_service: Arc<PeerService>,
     pub agent_credentials: Arc<AgentCredentials>,
@@ -259,7 +259,7 @@ async fn watch_disk(server: &Server, status_board: &StatusBoard) {
 }
 
 /// Waits until the server has caught up with a leader. Returns false if Raft ended before.
-pub(super) async fn synced(server: &Server) -> bool {
+pub async fn synced(server: &Server) -> bool {
     let (mut status, mut applied) = (server.raft.status(), server.replica.applied());
     while !server.is_synced() {
         let changed = tokio::select! {
@@ -311,7 +311,7 @@ async fn describe_original(server: &Server, own: &Admission) -> Option<String> {
 
 /// Returns the command that corrects or restores a member's row. Returns `None` if the row is
 /// correct or the member is unknown.
-pub(super) fn contact(state: &State, id: NodeId, own: &Admission) -> Option<Command> {
+pub fn contact(state: &State, id: NodeId, own: &Admission) -> Option<Command> {
     let row = state.agent(id)?;
     let right = state.lost_member(id).is_none()
         && row.peer_addr == own.peer_addr

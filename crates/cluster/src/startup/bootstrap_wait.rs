@@ -11,10 +11,11 @@ use remora_lifecycle::{Level, StatusBoard};
 use remora_raft::Status;
 use remora_state::Command;
 
-use super::identity_store::IdentityStore;
-use crate::rpc::messages::PeerRequest;
+use crate::backend::{Backend, BackendSlot};
+use crate::membership::identity_store::IdentityStore;
+use crate::peer::messages::PeerRequest;
+use crate::peer::status::SUBJECT;
 use crate::server::Server;
-use crate::{Backend, BackendSlot, SUBJECT};
 
 /// Time until a warning is logged. All servers that bootstrap the cluster were running, so one that
 /// takes longer has probably failed.

@@ -8,15 +8,18 @@ use remora_replica::Writer;
 use remora_state::{Admission, SnapshotScope, State};
 use remora_telemetry::Counter;
 
-use super::rejoin::Rejoin;
-use super::startup::Startup;
-use super::{changed_token, deleted_policies};
+use super::Startup;
+use crate::backend::Backend;
+use crate::dispatch::handler::MemberRole;
 use crate::edge::Edge;
-use crate::relay::Relay;
-use crate::replication::{LocalNode, ReplicationReceiver};
-use crate::requests::read_batch::ReadBatcher;
-use crate::rpc::handler::MemberRole;
-use crate::{Backend, SUBJECT};
+use crate::edge::changed_token;
+use crate::edge::deleted_policies;
+use crate::edge::local_node::LocalNode;
+use crate::edge::receiver::ReplicationReceiver;
+use crate::edge::rejoin::Rejoin;
+use crate::edge::relay::Relay;
+use crate::peer::read_batch::ReadBatcher;
+use crate::peer::status::SUBJECT;
 
 impl Startup {
     /// Runs the agent as an edge or relay, without a log.

@@ -13,7 +13,7 @@ use remora_state::{Command, KvCommand};
 
 use super::credentials::clock;
 use super::world::{Agent, World};
-use crate::auth::login::{Authenticator, TokenInfo};
+use crate::membership::login::{Authenticator, TokenInfo};
 use crate::{Cluster, Credential, LoginError};
 
 fn bob() -> Caller {

@@ -17,12 +17,12 @@ use remora_state::{
     SnapshotScope, State, TokenDef, TokenPut, Trust,
 };
 
-use crate::leader::admin::AdminRequest;
-use crate::leader::state_checksum::{ChecksumReport, StateChecksum};
-use crate::rpc::authorization::{PeerKind, decode_permitted, may_open, may_report, may_serve};
-use crate::rpc::messages::{
+use crate::peer::authorization::{PeerKind, decode_permitted, may_open, may_report, may_serve};
+use crate::peer::messages::{
     self, Forwarding, Heartbeat, JoinRequest, PeerInfo, PeerRequest, Secret,
 };
+use crate::server::leader::admin::AdminRequest;
+use crate::server::leader::state_checksum::{ChecksumReport, StateChecksum};
 
 const ME: NodeId = NodeId(7);
 const OTHER: NodeId = NodeId(8);

@@ -14,8 +14,8 @@ use remora_telemetry::Metrics;
 
 use super::world::{Agent, World, until};
 use crate::membership::bootstrap_expect::{BootstrapDecision, Discovered, decide};
-use crate::rpc::messages::PeerInfo;
-use crate::server::reported_silence;
+use crate::peer::messages::PeerInfo;
+use crate::server::backend::reported_silence;
 use crate::{Cluster, ClusterError, Consistency, KeepAlive, RaftRole, TtlStatus, start};
 
 fn addr(port: u16) -> SocketAddr {

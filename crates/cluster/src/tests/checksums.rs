@@ -3,7 +3,8 @@
 use remora_lifecycle::Level;
 
 use super::world::{Agent, World, until};
-use crate::{Backend, Config};
+use crate::Config;
+use crate::backend::Backend;
 
 fn frequent_checksums(mut config: Config) -> Config {
     config.timings.compare_entries = 20;

@@ -15,8 +15,9 @@ use remora_state::{
 };
 
 use super::world::{Agent, SOON, World, until};
-use crate::replication::changed_keys;
-use crate::{Backend, Config, ConfiguredRole, Consistency};
+use crate::backend::Backend;
+use crate::edge::followed_keys::changed_keys;
+use crate::{Config, ConfiguredRole, Consistency};
 
 const POLICY: AclId = AclId(9);
 

@@ -8,7 +8,7 @@ use remora_model::LeaseId;
 use remora_state::{Command, Outcome};
 
 use super::world::{Agent, World, until};
-use crate::requests::read_index_batch::MERGE_INTERVAL;
+use crate::peer::read_index_batch::MERGE_INTERVAL;
 use crate::{KeepAlive, TtlStatus};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

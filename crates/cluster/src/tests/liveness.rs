@@ -9,7 +9,7 @@ use remora_model::{Member, NodeId, NodeName, Role};
 
 use super::world::{Agent, SOON, World};
 use crate::Cluster;
-use crate::liveness::{Contact, LivenessCheck, SILENCE};
+use crate::server::liveness::{Contact, LivenessCheck, SILENCE};
 
 #[test]
 fn a_server_is_silent_once_calls_have_failed_for_some_time() {

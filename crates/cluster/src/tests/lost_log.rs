@@ -10,7 +10,7 @@ use remora_raft::{LogMark, RealDisk};
 use remora_state::Command;
 
 use super::world::{Agent, World, until};
-use crate::Backend;
+use crate::backend::Backend;
 
 fn files(world: &World, name: &str) -> DataDir {
     DataDir::new(Arc::new(RealDisk), world.path(name))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use remora_model::NodeId;
 
-use crate::leader::voter_plan::{ServerView, VoterChange, next_step};
+use crate::server::leader::voter_plan::{ServerView, VoterChange, next_step};
 
 fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()

@@ -14,9 +14,9 @@ use remora_replica::Writer;
 use remora_state::{Command, SnapshotScope};
 
 use crate::ReadError;
-use crate::requests::read_batch::ReadBatcher;
-use crate::requests::retry::{LeaderClient, ProposeAttempt};
-use crate::rpc::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
+use crate::peer::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
+use crate::peer::read_batch::ReadBatcher;
+use crate::peer::retry::{LeaderClient, ProposeAttempt};
 
 /// A leader that answers whenever `gate` is notified, and counts the requests.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use remora_model::NodeId;
 
-use crate::leader::removal_plan::{RemovalError, RemovalPlan, Servers, decide};
+use crate::server::leader::removal_plan::{RemovalError, RemovalPlan, Servers, decide};
 
 fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()

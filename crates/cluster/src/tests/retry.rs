@@ -15,13 +15,13 @@ use remora_model::{LeaseId, NodeId, limits};
 use remora_net::rpc::CallError;
 use remora_state::{Command, Effect, Outcome, SnapshotScope};
 
-use crate::leader::ttl_table::TtlVerdict;
-use crate::requests::read_index_batch::{MERGE_INTERVAL, ReadIndexBatcher, Urgency};
-use crate::requests::retry::{self, LeaderClient, ProposeAttempt};
-use crate::rpc::messages::{
+use crate::peer::messages::{
     Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, confirmed, encode,
 };
-use crate::server::forwarded;
+use crate::peer::read_index_batch::{MERGE_INTERVAL, ReadIndexBatcher, Urgency};
+use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
+use crate::server::backend::forwarded;
+use crate::server::leader::ttl_table::TtlVerdict;
 use crate::{ProposeError, ReadError, TtlStatus};
 
 /// A leader with scripted answers. The last one is repeated.

@@ -13,12 +13,14 @@ use remora_state::{Command, CommandRejected, Outcome};
 
 use super::removal_plan::{self, RemovalPlan, Servers};
 use super::voters::is_caught_up;
+use crate::backend::Backend;
+use crate::handle::Cluster;
 use crate::membership::discovery::hello;
-use crate::requests::retry;
-use crate::rpc::messages::{self, PeerRequest, PeerResponse};
-use crate::rpc::traced;
+use crate::peer::error::ProposeError;
+use crate::peer::messages::{self, PeerRequest, PeerResponse};
+use crate::peer::retry;
+use crate::peer::traced;
 use crate::server::Server;
-use crate::{Backend, Cluster, ProposeError};
 
 /// Timeout for the transferee to become the leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);

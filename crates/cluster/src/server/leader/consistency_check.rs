@@ -15,9 +15,9 @@ use remora_state::{Command, SnapshotScope, State};
 use remora_telemetry::Gauge;
 
 use super::state_checksum::{ChecksumReport, ChecksumVerdict, StateChecksum, compare_checksums};
-use crate::config::RaftTimings;
 use crate::membership::identity_store::IdentityStore;
-use crate::rpc::messages::{self, PeerRequest, PeerResponse};
+use crate::peer::config::RaftTimings;
+use crate::peer::messages::{self, PeerRequest, PeerResponse};
 use crate::server::Server;
 
 const SUBJECT: &str = "cluster/replicas";

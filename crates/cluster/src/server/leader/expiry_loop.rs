@@ -16,8 +16,8 @@ use remora_telemetry::{Counter, Metrics};
 
 use super::consistency_check::ChecksumReports;
 use super::ttl_table::{Due, Moment, TICK, TtlTable, TtlVerdict, prologue};
-use crate::rpc::messages::Heartbeat;
-use crate::server::LEADERLESS;
+use crate::peer::messages::Heartbeat;
+use crate::server::backend::LEADERLESS;
 
 /// Interval at which old tombstones and history are pruned.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);

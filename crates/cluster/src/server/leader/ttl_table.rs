@@ -16,7 +16,7 @@ use remora_model::{Index, LeaseId, NodeId, SessionId};
 use remora_raft::StatusSignal;
 use remora_state::{Command, Key, LeaseRow, SessionRow, State};
 
-use crate::rpc::messages::Heartbeat;
+use crate::peer::messages::Heartbeat;
 
 /// Monotonic time since a fixed moment in this process.
 pub type Moment = Duration;

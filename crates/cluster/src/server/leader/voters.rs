@@ -13,10 +13,10 @@ use remora_state::{Command, Topic};
 
 use super::feature_level;
 use super::voter_plan::{ServerView, VoterChange, next_step};
-use crate::config::RaftTimings;
-use crate::liveness::{PeerContacts, call};
-use crate::rpc::handler::PeerService;
+use crate::dispatch::handler::PeerService;
+use crate::peer::config::RaftTimings;
 use crate::server::Server;
+use crate::server::liveness::{PeerContacts, call};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Interval while a cluster is bootstrapped: all of its servers wait for these changes.

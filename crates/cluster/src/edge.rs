@@ -1,0 +1,17 @@
+//! An agent without a log, which is an edge or a relay: its backend and its tasks.
+
+pub mod backend;
+pub mod changed_token;
+pub mod deleted_policies;
+pub mod export_client;
+pub mod exposed_ranges;
+pub mod followed_keys;
+pub mod history;
+pub mod local_node;
+pub mod passthrough;
+pub mod receiver;
+pub mod rejoin;
+pub mod relay;
+pub mod server_requests;
+
+pub use backend::Edge;

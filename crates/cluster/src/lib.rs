@@ -1,0 +1,48 @@
+//! The backend of all API frontends: propose, read at a consistency, watch, keep alive.
+//!
+//! The crate consists of parts, each of which uses only those before it:
+//!
+//! 1. `peer`: the config, and the protocol between agents.
+//! 2. `membership`: credentials, and how an agent joins.
+//! 3. `replication`: the stream that carries the state to agents without a log.
+//! 4. `server`: an agent with a log.
+//! 5. `edge`: an agent without one. It does not use `server`.
+//! 6. `backend`: the one of these two that this agent has become.
+//! 7. `dispatch`: serves other agents.
+//! 8. `handle`: serves the frontends, as [`Cluster`].
+//! 9. `startup`: builds all of the above, in [`start`].
+
+mod backend;
+mod dispatch;
+mod edge;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod handle;
+mod membership;
+mod peer;
+mod replication;
+mod server;
+#[cfg(any(test, feature = "test-util"))]
+mod single_node;
+mod startup;
+#[cfg(test)]
+mod tests;
+
+pub use handle::acl_bootstrap::AclReset;
+pub use handle::audit::AuditOps;
+pub use handle::client_forwarding::ServerConnection;
+pub use handle::etcd_trailer::{TrailerStripper, padding};
+pub use handle::probe::ProbeResult;
+pub use handle::restore::{RestoreError, Restored};
+pub use handle::{Cluster, Consistency, KeepAlive};
+pub use membership::login::{AuthenticatedCaller, Credential, LoginError};
+pub use peer::config::{Clock, Config, ConfiguredRole, Environment, RaftTimings};
+pub use peer::error::{ClusterError, ProposeError, ReadError};
+pub use peer::export::{Backup, ExportError};
+pub use peer::own_tokens::{OwnToken, OwnTokens};
+pub use peer::settings_drift::ConfiguredSettings;
+pub use peer::status::{ClusterStatus, HeaderInfo, RaftRole, TtlStatus};
+pub use server::force_recovery::ForceRecovery;
+pub use server::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};
+pub use server::leader::admin::{AdminError, AdminRequest};
+pub use startup::start;

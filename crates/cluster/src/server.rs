@@ -1,0 +1,14 @@
+//! An agent that holds the Raft log: its backend, its tasks, and the admission of other agents.
+
+pub mod backend;
+pub mod force_recovery;
+pub mod join_limit;
+pub mod join_server;
+pub mod jwt_login;
+pub mod leader;
+pub mod liveness;
+pub mod propagation;
+pub mod removed;
+pub mod tasks;
+
+pub use backend::Server;
