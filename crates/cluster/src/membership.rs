@@ -9,6 +9,7 @@ pub mod identity_store;
 pub mod join_client;
 pub mod join_log;
 pub mod login;
+pub mod member_row;
 pub mod name_claim;
 pub mod name_conflict;
 pub mod server_copy;

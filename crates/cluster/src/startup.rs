@@ -24,9 +24,7 @@ use crate::handle::Cluster;
 use crate::handle::event_log;
 use crate::handle::probe::Prober;
 use crate::handle::server_stability::ServerStability;
-use crate::membership::bootstrap_expect::{
-    BootstrapCandidate, BootstrapDecision, Discovered, advice, decide,
-};
+use crate::membership::bootstrap_expect::{BootstrapDecision, Discovered, advice, decide};
 use crate::membership::cert_renewal::CertRenewal;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::damaged_log::wait_for_quorum;
@@ -42,13 +40,13 @@ use crate::peer::config::{Config, ConfiguredRole};
 use crate::peer::error::ClusterError;
 use crate::peer::export::ScanLimiter;
 use crate::peer::messages::PeerInfo;
+use crate::peer::messages::join::{BootstrapCandidate, TOO_MANY};
 use crate::peer::raft_transport::RaftTransport;
 use crate::peer::read_batch::ReadBatcher;
 use crate::peer::retry;
 use crate::peer::status::SUBJECT;
 use crate::server::Server;
 use crate::server::backend::ServerParts;
-use crate::server::join_server::TOO_MANY;
 use crate::server::tasks::ServerTasks;
 use bootstrap_wait::BootstrapWait;
 

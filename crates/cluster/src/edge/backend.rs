@@ -28,20 +28,19 @@ use super::rejoin::REJOIN_FAILED;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::JoinRejection;
 use crate::membership::join_client::request_join;
+use crate::membership::member_row::contact;
 use crate::peer::authorization::is_own;
 use crate::peer::error::ProposeError;
+use crate::peer::messages::join::nonce_hash;
 use crate::peer::messages::{
     self, Forwarding, Heartbeat, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
-use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
-use crate::peer::status::{ClusterStatus, HeaderInfo, SUBJECT};
+use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt, forwarded};
+use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, SUBJECT};
 use crate::peer::traced;
 use crate::replication::downstream::UpstreamState;
 use crate::replication::messages::UpstreamStatus;
-use crate::server::backend::{DEPOSED_LEADER_GRACE, LEADERLESS, forwarded};
-use crate::server::join_server::nonce_hash;
-use crate::server::tasks::contact;
 
 /// Timeout of a proposal: the upstream waits for a leader, and then for the log.
 const PROPOSE_TIMEOUT: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(6));

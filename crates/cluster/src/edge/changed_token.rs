@@ -18,10 +18,10 @@ use super::Edge;
 use super::rejoin::Rejoin;
 use crate::membership::discovery::{JoinRejection, ask_servers};
 use crate::membership::join_client::request_join;
+use crate::peer::messages::join::TOO_MANY;
 use crate::peer::messages::{PeerRequest, PeerResponse, TokenComparison};
 use crate::peer::retry;
 use crate::server::Server;
-use crate::server::join_server::TOO_MANY;
 
 const SUBJECT: &str = "cluster/token";
 

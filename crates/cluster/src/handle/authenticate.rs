@@ -16,9 +16,10 @@ use remora_state::{Command, CommandRejected, Outcome};
 use super::{Cluster, Consistency};
 use crate::backend::Backend;
 use crate::edge::Edge;
-use crate::membership::login::{self, AuthenticatedCaller, Credential, LoginError};
+use crate::membership::login::{self, AuthenticatedCaller, Credential};
 use crate::peer::error::{ProposeError, ReadError};
-use crate::peer::messages::{PeerRequest, PeerResponse, Secret};
+use crate::peer::messages::auth::{LoginError, Secret};
+use crate::peer::messages::{PeerRequest, PeerResponse};
 use crate::peer::retry;
 use crate::server::Server;
 

@@ -13,9 +13,8 @@ use remora_state::{State, Topic};
 
 use super::Cluster;
 use crate::backend::Backend;
-use crate::peer::status::ClusterStatus;
+use crate::peer::status::{ClusterStatus, LEADERLESS};
 use crate::server::Server;
-use crate::server::backend::LEADERLESS;
 use crate::server::liveness::{PeerContacts, silent};
 
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -10,24 +10,11 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
-
 use remora_identity::{BootstrapPledge, BootstrapPromise};
-use remora_model::{Folded, NodeName};
+use remora_model::Folded;
 
 use crate::peer::messages::PeerInfo;
-
-/// An agent that can bootstrap a cluster together with others.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BootstrapCandidate {
-    pub name: NodeName,
-    /// Distinguishes the agent from another one with the same name. It is as durable as the
-    /// promise.
-    pub nonce: u128,
-    /// The number of pledges needed to bootstrap.
-    pub expect: u32,
-    pub promise: BootstrapPromise,
-}
+use crate::peer::messages::join::BootstrapCandidate;
 
 impl BootstrapCandidate {
     fn is_held_by(&self, holder: &BootstrapCandidate) -> bool {

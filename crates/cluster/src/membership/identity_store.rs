@@ -10,10 +10,9 @@ use remora_lifecycle::rng;
 use remora_model::{NodeId, NodeName};
 use remora_raft::{Disk, LogMark};
 
-use super::bootstrap_expect::BootstrapCandidate;
 use crate::peer::config::Config;
 use crate::peer::error::ClusterError;
-use crate::server::join_server::nonce_hash;
+use crate::peer::messages::join::{BootstrapCandidate, nonce_hash};
 
 /// The id of the server that bootstraps a cluster.
 const FIRST_SERVER: NodeId = NodeId(1);

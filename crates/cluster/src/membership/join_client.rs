@@ -10,7 +10,8 @@ use remora_state::Admission;
 
 use super::credentials::{AgentCredentials, Membership};
 use super::discovery::{JoinRejection, connect_error_text};
-use crate::peer::messages::{self, JoinRequest, JoinResponse, PeerInfo, PeerRequest, PeerResponse};
+use crate::peer::messages::join::{JoinRequest, JoinResponse};
+use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 

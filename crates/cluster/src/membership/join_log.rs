@@ -11,8 +11,8 @@ use remora_model::{NodeId, NodeName, Role};
 
 use super::discovery::JoinRejection;
 use super::name_conflict::{NameConflict, is_conflict};
+use crate::peer::messages::join::TOO_MANY;
 use crate::peer::status::SUBJECT;
-use crate::server::join_server::TOO_MANY;
 
 /// No warning is logged before this time: agents that start together take a moment to find each
 /// other.

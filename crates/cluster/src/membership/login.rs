@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -21,7 +20,7 @@ use remora_model::limits;
 use remora_state::{Command, State};
 
 use super::credentials::AgentCredentials;
-use crate::peer::error::{ProposeError, ReadError};
+use crate::peer::messages::auth::{LoginError, TokenInfo};
 
 /// How a client authenticates.
 #[derive(Clone, PartialEq, Eq)]
@@ -66,39 +65,6 @@ impl AuthenticatedCaller {
     pub fn on_behalf(&self, command: Command) -> Command {
         command.by(self.sent.clone())
     }
-}
-
-/// The reason why a login failed, or why a password could not be hashed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum LoginError {
-    #[error("authentication is not enabled")]
-    NotEnabled,
-    #[error("the user does not exist, or the password is wrong")]
-    Wrong,
-    #[error("the user has no password")]
-    NoPassword,
-    #[error("too many passwords are being compared")]
-    Busy,
-    #[error("a password of {len} bytes is too long: at most {max}")]
-    TooLong { len: usize, max: usize },
-    #[error("no cluster leader")]
-    NoLeader,
-    #[error("passwords cannot be hashed: {0}")]
-    Failed(String),
-}
-
-impl From<ReadError> for LoginError {
-    fn from(_: ReadError) -> LoginError {
-        LoginError::NoLeader
-    }
-}
-
-/// The caller that a token stands for, as a server reports it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenInfo {
-    pub caller: Caller,
-    /// For how long this may be cached.
-    pub left: Duration,
 }
 
 /// How long it is cached that a token is not a valid login token.
@@ -338,14 +304,5 @@ pub fn caller_of_secret(token: &str) -> Caller {
     match token {
         ANONYMOUS_SECRET => Caller::Nobody,
         token => Caller::TokenHash(remora_identity::digest_of_secret(token)),
-    }
-}
-
-impl From<LoginError> for ProposeError {
-    fn from(error: LoginError) -> ProposeError {
-        match error {
-            LoginError::NoLeader => ProposeError::NoLeader,
-            other => ProposeError::Busy(other.to_string()),
-        }
     }
 }

@@ -1,26 +1,27 @@
 //! Requests and responses between agents, encoded with postcard.
 
+pub mod admin;
+pub mod auth;
+pub mod checksum;
+pub mod join;
+
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
-use zeroize::Zeroizing;
 
-use remora_identity::Proof;
 use remora_model::{AclId, KeyRange, LeaseId, NodeId, Revision, SessionId, TokenId};
 use remora_net::rpc::{CallError, NotHandled};
-use remora_state::{Admission, Command, Effect, HeldKeys, HistoryPage, HistoryQuery, Outcome};
+use remora_state::{Command, Effect, HeldKeys, HistoryPage, HistoryQuery, Outcome};
 
 use super::error::ProposeError;
-use crate::membership::bootstrap_expect::BootstrapCandidate;
-use crate::membership::login::{LoginError, TokenInfo};
-use crate::server::jwt_login::{JwtLogin, JwtLoginError, LoggedIn};
-use crate::server::leader::admin::{AdminRequest, AdminResponse};
-use crate::server::leader::state_checksum::{ChecksumReport, ChecksumVerdict};
-use crate::server::leader::ttl_table;
+use admin::{AdminRequest, AdminResponse};
+use auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
+use checksum::{ChecksumReport, ChecksumVerdict};
+use join::{BootstrapCandidate, JoinRequest, JoinResponse};
 
 /// Request from one agent to another. Released variants are frozen; a change is a new variant.
 #[derive(Debug, Serialize, Deserialize)]
@@ -120,16 +121,6 @@ pub enum RequestKind {
     CompareToken,
 }
 
-/// A secret, which debug output redacts.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Secret(pub Zeroizing<String>);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(redacted)")
-    }
-}
-
 /// Response to a [`PeerRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerResponse {
@@ -206,36 +197,6 @@ where
     Ok(Option::deserialize(message).unwrap_or_default())
 }
 
-/// An agent's request to join the cluster.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct JoinRequest {
-    pub token: TokenId,
-    /// Certificate signing request for the agent's key: PKCS#10, DER.
-    pub request: Vec<u8>,
-    pub admission: Admission,
-    /// Made with the token's key, over this connection and the agent's key.
-    pub proof: Proof,
-}
-
-/// The response to an admitted agent: its id, its cluster and its certificates.
-#[derive(Serialize, Deserialize)]
-pub struct JoinResponse {
-    pub id: NodeId,
-    pub cluster: u128,
-    /// Certificate chain in DER, the new member's own certificate first.
-    pub chain: Vec<Vec<u8>>,
-    /// The certificate authority with its key. Sent to servers only, which admit other agents with
-    /// it.
-    pub authority: Option<Vec<u8>>,
-}
-
-impl fmt::Debug for JoinResponse {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JoinResponse { id, cluster, .. } = self;
-        write!(f, "JoinResponse({id} of {cluster:032x}, redacted)")
-    }
-}
-
 /// The forwarding mode of a request. With `Leader` the receiver must be the leader. With `Cluster`,
 /// which edges and relays send, the receiver may forward the request to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -288,6 +249,15 @@ pub enum Heartbeat {
     Session(SessionId),
 }
 
+/// The leader's answer to a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TtlVerdict {
+    For(Duration),
+    Gone,
+    /// The expiration has been proposed. The caller has to ask again once it is decided.
+    Undecided,
+}
+
 /// Why the leader could not be confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadIndexUnavailable {
@@ -323,7 +293,7 @@ pub struct ReadIndex {
     /// Log index that is not below anything acknowledged before the request.
     pub index: u64,
     /// One verdict for each heartbeat, in order.
-    pub verdicts: Vec<ttl_table::TtlVerdict>,
+    pub verdicts: Vec<TtlVerdict>,
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Bytes {

@@ -5,20 +5,24 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use remora_lifecycle::Backoff;
 use remora_model::{Revision, limits};
+use remora_net::rpc::{CallError, NotHandled};
 use remora_replica::Replica;
 use remora_state::{Command, Effect, Outcome, State};
 
 use super::error::{ProposeError, ReadError};
-use super::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
+use super::messages::{self, Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, TtlVerdict};
 use super::status::TtlStatus;
-use crate::server::leader::ttl_table::TtlVerdict;
 
 /// A leader without a quorum is not asked again if less than this is left before the deadline.
 pub const LAST_TRY: Duration = Duration::from_millis(200);
+
+/// Time for a deposed leader to answer requests that it received before.
+pub const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(500);
 
 /// Result of one attempt to propose.
 #[derive(Debug)]
@@ -28,6 +32,25 @@ pub enum ProposeAttempt {
     /// Nothing was appended, and a retry may succeed soon.
     NotYet,
     Failed(ProposeError),
+}
+
+/// Converts the response to a forwarded proposal. If the leader may have handled the proposal, the
+/// outcome is unknown.
+pub fn forwarded(answer: Result<Bytes, CallError>) -> ProposeAttempt {
+    let unknown = |why: String| ProposeAttempt::Failed(ProposeError::Unknown(why));
+    match answer {
+        Ok(answer) => match messages::decode(&answer) {
+            Ok(PeerResponse::Proposed { outcome, index, revision }) => {
+                ProposeAttempt::Done(Effect { outcome, revision }, index)
+            }
+            Ok(PeerResponse::NotLeader) => ProposeAttempt::NotYet,
+            Ok(PeerResponse::Failed(error)) => ProposeAttempt::Failed(error),
+            Ok(_) => unknown("unexpected response type".to_owned()),
+            Err(NotHandled(why)) => unknown(why),
+        },
+        Err(CallError::NotSent(_)) => ProposeAttempt::NotYet,
+        Err(CallError::Lost(why)) => unknown(why),
+    }
 }
 
 /// How an agent reaches the leader. Each call is one attempt.

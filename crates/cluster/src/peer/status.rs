@@ -10,6 +10,9 @@ use remora_model::{NodeId, Role};
 /// Entry of the cluster on the status board.
 pub const SUBJECT: &str = "cluster";
 
+/// A leader that has been silent for this long may have been deposed.
+pub const LEADERLESS: Duration = Duration::from_secs(2);
+
 /// Role of a server in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -15,10 +15,10 @@ use zeroize::Zeroizing;
 use remora_identity::LocalMember;
 use remora_lifecycle::TaskContext;
 use remora_model::{NodeId, Role};
-use remora_net::rpc::{CallError, ConnectionPool, NotHandled};
+use remora_net::rpc::{ConnectionPool, NotHandled};
 use remora_raft::RaftHandle;
 use remora_replica::Replica;
-use remora_state::{Command, CommandRejected, Effect};
+use remora_state::{Command, CommandRejected};
 use remora_telemetry::Metrics;
 
 use super::join_server::is_reachable;
@@ -29,28 +29,25 @@ use crate::edge::history;
 use crate::membership::login::Authenticator;
 use crate::peer::addresses::{PeerAddresses, has_room};
 use crate::peer::error::ProposeError;
+use crate::peer::messages::auth::Secret;
 use crate::peer::messages::{
     self, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
-    ReadIndexUnavailable, Secret,
+    ReadIndexUnavailable,
 };
 use crate::peer::raft_transport;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
-use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
-use crate::peer::status::{ClusterStatus, HeaderInfo, RaftRole};
+use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt, forwarded};
+use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, RaftRole};
 use crate::peer::traced;
 use crate::replication::messages::UpstreamStatus;
 
 /// Timeout of a proposal that was forwarded to the leader. It is longer than the leader's own
 /// timeout for the log.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for a deposed leader to answer requests that it received before.
-pub const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(500);
 /// Timeout of one read-index request: three round trips between servers that are far apart.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a leadership transfer. An election takes less.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A leader that has been silent for this long may have been deposed.
-pub const LEADERLESS: Duration = Duration::from_secs(2);
 
 /// The backend of an agent that holds the Raft log.
 pub struct Server {
@@ -509,25 +506,6 @@ impl LeaderClient for Server {
                 pending().await
             }
         }
-    }
-}
-
-/// Converts the response to a forwarded proposal. If the leader may have handled the proposal, the
-/// outcome is unknown.
-pub fn forwarded(answer: Result<Bytes, CallError>) -> ProposeAttempt {
-    let unknown = |why: String| ProposeAttempt::Failed(ProposeError::Unknown(why));
-    match answer {
-        Ok(answer) => match messages::decode(&answer) {
-            Ok(PeerResponse::Proposed { outcome, index, revision }) => {
-                ProposeAttempt::Done(Effect { outcome, revision }, index)
-            }
-            Ok(PeerResponse::NotLeader) => ProposeAttempt::NotYet,
-            Ok(PeerResponse::Failed(error)) => ProposeAttempt::Failed(error),
-            Ok(_) => unknown("unexpected response type".to_owned()),
-            Err(NotHandled(why)) => unknown(why),
-        },
-        Err(CallError::NotSent(_)) => ProposeAttempt::NotYet,
-        Err(CallError::Lost(why)) => unknown(why),
     }
 }
 

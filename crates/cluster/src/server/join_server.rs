@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use remora_identity::{CertificateAuthority, IdentityError, Sha256, requested_spki, verify_proof};
+use remora_identity::{CertificateAuthority, IdentityError, requested_spki, verify_proof};
 use remora_lifecycle::Repeats;
 use remora_model::{NodeId, Role, TokenId};
 use remora_net::rpc::{Peer, PeerCaller, RpcChannel};
@@ -22,17 +22,9 @@ use crate::membership::discovery::hello;
 use crate::membership::name_claim::acquire;
 use crate::membership::name_conflict::{OWN_NAME, conflict_text, is_conflict};
 use crate::peer::error::{ProposeError, ReadError};
-use crate::peer::messages::{self, JoinRequest, JoinResponse, PeerRequest, PeerResponse};
+use crate::peer::messages::join::{JoinRequest, JoinResponse, TOO_MANY, nonce_hash};
+use crate::peer::messages::{self, PeerRequest, PeerResponse};
 use crate::peer::retry;
-
-/// Returns the hash of an agent's nonce. An agent that knows another one's nonce can take its id.
-/// So the member table, which every agent has, and the answers of candidates to unknown agents
-/// contain this hash instead.
-pub fn nonce_hash(nonce: u128) -> u128 {
-    let mut sum = Sha256::default();
-    sum.update(&nonce.to_be_bytes());
-    sum.finish().iter().take(16).fold(0, |all, byte| (all << 8) | u128::from(*byte))
-}
 
 /// A server that does not answer for this long is gone, and another server may take its name.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -174,10 +166,6 @@ impl JoinServer {
         }
     }
 }
-
-/// The response to an address over the limit. It contains no new reason for an agent that was
-/// rejected before.
-pub const TOO_MANY: &str = "too many tries from this address were denied: wait a little";
 
 /// The response to an invalid proof. Unknown tokens get it too, so that guessing reveals nothing.
 const WRONG: &str = "wrong token: it was retired, or is another cluster's; `remora join-token` at a \

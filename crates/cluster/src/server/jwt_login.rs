@@ -1,17 +1,13 @@
 //! Logs programs in by JWT: a server verifies it and creates the token.
 
-use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::FutureExt as _;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 use uuid::Builder;
 use zeroize::Zeroizing;
 
-use remora_access::{
-    AclCommand, AclRow, AclToken, AclTokenPut, AuthMethod, AuthMethodCommand, SecretId,
-};
+use remora_access::{AclCommand, AclRow, AclTokenPut, AuthMethod, AuthMethodCommand, SecretId};
 use remora_auth_method::{Binding, Claims, Config, JwtRejected, bind};
 use remora_lifecycle::rng;
 use remora_model::{AclId, limits};
@@ -20,55 +16,9 @@ use remora_state::{Command, Outcome};
 use super::Server;
 use crate::backend::Backend;
 use crate::handle::Cluster;
-use crate::peer::messages::{PeerRequest, PeerResponse, Secret};
+use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, Secret};
+use crate::peer::messages::{PeerRequest, PeerResponse};
 use crate::peer::retry;
-
-/// A request to log in with a JWT.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct JwtLogin {
-    /// The name of the auth method.
-    pub method: Arc<str>,
-    pub jwt: Secret,
-    /// The description of the new token.
-    pub description: String,
-    pub datacenter: String,
-}
-
-impl JwtLogin {
-    pub fn new(method: &str, jwt: String, description: String, datacenter: &str) -> JwtLogin {
-        let (method, jwt) = (method.into(), Secret(Zeroizing::new(jwt)));
-        JwtLogin { method, jwt, description, datacenter: datacenter.to_owned() }
-    }
-}
-
-/// The token that a login created.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct LoggedIn {
-    pub token: Arc<AclToken>,
-    pub secret: Secret,
-    /// The log index of the command that created the token.
-    pub index: u64,
-}
-
-impl LoggedIn {
-    pub fn secret(&self) -> &str {
-        &self.secret.0
-    }
-}
-
-/// Why a login by JWT failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum JwtLoginError {
-    #[error("there is no such auth method")]
-    NoMethod,
-    #[error("no binding rule fits")]
-    Denied,
-    /// The JWT or the result of the binding rules is invalid, or the token could not be created.
-    #[error("{0}")]
-    Wrong(String),
-    #[error("no cluster leader")]
-    NoLeader,
-}
 
 impl From<JwtRejected> for JwtLoginError {
     fn from(refused: JwtRejected) -> JwtLoginError {

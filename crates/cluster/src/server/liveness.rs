@@ -14,10 +14,10 @@ use remora_model::{Member, NodeId, Role};
 use remora_state::State;
 
 use super::Server;
-use super::backend::LEADERLESS;
 use crate::backend::Backend;
 use crate::handle::Cluster;
 use crate::membership::discovery::hello;
+use crate::peer::status::LEADERLESS;
 
 /// A server whose calls have failed for this long does not answer.
 pub const SILENCE: Duration = LEADERLESS;

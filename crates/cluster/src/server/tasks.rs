@@ -9,9 +9,9 @@ use tokio::sync::MutexGuard;
 use tokio::time::{sleep, timeout};
 
 use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext, Tasks, run_blocking};
-use remora_model::{NodeId, limits};
+use remora_model::limits;
 use remora_raft::Role;
-use remora_state::{Admission, Command, State, Topic};
+use remora_state::{Admission, Topic};
 use remora_telemetry::Gauge;
 
 use super::Server;
@@ -23,6 +23,7 @@ use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::{discover, hello};
 use crate::membership::identity_store::IdentityStore;
+use crate::membership::member_row::contact;
 use crate::membership::server_copy::CopyCheck;
 use crate::peer::config::RaftTimings;
 use crate::peer::messages::PeerInfo;
@@ -307,24 +308,6 @@ async fn describe_original(server: &Server, own: &Admission) -> Option<String> {
     let hello = PeerInfo::without_cluster(server.peer_info().run, own.peer_addr);
     let check = CopyCheck { pool: &server.pool, name: &own.name, me: server.me, own: hello };
     if check.is_original(known).await { Some(check.report(known).await) } else { None }
-}
-
-/// Returns the command that corrects or restores a member's row. Returns `None` if the row is
-/// correct or the member is unknown.
-pub fn contact(state: &State, id: NodeId, own: &Admission) -> Option<Command> {
-    let row = state.agent(id)?;
-    let right = state.lost_member(id).is_none()
-        && row.peer_addr == own.peer_addr
-        && row.client_urls == own.client_urls
-        && row.version == own.version
-        && row.level == own.level;
-    (!right).then(|| Command::UpdateMember {
-        id,
-        peer_addr: own.peer_addr,
-        client_urls: own.client_urls.clone(),
-        version: own.version.clone(),
-        level: own.level,
-    })
 }
 
 async fn introduce(server: &Server, join: &[String]) {

@@ -13,7 +13,8 @@ use remora_state::{Command, KvCommand};
 
 use super::credentials::clock;
 use super::world::{Agent, World};
-use crate::membership::login::{Authenticator, TokenInfo};
+use crate::membership::login::Authenticator;
+use crate::peer::messages::auth::TokenInfo;
 use crate::{Cluster, Credential, LoginError};
 
 fn bob() -> Caller {

@@ -18,11 +18,11 @@ use remora_state::{
 };
 
 use crate::peer::authorization::{PeerKind, decode_permitted, may_open, may_report, may_serve};
-use crate::peer::messages::{
-    self, Forwarding, Heartbeat, JoinRequest, PeerInfo, PeerRequest, Secret,
-};
-use crate::server::leader::admin::AdminRequest;
-use crate::server::leader::state_checksum::{ChecksumReport, StateChecksum};
+use crate::peer::messages::admin::AdminRequest;
+use crate::peer::messages::auth::Secret;
+use crate::peer::messages::checksum::{ChecksumReport, StateChecksum};
+use crate::peer::messages::join::JoinRequest;
+use crate::peer::messages::{self, Forwarding, Heartbeat, PeerInfo, PeerRequest};
 
 const ME: NodeId = NodeId(7);
 const OTHER: NodeId = NodeId(8);

@@ -7,9 +7,8 @@ use proptest::prelude::*;
 use remora_identity::{BootstrapPledge, BootstrapPromise};
 use remora_model::NodeName;
 
-use crate::membership::bootstrap_expect::{
-    BootstrapCandidate, BootstrapDecision, Discovered, advice, decide,
-};
+use crate::membership::bootstrap_expect::{BootstrapDecision, Discovered, advice, decide};
+use crate::peer::messages::join::BootstrapCandidate;
 
 fn name(agent: usize) -> NodeName {
     NodeName::new(&format!("n{agent}")).unwrap()

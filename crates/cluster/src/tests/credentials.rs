@@ -20,7 +20,8 @@ use remora_telemetry::Metrics;
 
 use super::world::{Agent, SOON, World, until};
 use crate::membership::join_client::request_renewal;
-use crate::peer::messages::{JoinRequest, PeerRequest, PeerResponse, decode, encode};
+use crate::peer::messages::join::JoinRequest;
+use crate::peer::messages::{PeerRequest, PeerResponse, decode, encode};
 use crate::{Clock, ConfiguredRole, start};
 
 /// Returns a new join token, which the cluster of `agent` knows.

@@ -16,12 +16,10 @@ use remora_net::rpc::CallError;
 use remora_state::{Command, Effect, Outcome, SnapshotScope};
 
 use crate::peer::messages::{
-    Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, confirmed, encode,
+    Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, TtlVerdict, confirmed, encode,
 };
 use crate::peer::read_index_batch::{MERGE_INTERVAL, ReadIndexBatcher, Urgency};
-use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
-use crate::server::backend::forwarded;
-use crate::server::leader::ttl_table::TtlVerdict;
+use crate::peer::retry::{self, LeaderClient, ProposeAttempt, forwarded};
 use crate::{ProposeError, ReadError, TtlStatus};
 
 /// A leader with scripted answers. The last one is repeated.

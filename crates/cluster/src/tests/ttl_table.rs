@@ -9,9 +9,9 @@ use remora_state::{
 };
 
 use crate::Cluster;
-use crate::peer::messages::Heartbeat;
+use crate::peer::messages::{Heartbeat, TtlVerdict};
 use crate::server::leader::expiry_loop::prune;
-use crate::server::leader::ttl_table::{Due, Moment, TICK, TtlOwner, TtlTable, TtlVerdict};
+use crate::server::leader::ttl_table::{Due, Moment, TICK, TtlOwner, TtlTable};
 
 const TTL: Duration = Duration::from_secs(5);
 const LEASE: LeaseId = LeaseId(7);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_model::{ClusterTime, Member, NodeId, Role, limits};
@@ -17,6 +16,7 @@ use crate::backend::Backend;
 use crate::handle::Cluster;
 use crate::membership::discovery::hello;
 use crate::peer::error::ProposeError;
+use crate::peer::messages::admin::{AdminRequest, AdminResponse};
 use crate::peer::messages::{self, PeerRequest, PeerResponse};
 use crate::peer::retry;
 use crate::peer::traced;
@@ -27,32 +27,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a request at the leader. A change of voters takes two log entries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// An operator's request that only the leader can carry out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AdminRequest {
-    /// Transfers leadership to this voter. Without an id, the voter with the most complete log is
-    /// chosen.
-    TransferLeader(Option<NodeId>),
-    /// Removes a server from the cluster for good.
-    RemoveServer(NodeId),
-    /// Makes a learner a voter, and raises the configured number of voters if necessary.
-    Promote(NodeId),
-}
-
-/// The leader's response to an [`AdminRequest`], as sent between servers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AdminResponse {
-    Done,
-    /// Nothing was done, because another server is the leader. The request belongs there.
-    Elsewhere,
-    /// Nothing was done, for this reason.
-    Refused(String),
-    /// The request may have been carried out in part. Repeating it is safe.
-    Failed(String),
-    /// Not done yet, for this reason. The caller should retry at once.
-    NotYet(String),
-}
 
 /// The reason why an operator's request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -14,9 +14,10 @@ use remora_replica::Checksum;
 use remora_state::{Command, SnapshotScope, State};
 use remora_telemetry::Gauge;
 
-use super::state_checksum::{ChecksumReport, ChecksumVerdict, StateChecksum, compare_checksums};
+use super::state_checksum::compare_checksums;
 use crate::membership::identity_store::IdentityStore;
 use crate::peer::config::RaftTimings;
+use crate::peer::messages::checksum::{ChecksumReport, ChecksumVerdict, StateChecksum};
 use crate::peer::messages::{self, PeerRequest, PeerResponse};
 use crate::server::Server;
 

@@ -15,9 +15,9 @@ use remora_state::{Command, Proposal, State, Topic};
 use remora_telemetry::{Counter, Metrics};
 
 use super::consistency_check::ChecksumReports;
-use super::ttl_table::{Due, Moment, TICK, TtlTable, TtlVerdict, prologue};
-use crate::peer::messages::Heartbeat;
-use crate::server::backend::LEADERLESS;
+use super::ttl_table::{Due, Moment, TICK, TtlTable, prologue};
+use crate::peer::messages::{Heartbeat, TtlVerdict};
+use crate::peer::status::LEADERLESS;
 
 /// Interval at which old tombstones and history are pruned.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);

@@ -10,13 +10,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use remora_model::{Index, LeaseId, NodeId, SessionId};
 use remora_raft::StatusSignal;
 use remora_state::{Command, Key, LeaseRow, SessionRow, State};
 
-use crate::peer::messages::Heartbeat;
+use crate::peer::messages::{Heartbeat, TtlVerdict};
 
 /// Monotonic time since a fixed moment in this process.
 pub type Moment = Duration;
@@ -48,15 +46,6 @@ impl TtlOwner {
     fn is_kept_alive(&self) -> bool {
         !matches!(self, TtlOwner::Delay(_))
     }
-}
-
-/// The leader's answer to a heartbeat.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TtlVerdict {
-    For(Duration),
-    Gone,
-    /// The expiration has been proposed. The caller has to ask again once it is decided.
-    Undecided,
 }
 
 /// The TTL of a subject, and the index at which the subject began. The index distinguishes a lease

@@ -1,0 +1,64 @@
+//! What agents exchange to bootstrap or join a cluster.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use remora_identity::{BootstrapPromise, Proof, Sha256};
+use remora_model::{NodeId, NodeName, TokenId};
+use remora_state::Admission;
+
+/// An agent that can bootstrap a cluster together with others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootstrapCandidate {
+    pub name: NodeName,
+    /// Distinguishes the agent from another one with the same name. It is as durable as the
+    /// promise.
+    pub nonce: u128,
+    /// The number of pledges needed to bootstrap.
+    pub expect: u32,
+    pub promise: BootstrapPromise,
+}
+
+/// An agent's request to join the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct JoinRequest {
+    pub token: TokenId,
+    /// Certificate signing request for the agent's key: PKCS#10, DER.
+    pub request: Vec<u8>,
+    pub admission: Admission,
+    /// Made with the token's key, over this connection and the agent's key.
+    pub proof: Proof,
+}
+
+/// The response to an admitted agent: its id, its cluster and its certificates.
+#[derive(Serialize, Deserialize)]
+pub struct JoinResponse {
+    pub id: NodeId,
+    pub cluster: u128,
+    /// Certificate chain in DER, the new member's own certificate first.
+    pub chain: Vec<Vec<u8>>,
+    /// The certificate authority with its key. Sent to servers only, which admit other agents with
+    /// it.
+    pub authority: Option<Vec<u8>>,
+}
+
+impl fmt::Debug for JoinResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let JoinResponse { id, cluster, .. } = self;
+        write!(f, "JoinResponse({id} of {cluster:032x}, redacted)")
+    }
+}
+
+/// The response to an address over the limit. It contains no new reason for an agent that was
+/// rejected before.
+pub const TOO_MANY: &str = "too many tries from this address were denied: wait a little";
+
+/// Returns the hash of an agent's nonce. An agent that knows another one's nonce can take its id.
+/// So the member table, which every agent has, and the answers of candidates to unknown agents
+/// contain this hash instead.
+pub fn nonce_hash(nonce: u128) -> u128 {
+    let mut sum = Sha256::default();
+    sum.update(&nonce.to_be_bytes());
+    sum.finish().iter().take(16).fold(0, |all, byte| (all << 8) | u128::from(*byte))
+}
