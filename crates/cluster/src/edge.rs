@@ -8,6 +8,8 @@ pub mod exposed_ranges;
 pub mod followed_keys;
 pub mod history;
 pub mod local_node;
+pub mod login;
+pub mod name_claim;
 pub mod passthrough;
 pub mod receiver;
 pub mod rejoin;

@@ -1,12 +1,17 @@
 //! The handle through which the frontends use the cluster.
 
 pub mod acl_bootstrap;
+mod admin;
 pub mod audit;
 mod audit_targets;
 mod authenticate;
 pub mod client_forwarding;
 pub mod etcd_trailer;
 pub mod event_log;
+mod export;
+mod liveness;
+mod name_claim;
+mod own_tokens;
 pub mod probe;
 pub mod restore;
 pub mod server_stability;
@@ -31,6 +36,7 @@ use crate::peer::messages::Heartbeat;
 use crate::peer::own_tokens::OwnTokens;
 use crate::peer::retry;
 use crate::peer::status::{ClusterStatus, HeaderInfo, TtlStatus};
+use crate::server::propagation::is_sent_everywhere;
 use server_stability::ServerStability;
 
 /// How fresh the result of a read must be.
@@ -163,6 +169,20 @@ impl Cluster {
         };
         proposing.ended(applied.is_ok());
         applied
+    }
+
+    /// Waits until all that this agent has applied has reached the other agents: every server and
+    /// relay has applied it, and has sent it to the agents that replicate from it. Returns false if
+    /// one of them does not confirm that in time.
+    pub async fn reached_all(&self) -> bool {
+        let index = self.snapshot().applied().index;
+        match self.backend_slot.backend() {
+            Some(Backend::Server(server)) => is_sent_everywhere(server, index).await,
+            Some(Backend::Edge(edge)) => edge.is_sent_everywhere(index).await,
+            #[cfg(any(test, feature = "test-util"))]
+            Some(Backend::SingleNode(_)) => true,
+            None => false,
+        }
     }
 
     /// Sends a heartbeat to the leader. Idempotent, and never logged.

@@ -1,14 +1,18 @@
 //! An agent that holds the Raft log: its backend, its tasks, and the admission of other agents.
 
 pub mod backend;
+pub mod followed_keys;
 pub mod force_recovery;
+pub mod history;
 pub mod join_limit;
 pub mod join_server;
 pub mod jwt_login;
 pub mod leader;
 pub mod liveness;
+pub mod login;
 pub mod propagation;
 pub mod removed;
 pub mod tasks;
+pub mod token_comparison;
 
 pub use backend::Server;

@@ -14,14 +14,14 @@ use remora_state::Outcome;
 use remora_telemetry::Tracer;
 
 use super::handler::PeerService;
-use crate::edge::changed_token;
-use crate::edge::followed_keys::changed_keys;
 use crate::membership::credentials::AgentCredentials;
 use crate::peer::authorization::{decode_permitted, may_report};
 use crate::peer::messages::{self, Heartbeat, PeerInfo, PeerRequest, PeerResponse};
 use crate::peer::traced;
 use crate::replication::view_sender::advance_view;
+use crate::server::followed_keys::changed_keys;
 use crate::server::join_server::JoinServer;
+use crate::server::token_comparison;
 
 /// Checks the permission of each peer request, and passes allowed ones to the [`PeerService`].
 pub struct RequestAuthorizer {
@@ -116,7 +116,7 @@ impl RequestAuthorizer {
         };
         let member = caller.peer.map(|peer| peer.id).unwrap_or_default();
         let compare = async move {
-            Ok(messages::encode(&changed_token::compare(&server, member, token).await))
+            Ok(messages::encode(&token_comparison::compare(&server, member, token).await))
         };
         compare.boxed()
     }

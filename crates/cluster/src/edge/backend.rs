@@ -48,6 +48,8 @@ const PROPOSE_TIMEOUT: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of asking the upstream which members do not answer.
 const LIST_SILENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of asking whether all agents were sent an entry.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time without an upstream after which this agent counts as cut off. If another upstream is
 /// reachable, it is found sooner.
 const CUT_OFF: Duration = Duration::from_secs(1);
@@ -205,6 +207,13 @@ impl Edge {
             };
         silent.remove(&self.id());
         silent
+    }
+
+    /// Asks a server whether all servers and relays have sent the entry at `index`.
+    pub async fn is_sent_everywhere(&self, index: u64) -> bool {
+        let request = PeerRequest::WaitReplicated { index, everywhere: true };
+        let response = self.call_upstream(&request, PROPAGATION_TIMEOUT).await;
+        matches!(response, Some(PeerResponse::Replicated(true)))
     }
 
     /// Returns whether this agent has been without an upstream for `CUT_OFF`.

@@ -4,14 +4,12 @@
 //! restrictions of a token. The agent therefore asks a server to compare them, and joins again if
 //! they differ. It keeps its id, and replication follows the new policies.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use remora_lifecycle::{Backoff, Level, Repeats};
-use remora_model::{NodeId, TokenId, limits};
+use remora_model::{TokenId, limits};
 use remora_state::{State, Topic};
 
 use super::Edge;
@@ -20,8 +18,6 @@ use crate::membership::discovery::{JoinRejection, ask_servers};
 use crate::membership::join_client::request_join;
 use crate::peer::messages::join::TOO_MANY;
 use crate::peer::messages::{PeerRequest, PeerResponse, TokenComparison};
-use crate::peer::retry;
-use crate::server::Server;
 
 const SUBJECT: &str = "cluster/token";
 
@@ -106,30 +102,4 @@ async fn ask(edge: &Edge, token: TokenId) -> TokenComparison {
             _ => sleep(backoff.next_delay()).await,
         }
     }
-}
-
-/// Compares the restrictions of a join token with those of a member.
-pub async fn compare(server: &Server, member: NodeId, token: TokenId) -> PeerResponse {
-    let mut state = server.replica.snapshot();
-    // The token or the member may be newer than this server's state.
-    if state.token(token).is_none() || state.agent(member).is_none() {
-        let Ok(newest) = retry::read(server, &server.replica).await else {
-            return PeerResponse::NotYet;
-        };
-        state = newest;
-    }
-    if state.agent(member).is_none() {
-        return PeerResponse::NotYet;
-    }
-    let is_equal = as_set(state.token_policies(token)) == as_set(state.policies_of(member))
-        && as_set(state.token_services(token)) == as_set(state.member_services(member));
-    PeerResponse::TokenComparison(match state.token(token) {
-        None => TokenComparison::Unknown,
-        Some(_) if is_equal => TokenComparison::Equal,
-        Some(_) => TokenComparison::Different,
-    })
-}
-
-fn as_set<T: Ord>(list: Option<&Arc<[T]>>) -> Option<BTreeSet<&T>> {
-    list.map(|list| list.iter().collect())
 }

@@ -1,10 +1,10 @@
-//! Reads at past revisions: a server uses its history, others ask a server.
+//! Reads past revisions through the upstream, because only servers keep a history.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use remora_model::limits;
 use remora_net::rpc::CallError;
@@ -16,21 +16,8 @@ use crate::peer::error::ReadError;
 use crate::peer::messages::{self, PeerResponse};
 use crate::peer::retry::{LeaderClient, pause, pauses};
 
-/// Time for a server to apply as much of the log as the caller has. The request is retried.
-const CATCH_UP: Duration = Duration::from_secs(1);
 /// Timeout of the response, which may come through relays.
 pub const TIMEOUT: Duration = Duration::from_secs(4);
-
-/// Reads past revisions from a server's history. Returns `None` if the server does not reach the
-/// log index `seen` in time.
-pub async fn read_history(
-    replica: &Replica,
-    query: &HistoryQuery,
-    seen: u64,
-) -> Option<HistoryPage> {
-    timeout(CATCH_UP, replica.wait_for(seen)).await.ok()?;
-    Some(replica.snapshot().read_history(query))
-}
 
 /// Reads past revisions through the upstream. Retries for up to `limits::LEADER_TIMEOUT`.
 pub async fn read_via_upstream(
@@ -51,12 +38,6 @@ pub async fn read_via_upstream(
     };
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
     timeout_at(deadline, asked).await.map_err(|_| ReadError::NoLeader)
-}
-
-impl From<Option<HistoryPage>> for PeerResponse {
-    fn from(answer: Option<HistoryPage>) -> PeerResponse {
-        answer.map_or(PeerResponse::NotYet, PeerResponse::History)
-    }
 }
 
 /// Converts the response to a request for past revisions.

@@ -11,7 +11,7 @@ use crate::peer::messages::{Forwarding, PeerInfo, PeerRequest, PeerResponse};
 use crate::peer::read_index_batch::Urgency;
 use crate::peer::retry;
 use crate::replication::downstream::UpstreamState;
-use crate::server::propagation;
+use crate::replication::propagation;
 
 /// The serving side of a relay: answers or forwards the requests of the agents below it.
 pub struct Relay {
@@ -71,7 +71,7 @@ impl Relay {
                 PeerResponse::Replicated(propagation::is_sent(&self.replica, index).await)
             }
             PeerRequest::WaitReplicated { index, everywhere: true } => {
-                PeerResponse::Replicated(propagation::ask_upstream(&self.edge, index).await)
+                PeerResponse::Replicated(self.edge.is_sent_everywhere(index).await)
             }
             // Only the leader can answer these requests, and a relay never leads.
             PeerRequest::Propose { reach: Forwarding::Leader, .. }

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use zeroize::Zeroizing;
 
-use remora_access::{Caller, Level, PasswordHash, RequiredPermission, Resource};
-use remora_lifecycle::Backoff;
+use remora_access::{Caller, PasswordHash};
 use remora_model::{AclId, Revision, limits};
 use remora_net::http::AuditEntry;
 use remora_state::{Command, CommandRejected, Outcome};
@@ -16,17 +15,14 @@ use remora_state::{Command, CommandRejected, Outcome};
 use super::{Cluster, Consistency};
 use crate::backend::Backend;
 use crate::edge::Edge;
+use crate::edge::login::call_with_retry;
 use crate::membership::login::{self, AuthenticatedCaller, Credential};
 use crate::peer::error::{ProposeError, ReadError};
-use crate::peer::messages::auth::{LoginError, Secret};
+use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret};
 use crate::peer::messages::{PeerRequest, PeerResponse};
-use crate::peer::retry;
-use crate::server::Server;
 
 /// The user name with which etcd's clients send the secret of an ACL token as their password.
 const TOKEN: &str = "token";
-/// Minimum and maximum backoff before the upstream is asked again.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 /// How long a request with an unknown ACL token waits for this agent to catch up with the leader.
 const TOKEN_CATCH_UP: Duration = Duration::from_secs(1);
 
@@ -199,6 +195,27 @@ impl Cluster {
         Some(held.map(|_| secret.to_owned()).ok_or(LoginError::Wrong))
     }
 
+    /// Logs a program in. Waits until this agent knows the new token, up to a timeout.
+    pub async fn log_in(&self, login: JwtLogin) -> Result<LoggedIn, JwtLoginError> {
+        let logged_in = match self.backend_slot.backend() {
+            None => Err(JwtLoginError::NoLeader),
+            Some(Backend::Server(server)) => server.log_in(&login).boxed().await,
+            // The request is not retried: each login creates a token.
+            Some(Backend::Edge(edge)) => {
+                match edge.ask_upstream(&PeerRequest::JwtLogin(login)).boxed().await {
+                    Some(PeerResponse::JwtLogin(logged_in)) => logged_in,
+                    _ => Err(JwtLoginError::NoLeader),
+                }
+            }
+            #[cfg(any(test, feature = "test-util"))]
+            Some(Backend::SingleNode(_)) => Err(JwtLoginError::NoMethod),
+        }?;
+        let deadline = Instant::now() + limits::LEADER_TIMEOUT;
+        // The token is valid even if this agent does not know it yet.
+        let _ = timeout_at(deadline, self.replica.wait_for(logged_in.index)).await;
+        Ok(logged_in)
+    }
+
     /// Returns the secret of a token to a caller that may create tokens. Returns None if the caller
     /// may not read it, or if the agent that was asked does not know it.
     pub async fn reveal(
@@ -232,57 +249,5 @@ impl Cluster {
         password: Zeroizing<String>,
     ) -> Result<PasswordHash, LoginError> {
         self.authenticator.hash(password).await
-    }
-}
-
-impl Server {
-    /// Reads the newest acknowledged state first, so that an old password is rejected at once.
-    pub async fn login(
-        &self,
-        name: &str,
-        password: Zeroizing<String>,
-    ) -> Result<String, LoginError> {
-        let state = retry::read(self, &self.replica).await?;
-        self.authenticator.login(&state, name, password).await
-    }
-}
-
-impl Server {
-    pub fn reveal(&self, accessor: AclId, caller: &Caller) -> Option<Zeroizing<String>> {
-        let state = self.replica.snapshot();
-        state.authorize(caller, RequiredPermission::Rule(Resource::Acl, "", Level::Write)).ok()?;
-        self.authenticator.open(state.secret(accessor)?)
-    }
-}
-
-impl Edge {
-    /// Sends a request that contains a secret, without retries. An agent with policies sends the
-    /// request to a server, so that no relay can read it.
-    pub async fn ask_upstream(&self, request: &PeerRequest) -> Option<PeerResponse> {
-        match self.has_policies() {
-            true => self.ask_server(request, limits::LEADER_TIMEOUT).await,
-            false => self.call_upstream(request, limits::LEADER_TIMEOUT).await,
-        }
-    }
-}
-
-/// Sends a request to the upstream, and retries with backoff until a timeout. Each of these
-/// requests is safe to repeat, because it changes nothing.
-async fn call_with_retry<T>(
-    edge: &Edge,
-    request: impl Fn() -> PeerRequest,
-    read: impl Fn(PeerResponse) -> Option<T>,
-) -> Option<T> {
-    let deadline = Instant::now() + limits::LEADER_TIMEOUT;
-    let mut pauses = Backoff::new(BACKOFF.0, BACKOFF.1);
-    loop {
-        let reply = timeout_at(deadline, edge.ask_upstream(&request())).await.ok()?;
-        if let Some(read) = reply.and_then(&read) {
-            return Some(read);
-        }
-        if Instant::now() >= deadline {
-            return None;
-        }
-        sleep(pauses.next_delay()).await;
     }
 }

@@ -287,6 +287,12 @@ impl From<Result<ReadIndex, ReadIndexUnavailable>> for PeerResponse {
     }
 }
 
+impl From<Option<HistoryPage>> for PeerResponse {
+    fn from(answer: Option<HistoryPage>) -> PeerResponse {
+        answer.map_or(PeerResponse::NotYet, PeerResponse::History)
+    }
+}
+
 /// Proof that a quorum acknowledged the leader after the request had arrived.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndex {

@@ -21,11 +21,11 @@ use remora_replica::Replica;
 use remora_state::{Command, CommandRejected};
 use remora_telemetry::Metrics;
 
+use super::history;
 use super::join_server::is_reachable;
 use super::leader::consistency_check;
 use super::leader::expiry_loop::LeaderTasks;
-use super::propagation;
-use crate::edge::history;
+use super::propagation::is_sent_everywhere;
 use crate::membership::login::Authenticator;
 use crate::peer::addresses::{PeerAddresses, has_room};
 use crate::peer::error::ProposeError;
@@ -40,6 +40,7 @@ use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttemp
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, RaftRole};
 use crate::peer::traced;
 use crate::replication::messages::UpstreamStatus;
+use crate::replication::propagation::is_sent;
 
 /// Timeout of a proposal that was forwarded to the leader. It is longer than the leader's own
 /// timeout for the log.
@@ -266,10 +267,10 @@ impl Server {
                 PeerResponse::Reachable(is_reachable(self, id).await)
             }
             PeerRequest::WaitReplicated { index, everywhere: false } => {
-                PeerResponse::Replicated(propagation::is_sent(&self.replica, index).await)
+                PeerResponse::Replicated(is_sent(&self.replica, index).await)
             }
             PeerRequest::WaitReplicated { index, everywhere: true } => {
-                PeerResponse::Replicated(propagation::is_sent_everywhere(self, index).await)
+                PeerResponse::Replicated(is_sent_everywhere(self, index).await)
             }
             // `PeerService` and `RequestAuthorizer` answer these requests.
             PeerRequest::ListUnreachable

@@ -2,50 +2,22 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use futures::FutureExt as _;
-use tokio::time::{Instant, timeout_at};
 use uuid::Builder;
 use zeroize::Zeroizing;
 
 use remora_access::{AclCommand, AclRow, AclTokenPut, AuthMethod, AuthMethodCommand, SecretId};
 use remora_auth_method::{Binding, Claims, Config, JwtRejected, bind};
 use remora_lifecycle::rng;
-use remora_model::{AclId, limits};
+use remora_model::AclId;
 use remora_state::{Command, Outcome};
 
 use super::Server;
-use crate::backend::Backend;
-use crate::handle::Cluster;
 use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, Secret};
-use crate::peer::messages::{PeerRequest, PeerResponse};
 use crate::peer::retry;
 
 impl From<JwtRejected> for JwtLoginError {
     fn from(refused: JwtRejected) -> JwtLoginError {
         JwtLoginError::Wrong(refused.to_string())
-    }
-}
-
-impl Cluster {
-    /// Logs a program in. Waits until this agent knows the new token, up to a timeout.
-    pub async fn log_in(&self, login: JwtLogin) -> Result<LoggedIn, JwtLoginError> {
-        let logged_in = match self.backend_slot.backend() {
-            None => Err(JwtLoginError::NoLeader),
-            Some(Backend::Server(server)) => server.log_in(&login).boxed().await,
-            // The request is not retried: each login creates a token.
-            Some(Backend::Edge(edge)) => {
-                match edge.ask_upstream(&PeerRequest::JwtLogin(login)).boxed().await {
-                    Some(PeerResponse::JwtLogin(logged_in)) => logged_in,
-                    _ => Err(JwtLoginError::NoLeader),
-                }
-            }
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(_)) => Err(JwtLoginError::NoMethod),
-        }?;
-        let deadline = Instant::now() + limits::LEADER_TIMEOUT;
-        // The token is valid even if this agent does not know it yet.
-        let _ = timeout_at(deadline, self.replica.wait_for(logged_in.index)).await;
-        Ok(logged_in)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Liveness of members, from this agent's own calls and from the replicated state.
+//! Liveness of members, from this server's own calls and from the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,14 +8,12 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use remora_model::{Member, NodeId, Role};
 use remora_state::State;
 
 use super::Server;
-use crate::backend::Backend;
-use crate::handle::Cluster;
 use crate::membership::discovery::hello;
 use crate::peer::status::LEADERLESS;
 
@@ -23,8 +21,6 @@ use crate::peer::status::LEADERLESS;
 pub const SILENCE: Duration = LEADERLESS;
 /// Timeout of a call to a candidate for the leadership.
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
-/// Interval at which a stopping agent checks whether the cluster is reachable.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Last contact with one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,40 +119,9 @@ pub fn silent(server: &Server, contacts: &PeerContacts) -> BTreeSet<NodeId> {
     state.members().filter(|member| !answers(member)).map(|member| member.id).collect()
 }
 
-impl Cluster {
-    /// Returns the members that do not answer, as this agent or its upstream sees it.
-    pub async fn silent(&self) -> BTreeSet<NodeId> {
-        match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => silent(server, &self.server_stability.contacts),
-            Some(Backend::Edge(edge)) => edge.silent().await,
-            _ => {
-                let state = self.snapshot();
-                let silent = state.members().filter(|member| !state.is_alive(member));
-                silent.map(|member| member.id).collect()
-            }
-        }
-    }
-
-    /// Returns once this agent cannot report that it leaves: no quorum of voters answers, or no
-    /// upstream.
-    pub async fn until_cut_off(&self) {
-        loop {
-            let cut_off = match self.backend_slot.backend() {
-                Some(Backend::Server(server)) => !reaches_quorum(server).await,
-                Some(Backend::Edge(edge)) => edge.is_cut_off(),
-                _ => false,
-            };
-            if cut_off {
-                return;
-            }
-            sleep(CHECK_INTERVAL).await;
-        }
-    }
-}
-
 /// Returns whether a quorum of voters answers, as soon as the remaining calls cannot change the
 /// result.
-async fn reaches_quorum(server: &Server) -> bool {
+pub async fn reaches_quorum(server: &Server) -> bool {
     let voters = server.raft.status().borrow().voters.clone();
     let mut answer = usize::from(voters.contains(&server.id()));
     let others = voters.iter().copied().filter(|id| *id != server.id());

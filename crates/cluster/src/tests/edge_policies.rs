@@ -16,7 +16,7 @@ use remora_state::{
 
 use super::world::{Agent, SOON, World, until};
 use crate::backend::Backend;
-use crate::edge::followed_keys::changed_keys;
+use crate::server::followed_keys::changed_keys;
 use crate::{Config, ConfiguredRole, Consistency};
 
 const POLICY: AclId = AclId(9);

@@ -1,0 +1,65 @@
+//! Key checksums and backups. An agent that keeps no history asks a server for them.
+
+use std::sync::Arc;
+
+use remora_model::Revision;
+use remora_state::{KeyHash, State};
+
+use super::{Cluster, Consistency};
+use crate::backend::Backend;
+use crate::edge::export_client;
+use crate::membership::login::AuthenticatedCaller;
+use crate::peer::export::{Backup, ExportError, ExportKind, Request};
+
+impl Cluster {
+    /// Runs `work`, which reads a whole state of this agent, within the limit on such reads.
+    pub async fn scan<T: Send + 'static>(
+        &self,
+        state: Arc<State>,
+        work: impl FnOnce(&State) -> T + Send + 'static,
+    ) -> Result<T, ExportError> {
+        self.scans.run(state, work).await
+    }
+
+    /// Returns a checksum of the keys at `revision`; 0 is the current one. It is the same on all
+    /// servers.
+    pub async fn key_hash(
+        &self,
+        requester: &AuthenticatedCaller,
+        revision: Revision,
+    ) -> Result<KeyHash, ExportError> {
+        let state = self.read(Consistency::Local).await?;
+        match self.backend_slot.backend() {
+            Some(Backend::Edge(edge)) => {
+                let request = self.request(requester, ExportKind::KeyHash(revision));
+                export_client::key_hash(edge, &request).await
+            }
+            _ => self.scans.key_hash(state, revision).await,
+        }
+    }
+
+    /// Returns a backup of everything that was acknowledged before the call.
+    pub async fn back_up(&self, requester: &AuthenticatedCaller) -> Result<Backup, ExportError> {
+        self.back_up_at(Consistency::Linearizable, requester).await
+    }
+
+    /// Like [`Cluster::back_up`], but a server can also export its local state without asking other
+    /// servers. An agent that keeps no history asks a server in any case.
+    pub async fn back_up_at(
+        &self,
+        consistency: Consistency,
+        requester: &AuthenticatedCaller,
+    ) -> Result<Backup, ExportError> {
+        if let Some(Backend::Edge(edge)) = self.backend_slot.backend() {
+            return export_client::back_up(edge, &self.request(requester, ExportKind::Backup))
+                .await;
+        }
+        let state = self.read(consistency).await?;
+        self.scans.back_up(state).await
+    }
+
+    fn request(&self, requester: &AuthenticatedCaller, kind: ExportKind) -> Request {
+        let seen = self.snapshot().applied().index;
+        Request { kind, seen, caller: requester.sent.clone() }
+    }
+}

@@ -1,0 +1,75 @@
+//! Changes this agent's node only while the agent holds its name.
+
+use futures::FutureExt as _;
+use tokio::time::timeout;
+
+use remora_model::limits;
+use remora_state::names::NameCommand;
+use remora_state::{CatalogOp, Command, Outcome};
+
+use super::Cluster;
+use crate::backend::Backend;
+use crate::edge::Edge;
+use crate::edge::name_claim::TOPICS;
+use crate::peer::error::ProposeError;
+
+impl Cluster {
+    fn as_edge(&self) -> Option<&Edge> {
+        match self.backend_slot.backend() {
+            Some(Backend::Edge(edge)) => Some(edge),
+            _ => None,
+        }
+    }
+
+    /// Returns true if this agent may change its node.
+    pub fn holds_name(&self) -> bool {
+        let state = self.snapshot();
+        // A member that was removed after it failed gets its row back first.
+        let is_member = |edge: &Edge| !state.has_claims() || state.member(edge.id()).is_some();
+        self.as_edge().is_none_or(|edge| edge.holds_name(&state) && is_member(edge))
+    }
+
+    /// Returns true if another process runs with this agent's member id. Heartbeats of this one
+    /// would hide a failure of the other.
+    pub fn is_duplicate(&self) -> bool {
+        let state = self.snapshot();
+        self.as_edge().is_some_and(|edge| edge.holder(&state).is_some_and(|run| run != edge.run))
+    }
+
+    /// Waits up to `limits::LEADER_TIMEOUT` until this agent holds its name, or is refused it.
+    pub async fn wait_for_name(&self) -> Result<Outcome, ProposeError> {
+        let mut watch = self.watch(TOPICS);
+        let decided = async {
+            while !self.holds_name() {
+                let refusal = self.as_edge().and_then(|edge| edge.name_refusal(&self.snapshot()));
+                match refusal {
+                    Some(refusal) => return Outcome::Refused(refusal),
+                    None => watch.changed().await,
+                }
+            }
+            Outcome::Done
+        };
+        timeout(limits::LEADER_TIMEOUT, decided).await.map_err(|_| ProposeError::NoLeader)
+    }
+
+    /// Changes this agent's own node. The servers reject that once another process has the name.
+    /// With `releases` the agent stops: its name is free at once, and it never asks for it again.
+    pub async fn update_node(
+        &self,
+        ops: Vec<CatalogOp>,
+        releases: bool,
+    ) -> Result<Outcome, ProposeError> {
+        let edge = self.as_edge().filter(|_| self.snapshot().has_claims());
+        let command = match edge {
+            Some(edge) => {
+                Command::Name(NameCommand::Write { id: edge.id(), run: edge.run, ops, releases })
+            }
+            None => Command::Catalog(ops),
+        };
+        let outcome = self.propose(command).boxed().await?;
+        if let Some(edge) = self.as_edge().filter(|_| releases && outcome == Outcome::Done) {
+            edge.released.begin();
+        }
+        Ok(outcome)
+    }
+}
