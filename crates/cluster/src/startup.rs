@@ -28,19 +28,20 @@ use crate::membership::bootstrap_expect::{BootstrapDecision, Discovered, advice,
 use crate::membership::cert_renewal::CertRenewal;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::damaged_log::wait_for_quorum;
-use crate::membership::discovery::{JoinRejection, discover};
+use crate::membership::discovery::discover;
 use crate::membership::identity_store::IdentityStore;
-use crate::membership::join_client::join_any;
+use crate::membership::join_client::{JoinRejection, join_any};
 use crate::membership::join_log::{JoinFailures, bootstrapped, joined, resumed};
 use crate::membership::login::Authenticator;
-use crate::membership::name_conflict::{is_conflict, watch_conflicts};
+use crate::membership::name_conflict::watch_conflicts;
 use crate::membership::server_copy::CopyCheck;
 use crate::peer::addresses::PeerAddresses;
 use crate::peer::config::{Config, ConfiguredRole};
 use crate::peer::error::ClusterError;
 use crate::peer::export::ScanLimiter;
 use crate::peer::messages::PeerInfo;
-use crate::peer::messages::join::{BootstrapCandidate, TOO_MANY};
+use crate::peer::messages::denial::Denial;
+use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::raft_transport::RaftTransport;
 use crate::peer::read_batch::ReadBatcher;
 use crate::peer::retry;
@@ -154,11 +155,6 @@ enum JoinAttempt {
     /// The agent has changed its promise, and has to tell the other candidates.
     Promised,
     Failed(JoinRejection),
-}
-
-/// Returns true if an agent that was rejected like this may be admitted in another role.
-fn may_concern_role(rejection: &JoinRejection) -> bool {
-    matches!(rejection, JoinRejection::Refused(why) if why != TOO_MANY && !is_conflict(why))
 }
 
 impl Startup {
@@ -300,7 +296,7 @@ impl Startup {
         let mut rejected_as_server = false;
         loop {
             let attempt = match self.missing_token(identity_store.as_ref()) {
-                Some(why) => JoinAttempt::Failed(JoinRejection::Refused(why)),
+                Some(why) => JoinAttempt::Failed(JoinRejection::Refused(Denial::Other(why))),
                 None => self.attempt(identity_store.as_ref(), &mut rejected_as_server).await?,
             };
             match attempt {
@@ -368,7 +364,7 @@ impl Startup {
                     }
                     Err(why) => {
                         let is_auto = self.config.role == ConfiguredRole::Auto;
-                        *rejected_as_server = is_auto && may_concern_role(&why);
+                        *rejected_as_server = is_auto && why.may_concern_role();
                         why
                     }
                 }

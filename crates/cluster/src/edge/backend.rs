@@ -26,7 +26,6 @@ use super::local_node::LocalNode;
 use super::receiver::Upstream;
 use super::rejoin::REJOIN_FAILED;
 use crate::membership::credentials::AgentCredentials;
-use crate::membership::discovery::JoinRejection;
 use crate::membership::join_client::request_join;
 use crate::membership::member_row::contact;
 use crate::peer::authorization::is_own;
@@ -367,7 +366,8 @@ impl Edge {
                     // Check the table again once it has the new row.
                     watch.changed().await;
                 }
-                Err(JoinRejection::NotYet(why) | JoinRejection::Refused(why)) => {
+                Err(rejection) => {
+                    let why = rejection.to_string();
                     if repeats.is_new(&why) {
                         tracing::warn!(why, "{REJOIN_FAILED}");
                     }

@@ -14,9 +14,8 @@ use remora_state::{State, Topic};
 
 use super::Edge;
 use super::rejoin::Rejoin;
-use crate::membership::discovery::{JoinRejection, ask_servers};
-use crate::membership::join_client::request_join;
-use crate::peer::messages::join::TOO_MANY;
+use crate::membership::join_client::{JoinRejection, ask_servers, request_join};
+use crate::peer::messages::denial::Denial;
 use crate::peer::messages::{PeerRequest, PeerResponse, TokenComparison};
 
 const SUBJECT: &str = "cluster/token";
@@ -46,8 +45,8 @@ pub async fn apply(rejoin: &Rejoin, token: Option<TokenId>) {
                 Ok(()) => tracing::info!(
                     "applied the policies and services of the configured join token ({token})"
                 ),
-                Err(why) => {
-                    warn(rejoin, token, &why);
+                Err(denial) => {
+                    warn(rejoin, token, &denial.to_string());
                     // A new id means that the agent has joined again, with the configured token.
                     while edge.id() == id {
                         watch.changed().await;
@@ -61,19 +60,22 @@ pub async fn apply(rejoin: &Rejoin, token: Option<TokenId>) {
 
 /// Presents the token until a server decides. A rejection is not retried, because it counts against
 /// all agents at this address.
-async fn join(rejoin: &Rejoin, token: TokenId) -> Result<(), String> {
+async fn join(rejoin: &Rejoin, token: TokenId) -> Result<(), Denial> {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
     let mut repeats = Repeats::default();
     let present = |addr| async move {
         match request_join(&rejoin.agent_credentials, &rejoin.pool, addr, &rejoin.admission).await {
-            Err(JoinRejection::Refused(why)) if why != TOO_MANY => Ok(Err(why)),
+            Err(JoinRejection::Refused(denial)) if denial != Denial::TooManyAttempts => {
+                Ok(Err(denial))
+            }
             other => other.map(Ok),
         }
     };
     loop {
         match ask_servers(&rejoin.pool, &rejoin.replica, &rejoin.join, present).await {
             Ok(decision) => return decision.map(|admitted| rejoin.edge.set_id(admitted.node)),
-            Err(why) => {
+            Err(rejection) => {
+                let why = rejection.to_string();
                 if repeats.is_new(&why) {
                     warn(rejoin, token, &why);
                 }

@@ -11,7 +11,8 @@ use remora_state::{Command, CommandRejected, Outcome, State, Topic};
 
 use super::Edge;
 use crate::membership::name_claim::acquire;
-use crate::membership::name_conflict::{NameConflict, conflict_text};
+use crate::membership::name_conflict::NameConflict;
+use crate::peer::messages::denial::Denial;
 
 /// The topics under which the holder of a name changes.
 pub const TOPICS: [Topic; 2] = [Topic::Claims, Topic::Members];
@@ -54,9 +55,11 @@ impl Edge {
             let claim = Command::Name(NameCommand::Claim { id: self.id(), run: self.run, addr });
             match acquire(self, &self.replica, &claim).await {
                 Ok(Outcome::Done) => backoff.reset(),
-                Ok(Outcome::Refused(refusal)) => match conflict_text(&refusal) {
-                    Some(text) => sleep(conflict.report(&text)).await,
-                    None => sleep(backoff.next_delay()).await,
+                Ok(Outcome::Refused(refusal)) => match Denial::from(refusal) {
+                    denial @ Denial::NameConflict(_) => {
+                        sleep(conflict.report(&denial.to_string())).await
+                    }
+                    _ => sleep(backoff.next_delay()).await,
                 },
                 Ok(_) | Err(_) => sleep(backoff.next_delay()).await,
             }

@@ -12,9 +12,8 @@ use remora_state::Admission;
 
 use super::Edge;
 use crate::membership::credentials::AgentCredentials;
-use crate::membership::discovery::ask_servers;
-use crate::membership::join_client::request_join;
-use crate::membership::name_conflict::{NameConflict, is_conflict};
+use crate::membership::join_client::{JoinRejection, ask_servers, request_join};
+use crate::membership::name_conflict::NameConflict;
 
 const SUBJECT: &str = "cluster/admission";
 /// Logged for an agent that has to join again.
@@ -51,11 +50,12 @@ impl Rejoin {
                 Ok(()) => {
                     tracing::info!(id = %self.edge.id(), "rejoined the cluster");
                 }
-                Err(why) if is_conflict(&why) => {
+                Err(rejection) if rejection.is_name_conflict() => {
                     self.status_board.clear(SUBJECT);
-                    sleep(conflict.report(&why)).await;
+                    sleep(conflict.report(&rejection.to_string())).await;
                 }
-                Err(why) => {
+                Err(rejection) => {
+                    let why = rejection.to_string();
                     if repeats.is_new(&why) {
                         tracing::warn!(why, "{REJOIN_FAILED}");
                     }
@@ -71,7 +71,7 @@ impl Rejoin {
     }
 
     /// Asks the known servers, and those behind the names in `join`, to admit this agent.
-    async fn join_again(&self) -> Result<(), String> {
+    async fn join_again(&self) -> Result<(), JoinRejection> {
         let ask = |addr| request_join(&self.agent_credentials, &self.pool, addr, &self.admission);
         let admitted = ask_servers(&self.pool, &self.replica, &self.join, ask).await?;
         self.edge.set_id(admitted.node);

@@ -7,6 +7,7 @@ use remora_net::SourceLimit;
 use remora_replica::Replica;
 
 use super::Edge;
+use crate::peer::messages::denial::Denial;
 use crate::peer::messages::{Forwarding, PeerInfo, PeerRequest, PeerResponse};
 use crate::peer::read_index_batch::Urgency;
 use crate::peer::retry;
@@ -85,7 +86,7 @@ impl Relay {
             | PeerRequest::Renew { .. }
             | PeerRequest::CompareToken(_)
             | PeerRequest::FollowKeys { .. } => {
-                PeerResponse::Denied("only servers answer this request".to_owned())
+                PeerResponse::Denied(Denial::other("only servers answer this request"))
             }
         }
     }

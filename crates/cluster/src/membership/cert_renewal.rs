@@ -12,8 +12,7 @@ use remora_state::Topic;
 use remora_telemetry::{Gauge, Metrics};
 
 use super::credentials::AgentCredentials;
-use super::discovery::ask_servers;
-use super::join_client::request_renewal;
+use super::join_client::{JoinRejection, ask_servers, request_renewal};
 
 const SUBJECT: &str = "cluster/certificate";
 /// Interval at which the clock is checked, because it may jump.
@@ -75,7 +74,8 @@ impl CertRenewal {
                     jitter = rng::random();
                     wait = Duration::ZERO;
                 }
-                Err(why) => {
+                Err(rejection) => {
+                    let why = rejection.to_string();
                     if repeats.is_new(&why) {
                         tracing::warn!(why, "cannot renew the certificate yet");
                     }
@@ -90,8 +90,8 @@ impl CertRenewal {
         }
     }
 
-    async fn renew(&self) -> Result<(), String> {
-        if self.agent_credentials.sign_own().map_err(|error| error.to_string())? {
+    async fn renew(&self) -> Result<(), JoinRejection> {
+        if self.agent_credentials.sign_own()? {
             return Ok(());
         }
         let ask = |addr| request_renewal(&self.agent_credentials, &self.pool, addr);

@@ -5,15 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use rand::seq::SliceRandom;
 
-use remora_lifecycle::rng;
 use remora_net::reason;
 use remora_net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
-use remora_replica::Replica;
 
 use super::bootstrap_expect::Discovered;
-use super::name_conflict::is_conflict;
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 
 /// Timeout for an agent to say who it is.
@@ -111,43 +107,6 @@ fn without_silent_family(met: Vec<(SocketAddr, Discovered)>) -> Vec<Discovered> 
     let (v4, v6) = (answers(false), answers(true));
     let counts = |addr: &SocketAddr| if addr.is_ipv6() { v6 || !v4 } else { v4 || !v6 };
     met.into_iter().filter(|(addr, _)| counts(addr)).map(|(_, met)| met).collect()
-}
-
-/// Asks the servers of the member table, which is empty after a start, and then those behind the
-/// names in `join`, until one grants the request. If none does, returns the last one's reason.
-pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
-    pool: &ConnectionPool,
-    replica: &Replica,
-    join: &[String],
-    ask: impl Fn(SocketAddr) -> F,
-) -> Result<T, String> {
-    let state = replica.snapshot();
-    let mut addrs: Vec<_> = state.servers().map(|member| member.peer_addr).collect();
-    addrs.shuffle(&mut rng::Rng);
-    for name in join {
-        let named = pool.resolve(name).await.unwrap_or_default();
-        let new: Vec<_> = named.into_iter().filter(|addr| !addrs.contains(addr)).collect();
-        addrs.extend(new);
-    }
-    let mut last = "no server is known".to_owned();
-    for addr in addrs {
-        match ask(addr).await {
-            Ok(granted) => return Ok(granted),
-            // The leader has decided that, so every server would answer alike.
-            Err(JoinRejection::Refused(why)) if is_conflict(&why) => return Err(why),
-            Err(JoinRejection::NotYet(why) | JoinRejection::Refused(why)) => last = why,
-        }
-    }
-    Err(last)
-}
-
-/// The reason why an attempt to join failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum JoinRejection {
-    /// A retry may succeed soon. It is safe: `Command::AddMember` is idempotent on the nonce.
-    NotYet(String),
-    /// The cluster has rejected the agent.
-    Refused(String),
 }
 
 #[cfg(test)]

@@ -3,13 +3,18 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use rand::seq::SliceRandom;
+
 use remora_identity::{CertificateAuthority, IdentityError, LocalMember, prove};
+use remora_lifecycle::rng;
 use remora_model::{Role, limits};
 use remora_net::rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
+use remora_replica::Replica;
 use remora_state::Admission;
 
 use super::credentials::{AgentCredentials, Membership};
-use super::discovery::{JoinRejection, connect_error_text};
+use super::discovery::connect_error_text;
+use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::{JoinRequest, JoinResponse};
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 
@@ -20,9 +25,31 @@ fn not_yet(error: CallError) -> JoinRejection {
     JoinRejection::NotYet(why)
 }
 
+/// The reason why an attempt to join, or to renew a certificate, failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JoinRejection {
+    /// A retry may succeed soon. It is safe: `Command::AddMember` is idempotent on the nonce.
+    #[error("{0}")]
+    NotYet(String),
+    /// The cluster has rejected the agent, or the agent lacks the credentials to ask.
+    #[error("{0}")]
+    Refused(Denial),
+}
+
+impl JoinRejection {
+    pub fn is_name_conflict(&self) -> bool {
+        matches!(self, JoinRejection::Refused(Denial::NameConflict(_)))
+    }
+
+    /// Returns true if the agent may be admitted in another role.
+    pub fn may_concern_role(&self) -> bool {
+        matches!(self, JoinRejection::Refused(Denial::Other(_)))
+    }
+}
+
 impl From<IdentityError> for JoinRejection {
     fn from(error: IdentityError) -> JoinRejection {
-        JoinRejection::Refused(error.to_string())
+        JoinRejection::Refused(Denial::other(error))
     }
 }
 
@@ -53,7 +80,7 @@ pub async fn request_join(
     admission: &Admission,
 ) -> Result<LocalMember, JoinRejection> {
     let Some(token) = agent_credentials.token() else {
-        return Err(JoinRejection::Refused("a join token is required to join".to_owned()));
+        return Err(JoinRejection::Refused(Denial::other("a join token is required to join")));
     };
     let mut connection = connect(pool, addr).await?;
     let (request, spki) = agent_credentials.request()?;
@@ -84,6 +111,34 @@ pub async fn join_any(
         asked = request_join(credentials, pool, *addr, admission).await;
     }
     asked
+}
+
+/// Asks the servers of the member table, which is empty after a start, and then those behind the
+/// names in `join`, until one grants the request. If none does, returns the last one's reason.
+pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
+    pool: &ConnectionPool,
+    replica: &Replica,
+    join: &[String],
+    ask: impl Fn(SocketAddr) -> F,
+) -> Result<T, JoinRejection> {
+    let state = replica.snapshot();
+    let mut addrs: Vec<_> = state.servers().map(|member| member.peer_addr).collect();
+    addrs.shuffle(&mut rng::Rng);
+    for name in join {
+        let named = pool.resolve(name).await.unwrap_or_default();
+        let new: Vec<_> = named.into_iter().filter(|addr| !addrs.contains(addr)).collect();
+        addrs.extend(new);
+    }
+    let mut last = JoinRejection::NotYet("no server is known".to_owned());
+    for addr in addrs {
+        match ask(addr).await {
+            Ok(granted) => return Ok(granted),
+            // The leader has decided that, so every server would answer alike.
+            Err(rejection) if rejection.is_name_conflict() => return Err(rejection),
+            Err(rejection) => last = rejection,
+        }
+    }
+    Err(last)
 }
 
 fn adopt(

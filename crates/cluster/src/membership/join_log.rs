@@ -9,9 +9,9 @@ use remora_identity::LocalMember;
 use remora_lifecycle::{Level, Repeats, StatusBoard};
 use remora_model::{NodeId, NodeName, Role};
 
-use super::discovery::JoinRejection;
-use super::name_conflict::{NameConflict, is_conflict};
-use crate::peer::messages::join::TOO_MANY;
+use super::join_client::JoinRejection;
+use super::name_conflict::NameConflict;
+use crate::peer::messages::denial::Denial;
 use crate::peer::status::SUBJECT;
 
 /// No warning is logged before this time: agents that start together take a moment to find each
@@ -40,16 +40,15 @@ impl JoinFailures {
     }
 
     /// Reports a failed attempt. For a name conflict, returns the delay before the next one.
-    pub fn report(&mut self, why: &JoinRejection) -> Option<Duration> {
-        let (text, decided) = match why {
-            JoinRejection::Refused(why) => (why, true),
-            JoinRejection::NotYet(why) => (why, false),
-        };
-        if std::mem::replace(&mut self.was_rejected, decided) && text == TOO_MANY {
+    pub fn report(&mut self, rejection: &JoinRejection) -> Option<Duration> {
+        let decided = matches!(rejection, JoinRejection::Refused(_));
+        let is_limited = matches!(rejection, JoinRejection::Refused(Denial::TooManyAttempts));
+        if std::mem::replace(&mut self.was_rejected, decided) && is_limited {
             return None;
         }
-        let waiting = format!("waiting to join: {text}");
-        if decided && is_conflict(text) {
+        let why = rejection.to_string();
+        let waiting = format!("waiting to join: {why}");
+        if rejection.is_name_conflict() {
             self.status_board.clear(SUBJECT);
             return Some(self.conflict.report(&waiting));
         }
@@ -57,8 +56,8 @@ impl JoinFailures {
             self.conflict.clear();
         }
         self.status_board.set(SUBJECT, Level::Warning, waiting);
-        if (decided || self.since.elapsed() >= WARN_AFTER) && self.repeats.is_new(text) {
-            tracing::warn!(why = text, "cannot join the cluster yet");
+        if (decided || self.since.elapsed() >= WARN_AFTER) && self.repeats.is_new(&why) {
+            tracing::warn!(why, "cannot join the cluster yet");
         }
         None
     }

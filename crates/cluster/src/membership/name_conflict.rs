@@ -8,14 +8,13 @@ use tokio::time::{Instant, sleep};
 use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard, TaskContext};
 use remora_model::{ClusterTime, NodeId};
 use remora_replica::Replica;
-use remora_state::{CommandRejected, State, Topic};
+use remora_state::{State, Topic};
+
+use crate::peer::messages::denial::OWN_NAME;
 
 /// The entry of the refused agent. `/readyz` and `remora status` look for it.
 const OWN_SUBJECT: &str = "cluster/name";
 const SERVER_SUBJECT: &str = "cluster/duplicates";
-/// Ends every rejection for a name. The response to a join is only a text, so a joining agent
-/// recognizes a conflict by it.
-pub const OWN_NAME: &str = "give each agent its own `node`";
 /// Longest delay between the attempts of a refused agent. Each attempt is a log entry.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
 /// A server reports a conflict for this long after the last attempt.
@@ -23,22 +22,6 @@ const REPORTED_FOR: Duration = MAX_RETRY_DELAY.saturating_mul(3);
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of conflicts that a server lists. The rest are only counted.
 const MAX_LISTED: usize = 8;
-
-/// Returns the text for the refused agent, if the rejection is about its name.
-pub fn conflict_text(refusal: &CommandRejected) -> Option<String> {
-    let is_conflict = matches!(
-        refusal,
-        CommandRejected::NameTaken(_)
-            | CommandRejected::NameHeld { .. }
-            | CommandRejected::ExternalNode(_)
-    );
-    is_conflict.then(|| format!("{refusal}; {OWN_NAME}"))
-}
-
-/// Returns true if a join was rejected because of the agent's name.
-pub fn is_conflict(rejection: &str) -> bool {
-    rejection.ends_with(OWN_NAME)
-}
 
 /// The report and the backoff of an agent that is refused its name.
 pub struct NameConflict {

@@ -21,7 +21,8 @@ use remora_state::names::NameCommand;
 use super::bootstrap_expect::Discovered;
 use super::damaged_log::has_quorum;
 use super::discovery::{discover, hello};
-use super::name_conflict::{NameConflict, OWN_NAME};
+use super::name_conflict::NameConflict;
+use crate::peer::messages::denial::OWN_NAME;
 use crate::peer::messages::{self, Forwarding, PeerInfo, PeerRequest};
 
 /// How long a starting server waits for any other one to tell where it is known.

@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod auth;
 pub mod checksum;
+pub mod denial;
 pub mod join;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use super::error::ProposeError;
 use admin::{AdminRequest, AdminResponse};
 use auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
 use checksum::{ChecksumReport, ChecksumVerdict};
+use denial::Denial;
 use join::{BootstrapCandidate, JoinRequest, JoinResponse};
 
 /// Request from one agent to another. Released variants are frozen; a change is a new variant.
@@ -140,7 +142,7 @@ pub enum PeerResponse {
     Admin(AdminResponse),
     Joined(Box<JoinResponse>),
     /// The join or the renewal was rejected, for this reason.
-    Denied(String),
+    Denied(Denial),
     /// Certificate chain in DER, the member's own certificate first.
     Renewed(Vec<Vec<u8>>),
     /// True if the leader reaches the server in question.

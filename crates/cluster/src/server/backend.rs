@@ -30,6 +30,7 @@ use crate::membership::login::Authenticator;
 use crate::peer::addresses::{PeerAddresses, has_room};
 use crate::peer::error::ProposeError;
 use crate::peer::messages::auth::Secret;
+use crate::peer::messages::denial::Denial;
 use crate::peer::messages::{
     self, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
     ReadIndexUnavailable,
@@ -278,7 +279,7 @@ impl Server {
             | PeerRequest::CompareToken(_)
             | PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::Join(_) | PeerRequest::Renew { .. } => PeerResponse::Denied(
-                "join and renewal requests belong on the join channel".to_owned(),
+                Denial::other("join and renewal requests belong on the join channel"),
             ),
         }
     }

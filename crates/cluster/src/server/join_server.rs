@@ -20,9 +20,9 @@ use super::join_limit::JoinRateLimiter;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::hello;
 use crate::membership::name_claim::acquire;
-use crate::membership::name_conflict::{OWN_NAME, conflict_text, is_conflict};
 use crate::peer::error::{ProposeError, ReadError};
-use crate::peer::messages::join::{JoinRequest, JoinResponse, TOO_MANY, nonce_hash};
+use crate::peer::messages::denial::Denial;
+use crate::peer::messages::join::{JoinRequest, JoinResponse, nonce_hash};
 use crate::peer::messages::{self, PeerRequest, PeerResponse};
 use crate::peer::retry;
 
@@ -43,25 +43,25 @@ pub struct JoinServer {
 /// The reason why an agent is not admitted.
 enum JoinRefusal {
     /// Sent to the joining agent, and logged.
-    Denied(String),
+    Denied(Denial),
     /// The agent is not at fault, and retries with the same role.
     NotYet(ProposeError),
 }
 
 impl From<IdentityError> for JoinRefusal {
     fn from(error: IdentityError) -> JoinRefusal {
-        JoinRefusal::Denied(error.to_string())
+        JoinRefusal::Denied(Denial::other(error))
     }
 }
 
 impl From<CommandRejected> for JoinRefusal {
     fn from(refusal: CommandRejected) -> JoinRefusal {
-        JoinRefusal::Denied(conflict_text(&refusal).unwrap_or_else(|| refusal.to_string()))
+        JoinRefusal::Denied(refusal.into())
     }
 }
 
-fn denied<T>(why: impl Into<String>) -> Result<T, JoinRefusal> {
-    Err(JoinRefusal::Denied(why.into()))
+fn denied<T>(why: &str) -> Result<T, JoinRefusal> {
+    Err(JoinRefusal::Denied(Denial::other(why)))
 }
 
 impl JoinServer {
@@ -89,7 +89,7 @@ impl JoinServer {
     ) -> PeerResponse {
         let from = caller.addr;
         if !self.may_try(from.ip()) {
-            return PeerResponse::Denied(TOO_MANY.to_owned());
+            return PeerResponse::Denied(Denial::TooManyAttempts);
         }
         let (name, role) = (join_request.admission.name.clone(), join_request.admission.role);
         let token = join_request.token;
@@ -99,7 +99,8 @@ impl JoinServer {
                 tracing::info!(%from, %name, role, %token, %id, "agent joined");
                 PeerResponse::Joined(Box::new(join_response))
             }
-            Err(JoinRefusal::Denied(why)) => {
+            Err(JoinRefusal::Denied(denial)) => {
+                let why = denial.to_string();
                 let role = role.as_str();
                 let line = format!("{} {name} {why}", from.ip());
                 let mut repeats = self.repeats.lock();
@@ -108,10 +109,10 @@ impl JoinServer {
                 }
                 drop(repeats);
                 // Such an agent has proved its token, and must not lock out others at its address.
-                if !is_conflict(&why) {
+                if !matches!(denial, Denial::NameConflict(_)) {
                     self.record_rejection(from.ip());
                 }
-                PeerResponse::Denied(why)
+                PeerResponse::Denied(denial)
             }
             Err(JoinRefusal::NotYet(error)) => PeerResponse::Failed(error),
         }
@@ -158,11 +159,11 @@ impl JoinServer {
     pub fn renew(&self, caller: PeerCaller, request: &[u8]) -> PeerResponse {
         let (Some(peer), Some(authority)) = (caller.peer, self.agent_credentials.authority())
         else {
-            return PeerResponse::Denied("this agent cannot renew certificates".to_owned());
+            return PeerResponse::Denied(Denial::other("this agent cannot renew certificates"));
         };
         match self.issue(&authority, request, peer) {
             Ok(chain) => PeerResponse::Renewed(chain),
-            Err(error) => PeerResponse::Denied(error.to_string()),
+            Err(error) => PeerResponse::Denied(Denial::other(error)),
         }
     }
 }
@@ -269,7 +270,7 @@ async fn replace_dead_server(server: &Server, admission: &Admission) -> Result<(
         Some(true) => {
             report_rival(server, admission).await;
             let taken = format!("name taken: server {old}, called {name}, answers");
-            return denied(format!("{taken}; {OWN_NAME}"));
+            return Err(JoinRefusal::Denied(Denial::NameConflict(taken)));
         }
         None => return Err(JoinRefusal::NotYet(ProposeError::NoLeader)),
     }

@@ -20,6 +20,7 @@ use remora_telemetry::Metrics;
 
 use super::world::{Agent, SOON, World, until};
 use crate::membership::join_client::request_renewal;
+use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::JoinRequest;
 use crate::peer::messages::{PeerRequest, PeerResponse, decode, encode};
 use crate::{Clock, ConfiguredRole, start};
@@ -542,10 +543,10 @@ async fn a_proof_is_bound_to_its_connection_and_guessing_is_rate_limited() {
     let PeerResponse::Denied(why) = send(join_request(&[0; 32])).await else {
         panic!("a proof replayed")
     };
-    assert!(why.starts_with("wrong token"), "{why}");
+    assert!(why.to_string().starts_with("wrong token"), "{why}");
     let mut tries = 0;
     let is_wrong = |said| match said {
-        PeerResponse::Denied(why) => why.starts_with("wrong token"),
+        PeerResponse::Denied(why) => why.to_string().starts_with("wrong token"),
         _ => false,
     };
     while is_wrong(send(join_request(&[0; 32])).await) {
@@ -553,6 +554,6 @@ async fn a_proof_is_bound_to_its_connection_and_guessing_is_rate_limited() {
         assert!(tries < 100, "guessing is never limited");
     }
     let PeerResponse::Denied(why) = send(join_request(&own)).await else { panic!("now it waits") };
-    assert!(why.contains("too many tries"), "{why}");
+    assert_eq!(why, Denial::TooManyAttempts);
     server.stop().await;
 }

@@ -50,10 +50,6 @@ impl fmt::Debug for JoinResponse {
     }
 }
 
-/// The response to an address over the limit. It contains no new reason for an agent that was
-/// rejected before.
-pub const TOO_MANY: &str = "too many tries from this address were denied: wait a little";
-
 /// Returns the hash of an agent's nonce. An agent that knows another one's nonce can take its id.
 /// So the member table, which every agent has, and the answers of candidates to unknown agents
 /// contain this hash instead.
