@@ -3,6 +3,7 @@
 
 pub mod addresses;
 pub mod authorization;
+pub mod calls;
 pub mod config;
 pub mod error;
 pub mod export;

@@ -29,15 +29,13 @@ use crate::membership::credentials::AgentCredentials;
 use crate::membership::join_client::request_join;
 use crate::membership::member_row::contact;
 use crate::peer::authorization::is_own;
+use crate::peer::calls::{self, Call};
 use crate::peer::error::ProposeError;
 use crate::peer::messages::join::nonce_hash;
-use crate::peer::messages::{
-    self, Forwarding, Heartbeat, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
-};
+use crate::peer::messages::{Forwarding, Heartbeat, ReadIndex, ReadIndexUnavailable};
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
-use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt, forwarded};
+use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, SUBJECT};
-use crate::peer::traced;
 use crate::replication::downstream::UpstreamState;
 use crate::replication::messages::UpstreamStatus;
 
@@ -129,15 +127,9 @@ impl Edge {
         &self,
         heartbeats: Vec<Heartbeat>,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
-        let addr = self.upstream_addr().ok_or(ReadIndexUnavailable::NotYet)?;
-        let request =
-            messages::encode(&PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Cluster });
-        let answer = traced::call(&self.pool, addr, request, READ_INDEX_TIMEOUT);
-        // A dead upstream must not delay reads that another one could answer.
-        tokio::select! {
-            answer = answer => messages::confirmed(answer),
-            () = self.upstream_changed(addr) => Err(ReadIndexUnavailable::NotYet),
-        }
+        let call = calls::read_index(heartbeats, Forwarding::Cluster);
+        let confirmed = self.call_upstream(&call, READ_INDEX_TIMEOUT).await;
+        confirmed.unwrap_or(Err(ReadIndexUnavailable::NotYet))
     }
 
     pub async fn confirm_with(
@@ -154,26 +146,16 @@ impl Edge {
 
     /// Reads past revisions through the upstream. Returns `None` if the caller may retry.
     pub async fn read_history(&self, query: &HistoryQuery, seen: u64) -> Option<HistoryPage> {
-        let addr = self.upstream_addr()?;
-        let request = messages::encode(&PeerRequest::ReadHistory { query: query.clone(), seen });
-        tokio::select! {
-            answer = traced::call(&self.pool, addr, request, history::TIMEOUT) => {
-                history::answered(answer)
-            }
-            () = self.upstream_changed(addr) => None,
-        }
+        self.call_upstream(&calls::read_history(query.clone(), seen), history::TIMEOUT).await
     }
 
     /// Sends a request to the upstream. Returns `None` if there is no usable response.
-    pub async fn call_upstream(
-        &self,
-        request: &PeerRequest,
-        within: Duration,
-    ) -> Option<PeerResponse> {
+    pub async fn call_upstream<T>(&self, call: &Call<T>, within: Duration) -> Option<T> {
         let addr = self.upstream_addr()?;
-        let answer = traced::call(&self.pool, addr, messages::encode(request), within);
+        let response = call.send_traced(&self.pool, addr, within);
+        // A dead upstream must not delay requests that another one could answer.
         tokio::select! {
-            answer = answer => messages::decode(&answer.ok()?).ok(),
+            response = response => response.ok(),
             () = self.upstream_changed(addr) => None,
         }
     }
@@ -194,9 +176,9 @@ impl Edge {
     /// silent too.
     pub async fn silent(&self) -> BTreeSet<NodeId> {
         let mut silent =
-            match self.call_upstream(&PeerRequest::ListUnreachable, LIST_SILENT_TIMEOUT).await {
-                Some(PeerResponse::Unreachable(silent)) => silent,
-                _ => {
+            match self.call_upstream(&calls::list_unreachable(), LIST_SILENT_TIMEOUT).await {
+                Some(silent) => silent,
+                None => {
                     let (state, cut_off) = (self.replica.snapshot(), self.is_cut_off());
                     let is_silent = |member: &&Arc<Member>| {
                         !state.is_alive(member) || cut_off && member.role != Role::Edge
@@ -210,9 +192,8 @@ impl Edge {
 
     /// Asks a server whether all servers and relays have sent the entry at `index`.
     pub async fn is_sent_everywhere(&self, index: u64) -> bool {
-        let request = PeerRequest::WaitReplicated { index, everywhere: true };
-        let response = self.call_upstream(&request, PROPAGATION_TIMEOUT).await;
-        matches!(response, Some(PeerResponse::Replicated(true)))
+        let call = calls::wait_replicated(index, true);
+        self.call_upstream(&call, PROPAGATION_TIMEOUT).await.unwrap_or(false)
     }
 
     /// Returns whether this agent has been without an upstream for `CUT_OFF`.
@@ -397,9 +378,11 @@ impl LeaderClient for Edge {
         let names_token = matches!(command, Command::OnBehalfOf(_)) && self.has_policies();
         let addr = if names_token { self.server_addr() } else { self.upstream_addr() };
         let Some(addr) = addr else { return ProposeAttempt::NotYet };
-        let request =
-            messages::encode(&PeerRequest::Propose { command, reach: Forwarding::Cluster });
-        let answer = traced::call(&self.pool, addr, request, PROPOSE_TIMEOUT);
+        let answer = calls::propose(command, Forwarding::Cluster).send_traced(
+            &self.pool,
+            addr,
+            PROPOSE_TIMEOUT,
+        );
         let losses = |upstream: &Option<Upstream>| upstream.as_ref().map(|u| u.losses);
         let before = losses(&self.upstream.borrow());
         let mut upstream = self.upstream.clone();
@@ -408,7 +391,7 @@ impl LeaderClient for Edge {
             sleep(DEPOSED_LEADER_GRACE).await;
         };
         tokio::select! {
-            answer = answer => forwarded(answer),
+            answer = answer => answer.unwrap_or_else(ProposeAttempt::from),
             () = lost => ProposeAttempt::Failed(ProposeError::Unknown(format!(
                 "the upstream was lost before {addr} answered"
             ))),
@@ -422,7 +405,7 @@ impl LeaderClient for Edge {
 
     async fn catch_up(&self, replica: &Replica, index: u64) {
         let ask = async {
-            self.call_upstream(&PeerRequest::AdvanceView(index), READ_INDEX_TIMEOUT).await;
+            self.call_upstream(&calls::advance_view(index), READ_INDEX_TIMEOUT).await;
             pending().await
         };
         tokio::select! {

@@ -15,8 +15,9 @@ use remora_state::{State, Topic};
 use super::Edge;
 use super::rejoin::Rejoin;
 use crate::membership::join_client::{JoinRejection, ask_servers, request_join};
+use crate::peer::calls;
+use crate::peer::messages::TokenComparison;
 use crate::peer::messages::denial::Denial;
-use crate::peer::messages::{PeerRequest, PeerResponse, TokenComparison};
 
 const SUBJECT: &str = "cluster/token";
 
@@ -97,11 +98,11 @@ fn warn(rejoin: &Rejoin, token: TokenId, why: &str) {
 /// Asks servers until one answers.
 async fn ask(edge: &Edge, token: TokenId) -> TokenComparison {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-    let request = PeerRequest::CompareToken(token);
+    let call = calls::compare_token(token);
     loop {
-        match edge.ask_server(&request, limits::JOIN_TIMEOUT).await {
-            Some(PeerResponse::TokenComparison(comparison)) => return comparison,
-            _ => sleep(backoff.next_delay()).await,
+        match edge.ask_server(&call, limits::JOIN_TIMEOUT).await {
+            Some(comparison) => return comparison,
+            None => sleep(backoff.next_delay()).await,
         }
     }
 }

@@ -15,7 +15,8 @@ use remora_state::{HeldKeys, Topic};
 
 use super::Edge;
 use super::exposed_ranges::ExposedRanges;
-use crate::peer::messages::{FollowedKeys, PeerRequest, PeerResponse};
+use crate::peer::calls;
+use crate::peer::messages::FollowedKeys;
 
 /// Timeout of a request: longer than a server takes to catch up and to wait for a change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(14);
@@ -59,7 +60,7 @@ impl KeyFollower {
             seen = self.replica.snapshot().applied().index.max(seen);
             let checksum =
                 if exposed.is_uncertain() { HeldKeys::NO_CHECKSUM } else { held.checksum() };
-            let request = PeerRequest::FollowKeys { asked: asked.clone(), held: checksum, seen };
+            let call = calls::follow_keys(asked.clone(), checksum, seen);
             // A reader that subscribes to the same keys again does not cancel the request.
             let wants_others = async {
                 while subscriptions.changed().await.is_ok()
@@ -67,13 +68,13 @@ impl KeyFollower {
                 {}
             };
             let answer = tokio::select! {
-                answer = self.edge.ask_server_on(&pool, &request, REQUEST_TIMEOUT) => answer,
+                answer = self.edge.ask_server_on(&pool, &call, REQUEST_TIMEOUT) => answer,
                 () = wants_others => {
                     exposed.abandoned(asked);
                     continue;
                 }
             };
-            let Some(PeerResponse::Keys(index, keys)) = answer else {
+            let Some((index, keys)) = answer else {
                 exposed.abandoned(asked);
                 sleep(backoff.next_delay()).await;
                 continue;

@@ -3,17 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use remora_model::limits;
-use remora_net::rpc::CallError;
 use remora_replica::Replica;
 use remora_state::{HistoryPage, HistoryQuery};
 
 use super::Edge;
 use crate::peer::error::ReadError;
-use crate::peer::messages::{self, PeerResponse};
 use crate::peer::retry::{LeaderClient, pause, pauses};
 
 /// Timeout of the response, which may come through relays.
@@ -38,12 +35,4 @@ pub async fn read_via_upstream(
     };
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
     timeout_at(deadline, asked).await.map_err(|_| ReadError::NoLeader)
-}
-
-/// Converts the response to a request for past revisions.
-pub fn answered(answer: Result<Bytes, CallError>) -> Option<HistoryPage> {
-    match messages::decode(&answer.ok()?) {
-        Ok(PeerResponse::History(answer)) => Some(answer),
-        Ok(_) | Err(_) => None,
-    }
 }

@@ -7,6 +7,7 @@ use remora_net::SourceLimit;
 use remora_replica::Replica;
 
 use super::Edge;
+use crate::peer::calls;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::{Forwarding, PeerInfo, PeerRequest, PeerResponse};
 use crate::peer::read_index_batch::Urgency;
@@ -64,9 +65,11 @@ impl Relay {
             request @ (PeerRequest::ResolveToken(_)
             | PeerRequest::Login { .. }
             | PeerRequest::ReadTokenSecret { .. }
-            | PeerRequest::JwtLogin(_)) => {
-                self.edge.ask_upstream(&request).await.unwrap_or(PeerResponse::NotLeader)
-            }
+            | PeerRequest::JwtLogin(_)) => self
+                .edge
+                .ask_upstream(&calls::forward(request))
+                .await
+                .unwrap_or(PeerResponse::NotLeader),
             PeerRequest::ListUnreachable => PeerResponse::Unreachable(self.edge.silent().await),
             PeerRequest::WaitReplicated { index, everywhere: false } => {
                 PeerResponse::Replicated(propagation::is_sent(&self.replica, index).await)

@@ -15,7 +15,7 @@ use remora_state::HeldKeys;
 
 use super::Edge;
 use super::receiver::Upstream;
-use crate::peer::messages::{self, PeerRequest, PeerResponse};
+use crate::peer::calls::{self, Call, RequestError};
 
 /// How often an agent checks that the server in use is up to date.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -55,32 +55,27 @@ impl Edge {
     }
 
     /// Sends a request to a server. Returns `None` if there is no usable response.
-    pub async fn ask_server(
-        &self,
-        request: &PeerRequest,
-        within: Duration,
-    ) -> Option<PeerResponse> {
-        self.ask_server_on(&self.pool, request, within).await
+    pub async fn ask_server<T>(&self, call: &Call<T>, within: Duration) -> Option<T> {
+        self.ask_server_on(&self.pool, call, within).await
     }
 
     /// Like `ask_server`, on a connection of another pool.
-    pub async fn ask_server_on(
+    pub async fn ask_server_on<T>(
         &self,
         pool: &ConnectionPool,
-        request: &PeerRequest,
+        call: &Call<T>,
         within: Duration,
-    ) -> Option<PeerResponse> {
+    ) -> Option<T> {
         let addr = self.server_addr()?;
-        let answer = pool.call(addr, RpcChannel::Control, messages::encode(request), within);
-        let answer = tokio::select! {
-            answer = answer => answer,
+        let response = call.send(pool, addr, within);
+        let response = tokio::select! {
+            response = response => response,
             () = self.until_server(|now| now != Some(addr)) => return None,
         };
-        let answer = answer.ok().and_then(|answer| messages::decode(&answer).ok());
-        if answer.is_none() {
+        if matches!(response, Err(RequestError::Call(_) | RequestError::Malformed(_))) {
             self.avoid_server(addr);
         }
-        answer
+        response.ok()
     }
 
     /// Opens a connection without frames to a server, and returns it with the server's address.
@@ -121,9 +116,7 @@ impl Edge {
     async fn is_behind(&self, addr: SocketAddr) -> bool {
         // Without a checksum, the server answers as soon as it has the entry.
         let seen = self.replica.snapshot().applied().index;
-        let request =
-            PeerRequest::FollowKeys { asked: BTreeSet::new(), held: HeldKeys::NO_CHECKSUM, seen };
-        let request = messages::encode(&request);
-        self.pool.call(addr, RpcChannel::Control, request, CATCH_UP_TIMEOUT).await.is_err()
+        let call = calls::follow_keys(BTreeSet::new(), HeldKeys::NO_CHECKSUM, seen);
+        matches!(call.send(&self.pool, addr, CATCH_UP_TIMEOUT).await, Err(RequestError::Call(_)))
     }
 }

@@ -15,11 +15,9 @@ use remora_state::{Command, CommandRejected, Outcome};
 use super::{Cluster, Consistency};
 use crate::backend::Backend;
 use crate::edge::Edge;
-use crate::edge::login::call_with_retry;
 use crate::membership::login::{self, AuthenticatedCaller, Credential};
 use crate::peer::error::{ProposeError, ReadError};
-use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret};
-use crate::peer::messages::{PeerRequest, PeerResponse};
+use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError};
 
 /// The user name with which etcd's clients send the secret of an ACL token as their password.
 const TOKEN: &str = "token";
@@ -87,12 +85,7 @@ impl Cluster {
         edge: &Edge,
         token: &Arc<str>,
     ) -> Result<Caller, ReadError> {
-        let request = || PeerRequest::ResolveToken(Secret(Zeroizing::new(token.to_string())));
-        let token_info = call_with_retry(edge, request, |reply| match reply {
-            PeerResponse::TokenInfo(token_info) => Some(token_info),
-            _ => None,
-        });
-        let mut token_info = token_info.await.ok_or(ReadError::NoLeader)?;
+        let mut token_info = edge.resolve_token(token).await?;
         // The agent asks again before the token expires, which tells the server that it is in use.
         token_info.left /= 2;
         self.authenticator.cache_token(token, &token_info);
@@ -159,20 +152,7 @@ impl Cluster {
         }
         match self.backend_slot.backend() {
             None => Err(LoginError::NoLeader),
-            Some(Backend::Edge(edge)) => {
-                let request = || PeerRequest::Login {
-                    name: name.to_owned(),
-                    password: Secret(password.clone()),
-                };
-                let done = call_with_retry(edge, request, |reply| match reply {
-                    PeerResponse::LoggedIn(done) => Some(done),
-                    _ => None,
-                });
-                done.boxed()
-                    .await
-                    .unwrap_or(Err(LoginError::NoLeader))
-                    .map(|token| token.0.to_string())
-            }
+            Some(Backend::Edge(edge)) => edge.login(name, password).boxed().await,
             Some(Backend::Server(server)) => server.login(name, password).boxed().await,
             #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(_)) => {
@@ -200,13 +180,7 @@ impl Cluster {
         let logged_in = match self.backend_slot.backend() {
             None => Err(JwtLoginError::NoLeader),
             Some(Backend::Server(server)) => server.log_in(&login).boxed().await,
-            // The request is not retried: each login creates a token.
-            Some(Backend::Edge(edge)) => {
-                match edge.ask_upstream(&PeerRequest::JwtLogin(login)).boxed().await {
-                    Some(PeerResponse::JwtLogin(logged_in)) => logged_in,
-                    _ => Err(JwtLoginError::NoLeader),
-                }
-            }
+            Some(Backend::Edge(edge)) => edge.log_in(login).boxed().await,
             #[cfg(any(test, feature = "test-util"))]
             Some(Backend::SingleNode(_)) => Err(JwtLoginError::NoMethod),
         }?;
@@ -230,16 +204,7 @@ impl Cluster {
                 let state = self.snapshot();
                 state.secret(accessor).and_then(|sealed| self.authenticator.open(sealed))
             }
-            (Backend::Edge(edge), Caller::UnresolvedToken(token)) => {
-                let token = || Secret(Zeroizing::new(token.to_string()));
-                let request = || PeerRequest::ReadTokenSecret { accessor, token: token() };
-                let revealed = call_with_retry(edge, request, |reply| match reply {
-                    PeerResponse::TokenSecret(secret) => Some(secret),
-                    _ => None,
-                });
-                revealed.boxed().await.flatten().map(|secret| secret.0)
-            }
-            (Backend::Edge(_), _) => None,
+            (Backend::Edge(edge), sent) => edge.reveal(accessor, sent).boxed().await,
         }
     }
 

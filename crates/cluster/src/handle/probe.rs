@@ -64,8 +64,8 @@ impl Prober {
             Err(error) => return ProbeResult::Foreign(format!("{addr}: {error}")),
         };
         let stranger = |why: &str| ProbeResult::Foreign(format!("{addr} {why}"));
-        match discovery::hello_over(&mut connection, addr, &me).await {
-            Err(why) => ProbeResult::Foreign(why),
+        match discovery::hello_over(&mut connection, &me).await {
+            Err(error) => ProbeResult::Foreign(error.to_string()),
             Ok(other) if other.run == me.run => ProbeResult::Member,
             Ok(other) if other.cluster == 0 => stranger("belongs to no cluster yet"),
             Ok(_) if own == 0 => stranger(

@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
-use remora_net::rpc::{ConnectionPool, RpcChannel};
+use remora_net::rpc::ConnectionPool;
 use remora_raft::OpenError;
 
-use crate::peer::messages::{self, Forwarding, PeerRequest};
+use crate::peer::calls;
+use crate::peer::messages::Forwarding;
 
 /// Timeout for one server to have a quorum confirm the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,12 +41,8 @@ pub async fn wait_for_quorum(
 pub async fn has_quorum(pool: &ConnectionPool, others: &[String]) -> bool {
     for name in others {
         for addr in pool.resolve(name).await.unwrap_or_default() {
-            let request = messages::encode(&PeerRequest::ReadIndex {
-                heartbeats: Vec::new(),
-                reach: Forwarding::Cluster,
-            });
-            let answer = pool.call(addr, RpcChannel::Control, request, READ_INDEX_TIMEOUT).await;
-            if messages::confirmed(answer).is_ok() {
+            let call = calls::read_index(Vec::new(), Forwarding::Cluster);
+            if matches!(call.send(pool, addr, READ_INDEX_TIMEOUT).await, Ok(Ok(_))) {
                 return true;
             }
         }

@@ -10,7 +10,8 @@ use remora_net::reason;
 use remora_net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 
 use super::bootstrap_expect::Discovered;
-use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
+use crate::peer::calls::{self, RequestError};
+use crate::peer::messages::PeerInfo;
 
 /// Timeout for an agent to say who it is.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,13 +21,8 @@ pub async fn hello(
     pool: &ConnectionPool,
     addr: SocketAddr,
     me: &PeerInfo,
-) -> Result<PeerInfo, String> {
-    let request = messages::encode(&PeerRequest::Hello(me.clone()));
-    let answer = pool
-        .call(addr, RpcChannel::Control, request, HELLO_TIMEOUT)
-        .await
-        .map_err(|e| e.to_string())?;
-    peer_info(addr, &answer)
+) -> Result<PeerInfo, RequestError> {
+    calls::hello(me.clone()).send(pool, addr, HELLO_TIMEOUT).await
 }
 
 /// Like [`hello`], for an agent that may belong to no cluster or another one, or may not be
@@ -40,11 +36,11 @@ async fn identify(pool: &ConnectionPool, addr: SocketAddr, me: &PeerInfo) -> Dis
         }
         Err(error) => return Discovered::Unreachable(connect_error_text(addr, &error)),
     };
-    match hello_over(&mut connection, addr, me).await {
+    match hello_over(&mut connection, me).await {
         Ok(other) if other.run == me.run => Discovered::Myself,
         Ok(other) if other.cluster == 0 => Discovered::NonMember(addr, other.candidate),
         Ok(other) => Discovered::Member(addr, other),
-        Err(why) => Discovered::Unreachable(why),
+        Err(error) => Discovered::Unreachable(error.to_string()),
     }
 }
 
@@ -53,23 +49,12 @@ pub fn connect_error_text(addr: SocketAddr, error: &io::Error) -> String {
     format!("{addr}: {}", reason(error))
 }
 
-/// Asks the agent at the other end of a connection to `addr` who it is.
+/// Asks the agent at the other end of a connection who it is.
 pub async fn hello_over(
     connection: &mut DedicatedConnection,
-    addr: SocketAddr,
     me: &PeerInfo,
-) -> Result<PeerInfo, String> {
-    let request = messages::encode(&PeerRequest::Hello(me.clone()));
-    let answer =
-        connection.call(request, HELLO_TIMEOUT).await.map_err(|error| error.to_string())?;
-    peer_info(addr, &answer)
-}
-
-fn peer_info(addr: SocketAddr, answer: &[u8]) -> Result<PeerInfo, String> {
-    match messages::decode(answer) {
-        Ok(PeerResponse::Hello(peer_info)) => Ok(peer_info),
-        Ok(_) | Err(_) => Err(format!("{addr} gave an unexpected response type")),
-    }
+) -> Result<PeerInfo, RequestError> {
+    calls::hello(me.clone()).send_over(connection, HELLO_TIMEOUT).await
 }
 
 /// Asks all agents behind the names in `join` who they are.

@@ -8,22 +8,18 @@ use rand::seq::SliceRandom;
 use remora_identity::{CertificateAuthority, IdentityError, LocalMember, prove};
 use remora_lifecycle::rng;
 use remora_model::{Role, limits};
-use remora_net::rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
+use remora_net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_replica::Replica;
 use remora_state::Admission;
 
 use super::credentials::{AgentCredentials, Membership};
 use super::discovery::connect_error_text;
+use crate::peer::calls::{self, RequestError};
+use crate::peer::messages::PeerInfo;
 use crate::peer::messages::denial::Denial;
-use crate::peer::messages::join::{JoinRequest, JoinResponse};
-use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
+use crate::peer::messages::join::{JoinRefusal, JoinRequest, JoinResponse};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
-
-fn not_yet(error: CallError) -> JoinRejection {
-    let (CallError::NotSent(why) | CallError::Lost(why)) = error;
-    JoinRejection::NotYet(why)
-}
 
 /// The reason why an attempt to join, or to renew a certificate, failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,22 +49,18 @@ impl From<IdentityError> for JoinRejection {
     }
 }
 
+impl From<RequestError> for JoinRejection {
+    fn from(error: RequestError) -> JoinRejection {
+        JoinRejection::NotYet(error.to_string())
+    }
+}
+
 async fn connect(
     pool: &ConnectionPool,
     addr: SocketAddr,
 ) -> Result<DedicatedConnection, JoinRejection> {
     let connection = pool.exchange(addr, RpcChannel::Join).await;
     connection.map_err(|error| JoinRejection::NotYet(connect_error_text(addr, &error)))
-}
-
-async fn call(
-    connection: &mut DedicatedConnection,
-    request: &PeerRequest,
-    within: Duration,
-) -> Result<PeerResponse, JoinRejection> {
-    let answer = connection.call(messages::encode(request), within).await.map_err(not_yet)?;
-    messages::decode(&answer)
-        .map_err(|_| JoinRejection::NotYet("an unexpected response type".to_owned()))
 }
 
 /// Asks the server at `addr` to admit this agent. Everything in the response is durable on return.
@@ -86,12 +78,11 @@ pub async fn request_join(
     let (request, spki) = agent_credentials.request()?;
     let proof = prove(&token.key()?, &connection.caller.binding, &spki)?;
     let (admission, role) = (admission.clone(), admission.role);
-    let join_request = Box::new(JoinRequest { token: token.id(), request, admission, proof });
-    match call(&mut connection, &PeerRequest::Join(join_request), limits::JOIN_TIMEOUT).await? {
-        PeerResponse::Joined(join_response) => adopt(agent_credentials, role, *join_response),
-        PeerResponse::Denied(why) => Err(JoinRejection::Refused(why)),
-        PeerResponse::Failed(error) => Err(JoinRejection::NotYet(error.to_string())),
-        _ => Err(JoinRejection::NotYet(format!("{addr} gave an unexpected response type"))),
+    let call = calls::join(JoinRequest { token: token.id(), request, admission, proof });
+    match call.send_over(&mut connection, limits::JOIN_TIMEOUT).await? {
+        Ok(join_response) => adopt(agent_credentials, role, join_response),
+        Err(JoinRefusal::Denied(denial)) => Err(JoinRejection::Refused(denial)),
+        Err(JoinRefusal::NotYet(error)) => Err(JoinRejection::NotYet(error.to_string())),
     }
 }
 
@@ -163,9 +154,6 @@ pub async fn request_renewal(
 ) -> Result<(), JoinRejection> {
     let mut connection = connect(pool, addr).await?;
     let (request, _) = agent_credentials.request()?;
-    match call(&mut connection, &PeerRequest::Renew { request }, RENEWAL_TIMEOUT).await? {
-        PeerResponse::Renewed(chain) => Ok(agent_credentials.renew(chain)?),
-        PeerResponse::Denied(why) => Err(JoinRejection::Refused(why)),
-        _ => Err(JoinRejection::NotYet(format!("{addr} gave an unexpected response type"))),
-    }
+    let renewed = calls::renew(request).send_over(&mut connection, RENEWAL_TIMEOUT).await?;
+    Ok(agent_credentials.renew(renewed.map_err(JoinRejection::Refused)?)?)
 }

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use remora_identity::LocalMember;
 use remora_lifecycle::StatusBoard;
 use remora_model::NodeName;
-use remora_net::rpc::{ConnectionPool, RpcChannel};
+use remora_net::rpc::ConnectionPool;
 use remora_state::Command;
 use remora_state::names::NameCommand;
 
@@ -22,8 +22,9 @@ use super::bootstrap_expect::Discovered;
 use super::damaged_log::has_quorum;
 use super::discovery::{discover, hello};
 use super::name_conflict::NameConflict;
+use crate::peer::calls;
 use crate::peer::messages::denial::OWN_NAME;
-use crate::peer::messages::{self, Forwarding, PeerInfo, PeerRequest};
+use crate::peer::messages::{Forwarding, PeerInfo};
 
 /// How long a starting server waits for any other one to tell where it is known.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,11 +80,9 @@ impl CopyCheck<'_> {
     /// Tells the cluster of the conflict. Returns the text for this agent's own report.
     pub async fn report(&self, original: SocketAddr) -> String {
         let report = NameCommand::ReportRival { id: self.me.node, addr: self.own.addr.ip() };
-        let command = Command::Name(report);
-        let request =
-            messages::encode(&PeerRequest::Propose { command, reach: Forwarding::Cluster });
+        let call = calls::propose(Command::Name(report), Forwarding::Cluster);
         // The conflict is reported here in any case.
-        let _ = self.pool.call(original, RpcChannel::Control, request, REPORT_TIMEOUT).await;
+        let _ = call.send(self.pool, original, REPORT_TIMEOUT).await;
         format!(
             "the name {} is in use by another agent, which is alive at {original}, and this \
              data_dir is a copy of that server's; empty it, and {OWN_NAME}",

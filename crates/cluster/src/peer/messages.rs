@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use remora_model::{AclId, KeyRange, LeaseId, NodeId, Revision, SessionId, TokenId};
-use remora_net::rpc::{CallError, NotHandled};
+use remora_net::rpc::NotHandled;
 use remora_state::{Command, Effect, HeldKeys, HistoryPage, HistoryQuery, Outcome};
 
 use super::error::ProposeError;
@@ -267,16 +267,6 @@ pub enum ReadIndexUnavailable {
     NotYet,
     /// The leader cannot reach a quorum.
     NoQuorum,
-}
-
-/// Converts the response to a read-index request.
-pub fn confirmed(answer: Result<Bytes, CallError>) -> Result<ReadIndex, ReadIndexUnavailable> {
-    let answer = answer.map_err(|_| ReadIndexUnavailable::NotYet)?;
-    match decode(&answer) {
-        Ok(PeerResponse::ReadIndex(confirmed)) => Ok(confirmed),
-        Ok(PeerResponse::NoQuorum) => Err(ReadIndexUnavailable::NoQuorum),
-        Ok(_) | Err(_) => Err(ReadIndexUnavailable::NotYet),
-    }
 }
 
 impl From<Result<ReadIndex, ReadIndexUnavailable>> for PeerResponse {

@@ -5,17 +5,17 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use remora_lifecycle::Backoff;
 use remora_model::{Revision, limits};
-use remora_net::rpc::{CallError, NotHandled};
+use remora_net::rpc::CallError;
 use remora_replica::Replica;
 use remora_state::{Command, Effect, Outcome, State};
 
+use super::calls::RequestError;
 use super::error::{ProposeError, ReadError};
-use super::messages::{self, Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, TtlVerdict};
+use super::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable, TtlVerdict};
 use super::status::TtlStatus;
 
 /// A leader without a quorum is not asked again if less than this is left before the deadline.
@@ -34,22 +34,13 @@ pub enum ProposeAttempt {
     Failed(ProposeError),
 }
 
-/// Converts the response to a forwarded proposal. If the leader may have handled the proposal, the
-/// outcome is unknown.
-pub fn forwarded(answer: Result<Bytes, CallError>) -> ProposeAttempt {
-    let unknown = |why: String| ProposeAttempt::Failed(ProposeError::Unknown(why));
-    match answer {
-        Ok(answer) => match messages::decode(&answer) {
-            Ok(PeerResponse::Proposed { outcome, index, revision }) => {
-                ProposeAttempt::Done(Effect { outcome, revision }, index)
-            }
-            Ok(PeerResponse::NotLeader) => ProposeAttempt::NotYet,
-            Ok(PeerResponse::Failed(error)) => ProposeAttempt::Failed(error),
-            Ok(_) => unknown("unexpected response type".to_owned()),
-            Err(NotHandled(why)) => unknown(why),
-        },
-        Err(CallError::NotSent(_)) => ProposeAttempt::NotYet,
-        Err(CallError::Lost(why)) => unknown(why),
+impl From<RequestError> for ProposeAttempt {
+    /// If the other agent may have handled the proposal, its outcome is unknown.
+    fn from(error: RequestError) -> ProposeAttempt {
+        match error {
+            RequestError::Call(CallError::NotSent(_)) => ProposeAttempt::NotYet,
+            error => ProposeAttempt::Failed(ProposeError::Unknown(error.to_string())),
+        }
     }
 }
 

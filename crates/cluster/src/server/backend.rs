@@ -28,18 +28,17 @@ use super::leader::expiry_loop::LeaderTasks;
 use super::propagation::is_sent_everywhere;
 use crate::membership::login::Authenticator;
 use crate::peer::addresses::{PeerAddresses, has_room};
+use crate::peer::calls;
 use crate::peer::error::ProposeError;
 use crate::peer::messages::auth::Secret;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::{
-    self, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
-    ReadIndexUnavailable,
+    Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
 use crate::peer::raft_transport;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
-use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt, forwarded};
+use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, RaftRole};
-use crate::peer::traced;
 use crate::replication::messages::UpstreamStatus;
 use crate::replication::propagation::is_sent;
 
@@ -320,10 +319,11 @@ impl Server {
     /// Forwards a proposal to the leader that Raft knows. Sends it at most once.
     async fn forward(&self, leader: NodeId, command: &Command) -> ProposeAttempt {
         let Some(addr) = self.peer_addresses.addr(leader) else { return ProposeAttempt::NotYet };
-        let command = command.clone();
-        let request =
-            messages::encode(&PeerRequest::Propose { command, reach: Forwarding::Leader });
-        let answer = traced::call(&self.pool, addr, request, FORWARD_TIMEOUT);
+        let answer = calls::propose(command.clone(), Forwarding::Leader).send_traced(
+            &self.pool,
+            addr,
+            FORWARD_TIMEOUT,
+        );
         let mut status = self.raft.status();
         let deposed = async move {
             let other = |now: &remora_raft::Status| now.leader.is_some_and(|now| now != leader);
@@ -331,7 +331,7 @@ impl Server {
             sleep(DEPOSED_LEADER_GRACE).await;
         };
         tokio::select! {
-            answer = answer => forwarded(answer),
+            answer = answer => answer.unwrap_or_else(ProposeAttempt::from),
             () = deposed => ProposeAttempt::Failed(ProposeError::Unknown(format!(
                 "server {leader} lost the leadership before it answered"
             ))),
@@ -364,13 +364,15 @@ impl Server {
             return self.confirm_here(heartbeats).await;
         }
         let addr = self.peer_addresses.addr(leader).ok_or(ReadIndexUnavailable::NotYet)?;
-        let request =
-            messages::encode(&PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Leader });
-        let answer = traced::call(&self.pool, addr, request, READ_INDEX_TIMEOUT);
+        let answer = calls::read_index(heartbeats, Forwarding::Leader).send_traced(
+            &self.pool,
+            addr,
+            READ_INDEX_TIMEOUT,
+        );
         let mut status = self.raft.status();
         let other = status.wait_for(|now| now.leader.is_some_and(|now| now != leader));
         tokio::select! {
-            answer = answer => messages::confirmed(answer),
+            answer = answer => answer.unwrap_or(Err(ReadIndexUnavailable::NotYet)),
             _ = other => Err(ReadIndexUnavailable::NotYet),
         }
     }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use remora_identity::{CertificateAuthority, IdentityError, requested_spki, verify_proof};
 use remora_lifecycle::Repeats;
 use remora_model::{NodeId, Role, TokenId};
-use remora_net::rpc::{Peer, PeerCaller, RpcChannel};
+use remora_net::rpc::{Peer, PeerCaller};
 use remora_state::names::NameCommand;
 use remora_state::{Admission, Command, CommandRejected, Outcome, State};
 
@@ -20,10 +20,11 @@ use super::join_limit::JoinRateLimiter;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::hello;
 use crate::membership::name_claim::acquire;
+use crate::peer::calls;
 use crate::peer::error::{ProposeError, ReadError};
+use crate::peer::messages::PeerResponse;
 use crate::peer::messages::denial::Denial;
-use crate::peer::messages::join::{JoinRequest, JoinResponse, nonce_hash};
-use crate::peer::messages::{self, PeerRequest, PeerResponse};
+use crate::peer::messages::join::{JoinRefusal, JoinRequest, JoinResponse, nonce_hash};
 use crate::peer::retry;
 
 /// A server that does not answer for this long is gone, and another server may take its name.
@@ -38,14 +39,6 @@ pub struct JoinServer {
     since: Instant,
     /// Suppresses repeated log lines, because a rejected agent keeps asking.
     repeats: Mutex<Repeats>,
-}
-
-/// The reason why an agent is not admitted.
-enum JoinRefusal {
-    /// Sent to the joining agent, and logged.
-    Denied(Denial),
-    /// The agent is not at fault, and retries with the same role.
-    NotYet(ProposeError),
 }
 
 impl From<IdentityError> for JoinRefusal {
@@ -286,12 +279,7 @@ async fn ask_leader(server: &Server, id: NodeId) -> Option<bool> {
         return Some(is_reachable(server, id).await);
     }
     let addr = server.peer_addresses.addr(leader)?;
-    let request = messages::encode(&PeerRequest::CheckReachable(id));
-    let answer = server.pool.call(addr, RpcChannel::Control, request, PROBE_TIMEOUT).await.ok()?;
-    match messages::decode(&answer).ok()? {
-        PeerResponse::Reachable(reachable) => Some(reachable),
-        _ => None,
-    }
+    calls::check_reachable(id).send(&server.pool, addr, PROBE_TIMEOUT).await.ok()
 }
 
 /// Returns true if a server answers within two seconds.

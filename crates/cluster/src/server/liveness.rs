@@ -153,7 +153,7 @@ pub async fn call(server: &Server, id: NodeId) -> (NodeId, Option<String>) {
     let missed = match hello(&server.pool, addr, &server.peer_info()).await {
         Ok(other) if other.id == id => None,
         Ok(_) => Some(format!("another agent answers at {addr}")),
-        Err(why) => Some(why),
+        Err(error) => Some(error.to_string()),
     };
     (id, missed)
 }

@@ -5,10 +5,9 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use remora_model::Member;
-use remora_net::rpc::RpcChannel;
 
 use super::Server;
-use crate::peer::messages::{self, PeerRequest, PeerResponse};
+use crate::peer::calls;
 use crate::replication::propagation::is_sent;
 
 /// Timeout of the request to one agent.
@@ -27,8 +26,5 @@ pub async fn is_sent_everywhere(server: &Server, index: u64) -> bool {
 
 async fn confirms(server: &Server, other: &Member, index: u64) -> bool {
     let addr = server.peer_addresses.addr(other.id).unwrap_or(other.peer_addr);
-    let request = messages::encode(&PeerRequest::WaitReplicated { index, everywhere: false });
-    let response = server.pool.call(addr, RpcChannel::Control, request, TIMEOUT).await;
-    let response = response.ok().and_then(|response| messages::decode(&response).ok());
-    matches!(response, Some(PeerResponse::Replicated(true)))
+    calls::wait_replicated(index, false).send(&server.pool, addr, TIMEOUT).await.unwrap_or(false)
 }

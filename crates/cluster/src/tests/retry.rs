@@ -1,5 +1,6 @@
 //! Retries: which requests are repeated, for how long, and which never are.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -15,11 +16,12 @@ use remora_model::{LeaseId, NodeId, limits};
 use remora_net::rpc::CallError;
 use remora_state::{Command, Effect, Outcome, SnapshotScope};
 
+use crate::peer::calls;
 use crate::peer::messages::{
-    Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, TtlVerdict, confirmed, encode,
+    Forwarding, Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, TtlVerdict, encode,
 };
 use crate::peer::read_index_batch::{MERGE_INTERVAL, ReadIndexBatcher, Urgency};
-use crate::peer::retry::{self, LeaderClient, ProposeAttempt, forwarded};
+use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
 use crate::{ProposeError, ReadError, TtlStatus};
 
 /// A leader with scripted answers. The last one is repeated.
@@ -73,6 +75,22 @@ impl LeaderClient for ScriptedLeader {
 }
 
 const COMMAND: Command = Command::RemoveMember(NodeId(9));
+
+fn leader_addr() -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, 1], 8300))
+}
+
+/// Returns what an answer to a forwarded proposal means.
+fn forwarded(answer: Result<Bytes, CallError>) -> ProposeAttempt {
+    let decode = calls::propose(COMMAND, Forwarding::Leader).decoder(leader_addr());
+    decode(answer).unwrap_or_else(ProposeAttempt::from)
+}
+
+/// Returns what an answer to a read-index request means.
+fn confirmed(answer: Result<Bytes, CallError>) -> Result<ReadIndex, ReadIndexUnavailable> {
+    let decode = calls::read_index(Vec::new(), Forwarding::Leader).decoder(leader_addr());
+    decode(answer).unwrap()
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_proposal_that_was_not_appended_is_retried() {
@@ -156,7 +174,8 @@ fn only_a_proposal_that_was_certainly_not_handled_is_forwarded_again() {
     let effect = Effect { outcome: Outcome::Done, revision: Some(7) };
     let done = forwarded(Ok(encode(&PeerResponse::proposed(effect.clone(), 3))));
     assert!(matches!(done, ProposeAttempt::Done(told, 3) if told == effect));
-    for answer in [Err(CallError::Lost("cut".to_owned())), Ok(Bytes::new())] {
+    let unexpected = encode(&PeerResponse::Reachable(true));
+    for answer in [Err(CallError::Lost("cut".to_owned())), Ok(Bytes::new()), Ok(unexpected)] {
         let unknown = forwarded(answer);
         assert!(matches!(unknown, ProposeAttempt::Failed(ProposeError::Unknown(_))), "{unknown:?}");
     }

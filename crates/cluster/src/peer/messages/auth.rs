@@ -15,6 +15,12 @@ use crate::peer::error::{ProposeError, ReadError};
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Secret(pub Zeroizing<String>);
 
+impl Secret {
+    pub fn copy_of(text: &str) -> Secret {
+        Secret(Zeroizing::new(text.to_owned()))
+    }
+}
+
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(redacted)")

@@ -8,6 +8,9 @@ use remora_identity::{BootstrapPromise, Proof, Sha256};
 use remora_model::{NodeId, NodeName, TokenId};
 use remora_state::Admission;
 
+use super::denial::Denial;
+use crate::peer::error::ProposeError;
+
 /// An agent that can bootstrap a cluster together with others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapCandidate {
@@ -48,6 +51,14 @@ impl fmt::Debug for JoinResponse {
         let JoinResponse { id, cluster, .. } = self;
         write!(f, "JoinResponse({id} of {cluster:032x}, redacted)")
     }
+}
+
+/// The reason why an agent is not admitted.
+pub enum JoinRefusal {
+    /// Sent to the joining agent, and logged.
+    Denied(Denial),
+    /// The agent is not at fault, and retries with the same role.
+    NotYet(ProposeError),
 }
 
 /// Returns the hash of an agent's nonce. An agent that knows another one's nonce can take its id.

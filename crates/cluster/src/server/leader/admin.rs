@@ -13,11 +13,10 @@ use remora_state::{Command, CommandRejected, Outcome};
 use super::removal_plan::{self, RemovalPlan, Servers};
 use super::voters::is_caught_up;
 use crate::membership::discovery::hello;
+use crate::peer::calls::{self, RequestError};
 use crate::peer::error::ProposeError;
 use crate::peer::messages::admin::{AdminRequest, AdminResponse};
-use crate::peer::messages::{self, PeerRequest, PeerResponse};
 use crate::peer::retry;
-use crate::peer::traced;
 use crate::server::Server;
 
 /// Timeout for the transferee to become the leader.
@@ -82,17 +81,11 @@ pub async fn send_to_leader(
 
 async fn ask(server: &Server, leader: NodeId, operation: AdminRequest) -> AdminResponse {
     let Some(addr) = server.peer_addresses.addr(leader) else { return AdminResponse::Elsewhere };
-    let request = messages::encode(&PeerRequest::Admin(operation));
-    match traced::call(&server.pool, addr, request, REQUEST_TIMEOUT).await {
-        Ok(answer) => match messages::decode(&answer) {
-            Ok(PeerResponse::Admin(operated)) => operated,
-            Ok(_) => {
-                AdminResponse::Failed(format!("server {leader} gave an unexpected response type"))
-            }
-            Err(refused) => AdminResponse::Failed(refused.0),
-        },
+    match calls::admin(operation).send_traced(&server.pool, addr, REQUEST_TIMEOUT).await {
+        Ok(response) => response,
         // The leader may have handled the request. Repeating it is safe.
-        Err(_) => AdminResponse::Elsewhere,
+        Err(RequestError::Call(_)) => AdminResponse::Elsewhere,
+        Err(error) => AdminResponse::Failed(error.to_string()),
     }
 }
 

@@ -9,16 +9,15 @@ use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Level, Shutdown, StatusBoard, run_blocking};
 use remora_model::{Applied, NodeId};
-use remora_net::rpc::RpcChannel;
 use remora_replica::Checksum;
 use remora_state::{Command, SnapshotScope, State};
 use remora_telemetry::Gauge;
 
 use super::state_checksum::compare_checksums;
 use crate::membership::identity_store::IdentityStore;
+use crate::peer::calls;
 use crate::peer::config::RaftTimings;
 use crate::peer::messages::checksum::{ChecksumReport, ChecksumVerdict, StateChecksum};
-use crate::peer::messages::{self, PeerRequest, PeerResponse};
 use crate::server::Server;
 
 const SUBJECT: &str = "cluster/replicas";
@@ -179,12 +178,7 @@ async fn ask_leader(server: &Server, report: ChecksumReport) -> Option<ChecksumV
         return Some(take(server, report));
     }
     let addr = server.peer_addresses.addr(leader)?;
-    let request = messages::encode(&PeerRequest::ReportChecksum(report));
-    let answer = server.pool.call(addr, RpcChannel::Control, request, CALL_TIMEOUT).await.ok()?;
-    match messages::decode(&answer).ok()? {
-        PeerResponse::ChecksumVerdict(verdict) => Some(verdict),
-        _ => None,
-    }
+    calls::report_checksum(report).send(&server.pool, addr, CALL_TIMEOUT).await.ok()
 }
 
 /// Records a replica's report on the leader, and returns the verdict.

@@ -1,0 +1,242 @@
+//! Typed calls: one function for each [`PeerRequest`], which pairs it with the responses that it
+//! can have. The variants of [`PeerRequest`] document what the calls do.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+
+use remora_model::{AclId, KeyRange, NodeId, TokenId};
+use remora_net::rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
+use remora_state::{Command, Effect, HistoryPage, HistoryQuery};
+
+use super::messages::admin::{AdminRequest, AdminResponse};
+use super::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
+use super::messages::checksum::{ChecksumReport, ChecksumVerdict};
+use super::messages::denial::Denial;
+use super::messages::join::{JoinRefusal, JoinRequest, JoinResponse};
+use super::messages::{
+    FollowedKeys, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
+    ReadIndexUnavailable, TokenComparison, decode, encode,
+};
+use super::retry::ProposeAttempt;
+use super::traced;
+
+/// Why a call has no response that its caller can use.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// The response cannot be decoded.
+    #[error("{0} gave an unexpected response type")]
+    Malformed(SocketAddr),
+    /// The response is not one that the call accepts. An agent that cannot answer yet, or is not
+    /// the leader, sends such a response too.
+    #[error("{0} gave an unexpected response type")]
+    Unexpected(SocketAddr),
+}
+
+/// A request to another agent whose response is a `T`. It can be sent more than once.
+pub struct Call<T> {
+    request: PeerRequest,
+    accept: fn(PeerResponse) -> Option<T>,
+}
+
+impl<T> Call<T> {
+    fn new(request: PeerRequest, accept: fn(PeerResponse) -> Option<T>) -> Call<T> {
+        Call { request, accept }
+    }
+
+    /// Sends the request on the control channel. It is queued before this returns.
+    pub fn send(
+        &self,
+        pool: &ConnectionPool,
+        to: SocketAddr,
+        within: Duration,
+    ) -> impl Future<Output = Result<T, RequestError>> + Send + use<T> {
+        pool.call(to, RpcChannel::Control, encode(&self.request), within).map(self.decoder(to))
+    }
+
+    /// Like [`Call::send`], as a part of the trace that the running future works for.
+    pub fn send_traced(
+        &self,
+        pool: &ConnectionPool,
+        to: SocketAddr,
+        within: Duration,
+    ) -> impl Future<Output = Result<T, RequestError>> + Send + use<T> {
+        traced::call(pool, to, encode(&self.request), within).map(self.decoder(to))
+    }
+
+    /// Sends the request on a connection of its own.
+    pub async fn send_over(
+        &self,
+        connection: &mut DedicatedConnection,
+        within: Duration,
+    ) -> Result<T, RequestError> {
+        let decoder = self.decoder(connection.caller.addr);
+        decoder(connection.call(encode(&self.request), within).await)
+    }
+
+    /// Returns the function that decodes the answer of the agent at `from`. It does not borrow the
+    /// request, which may be large, so that can be dropped once it is queued.
+    pub fn decoder(
+        &self,
+        from: SocketAddr,
+    ) -> impl FnOnce(Result<Bytes, CallError>) -> Result<T, RequestError> + Send + use<T> {
+        let accept = self.accept;
+        move |answer| {
+            let response = decode(&answer?).map_err(|_| RequestError::Malformed(from))?;
+            accept(response).ok_or(RequestError::Unexpected(from))
+        }
+    }
+}
+
+/// Passes on the request of another agent, and accepts any response.
+pub fn forward(request: PeerRequest) -> Call<PeerResponse> {
+    Call::new(request, Some)
+}
+
+pub fn hello(me: PeerInfo) -> Call<PeerInfo> {
+    Call::new(PeerRequest::Hello(me), |response| match response {
+        PeerResponse::Hello(other) => Some(other),
+        _ => None,
+    })
+}
+
+pub fn propose(command: Command, reach: Forwarding) -> Call<ProposeAttempt> {
+    Call::new(PeerRequest::Propose { command, reach }, |response| match response {
+        PeerResponse::Proposed { outcome, index, revision } => {
+            Some(ProposeAttempt::Done(Effect { outcome, revision }, index))
+        }
+        PeerResponse::NotLeader => Some(ProposeAttempt::NotYet),
+        PeerResponse::Failed(error) => Some(ProposeAttempt::Failed(error)),
+        _ => None,
+    })
+}
+
+pub fn read_index(
+    heartbeats: Vec<Heartbeat>,
+    reach: Forwarding,
+) -> Call<Result<ReadIndex, ReadIndexUnavailable>> {
+    Call::new(PeerRequest::ReadIndex { heartbeats, reach }, |response| match response {
+        PeerResponse::ReadIndex(confirmed) => Some(Ok(confirmed)),
+        PeerResponse::NotLeader => Some(Err(ReadIndexUnavailable::NotYet)),
+        PeerResponse::NoQuorum => Some(Err(ReadIndexUnavailable::NoQuorum)),
+        _ => None,
+    })
+}
+
+pub fn admin(request: AdminRequest) -> Call<AdminResponse> {
+    Call::new(PeerRequest::Admin(request), |response| match response {
+        PeerResponse::Admin(response) => Some(response),
+        _ => None,
+    })
+}
+
+pub fn join(request: JoinRequest) -> Call<Result<JoinResponse, JoinRefusal>> {
+    Call::new(PeerRequest::Join(Box::new(request)), |response| match response {
+        PeerResponse::Joined(joined) => Some(Ok(*joined)),
+        PeerResponse::Denied(denial) => Some(Err(JoinRefusal::Denied(denial))),
+        PeerResponse::Failed(error) => Some(Err(JoinRefusal::NotYet(error))),
+        _ => None,
+    })
+}
+
+/// The response is the new certificate chain.
+pub fn renew(request: Vec<u8>) -> Call<Result<Vec<Vec<u8>>, Denial>> {
+    Call::new(PeerRequest::Renew { request }, |response| match response {
+        PeerResponse::Renewed(chain) => Some(Ok(chain)),
+        PeerResponse::Denied(denial) => Some(Err(denial)),
+        _ => None,
+    })
+}
+
+pub fn check_reachable(server: NodeId) -> Call<bool> {
+    Call::new(PeerRequest::CheckReachable(server), |response| match response {
+        PeerResponse::Reachable(is_reachable) => Some(is_reachable),
+        _ => None,
+    })
+}
+
+pub fn report_checksum(report: ChecksumReport) -> Call<ChecksumVerdict> {
+    Call::new(PeerRequest::ReportChecksum(report), |response| match response {
+        PeerResponse::ChecksumVerdict(verdict) => Some(verdict),
+        _ => None,
+    })
+}
+
+pub fn read_history(query: HistoryQuery, seen: u64) -> Call<HistoryPage> {
+    Call::new(PeerRequest::ReadHistory { query, seen }, |response| match response {
+        PeerResponse::History(page) => Some(page),
+        _ => None,
+    })
+}
+
+pub fn resolve_token(token: Secret) -> Call<TokenInfo> {
+    Call::new(PeerRequest::ResolveToken(token), |response| match response {
+        PeerResponse::TokenInfo(token_info) => Some(token_info),
+        _ => None,
+    })
+}
+
+/// The response is the login token.
+pub fn login(name: String, password: Secret) -> Call<Result<Secret, LoginError>> {
+    Call::new(PeerRequest::Login { name, password }, |response| match response {
+        PeerResponse::LoggedIn(result) => Some(result),
+        _ => None,
+    })
+}
+
+pub fn read_token_secret(accessor: AclId, token: Secret) -> Call<Option<Secret>> {
+    Call::new(PeerRequest::ReadTokenSecret { accessor, token }, |response| match response {
+        PeerResponse::TokenSecret(secret) => Some(secret),
+        _ => None,
+    })
+}
+
+pub fn list_unreachable() -> Call<BTreeSet<NodeId>> {
+    Call::new(PeerRequest::ListUnreachable, |response| match response {
+        PeerResponse::Unreachable(members) => Some(members),
+        _ => None,
+    })
+}
+
+pub fn jwt_login(login: JwtLogin) -> Call<Result<LoggedIn, JwtLoginError>> {
+    Call::new(PeerRequest::JwtLogin(login), |response| match response {
+        PeerResponse::JwtLogin(result) => Some(result),
+        _ => None,
+    })
+}
+
+/// The response is true if the entry was sent in time.
+pub fn wait_replicated(index: u64, everywhere: bool) -> Call<bool> {
+    Call::new(PeerRequest::WaitReplicated { index, everywhere }, |response| match response {
+        PeerResponse::Replicated(is_sent) => Some(is_sent),
+        _ => None,
+    })
+}
+
+/// The response has the log index at which the keys were read.
+pub fn follow_keys(asked: BTreeSet<KeyRange>, held: u32, seen: u64) -> Call<(u64, FollowedKeys)> {
+    Call::new(PeerRequest::FollowKeys { asked, held, seen }, |response| match response {
+        PeerResponse::Keys(index, keys) => Some((index, keys)),
+        _ => None,
+    })
+}
+
+/// The response is false if the upstream has not reached the index.
+pub fn advance_view(index: u64) -> Call<bool> {
+    Call::new(PeerRequest::AdvanceView(index), |response| match response {
+        PeerResponse::Replicated(is_reached) => Some(is_reached),
+        _ => None,
+    })
+}
+
+pub fn compare_token(token: TokenId) -> Call<TokenComparison> {
+    Call::new(PeerRequest::CompareToken(token), |response| match response {
+        PeerResponse::TokenComparison(comparison) => Some(comparison),
+        _ => None,
+    })
+}
