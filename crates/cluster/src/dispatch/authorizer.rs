@@ -52,7 +52,7 @@ impl RequestAuthorizer {
     pub fn answer(&self, caller: PeerCaller, channel: RpcChannel, body: &[u8]) -> Answer {
         let allowed = decode_permitted(caller.peer, channel, body).and_then(|(request, rest)| {
             let permitted = may_report(caller.peer, &self.replica.snapshot(), &request);
-            permitted.map(|()| (request, rest)).map_err(NotHandled)
+            permitted.map(|()| (request, rest)).map_err(NotHandled::from)
         });
         let (request, rest) = match allowed {
             Ok(allowed) => allowed,

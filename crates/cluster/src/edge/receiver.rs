@@ -52,6 +52,26 @@ impl Upstream {
     }
 }
 
+/// Why replication from an upstream has ended.
+#[derive(Debug, thiserror::Error)]
+enum SessionError {
+    #[error("it closed the stream")]
+    Closed,
+    #[error("silent for {0:?}")]
+    Silent(Duration),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+    /// Its path to the servers is too long, or leads through this agent.
+    #[error("{0}")]
+    Unsuitable(String),
+    #[error("it is the leader, and others are less busy")]
+    Leader,
+    #[error("it has not heard from a leader for {0:?}")]
+    Leaderless(Duration),
+}
+
 /// The task that replicates the state from an upstream, and fails over to another one.
 pub struct ReplicationReceiver {
     pub context: TaskContext,
@@ -240,7 +260,7 @@ impl ReplicationReceiver {
         addr: SocketAddr,
         stream: &mut StreamReceiver,
         keys: &mut mpsc::Receiver<KeyUpdate>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, SessionError> {
         let silence = self.applier.silence();
         let frame = tokio::select! {
             frame = stream.next_within(silence) => frame,
@@ -253,35 +273,32 @@ impl ReplicationReceiver {
         };
         let frame = match frame {
             Ok(Some(frame)) => frame,
-            Ok(None) => return Err("it closed the stream".to_owned()),
+            Ok(None) => return Err(SessionError::Closed),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                return Err(format!("silent for {silence:?}"));
+                return Err(SessionError::Silent(silence));
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         };
         #[cfg(test)]
         if let Some(key) = self.me.to_corrupt() {
             self.applier.corrupt(key);
         }
-        let taken = self.applier.take(frame).map_err(|unsuitable| {
-            match unsuitable {
-                StreamError::Outdated { current, .. } => self.me.set_cluster_level(current),
-                StreamError::RightsChanged => {
-                    tracing::info!("{unsuitable}");
-                    self.leaving = true;
-                }
-                _ => {}
+        let taken = self.applier.take(frame).inspect_err(|error| match error {
+            StreamError::Outdated { current, .. } => self.me.set_cluster_level(*current),
+            StreamError::RightsChanged => {
+                tracing::info!("{error}");
+                self.leaving = true;
             }
-            unsuitable.to_string()
+            _ => {}
         })?;
         let Some(status) = taken else { return Ok(false) };
         let begun_at = *self.begun_at.get_or_insert(status.applied.index);
         if let Some(why) = unsuitable(self.me.id(), self.me.role, &status.path) {
-            return Err(why);
+            return Err(SessionError::Unsuitable(why));
         }
         if self.should_leave_leader(&status).await {
             self.leaving = true;
-            return Err("it is the leader, and others are less busy".to_owned());
+            return Err(SessionError::Leader);
         }
         let lost = status.last_contact > LEADERLESS && self.member_candidates().len() > 1;
         let may_switch =
@@ -291,7 +308,7 @@ impl ReplicationReceiver {
         self.upstream.send_replace(Some(Upstream { addr, status, heard, lost: false, losses }));
         if lost && may_switch {
             self.last_switch = Some(Instant::now());
-            return Err(format!("it has not heard from a leader for {LEADERLESS:?}"));
+            return Err(SessionError::Leaderless(LEADERLESS));
         }
         let state = self.applier.state();
         let synced = state.is_bootstrapped() && state.applied().index >= begun_at;

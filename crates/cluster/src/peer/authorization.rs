@@ -1,5 +1,7 @@
 //! The permission table for requests between agents: which kind of peer may send what. Pure.
 
+use std::fmt;
+
 use remora_access::Caller;
 use remora_model::{Folded, NodeId, Role, Source};
 use remora_net::rpc::{NotHandled, Peer, RpcChannel};
@@ -36,6 +38,51 @@ impl PeerKind {
             PeerKind::Edge | PeerKind::Relay | PeerKind::Server => true,
             PeerKind::Unauthenticated | PeerKind::Candidate => false,
         }
+    }
+}
+
+impl fmt::Display for PeerKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            PeerKind::Unauthenticated => "agents without a certificate",
+            PeerKind::Candidate => "candidates",
+            PeerKind::Edge => "the role edge",
+            PeerKind::Relay => "the role relay",
+            PeerKind::Server => "the role server",
+        })
+    }
+}
+
+/// Why a peer may not send a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Forbidden {
+    #[error("{} is not for {peer}", describe(*request))]
+    Request { request: RequestKind, peer: PeerKind },
+    #[error("the checksum report of another server is not for {0}")]
+    ForeignChecksum(PeerKind),
+    #[error("the heartbeat of another agent is not for {0}")]
+    ForeignHeartbeat(PeerKind),
+    #[error("a request to the leader alone is not for {0}")]
+    LeaderOnly(PeerKind),
+    #[error("stating an authenticated caller is not for {0}")]
+    AuthenticatedCaller(PeerKind),
+    #[error("this command is not for {0}")]
+    Command(PeerKind),
+    #[error("an agent may register only its own node, and a relay only that of an edge or relay")]
+    ForeignNode,
+    #[error("a client may not register an agent's checks, or change which agent owns a node")]
+    ClientAsAgent,
+    #[error("an agent with policies may not read past revisions by itself")]
+    History,
+    #[error("only a server itself may update its addresses")]
+    ServerAddresses,
+    #[error("an edge or relay may not send heartbeats for a server")]
+    ServerHeartbeat,
+}
+
+impl From<Forbidden> for NotHandled {
+    fn from(forbidden: Forbidden) -> NotHandled {
+        NotHandled(forbidden.to_string())
     }
 }
 
@@ -78,10 +125,10 @@ pub fn decode_permitted(
 ) -> Result<(PeerRequest, &[u8]), NotHandled> {
     let (kind, request_kind) = (PeerKind::of(caller), messages::request_kind(body)?);
     if !is_open(kind, channel, request_kind) {
-        return Err(NotHandled(format!("{} is not for {}", describe(request_kind), name(kind))));
+        return Err(Forbidden::Request { request: request_kind, peer: kind }.into());
     }
     let (request, rest) = messages::decode_request(body)?;
-    may_ask(caller, &request).map_err(NotHandled)?;
+    may_ask(caller, &request)?;
     Ok((request, rest))
 }
 
@@ -143,12 +190,11 @@ fn describe(request_kind: RequestKind) -> &'static str {
 }
 
 /// Checks the content of a request whose kind the peer may send.
-fn may_ask(caller: Option<Peer>, request: &PeerRequest) -> Result<(), String> {
+fn may_ask(caller: Option<Peer>, request: &PeerRequest) -> Result<(), Forbidden> {
     let kind = PeerKind::of(caller);
-    let forbidden = |what: &str| Err(format!("{what} is not for {}", name(kind)));
     match request {
         PeerRequest::ReportChecksum(report) if caller.is_none_or(|peer| peer.id != report.id) => {
-            forbidden("the checksum report of another server")
+            Err(Forbidden::ForeignChecksum(kind))
         }
         PeerRequest::Propose { command, reach } => {
             may_reach(kind, *reach)?;
@@ -162,7 +208,7 @@ fn may_ask(caller: Option<Peer>, request: &PeerRequest) -> Result<(), String> {
                 {
                     Ok(())
                 }
-                _ => forbidden("the heartbeat of another agent"),
+                _ => Err(Forbidden::ForeignHeartbeat(kind)),
             }
         }
         _ => Ok(()),
@@ -171,11 +217,9 @@ fn may_ask(caller: Option<Peer>, request: &PeerRequest) -> Result<(), String> {
 
 /// Allows `Forwarding::Leader` to servers only. The requests of edges and relays are forwarded by
 /// the agent that receives them.
-fn may_reach(kind: PeerKind, reach: Forwarding) -> Result<(), String> {
+fn may_reach(kind: PeerKind, reach: Forwarding) -> Result<(), Forbidden> {
     match reach {
-        Forwarding::Leader if kind != PeerKind::Server => {
-            Err(format!("a request to the leader alone is not for {}", name(kind)))
-        }
+        Forwarding::Leader if kind != PeerKind::Server => Err(Forbidden::LeaderOnly(kind)),
         Forwarding::Leader | Forwarding::Cluster => Ok(()),
     }
 }
@@ -271,7 +315,7 @@ pub fn is_own(command: &Command) -> bool {
     }
 }
 
-fn may_propose(caller: Option<Peer>, command: &Command) -> Result<(), String> {
+fn may_propose(caller: Option<Peer>, command: &Command) -> Result<(), Forbidden> {
     let kind = PeerKind::of(caller);
     let (inner, client) = match command {
         Command::OnBehalfOf(on_behalf) => (&on_behalf.command, Some(&on_behalf.caller)),
@@ -280,7 +324,7 @@ fn may_propose(caller: Option<Peer>, command: &Command) -> Result<(), String> {
     // Servers verify a client's credentials. Other agents forward the credentials themselves.
     let is_authenticated = |by: &Caller| matches!(by, Caller::User { .. } | Caller::TokenHash(_));
     if client.is_some_and(is_authenticated) && kind != PeerKind::Server {
-        return Err(format!("stating an authenticated caller is not for {}", name(kind)));
+        return Err(Forbidden::AuthenticatedCaller(kind));
     }
     let may = match permission_for(inner) {
         CommandPermission::Members => kind.is_member(),
@@ -296,7 +340,7 @@ fn may_propose(caller: Option<Peer>, command: &Command) -> Result<(), String> {
         CommandPermission::Servers => kind == PeerKind::Server,
         CommandPermission::Leader => false,
     };
-    if may { Ok(()) } else { Err(format!("this command is not for {}", name(kind))) }
+    if may { Ok(()) } else { Err(Forbidden::Command(kind)) }
 }
 
 /// Checks whether a peer may report what the request says of members and their nodes, according to
@@ -305,36 +349,34 @@ pub fn may_report(
     caller: Option<Peer>,
     state: &State,
     request: &PeerRequest,
-) -> Result<(), String> {
+) -> Result<(), Forbidden> {
     let Some(peer) = caller.filter(|peer| peer.role != Role::Server) else { return Ok(()) };
     let is_server = |id| state.member(id).is_some_and(|member| member.role == Role::Server);
     let violation = match request {
         PeerRequest::Propose { command: Command::Catalog(ops), .. }
             if !concerns_own_node(peer, state, ops) =>
         {
-            "an agent may register only its own node, and a relay only that of an edge or relay"
+            Forbidden::ForeignNode
         }
         PeerRequest::Propose { command: Command::OnBehalfOf(on_behalf), .. }
             if !may_client_request(state, &on_behalf.command) =>
         {
-            "a client may not register an agent's checks, or change which agent owns a node"
+            Forbidden::ClientAsAgent
         }
-        PeerRequest::ReadHistory { .. } if !state.may_hold_all(peer.id) => {
-            "an agent with policies may not read past revisions by itself"
-        }
+        PeerRequest::ReadHistory { .. } if !state.may_hold_all(peer.id) => Forbidden::History,
         PeerRequest::Propose { command, .. } if contact(command).is_some_and(is_server) => {
-            "only a server itself may update its addresses"
+            Forbidden::ServerAddresses
         }
         PeerRequest::ReadIndex { heartbeats, .. }
             if heartbeats.iter().any(
                 |heartbeat| matches!(heartbeat, Heartbeat::Presence(id) if is_server(*id)),
             ) =>
         {
-            "an edge or relay may not send heartbeats for a server"
+            Forbidden::ServerHeartbeat
         }
         _ => return Ok(()),
     };
-    Err(violation.to_owned())
+    Err(violation)
 }
 
 /// Returns the member whose addresses a command updates.
@@ -384,15 +426,5 @@ fn may_client_request(state: &State, command: &Command) -> bool {
             _ => true,
         }),
         _ => true,
-    }
-}
-
-fn name(kind: PeerKind) -> &'static str {
-    match kind {
-        PeerKind::Unauthenticated => "agents without a certificate",
-        PeerKind::Candidate => "candidates",
-        PeerKind::Edge => "the role edge",
-        PeerKind::Relay => "the role relay",
-        PeerKind::Server => "the role server",
     }
 }

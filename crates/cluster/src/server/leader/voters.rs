@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use remora_model::NodeId;
-use remora_raft::Status;
+use remora_raft::{MembershipError, Status};
 use remora_state::{Command, Topic};
 
 use super::feature_level;
@@ -76,18 +76,26 @@ pub async fn run(server: Arc<Server>, mut timings: RaftTimings, peer_service: &P
     }
 }
 
-async fn apply_change(server: &Server, step: VoterChange) -> Result<(), String> {
-    let changed = match step {
-        VoterChange::Finish => server.raft.finish_change().await,
-        VoterChange::AddLearner(id) => server.raft.add_learner(id).await,
-        VoterChange::SetVoters(voters) => server.raft.change_voters(voters).await,
-        VoterChange::RemoveFromRaft(id) => server.raft.remove(id).await,
+/// Why a change of the servers failed.
+#[derive(Debug, thiserror::Error)]
+enum ChangeError {
+    #[error(transparent)]
+    Membership(#[from] MembershipError),
+    #[error(transparent)]
+    Propose(#[from] remora_raft::ProposeError),
+}
+
+async fn apply_change(server: &Server, step: VoterChange) -> Result<(), ChangeError> {
+    match step {
+        VoterChange::Finish => server.raft.finish_change().await?,
+        VoterChange::AddLearner(id) => server.raft.add_learner(id).await?,
+        VoterChange::SetVoters(voters) => server.raft.change_voters(voters).await?,
+        VoterChange::RemoveFromRaft(id) => server.raft.remove(id).await?,
         VoterChange::RemoveMember(id) => {
-            let retired = server.raft.propose(Command::RemoveMember(id)).await;
-            return retired.map(|_| ()).map_err(|error| error.to_string());
+            server.raft.propose(Command::RemoveMember(id)).await?;
         }
-    };
-    changed.map_err(|error| error.to_string())
+    }
+    Ok(())
 }
 
 /// Calls every other server, and records whether it answers. For a server that was not called
