@@ -1,34 +1,49 @@
 //! How this agent reaches the state and the leader, once it has joined.
 
+pub mod operations;
 mod slot;
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::edge::Edge;
+use crate::edge::relay::Relay;
 use crate::server::Server;
-use crate::server::tasks;
+use operations::Operations;
 
-pub use slot::BackendSlot;
+pub use slot::{BackendSlot, Phase};
 
-/// How this agent reaches the state and the leader.
+/// What this agent is in its cluster. It dereferences to the operations that all kinds have.
 #[derive(Clone)]
 pub enum Backend {
     Server(Arc<Server>),
     Edge(Arc<Edge>),
+    Relay(Arc<Relay>),
     #[cfg(any(test, feature = "test-util"))]
     SingleNode(Arc<crate::single_node::SingleNode>),
 }
 
 impl Backend {
-    /// Returns once this agent has a state to answer from.
-    pub async fn synced(&self) {
+    /// Returns the edge of an agent without a log. A relay has one too.
+    pub fn edge(&self) -> Option<&Arc<Edge>> {
         match self {
-            Backend::Server(server) => {
-                tasks::synced(server).await;
-            }
-            Backend::Edge(edge) => edge.until_synced().await,
+            Backend::Edge(edge) => Some(edge),
+            Backend::Relay(relay) => Some(&relay.edge),
+            _ => None,
+        }
+    }
+}
+
+impl Deref for Backend {
+    type Target = dyn Operations;
+
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Backend::Server(server) => &**server,
+            Backend::Edge(edge) => &**edge,
+            Backend::Relay(relay) => &*relay.edge,
             #[cfg(any(test, feature = "test-util"))]
-            Backend::SingleNode(_) => {}
+            Backend::SingleNode(single_node) => &**single_node,
         }
     }
 }

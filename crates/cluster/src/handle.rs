@@ -13,8 +13,9 @@ mod liveness;
 mod name_claim;
 mod own_tokens;
 pub mod probe;
+mod proposal_metrics;
 pub mod restore;
-pub mod server_stability;
+mod server_stability;
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -23,20 +24,23 @@ use futures::FutureExt;
 use tokio::time::timeout;
 
 use remora_model::{LeaseId, NodeId, NodeName, Revision, SessionId, limits};
+use remora_net::rpc::ConnectionPool;
 use remora_replica::{Replica, Watch};
 use remora_state::{Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
+use remora_telemetry::Metrics;
 
-use crate::backend::{Backend, BackendSlot};
+use crate::backend::{BackendSlot, Phase};
+use crate::dispatch::handler::PeerService;
 use crate::edge::history;
 use crate::membership::credentials::AgentCredentials;
-use crate::membership::login::Authenticator;
+use crate::membership::password_hasher::PasswordHasher;
+use crate::membership::token_cache::TokenCache;
+use crate::peer::config::Config;
 use crate::peer::error::{ProposeError, ReadError};
-use crate::peer::export::ScanLimiter;
 use crate::peer::messages::Heartbeat;
 use crate::peer::own_tokens::OwnTokens;
-use crate::peer::retry;
 use crate::peer::status::{ClusterStatus, HeaderInfo, TtlStatus};
-use crate::server::propagation::is_sent_everywhere;
+use proposal_metrics::ProposalMetrics;
 use server_stability::ServerStability;
 
 /// How fresh the result of a read must be.
@@ -59,22 +63,48 @@ pub enum KeepAlive {
     Session(SessionId),
 }
 
-/// Handle of the cluster for all frontends. Its inner futures are boxed. The frontends' own futures
-/// would otherwise contain everything down to the connection that a call is sent on.
+/// Handle of the cluster for all frontends. Clones are cheap.
 #[derive(Clone)]
 pub struct Cluster {
-    pub(crate) name: NodeName,
+    name: NodeName,
     pub(crate) replica: Replica,
     pub(crate) backend_slot: Arc<BackendSlot>,
-    /// `None` in tests of the modules that use the cluster.
-    pub(crate) agent_credentials: Option<Arc<AgentCredentials>>,
-    pub(crate) authenticator: Arc<Authenticator>,
-    pub(crate) scans: ScanLimiter,
-    pub(crate) own: OwnTokens,
-    pub(crate) server_stability: Arc<ServerStability>,
+    pub(crate) peer_service: Arc<PeerService>,
+    /// `None` if this agent has no network, as in the tests of other crates.
+    pool: Option<ConnectionPool>,
+    pub(crate) agent_credentials: Arc<AgentCredentials>,
+    pub(crate) token_cache: Arc<TokenCache>,
+    pub(crate) password_hasher: Arc<PasswordHasher>,
+    own: OwnTokens,
+    server_stability: Arc<ServerStability>,
+    proposal_metrics: Arc<ProposalMetrics>,
 }
 
 impl Cluster {
+    /// Creates the handle of an agent whose phase is in the slot of `peer_service`.
+    pub(crate) fn new(
+        config: &Config,
+        replica: Replica,
+        peer_service: Arc<PeerService>,
+        pool: Option<ConnectionPool>,
+        agent_credentials: Arc<AgentCredentials>,
+        metrics: &Metrics,
+    ) -> Cluster {
+        Cluster {
+            name: config.name.clone(),
+            replica,
+            backend_slot: peer_service.backend_slot.clone(),
+            peer_service,
+            pool,
+            agent_credentials,
+            token_cache: Arc::default(),
+            password_hasher: Arc::default(),
+            own: config.own.clone(),
+            server_stability: Arc::new(ServerStability::new(SystemTime::now())),
+            proposal_metrics: Arc::new(ProposalMetrics::register(metrics)),
+        }
+    }
+
     /// Returns the name of this agent's node.
     pub fn name(&self) -> &NodeName {
         &self.name
@@ -88,24 +118,22 @@ impl Cluster {
     /// Returns the state at the requested consistency. Waits up to `limits::LEADER_TIMEOUT` for a
     /// leader.
     pub async fn read(&self, consistency: Consistency) -> Result<Arc<State>, ReadError> {
-        if let Some(Backend::Edge(edge)) = self.backend_slot.backend()
-            && let Some(why) = edge.outdated()
-        {
+        let backend = match (self.backend_slot.phase(), consistency) {
+            (Phase::Serving(backend), _) => backend,
+            // The leader may have stopped waiting already, and then confirms the read.
+            (Phase::WaitingForVoters(server), Consistency::Linearizable) => {
+                let state = server.read_batcher.read().await?;
+                return if state.is_bootstrapped() { Ok(state) } else { Err(ReadError::NotSynced) };
+            }
+            _ => return Err(ReadError::NotSynced),
+        };
+        if let Some(why) = backend.edge().and_then(|edge| edge.outdated()) {
             return Err(ReadError::Outdated(why));
         }
-        if consistency == Consistency::Local {
-            return if self.is_synced() { Ok(self.snapshot()) } else { Err(ReadError::NotSynced) };
-        }
-        match self.backend_slot.backend() {
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(solo)) => {
-                solo.turn().await;
-                Ok(self.snapshot())
-            }
-            Some(_) | None => match self.backend_slot.reads() {
-                Some(reads) => reads.read().await,
-                None => Err(ReadError::NotSynced),
-            },
+        match consistency {
+            Consistency::Linearizable => backend.read().await,
+            Consistency::Local if backend.is_synced() => Ok(self.snapshot()),
+            Consistency::Local => Err(ReadError::NotSynced),
         }
     }
 
@@ -115,7 +143,7 @@ impl Cluster {
         match (self.read(Consistency::Local).await, self.backend_slot.backend()) {
             (Err(ReadError::NotSynced), Some(backend)) => {
                 // The next read tells whether it was in time.
-                let _ = timeout(limits::LEADER_TIMEOUT, backend.synced()).boxed().await;
+                let _ = timeout(limits::LEADER_TIMEOUT, backend.until_synced()).boxed().await;
                 self.read(Consistency::Local).await
             }
             (known, _) => known,
@@ -123,23 +151,15 @@ impl Cluster {
     }
 
     fn is_synced(&self) -> bool {
-        match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => server.is_synced(),
-            Some(Backend::Edge(edge)) => edge.is_synced(),
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(_)) => true,
-            None => false,
-        }
+        self.backend_slot.backend().is_some_and(|backend| backend.is_synced())
     }
 
     /// Reads past revisions. An agent without a history asks a server, for up to
     /// `limits::LEADER_TIMEOUT`. The server has applied at least as much of the log as this agent.
     pub async fn read_history(&self, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
-        match self.backend_slot.backend() {
-            Some(Backend::Edge(edge)) => {
-                history::read_via_upstream(edge, &self.replica, query).boxed().await
-            }
-            _ => Ok(self.snapshot().read_history(query)),
+        match self.backend_slot.edge() {
+            Some(edge) => history::read_via_upstream(&edge, &self.replica, query).boxed().await,
+            None => Ok(self.snapshot().read_history(query)),
         }
     }
 
@@ -152,19 +172,9 @@ impl Cluster {
 
     /// Like `propose`, and also returns the key space's revision right after the command.
     async fn apply(&self, command: Command) -> Result<(Outcome, Revision), ProposeError> {
-        let proposing = self.backend_slot.proposing();
+        let proposing = self.proposal_metrics.begin();
         let applied = match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => {
-                let command = self.authenticator.seal(command);
-                retry::propose_and_wait(&**server, &self.replica, &command).boxed().await
-            }
-            Some(Backend::Edge(edge)) => {
-                retry::propose_and_wait(&**edge, &self.replica, &command).boxed().await
-            }
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(solo)) => {
-                Ok(solo.propose(self.authenticator.seal(command)).await)
-            }
+            Some(backend) => backend.apply(command).await,
             None => Err(ProposeError::NotSynced),
         };
         proposing.ended(applied.is_ok());
@@ -175,46 +185,26 @@ impl Cluster {
     /// relay has applied it, and has sent it to the agents that replicate from it. Returns false if
     /// one of them does not confirm that in time.
     pub async fn reached_all(&self) -> bool {
+        let Some(backend) = self.backend_slot.backend() else { return false };
         let index = self.snapshot().applied().index;
-        match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => is_sent_everywhere(server, index).await,
-            Some(Backend::Edge(edge)) => edge.is_sent_everywhere(index).await,
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(_)) => true,
-            None => false,
-        }
+        backend.is_sent_everywhere(index).await
     }
 
     /// Sends a heartbeat to the leader. Idempotent, and never logged.
     pub async fn keep_alive(&self, subject: KeepAlive) -> Result<TtlStatus, ReadError> {
-        self.ask(|me| match subject {
-            KeepAlive::Presence => Heartbeat::Presence(me),
+        let backend = self.backend_slot.backend().ok_or(ReadError::NotSynced)?;
+        let heartbeat = match subject {
+            KeepAlive::Presence => Heartbeat::Presence(backend.header_info().id),
             KeepAlive::Lease(id) => Heartbeat::Lease(id),
             KeepAlive::Session(id) => Heartbeat::Session(id),
-        })
-        .await
+        };
+        backend.keep_alive(heartbeat).await
     }
 
     /// Returns the remaining TTL of a lease. Asks the leader, and renews nothing.
     pub async fn lease_left(&self, id: LeaseId) -> Result<TtlStatus, ReadError> {
-        self.ask(|_| Heartbeat::LeaseLeft(id)).await
-    }
-
-    async fn ask(
-        &self,
-        heartbeat: impl FnOnce(NodeId) -> Heartbeat,
-    ) -> Result<TtlStatus, ReadError> {
-        match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => {
-                retry::keep_alive(&**server, heartbeat(server.id())).boxed().await
-            }
-            Some(Backend::Edge(edge)) => {
-                retry::keep_alive(&**edge, heartbeat(edge.id())).boxed().await
-            }
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(solo)) => Ok(solo.keep_alive(heartbeat(NodeId(1)))),
-            None => Err(ReadError::NotSynced),
-        }
+        let backend = self.backend_slot.backend().ok_or(ReadError::NotSynced)?;
+        backend.keep_alive(Heartbeat::LeaseLeft(id)).await
     }
 
     /// Subscribes to changes of the topics. Subscribe first, then read: no change is missed.
@@ -235,7 +225,7 @@ impl Cluster {
 
     /// Returns when this agent's certificate expires, or `None` if it has none yet.
     pub fn certificate_expiry(&self) -> Option<SystemTime> {
-        self.agent_credentials.as_ref()?.ends()
+        self.agent_credentials.ends()
     }
 
     /// Returns since when a server has been up or down without a break, but no longer than this
@@ -247,22 +237,13 @@ impl Cluster {
     /// Returns the id and the term for response headers. Cheaper than `cluster_status`.
     pub fn header_info(&self) -> HeaderInfo {
         match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => server.header_info(),
-            Some(Backend::Edge(edge)) => edge.header_info(),
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(_)) => HeaderInfo { id: NodeId(1), term: 1 },
+            Some(backend) => backend.header_info(),
             None => HeaderInfo { id: NodeId(0), term: 0 },
         }
     }
 
     /// Returns this agent's current status in the cluster.
     pub fn cluster_status(&self) -> ClusterStatus {
-        match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => server.cluster_status(),
-            Some(Backend::Edge(edge)) => edge.cluster_status(),
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(solo)) => solo.cluster_status(),
-            None => self.backend_slot.cluster_status(),
-        }
+        self.backend_slot.cluster_status()
     }
 }

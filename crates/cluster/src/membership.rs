@@ -12,4 +12,6 @@ pub mod login;
 pub mod member_row;
 pub mod name_claim;
 pub mod name_conflict;
+pub mod password_hasher;
 pub mod server_copy;
+pub mod token_cache;

@@ -1,5 +1,6 @@
 //! An agent that holds the Raft log: its backend, its tasks, and the admission of other agents.
 
+pub mod authenticator;
 pub mod backend;
 pub mod followed_keys;
 pub mod force_recovery;

@@ -6,29 +6,40 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
+use zeroize::Zeroizing;
 
-use remora_model::{Applied, ClusterTime, NodeId, NodeName, Revision, Role};
-use remora_replica::Writer;
+use remora_model::{AclId, Applied, ClusterTime, NodeId, NodeName, Revision, Role};
+use remora_replica::{Replica, Writer};
 use remora_state::{
-    Admission, ClusterBootstrap, Command, Outcome, Proposal, Settings, SnapshotScope, Trust,
+    Admission, ClusterBootstrap, Command, Outcome, Proposal, Settings, SnapshotScope, State, Trust,
 };
 use remora_telemetry::Metrics;
 
-use crate::backend::{Backend, BackendSlot};
+use crate::backend::operations::Operations;
+use crate::backend::{Backend, BackendSlot, Phase};
+use crate::dispatch::handler::PeerService;
 use crate::handle::Cluster;
-use crate::handle::server_stability::ServerStability;
-use crate::membership::login::Authenticator;
+use crate::membership::credentials::AgentCredentials;
+use crate::membership::login::{AuthenticatedCaller, Credential};
 use crate::peer::config::Config;
-use crate::peer::export::ScanLimiter;
-use crate::peer::messages::Heartbeat;
-use crate::peer::own_tokens::OwnTokens;
-use crate::peer::status::{ClusterStatus, RaftRole, TtlStatus};
+use crate::peer::error::{ProposeError, ReadError};
+use crate::peer::messages::admin::AdminRequest;
+use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError};
+use crate::peer::messages::{Heartbeat, PeerInfo};
+use crate::peer::status::{ClusterStatus, HeaderInfo, RaftRole, TtlStatus};
+use crate::server::authenticator::Authenticator;
+use crate::server::leader::admin::{AdminError, NO_OTHER_VOTER};
+use crate::server::leader::removal_plan::RemovalError;
 
 /// The backend for tests: applies commands directly, without Raft.
 pub struct SingleNode {
     writer: Mutex<Writer>,
+    replica: Replica,
+    authenticator: Authenticator,
     /// Every request to the leader waits for this lock. Tests hold it to do something in between.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// True if this agent is cut off from the leader.
@@ -38,13 +49,7 @@ pub struct SingleNode {
 }
 
 impl SingleNode {
-    pub async fn propose(&self, command: Command) -> (Outcome, Revision) {
-        self.turn().await;
-        let behind = self.behind.lock().clone();
-        self.decide([command].into_iter().chain(behind))
-    }
-
-    pub async fn turn(&self) {
+    async fn turn(&self) {
         drop(self.turn.lock().await);
     }
 
@@ -64,7 +69,7 @@ impl SingleNode {
         first.expect("a command")
     }
 
-    pub fn keep_alive(&self, heartbeat: Heartbeat) -> TtlStatus {
+    fn ttl_status(&self, heartbeat: Heartbeat) -> TtlStatus {
         let writer = self.writer.lock();
         match heartbeat {
             Heartbeat::Presence(_) => TtlStatus::For(Duration::from_secs(10)),
@@ -80,8 +85,22 @@ impl SingleNode {
             }
         }
     }
+}
 
-    pub fn cluster_status(&self) -> ClusterStatus {
+impl Operations for SingleNode {
+    fn is_synced(&self) -> bool {
+        true
+    }
+
+    fn until_synced(&self) -> BoxFuture<'_, ()> {
+        ready(()).boxed()
+    }
+
+    fn header_info(&self) -> HeaderInfo {
+        HeaderInfo { id: NodeId(1), term: 1 }
+    }
+
+    fn cluster_status(&self) -> ClusterStatus {
         ClusterStatus {
             id: NodeId(1),
             role: Role::Server,
@@ -97,6 +116,76 @@ impl SingleNode {
             upstream: None,
         }
     }
+
+    fn read(&self) -> BoxFuture<'_, Result<Arc<State>, ReadError>> {
+        async move {
+            self.turn().await;
+            Ok(self.replica.snapshot())
+        }
+        .boxed()
+    }
+
+    fn apply(&self, command: Command) -> BoxFuture<'_, Result<(Outcome, Revision), ProposeError>> {
+        let command = self.authenticator.seal(command);
+        async move {
+            self.turn().await;
+            let behind = self.behind.lock().clone();
+            Ok(self.decide([command].into_iter().chain(behind)))
+        }
+        .boxed()
+    }
+
+    fn keep_alive(&self, heartbeat: Heartbeat) -> BoxFuture<'_, Result<TtlStatus, ReadError>> {
+        ready(Ok(self.ttl_status(heartbeat))).boxed()
+    }
+
+    fn is_sent_everywhere(&self, _: u64) -> BoxFuture<'_, bool> {
+        ready(true).boxed()
+    }
+
+    fn authenticate<'a>(
+        &'a self,
+        credential: &'a Credential,
+    ) -> BoxFuture<'a, Result<AuthenticatedCaller, ReadError>> {
+        ready(Ok(self.authenticator.authenticate(credential))).boxed()
+    }
+
+    fn login<'a>(
+        &'a self,
+        name: &'a str,
+        password: Zeroizing<String>,
+    ) -> BoxFuture<'a, Result<String, LoginError>> {
+        async move { self.authenticator.login(&self.replica.snapshot(), name, password).await }
+            .boxed()
+    }
+
+    fn log_in(&self, _: JwtLogin) -> BoxFuture<'_, Result<LoggedIn, JwtLoginError>> {
+        ready(Err(JwtLoginError::NoMethod)).boxed()
+    }
+
+    fn reveal<'a>(
+        &'a self,
+        accessor: AclId,
+        _: &'a AuthenticatedCaller,
+    ) -> BoxFuture<'a, Option<Zeroizing<String>>> {
+        let state = self.replica.snapshot();
+        ready(state.secret(accessor).and_then(|sealed| self.authenticator.open(sealed))).boxed()
+    }
+
+    fn admin_request(&self, request: AdminRequest) -> BoxFuture<'_, Result<(), AdminError>> {
+        ready(Err(AdminError::Refused(refusal_of(request)))).boxed()
+    }
+}
+
+/// Returns why the only server cannot carry out an operator's request.
+fn refusal_of(request: AdminRequest) -> String {
+    match request {
+        AdminRequest::TransferLeader(Some(id)) | AdminRequest::RemoveServer(id) => match id {
+            NodeId(1) => RemovalError::LastVoter(id).to_string(),
+            _ => RemovalError::Unknown(id).to_string(),
+        },
+        AdminRequest::TransferLeader(None) | AdminRequest::Promote(_) => NO_OTHER_VOTER.to_owned(),
+    }
 }
 
 impl Cluster {
@@ -108,8 +197,20 @@ impl Cluster {
     /// Like `solo`, with a certificate authority.
     pub fn solo_trusting(name: NodeName, trust: Trust) -> Cluster {
         let (cluster, writer) = Cluster::blank(name.clone());
-        let (writer, cut) = (Mutex::new(writer), AtomicBool::new(false));
-        let solo = SingleNode { writer, turn: Arc::default(), cut, behind: Mutex::default() };
+        let authenticator = Authenticator::new(
+            None,
+            Arc::new(SystemTime::now),
+            cluster.token_cache.clone(),
+            cluster.password_hasher.clone(),
+        );
+        let solo = SingleNode {
+            writer: Mutex::new(writer),
+            replica: cluster.replica.clone(),
+            authenticator: authenticator.expect("the keys can be derived"),
+            turn: Arc::default(),
+            cut: AtomicBool::new(false),
+            behind: Mutex::default(),
+        };
         let founder = Admission {
             name,
             nonce: 1,
@@ -124,13 +225,14 @@ impl Cluster {
         let founding =
             ClusterBootstrap { cluster: 1, lineage: 1, settings, founder, trust, acl: None };
         solo.decide([Command::Bootstrap(founding)]);
-        cluster.backend_slot.open(Backend::SingleNode(Arc::new(solo)));
+        cluster.backend_slot.publish(Phase::Serving(Backend::SingleNode(Arc::new(solo))));
         cluster
     }
 
     /// Holds up proposals and linearizable reads until the guard is dropped.
     pub async fn hold(&self) -> OwnedMutexGuard<()> {
-        self.alone().turn.clone().lock_owned().await
+        let turn = self.alone().turn.clone();
+        turn.lock_owned().await
     }
 
     /// Sets whether this agent is cut off from the leader.
@@ -148,7 +250,7 @@ impl Cluster {
         *self.alone().behind.lock() = Some(command);
     }
 
-    fn alone(&self) -> &SingleNode {
+    fn alone(&self) -> Arc<SingleNode> {
         match self.backend_slot.backend() {
             Some(Backend::SingleNode(solo)) => solo,
             _ => panic!("a cluster of more than one"),
@@ -162,25 +264,14 @@ impl Cluster {
 
     fn blank(name: NodeName) -> (Cluster, Writer) {
         let (writer, replica) = remora_replica::new(SnapshotScope::Server);
-        let config = Config::new(name.clone(), None);
-        let backend_slot = Arc::new(BackendSlot::new(&config, &Metrics::default()));
-        let authenticator = Arc::new(Authenticator::new(None));
-        let scans = ScanLimiter::default();
-        let own = OwnTokens::default();
-        let server_stability = Arc::new(ServerStability::new(SystemTime::now()));
-        let agent_credentials = None;
-        (
-            Cluster {
-                name,
-                replica,
-                backend_slot,
-                agent_credentials,
-                authenticator,
-                scans,
-                own,
-                server_stability,
-            },
-            writer,
-        )
+        let config = Config::new(name, None);
+        let credentials = AgentCredentials::load(&config, None, replica.clone())
+            .expect("there is nothing to load");
+        let backend_slot = Arc::new(BackendSlot::new(&config));
+        let peer_info = PeerInfo::without_cluster(0, config.advertise);
+        let peer_service = Arc::new(PeerService::new(backend_slot, peer_info));
+        let cluster =
+            Cluster::new(&config, replica, peer_service, None, credentials, &Metrics::default());
+        (cluster, writer)
     }
 }

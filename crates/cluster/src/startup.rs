@@ -1,29 +1,29 @@
 //! Starts the cluster module: bootstraps, joins, or resumes after a restart.
 
-pub mod bootstrap_wait;
+mod bootstrap_wait;
 mod follower;
+mod server;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use remora_identity::LocalMember;
 use remora_lifecycle::{Backoff, Level, Shutdown, TaskContext, rng};
 use remora_model::{NodeId, Role};
+use remora_net::PeerListener;
 use remora_net::rpc::{ConnectionPool, PeerTls, serve};
 use remora_raft::OpenError;
 use remora_replica::{Replica, Writer};
-use remora_state::{Admission, ClusterBootstrap, Command, Effect, Outcome, SnapshotScope};
+use remora_state::{Admission, SnapshotScope};
 use remora_telemetry::{Gauge, Metrics};
 
-use crate::backend::{Backend, BackendSlot};
-use crate::dispatch::handler::{MemberRole, PeerService, services};
+use crate::backend::BackendSlot;
+use crate::dispatch::handler::{PeerService, services};
 use crate::edge::passthrough::RelayedNetwork;
 use crate::handle::Cluster;
 use crate::handle::event_log;
-use crate::handle::probe::Prober;
-use crate::handle::server_stability::ServerStability;
 use crate::membership::bootstrap_expect::{BootstrapDecision, Discovered, advice, decide};
 use crate::membership::cert_renewal::CertRenewal;
 use crate::membership::credentials::AgentCredentials;
@@ -31,56 +31,51 @@ use crate::membership::damaged_log::wait_for_quorum;
 use crate::membership::discovery::discover;
 use crate::membership::identity_store::IdentityStore;
 use crate::membership::join_client::{JoinRejection, join_any};
-use crate::membership::join_log::{JoinFailures, bootstrapped, joined, resumed};
-use crate::membership::login::Authenticator;
-use crate::membership::name_conflict::watch_conflicts;
+use crate::membership::join_log::{JoinFailures, joined, resumed};
+use crate::membership::password_hasher::PasswordHasher;
 use crate::membership::server_copy::CopyCheck;
-use crate::peer::addresses::PeerAddresses;
+use crate::membership::token_cache::TokenCache;
 use crate::peer::config::{Config, ConfiguredRole};
 use crate::peer::error::ClusterError;
-use crate::peer::export::ScanLimiter;
 use crate::peer::messages::PeerInfo;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::BootstrapCandidate;
-use crate::peer::raft_transport::RaftTransport;
-use crate::peer::read_batch::ReadBatcher;
-use crate::peer::retry;
 use crate::peer::status::SUBJECT;
-use crate::server::Server;
-use crate::server::backend::ServerParts;
-use crate::server::tasks::ServerTasks;
-use bootstrap_wait::BootstrapWait;
 
 /// Starts the cluster module. Returns at once if other agents have to be asked first. Until they
 /// have answered, the handle reports that it has not synced.
 pub async fn start(
-    config: Config,
+    mut config: Config,
     context: TaskContext,
     metrics: &Metrics,
 ) -> Result<Cluster, ClusterError> {
     config.check()?;
     let identity_store = IdentityStore::load(&config)?;
     let (writer, replica) = remora_replica::new(SnapshotScope::Server);
-    let closing = Shutdown::default();
-    let backend_slot = Arc::new(BackendSlot::new(&config, metrics));
     let agent_credentials =
         AgentCredentials::load(&config, identity_store.clone(), replica.clone())?;
+    let listener = bind(&mut config)?;
+    // Another process may be using the configured port of an agent that does not listen.
+    let port = if listener.is_some() { config.advertise.port() } else { 0 };
+    let peer_info =
+        PeerInfo::without_cluster(rng::random(), SocketAddr::new(config.advertise.ip(), port));
+    let backend_slot = Arc::new(BackendSlot::new(&config));
+    let closing = Shutdown::default();
     let tls = PeerTls::new(agent_credentials.clone());
     let network = config.environment.network.clone();
     let direct = ConnectionPool::new(&context.tasks, &closing, network, &tls);
-    let pool = RelayedNetwork::over(direct, &backend_slot);
-    let authenticator = Arc::new(Authenticator::new(Some(agent_credentials.clone())));
-    let scans = ScanLimiter::default();
-    let cluster = Cluster {
-        name: config.name.clone(),
-        replica: replica.clone(),
-        backend_slot: backend_slot.clone(),
-        agent_credentials: Some(agent_credentials.clone()),
-        authenticator: authenticator.clone(),
-        scans: scans.clone(),
-        own: config.own.clone(),
-        server_stability: Arc::new(ServerStability::new(SystemTime::now())),
-    };
+    // Weak, because the backend owns the pool.
+    let slot = Arc::downgrade(&backend_slot);
+    let pool = RelayedNetwork::over(direct, move || slot.upgrade()?.edge()?.relay_addr());
+    let peer_service = Arc::new(PeerService::new(backend_slot.clone(), peer_info));
+    let cluster = Cluster::new(
+        &config,
+        replica.clone(),
+        peer_service.clone(),
+        Some(pool.clone()),
+        agent_credentials.clone(),
+        metrics,
+    );
     event_log::watch(&cluster, &context);
     let renewal = CertRenewal {
         agent_credentials: agent_credentials.clone(),
@@ -90,31 +85,22 @@ pub async fn start(
         join: config.join.clone(),
         context: context.clone(),
     };
-    // The port is 0 until this agent listens. Another process may be using the configured port.
-    let addr = SocketAddr::new(config.advertise.ip(), 0);
-    let peer_info = PeerInfo::without_cluster(rng::random(), addr);
-    let mut startup = Startup {
-        pool,
-        tls,
-        agent_credentials,
-        peer_service: Arc::new(PeerService::new(
-            peer_info,
-            scans,
-            cluster.server_stability.contacts.clone(),
-        )),
+    let startup = Startup {
         config,
         context,
         metrics: metrics.clone(),
+        agent_credentials,
+        pool,
+        peer_service,
         replica,
         backend_slot,
-        authenticator,
+        token_cache: cluster.token_cache.clone(),
+        password_hasher: cluster.password_hasher.clone(),
         listening: closing.child(),
         closing,
     };
-    let prober = Prober { pool: startup.pool.clone(), peer_service: startup.peer_service.clone() };
-    startup.backend_slot.set_prober(prober);
-    if startup.config.may_serve() || startup.config.follower_role() == Role::Relay {
-        startup.listen()?;
+    if let Some(listener) = listener {
+        startup.listen(listener, &tls);
     }
     let identity_store = identity_store.filter(|_| startup.config.may_serve());
     startup.resume_or_join(identity_store, writer).await?;
@@ -122,18 +108,34 @@ pub async fn start(
     Ok(cluster)
 }
 
+/// Binds the listener for other agents, if this one may become a server or a relay. Replaces an
+/// advertised port 0 by the port that was bound.
+fn bind(config: &mut Config) -> Result<Option<Box<dyn PeerListener>>, ClusterError> {
+    if !config.may_serve() && config.follower_role() != Role::Relay {
+        return Ok(None);
+    }
+    let listener = config.environment.network.listen("cluster.bind", config.bind)?;
+    if config.advertise.port() == 0 {
+        let bound = listener
+            .local_addr()
+            .map_err(|source| ClusterError::File { path: PathBuf::from("cluster.bind"), source })?;
+        config.advertise.set_port(bound.port());
+    }
+    Ok(Some(listener))
+}
+
 /// An agent that is starting, and has not taken its place in the cluster yet.
 struct Startup {
     config: Config,
     context: TaskContext,
     metrics: Metrics,
-    tls: PeerTls,
     agent_credentials: Arc<AgentCredentials>,
     pool: ConnectionPool,
     peer_service: Arc<PeerService>,
     replica: Replica,
     backend_slot: Arc<BackendSlot>,
-    authenticator: Arc<Authenticator>,
+    token_cache: Arc<TokenCache>,
+    password_hasher: Arc<PasswordHasher>,
     /// Begins once the server's Raft has stopped, which needs the connections until then.
     closing: Shutdown,
     /// Stops only the listener for other agents, which an edge does not need.
@@ -158,16 +160,7 @@ enum JoinAttempt {
 }
 
 impl Startup {
-    fn listen(&mut self) -> Result<(), ClusterError> {
-        let listener = self.config.environment.network.listen("cluster.bind", self.config.bind)?;
-        if self.config.advertise.port() == 0 {
-            let bound = listener.local_addr().map_err(|source| ClusterError::File {
-                path: PathBuf::from("cluster.bind"),
-                source,
-            })?;
-            self.config.advertise.set_port(bound.port());
-        }
-        self.peer_service.introduce(|peer_info| peer_info.addr = self.config.advertise);
+    fn listen(&self, listener: Box<dyn PeerListener>, tls: &PeerTls) {
         let followers = self.metrics.register(
             "cluster_followers",
             "Edges and relays that replicate from this agent",
@@ -175,8 +168,7 @@ impl Startup {
         );
         let (credentials, tracer) = (&self.agent_credentials, &self.config.tracer);
         let services = services(&self.peer_service, credentials, &self.replica, followers, tracer);
-        serve(listener, &self.tls, services, &self.context.tasks, &self.listening);
-        Ok(())
+        serve(listener, tls, services, &self.context.tasks, &self.listening);
     }
 
     /// Opens the log, or starts to join. Permanent errors are returned here. Everything that
@@ -403,7 +395,7 @@ impl Startup {
             names.extend(identity_store.peers());
             loss = identity_store.loss();
         }
-        self.peer_service.introduce(|peer_info| peer_info.candidate = me.clone());
+        self.peer_service.set_candidate(me.clone());
         let mut met = discover(&self.pool, &names, &self.peer_service.peer_info()).await;
         met.extend(loss.map(Discovered::Unreachable));
         Ok((me, met))
@@ -472,115 +464,5 @@ impl Startup {
             config.level = level;
         };
         identity_store.open(me, shape).await
-    }
-
-    /// Runs the agent as a server, with its open log.
-    async fn serve(
-        self,
-        me: LocalMember,
-        identity_store: IdentityStore,
-        ready: remora_raft::PreparedRaft,
-        writer: Writer,
-    ) -> Result<(), ClusterError> {
-        let peer_addresses = Arc::new(PeerAddresses::new(self.replica.clone()));
-        let raft_transport = RaftTransport {
-            cluster: me.cluster,
-            me: me.node,
-            peer_addresses: peer_addresses.clone(),
-            pool: self.pool.clone(),
-        };
-        let raft = ready.run(writer, Arc::new(raft_transport), &self.metrics).await?;
-        let parts = ServerParts {
-            me,
-            raft,
-            replica: self.replica.clone(),
-            peer_addresses,
-            pool: self.pool.clone(),
-            peer_info: self.peer_service.peer_info(),
-            authenticator: self.authenticator.clone(),
-            metrics: self.metrics.clone(),
-        };
-        let server = Server::start(parts, &self.context);
-        if self.peer_service.member_role.set(MemberRole::Server(server.clone())).is_err() {
-            return Err(ClusterError::Bootstrap("the member role was set twice".to_owned()));
-        }
-        if me.founder && !self.replica.snapshot().is_bootstrapped() {
-            self.begin_cluster(&server).await?;
-            bootstrapped(&self.config.name, me, self.config.join.is_empty());
-        }
-        let reads =
-            ReadBatcher::start(&self.context, Arc::downgrade(&server), self.replica.clone());
-        self.backend_slot.set_reads(reads);
-        self.open(&server, &identity_store);
-        watch_conflicts(&self.replica, &self.context);
-        let own = self.admission(Role::Server, 0);
-        let (join, configured_settings, timings) =
-            (self.config.join, self.config.configured_settings, self.config.timings);
-        let replicas_differ = self.metrics.register(
-            "cluster_replicas_differ",
-            "1 while the servers' state checksums differ",
-            Gauge::default(),
-        );
-        let (peer_service, agent_credentials, context) =
-            (self.peer_service, self.agent_credentials, self.context);
-        let server_tasks = ServerTasks {
-            server,
-            peer_service,
-            agent_credentials,
-            own,
-            join,
-            configured_settings,
-            timings,
-            identity_store,
-            replicas_differ,
-            context,
-        };
-        server_tasks.spawn(self.closing);
-        Ok(())
-    }
-
-    /// Starts serving clients: at once, or once the `cluster.expect` servers of a bootstrap vote.
-    fn open(&self, server: &Arc<Server>, identity_store: &IdentityStore) {
-        if identity_store.expects() == 0 {
-            self.backend_slot.open(Backend::Server(server.clone()));
-            self.context.status_board.clear(SUBJECT);
-            return;
-        }
-        let bootstrap_wait = BootstrapWait {
-            bootstrap: self.peer_service.bootstrap.clone(),
-            server: server.clone(),
-            backend_slot: self.backend_slot.clone(),
-            identity_store: identity_store.clone(),
-            status_board: self.context.status_board.clone(),
-        };
-        bootstrap_wait.begin();
-        let stop = self.context.shutdown.clone();
-        self.context.tasks.spawn("bootstrap", async move {
-            stop.or(bootstrap_wait.run()).await;
-        });
-    }
-
-    async fn begin_cluster(&self, server: &Server) -> Result<(), ClusterError> {
-        let failed = |why: String| ClusterError::Bootstrap(why);
-        server.raft.bootstrap().await.map_err(|error| failed(error.to_string()))?;
-        let founding = ClusterBootstrap {
-            cluster: server.me.cluster,
-            lineage: rng::random(),
-            settings: self.config.settings.clone(),
-            founder: self.admission(Role::Server, rng::random()),
-            trust: self.agent_credentials.bootstrap_trust()?,
-            acl: self.config.acl.clone().map(Box::new),
-        };
-        match retry::propose(server, &Command::Bootstrap(founding)).await {
-            Ok((Effect { outcome: Outcome::Refused(refusal), .. }, _)) => {
-                Err(failed(refusal.to_string()))
-            }
-            Ok(_) => {
-                // Waits, so that the agent is ready when its start returns.
-                let _ = server.raft.status().wait_for(|status| status.synced).await;
-                Ok(())
-            }
-            Err(error) => Err(failed(error.to_string())),
-        }
     }
 }

@@ -1,161 +1,103 @@
-//! Holds the backend; empty until the agent has joined.
+//! How far this agent has come in joining its cluster, and its backend once it has one.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use remora_model::{NodeId, Role};
-use remora_telemetry::{Counter, Gauge, Histogram, Metrics, latencies};
 
 use super::Backend;
-use crate::handle::probe::Prober;
+use crate::edge::Edge;
 use crate::peer::config::Config;
-use crate::peer::read_batch::ReadBatcher;
 use crate::peer::status::ClusterStatus;
 use crate::server::Server;
 
-/// Holds the backend once the agent has joined, and the metrics of proposals.
+/// The phases of an agent, in their order. It never returns to an earlier one.
+#[derive(Clone)]
+pub enum Phase {
+    Joining,
+    /// A server that answers other agents, but serves no clients before its new cluster has enough
+    /// voters. Most servers leave this phase at once.
+    WaitingForVoters(Arc<Server>),
+    Serving(Backend),
+}
+
+/// The phase of this agent. The startup publishes it, and the handle and the dispatcher of other
+/// agents' requests read it.
 pub struct BackendSlot {
-    backend: OnceLock<Backend>,
-    /// A server that bootstraps a cluster with others, before the cluster serves requests.
-    waiting_server: OnceLock<Arc<Server>>,
-    prober: OnceLock<Prober>,
-    reads: OnceLock<ReadBatcher>,
+    phase: RwLock<Phase>,
+    /// The role that this agent reports while it joins.
     expected_role: Role,
     since: Instant,
-    proposals: Counter,
-    failures: Counter,
-    pending: Gauge,
-    durations: Histogram,
-}
-
-/// A proposal in flight, until its outcome is known or the caller is cancelled.
-pub struct ProposalGuard<'a> {
-    slot: &'a BackendSlot,
-    begun: Instant,
-}
-
-impl ProposalGuard<'_> {
-    pub fn ended(self, ok: bool) {
-        self.slot.proposals.inc();
-        self.slot.durations.observe(self.begun.elapsed().as_secs_f64());
-        if !ok {
-            self.slot.failures.inc();
-        }
-    }
-}
-
-impl Drop for ProposalGuard<'_> {
-    fn drop(&mut self) {
-        self.slot.pending.dec();
-    }
 }
 
 impl BackendSlot {
-    pub fn new(config: &Config, metrics: &Metrics) -> BackendSlot {
-        let failures = metrics.register(
-            "cluster_proposal_failures",
-            "Commands proposed by this agent whose outcome is unknown",
-            Counter::default(),
-        );
-        let known = "etcd_server_proposals_failed";
-        metrics.register_unprefixed(
-            known,
-            "Commands proposed by this agent whose outcome is unknown",
-            failures.clone(),
-        );
+    pub fn new(config: &Config) -> BackendSlot {
         BackendSlot {
-            backend: OnceLock::new(),
-            waiting_server: OnceLock::new(),
-            prober: OnceLock::new(),
-            reads: OnceLock::new(),
+            phase: RwLock::new(Phase::Joining),
             expected_role: if config.may_serve() { Role::Server } else { config.follower_role() },
             since: Instant::now(),
-            proposals: metrics.register(
-                "cluster_proposals",
-                "Commands proposed by this agent",
-                Counter::default(),
-            ),
-            failures,
-            pending: metrics.register_unprefixed(
-                "etcd_server_proposals_pending",
-                "Commands proposed by this agent that are in flight",
-                Gauge::default(),
-            ),
-            durations: metrics.register(
-                "cluster_proposal_seconds",
-                "Time until a command that this agent has proposed is applied, or has failed",
-                latencies(),
-            ),
         }
     }
 
-    /// Sets the backend once the agent has joined. It stays until the agent stops.
-    pub fn open(&self, backend: Backend) {
-        // Called only once.
-        let _ = self.backend.set(backend);
+    pub fn publish(&self, phase: Phase) {
+        *self.phase.write() = phase;
     }
 
-    /// Sets a server that has joined, but must not serve requests before `open`.
-    pub fn hold(&self, server: Arc<Server>) {
-        // Called only once.
-        let _ = self.waiting_server.set(server);
+    pub fn phase(&self) -> Phase {
+        self.phase.read().clone()
     }
 
-    /// Sets the batcher for linearizable reads.
-    pub fn set_reads(&self, reads: ReadBatcher) {
-        // Called only once.
-        let _ = self.reads.set(reads);
+    pub fn is_waiting_for_voters(&self) -> bool {
+        matches!(*self.phase.read(), Phase::WaitingForVoters(_))
     }
 
-    pub fn reads(&self) -> Option<&ReadBatcher> {
-        self.reads.get()
+    /// Returns the backend if this agent serves clients.
+    pub fn backend(&self) -> Option<Backend> {
+        match self.phase() {
+            Phase::Serving(backend) => Some(backend),
+            Phase::Joining | Phase::WaitingForVoters(_) => None,
+        }
     }
 
-    pub fn backend(&self) -> Option<&Backend> {
-        self.backend.get()
+    /// Returns the server if this agent is one, and serves clients.
+    pub fn server(&self) -> Option<Arc<Server>> {
+        match self.backend()? {
+            Backend::Server(server) => Some(server),
+            _ => None,
+        }
     }
 
-    /// Sets the prober, which introduces this agent to others.
-    pub fn set_prober(&self, prober: Prober) {
-        // Called only once.
-        let _ = self.prober.set(prober);
+    /// Returns the edge if this agent has joined as an edge or a relay.
+    pub fn edge(&self) -> Option<Arc<Edge>> {
+        self.backend()?.edge().cloned()
     }
 
-    pub fn prober(&self) -> Option<&Prober> {
-        self.prober.get()
-    }
-
-    pub fn proposing(&self) -> ProposalGuard<'_> {
-        self.pending.inc();
-        ProposalGuard { slot: self, begun: Instant::now() }
-    }
-
-    /// Returns the status of an agent that has not joined yet.
     pub fn cluster_status(&self) -> ClusterStatus {
-        if let Some(server) = self.waiting_server.get() {
-            let cluster_status = server.cluster_status();
-            return ClusterStatus {
+        match self.phase() {
+            Phase::Serving(backend) => backend.cluster_status(),
+            Phase::WaitingForVoters(server) => ClusterStatus {
                 leader: None,
                 leader_addr: None,
                 synced: false,
-                ..cluster_status
-            };
-        }
-        ClusterStatus {
-            id: NodeId(0),
-            role: self.expected_role,
-            raft: None,
-            leader: None,
-            leader_addr: None,
-            term: 0,
-            committed: 0,
-            voters: Vec::new(),
-            membership: 0,
-            synced: false,
-            last_contact: self.since.elapsed().max(Duration::from_millis(1)),
-            upstream: None,
+                ..server.cluster_status()
+            },
+            Phase::Joining => ClusterStatus {
+                id: NodeId(0),
+                role: self.expected_role,
+                raft: None,
+                leader: None,
+                leader_addr: None,
+                term: 0,
+                committed: 0,
+                voters: Vec::new(),
+                membership: 0,
+                synced: false,
+                last_contact: self.since.elapsed().max(Duration::from_millis(1)),
+                upstream: None,
+            },
         }
     }
 }

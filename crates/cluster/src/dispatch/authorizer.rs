@@ -66,7 +66,7 @@ impl RequestAuthorizer {
     }
 
     fn dispatch(&self, caller: PeerCaller, request: PeerRequest) -> Answer {
-        if self.peer_service.bootstrap.defers(&request) {
+        if self.peer_service.defers(&request) {
             let why = "the cluster is being bootstrapped".to_owned();
             return ready(Err(NotHandled(why))).boxed();
         }
@@ -82,7 +82,7 @@ impl RequestAuthorizer {
             PeerRequest::Hello(other) => self.introduce(caller, other),
             PeerRequest::Join(join_request) => {
                 let server = match self.peer_service.server() {
-                    Ok(server) => server.clone(),
+                    Ok(server) => server,
                     Err(refused) => return ready(Err(refused)).boxed(),
                 };
                 let join_server = self.join_server.clone();
@@ -111,7 +111,7 @@ impl RequestAuthorizer {
     /// Tells a member whether a join token has its policies and services.
     fn compare_token(&self, caller: PeerCaller, token: TokenId) -> Answer {
         let server = match self.peer_service.server() {
-            Ok(server) => server.clone(),
+            Ok(server) => server,
             Err(refused) => return ready(Err(refused)).boxed(),
         };
         let member = caller.peer.map(|peer| peer.id).unwrap_or_default();
@@ -145,6 +145,7 @@ impl RequestAuthorizer {
 
     /// Records that the caller is alive, and so are the agents whose heartbeats it forwards.
     fn record_contact(&self, caller: PeerCaller, request: &PeerRequest) {
+        let Ok(server) = self.peer_service.server() else { return };
         let caller = caller.peer.map(|peer| peer.id).filter(|id| *id != NodeId(0));
         let heartbeats = match request {
             PeerRequest::ReadIndex { heartbeats, .. } => heartbeats.as_slice(),
@@ -154,7 +155,7 @@ impl RequestAuthorizer {
             Heartbeat::Presence(id) => Some(*id),
             _ => None,
         });
-        caller.into_iter().chain(alive).for_each(|id| self.peer_service.contacts.heard(id));
+        caller.into_iter().chain(alive).for_each(|id| server.contacts.heard(id));
     }
 
     /// Answers `Hello`. Only a server that has shown its certificate may state its cluster and id.

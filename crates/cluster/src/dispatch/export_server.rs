@@ -21,13 +21,13 @@ use crate::peer::retry;
 use crate::server::Server;
 
 /// Exports the state to agents that replicate from this one.
-pub fn export_service(peer_service: Arc<PeerService>, scans: ScanLimiter) -> Streamer {
+pub fn export_service(peer_service: Arc<PeerService>) -> Streamer {
     Arc::new(move |_, request_bytes: Bytes, mut stream: StreamSender| {
-        let (peer_service, scans) = (peer_service.clone(), scans.clone());
+        let peer_service = peer_service.clone();
         async move {
-            let heard = match peer_service.member_role.get() {
+            let heard = match peer_service.member_role() {
                 Some(MemberRole::Server(server)) => {
-                    serve(server, &scans, &request_bytes, &mut stream).await
+                    serve(&server, &peer_service.scans, &request_bytes, &mut stream).await
                 }
                 Some(MemberRole::Relay(relay)) => {
                     forward(&relay.edge, request_bytes, &mut stream).await
@@ -47,7 +47,7 @@ async fn send(stream: &mut StreamSender, frame: &Frame) -> io::Result<()> {
 }
 
 async fn serve(
-    server: &Arc<Server>,
+    server: &Server,
     scans: &ScanLimiter,
     request_bytes: &[u8],
     stream: &mut StreamSender,
@@ -63,7 +63,7 @@ async fn serve(
 
 /// Returns an error only if nothing was sent yet. The inner result tells whether sending failed.
 async fn answer(
-    server: &Arc<Server>,
+    server: &Server,
     scans: &ScanLimiter,
     request: Request,
     stream: &mut StreamSender,
@@ -78,7 +78,7 @@ async fn answer(
             Ok(send(stream, &Frame::KeyHash(hash)).await)
         }
         ExportKind::Backup => {
-            let state = retry::read(&**server, &server.replica).await?;
+            let state = retry::read(server, &server.replica).await?;
             check_permission(server, &state, request.caller)?;
             let mut backup = scans.back_up(state).await?;
             let sent = async {

@@ -11,33 +11,33 @@ use parking_lot::Mutex;
 use remora_model::NodeId;
 use remora_net::rpc::{BareService, Handler, NotHandled, RpcChannel, Service};
 use remora_replica::Replica;
+use remora_state::Command;
 use remora_telemetry::{Gauge, Tracer};
 
 use super::authorizer::RequestAuthorizer;
 use super::export_server::export_service;
+use crate::backend::{Backend, BackendSlot, Phase};
 use crate::edge::relay::Relay;
 use crate::membership::credentials::AgentCredentials;
 use crate::peer::export::ScanLimiter;
+use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 use crate::replication::downstream::{UpstreamState, replication_service};
 use crate::server::Server;
-use crate::server::liveness::{PeerContacts, silent};
-use crate::startup::bootstrap_wait::Bootstrap;
 
 /// Dispatches authorized peer requests to this agent's server or relay.
 pub struct PeerService {
+    pub backend_slot: Arc<BackendSlot>,
+    /// Shared with this agent's own clients.
+    pub scans: ScanLimiter,
     /// The answer to `Hello` until this agent has joined.
     peer_info: Mutex<PeerInfo>,
-    pub member_role: OnceLock<MemberRole>,
-    pub bootstrap: Bootstrap,
-    pub contacts: PeerContacts,
-    scans: ScanLimiter,
-    /// Serves the requests of clients that edges pass on, once the APIs are there.
-    pub client_service: OnceLock<BareService>,
+    /// Serves the requests of clients that edges pass on. The APIs are built on the cluster's
+    /// handle, so this cannot exist before the handle does.
+    client_service: OnceLock<BareService>,
 }
 
 /// Role of this agent once it serves other agents.
-#[derive(Clone)]
 pub enum MemberRole {
     Server(Arc<Server>),
     Relay(Arc<Relay>),
@@ -50,68 +50,95 @@ impl MemberRole {
             MemberRole::Relay(relay) => relay.answer(request).await,
         }
     }
-
-    fn upstream_state(&self) -> Option<UpstreamState> {
-        match self {
-            MemberRole::Server(server) => {
-                Some(UpstreamState { status: server.upstream_status(), open: true })
-            }
-            MemberRole::Relay(relay) => relay.upstream_state(),
-        }
-    }
 }
 
 type Answer = BoxFuture<'static, Result<Bytes, NotHandled>>;
 
 impl PeerService {
-    pub fn new(peer_info: PeerInfo, scans: ScanLimiter, contacts: PeerContacts) -> PeerService {
-        let (peer_info, bootstrap) = (Mutex::new(peer_info), Bootstrap::default());
-        let (member_role, client_service) = (OnceLock::new(), OnceLock::new());
-        PeerService { peer_info, member_role, bootstrap, contacts, scans, client_service }
+    pub fn new(backend_slot: Arc<BackendSlot>, peer_info: PeerInfo) -> PeerService {
+        PeerService {
+            backend_slot,
+            scans: ScanLimiter::default(),
+            peer_info: Mutex::new(peer_info),
+            client_service: OnceLock::new(),
+        }
     }
 
     pub fn peer_info(&self) -> PeerInfo {
         self.peer_info.lock().clone()
     }
 
-    /// Changes the answer to `Hello` that this agent gives until it has joined.
-    pub fn introduce(&self, change: impl FnOnce(&mut PeerInfo)) {
-        change(&mut self.peer_info.lock());
+    /// Sets the candidate that this agent shows in its answers to `Hello`.
+    pub fn set_candidate(&self, candidate: Option<BootstrapCandidate>) {
+        self.peer_info.lock().candidate = candidate;
+    }
+
+    /// Begins to serve the requests of clients that edges pass on. Only the first call counts.
+    pub fn serve_clients(&self, service: BareService) {
+        let _ = self.client_service.set(service);
+    }
+
+    /// Returns `None` before this agent has joined, and on an edge.
+    pub fn member_role(&self) -> Option<MemberRole> {
+        match self.backend_slot.phase() {
+            Phase::WaitingForVoters(server) | Phase::Serving(Backend::Server(server)) => {
+                Some(MemberRole::Server(server))
+            }
+            Phase::Serving(Backend::Relay(relay)) => Some(MemberRole::Relay(relay)),
+            Phase::Joining | Phase::Serving(_) => None,
+        }
     }
 
     /// Returns the server, or an error if this agent is not one.
-    pub fn server(&self) -> Result<&Arc<Server>, NotHandled> {
-        match self.member_role.get() {
+    pub fn server(&self) -> Result<Arc<Server>, NotHandled> {
+        match self.member_role() {
             Some(MemberRole::Server(server)) => Ok(server),
             Some(MemberRole::Relay(_)) => Err(NotHandled("this agent is not a server".to_owned())),
-            None => Err(NotHandled("this agent has not joined the cluster yet".to_owned())),
+            None => Err(not_joined()),
         }
     }
 
     /// Returns whether this agent tells peers without a certificate where the servers are. A relay
     /// does, because it cannot admit them itself.
     pub fn shares_server_addresses(&self) -> bool {
-        matches!(self.member_role.get(), Some(MemberRole::Relay(_)))
+        matches!(self.member_role(), Some(MemberRole::Relay(_)))
+    }
+
+    /// Returns true for proposals and reads while a new cluster waits for its voters. Changes of
+    /// the members do not wait, because they are needed to get more voters.
+    pub fn defers(&self, request: &PeerRequest) -> bool {
+        let needs_voters = match request {
+            PeerRequest::Propose { command, .. } => !matches!(
+                command,
+                Command::AddMember(_) | Command::UpdateMember { .. } | Command::RemoveMember(_)
+            ),
+            PeerRequest::ReadIndex { .. } => true,
+            _ => false,
+        };
+        needs_voters && self.backend_slot.is_waiting_for_voters()
+    }
+
+    /// Returns the status for agents that replicate from this one, or `None` if none may yet.
+    fn upstream_state(&self) -> Option<UpstreamState> {
+        match self.backend_slot.backend()? {
+            Backend::Server(server) => {
+                Some(UpstreamState { status: server.upstream_status(), open: true })
+            }
+            Backend::Relay(relay) => relay.upstream_state(),
+            _ => None,
+        }
     }
 
     /// Answers a request that has been authorized.
     pub fn answer(&self, request: PeerRequest) -> Answer {
-        match (self.member_role.get(), request) {
-            (Some(MemberRole::Server(server)), PeerRequest::ListUnreachable) => {
-                let silent = silent(server, &self.contacts);
-                ready(Ok(messages::encode(&PeerResponse::Unreachable(silent)))).boxed()
-            }
+        match (self.member_role(), request) {
             (Some(member_role), request) => {
-                let member_role = member_role.clone();
                 async move { Ok(messages::encode(&member_role.answer(request).await)) }.boxed()
             }
             (None, PeerRequest::Hello(_)) => {
                 ready(Ok(messages::encode(&PeerResponse::Hello(self.peer_info())))).boxed()
             }
-            (None, _) => {
-                ready(Err(NotHandled("this agent has not joined the cluster yet".to_owned())))
-                    .boxed()
-            }
+            (None, _) => ready(Err(not_joined())).boxed(),
         }
     }
 
@@ -121,6 +148,10 @@ impl PeerService {
             Err(refused) => ready(Err(refused)).boxed(),
         }
     }
+}
+
+fn not_joined() -> NotHandled {
+    NotHandled("this agent has not joined the cluster yet".to_owned())
 }
 
 /// Returns the service of each RPC channel.
@@ -145,10 +176,7 @@ pub fn services(
             Arc::new(move |caller, body: Bytes| request_authorizer.answer(caller, channel, &body));
         (channel, Service::Calls(answer))
     };
-    let upstream_state = move || {
-        let member_role = follow.member_role.get().filter(|_| !follow.bootstrap.is_on());
-        member_role.and_then(MemberRole::upstream_state)
-    };
+    let upstream_state = move || follow.upstream_state();
     let clients = peer_service.clone();
     let client_service: BareService = Arc::new(move |caller, stream| {
         match clients.client_service.get().filter(|_| clients.server().is_ok()) {
@@ -158,9 +186,8 @@ pub fn services(
         }
     });
     let relay = peer_service.clone();
-    let passthrough: BareService = Arc::new(move |caller, stream| match relay.member_role.get() {
+    let passthrough: BareService = Arc::new(move |caller, stream| match relay.member_role() {
         Some(MemberRole::Relay(relay)) => {
-            let relay = relay.clone();
             async move { relay.pass_through(caller, stream).await }.boxed()
         }
         _ => ready(()).boxed(),
@@ -176,9 +203,6 @@ pub fn services(
             RpcChannel::Replication,
             Service::Stream(replication_service(replica.clone(), followers, upstream_state)),
         ),
-        (
-            RpcChannel::Export,
-            Service::Stream(export_service(peer_service.clone(), peer_service.scans.clone())),
-        ),
+        (RpcChannel::Export, Service::Stream(export_service(peer_service.clone()))),
     ])
 }

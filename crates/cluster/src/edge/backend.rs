@@ -5,7 +5,7 @@ use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,11 +28,13 @@ use super::rejoin::REJOIN_FAILED;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::join_client::request_join;
 use crate::membership::member_row::contact;
+use crate::membership::token_cache::TokenCache;
 use crate::peer::authorization::is_own;
 use crate::peer::calls::{self, Call};
 use crate::peer::error::ProposeError;
 use crate::peer::messages::join::nonce_hash;
 use crate::peer::messages::{Forwarding, Heartbeat, ReadIndex, ReadIndexUnavailable};
+use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
 use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, SUBJECT};
@@ -64,7 +66,9 @@ pub struct Edge {
     pub upstream: watch::Receiver<Option<Upstream>>,
     /// Round-robin index of the server that this agent asks while its upstream is a relay.
     pub server_index: AtomicUsize,
-    read_index_batcher: OnceLock<ReadIndexBatcher>,
+    pub token_cache: Arc<TokenCache>,
+    pub read_batcher: ReadBatcher,
+    read_index_batcher: ReadIndexBatcher,
     since: Instant,
 }
 
@@ -74,33 +78,34 @@ impl Edge {
         replica: Replica,
         pool: ConnectionPool,
         upstream: watch::Receiver<Option<Upstream>>,
+        token_cache: Arc<TokenCache>,
         context: &TaskContext,
     ) -> Arc<Edge> {
-        let read_index_batcher = OnceLock::new();
-        let since = Instant::now();
-        let server_index = AtomicUsize::new(rng::random_range(0..limits::SERVERS));
-        let edge = Edge {
+        Arc::new_cyclic(|edge| Edge {
+            read_index_batcher: Edge::batch_read_indexes(edge.clone(), context),
+            read_batcher: ReadBatcher::start(context, edge.clone(), replica.clone()),
             me,
+            server_index: AtomicUsize::new(rng::random_range(0..limits::SERVERS)),
             run: rng::random(),
             released: context.shutdown.child(),
             replica,
             pool,
             upstream,
-            server_index,
-            read_index_batcher,
-            since,
-        };
-        let edge = Arc::new(edge);
-        let weak = Arc::downgrade(&edge);
+            token_cache,
+            since: Instant::now(),
+        })
+    }
+
+    fn batch_read_indexes(edge: Weak<Edge>, context: &TaskContext) -> ReadIndexBatcher {
         let route = move |heartbeats| {
-            let weak = weak.clone();
+            let edge = edge.clone();
             async move {
-                weak.upgrade().ok_or(ReadIndexUnavailable::NotYet)?.confirm_once(heartbeats).await
+                let edge = edge.upgrade().ok_or(ReadIndexUnavailable::NotYet)?;
+                edge.confirm_once(heartbeats).await
             }
             .boxed()
         };
-        let _ = edge.read_index_batcher.set(ReadIndexBatcher::start(context, Arc::new(route)));
-        edge
+        ReadIndexBatcher::start(context, Arc::new(route))
     }
 
     pub fn id(&self) -> NodeId {
@@ -137,11 +142,7 @@ impl Edge {
         heartbeats: Vec<Heartbeat>,
         urgency: Urgency,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
-        self.read_index_batcher
-            .get()
-            .ok_or(ReadIndexUnavailable::NotYet)?
-            .ask(heartbeats, urgency)
-            .await
+        self.read_index_batcher.ask(heartbeats, urgency).await
     }
 
     /// Reads past revisions through the upstream. Returns `None` if the caller may retry.

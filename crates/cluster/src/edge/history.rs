@@ -1,6 +1,5 @@
 //! Reads past revisions through the upstream, because only servers keep a history.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
@@ -18,7 +17,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Reads past revisions through the upstream. Retries for up to `limits::LEADER_TIMEOUT`.
 pub async fn read_via_upstream(
-    edge: &Arc<Edge>,
+    edge: &Edge,
     replica: &Replica,
     query: &HistoryQuery,
 ) -> Result<HistoryPage, ReadError> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::time::{Instant, sleep, timeout_at};
 use zeroize::Zeroizing;
 
@@ -10,21 +11,43 @@ use remora_lifecycle::Backoff;
 use remora_model::{AclId, limits};
 
 use super::Edge;
+use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};
 use crate::peer::calls::{self, Call};
 use crate::peer::error::ReadError;
-use crate::peer::messages::auth::{
-    JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo,
-};
+use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret};
 
 /// Minimum and maximum backoff before the upstream is asked again.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 impl Edge {
-    /// Asks a server which caller a login token stands for.
-    pub async fn resolve_token(&self, token: &str) -> Result<TokenInfo, ReadError> {
-        self.ask_with_retry(&calls::resolve_token(Secret::copy_of(token)))
-            .await
-            .ok_or(ReadError::NoLeader)
+    /// Returns the caller that a client of this agent has authenticated as.
+    pub async fn authenticate(
+        &self,
+        credential: &Credential,
+    ) -> Result<AuthenticatedCaller, ReadError> {
+        // A server does not trust an edge's listener to verify client certificates.
+        let Credential::Token(token) = credential else { return Ok(AuthenticatedCaller::nobody()) };
+        if token.len() > limits::ACCESS_TOKEN {
+            return Ok(AuthenticatedCaller::known(Caller::InvalidToken));
+        }
+        let caller = match self.token_cache.caller(token) {
+            Some(caller) => caller,
+            // Every agent has the digests of token secrets. Login tokens, which contain a dot, are
+            // verified by servers.
+            None if !token.contains('.') => caller_of_secret(token),
+            None => self.resolve_token(token).boxed().await?,
+        };
+        Ok(AuthenticatedCaller { caller, sent: Caller::UnresolvedToken(token.clone()) })
+    }
+
+    /// Asks a server which caller a login token stands for, and caches the response.
+    async fn resolve_token(&self, token: &str) -> Result<Caller, ReadError> {
+        let call = calls::resolve_token(Secret::copy_of(token));
+        let mut token_info = self.ask_with_retry(&call).await.ok_or(ReadError::NoLeader)?;
+        // The agent asks again before the token expires, which tells the server that it is in use.
+        token_info.left /= 2;
+        self.token_cache.insert(token, &token_info);
+        Ok(token_info.caller)
     }
 
     pub async fn login(

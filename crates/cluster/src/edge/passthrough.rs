@@ -3,7 +3,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -16,7 +16,6 @@ use remora_net::rpc::{ConnectionPool, PeerCaller, RpcChannel};
 use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 
 use super::relay::Relay;
-use crate::backend::{Backend, BackendSlot};
 
 /// How long a direct connection is tried before the relay is asked as well. It is short, because
 /// the relays of a chain wait one after the other.
@@ -29,30 +28,25 @@ const CONNECTED: u8 = 1;
 pub struct RelayedNetwork {
     /// Connects directly, also to the relay.
     direct: ConnectionPool,
-    backend_slot: Weak<BackendSlot>,
+    /// Returns the address of the relay from which this agent replicates, if there is one.
+    relay: Box<dyn Fn() -> Option<SocketAddr> + Send + Sync>,
 }
 
 impl RelayedNetwork {
     /// Returns a pool whose connections may lead through the relay. Those of `direct` never do.
-    pub fn over(direct: ConnectionPool, backend_slot: &Arc<BackendSlot>) -> ConnectionPool {
-        let backend_slot = Arc::downgrade(backend_slot);
-        let network = RelayedNetwork { direct: direct.clone(), backend_slot };
+    pub fn over(
+        direct: ConnectionPool,
+        relay: impl Fn() -> Option<SocketAddr> + Send + Sync + 'static,
+    ) -> ConnectionPool {
+        let network = RelayedNetwork { direct: direct.clone(), relay: Box::new(relay) };
         direct.with_network(Arc::new(network))
-    }
-
-    /// Returns the address of the relay from which this agent replicates, if there is one.
-    fn relay(&self) -> Option<SocketAddr> {
-        match self.backend_slot.upgrade()?.backend() {
-            Some(Backend::Edge(edge)) => edge.relay_addr(),
-            _ => None,
-        }
     }
 }
 
 impl PeerNetwork for RelayedNetwork {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Connection>> {
         let mut direct = self.direct.network().connect(to);
-        let Some(relay) = self.relay().filter(|relay| *relay != to) else { return direct };
+        let Some(relay) = (self.relay)().filter(|relay| *relay != to) else { return direct };
         let relayed = connect_through(self.direct.clone(), relay, to).boxed();
         let connected = async move {
             match timeout(HEAD_START, &mut direct).await {

@@ -11,8 +11,6 @@ use remora_raft::RealDisk;
 use remora_state::{Command, Outcome};
 
 use super::Cluster;
-use crate::backend::Backend;
-use crate::membership::credentials::AgentCredentials;
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::{ClusterError, ProposeError};
 
@@ -41,12 +39,7 @@ impl Cluster {
 
     /// Returns the data directory if this agent is a server.
     fn directory(&self) -> Option<DataDir> {
-        match self.backend_slot.backend() {
-            Some(Backend::Server(_)) => {
-                self.agent_credentials.as_deref().and_then(AgentCredentials::dir).cloned()
-            }
-            _ => None,
-        }
+        self.backend_slot.server().and(self.agent_credentials.dir()).cloned()
     }
 
     async fn matches_reset_file(&self, put: &AclTokenPut) -> bool {

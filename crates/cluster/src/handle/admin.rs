@@ -6,64 +6,34 @@ use remora_model::{ClusterTime, Member, NodeId, Role};
 use remora_state::{Command, Outcome};
 
 use super::Cluster;
-use crate::backend::Backend;
-use crate::peer::error::ProposeError;
 use crate::peer::messages::admin::AdminRequest;
-use crate::server::leader::admin::{AdminError, send_to_leader};
+use crate::server::leader::admin::AdminError;
 
 impl Cluster {
     /// Returns an error that names the servers if this agent is not one: only servers handle
     /// operators' requests.
     pub fn require_server(&self) -> Result<(), AdminError> {
-        if matches!(self.backend_slot.backend(), Some(Backend::Server(_))) {
-            return Ok(());
+        match self.backend_slot.backend() {
+            Some(backend) if backend.edge().is_none() => Ok(()),
+            _ => Err(AdminError::not_server(&self.snapshot())),
         }
-        #[cfg(any(test, feature = "test-util"))]
-        if matches!(self.backend_slot.backend(), Some(Backend::SingleNode(_))) {
-            return Ok(());
-        }
-        let state = self.snapshot();
-        let known: Vec<String> = state.servers().map(place).collect();
-        let ask = if known.is_empty() { "a server".to_owned() } else { known.join(", ") };
-        Err(AdminError::NotServer(ask))
     }
 
     /// Returns the cluster time. The leader has the current one; on other agents it is the time of
     /// the last entry that they have applied.
     pub fn now(&self) -> ClusterTime {
-        match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => server.raft.now(),
-            _ => self.snapshot().stamp(),
+        match self.backend_slot.server() {
+            Some(server) => server.raft.now(),
+            None => self.snapshot().stamp(),
         }
     }
 
     /// Has the leader carry out a request. Repeating a request is safe: what is already done is
     /// left alone. Only `TransferLeader(None)` transfers leadership once more.
     pub async fn admin_request(&self, operation: AdminRequest) -> Result<(), AdminError> {
-        self.require_server()?;
         match self.backend_slot.backend() {
-            Some(Backend::Server(server)) => send_to_leader(server, operation).await,
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(_)) => {
-                let one = std::collections::BTreeSet::from([NodeId(1)]);
-                let alone = crate::server::leader::removal_plan::Servers {
-                    leader: NodeId(1),
-                    members: one.clone(),
-                    voters: one.clone(),
-                    answering: one,
-                    ..Default::default()
-                };
-                let (AdminRequest::TransferLeader(Some(id)) | AdminRequest::RemoveServer(id)) =
-                    operation
-                else {
-                    return Err(AdminError::Refused(
-                        crate::server::leader::admin::NO_OTHER_VOTER.to_owned(),
-                    ));
-                };
-                let verdict = crate::server::leader::removal_plan::decide(&alone, id).map(|_| ());
-                verdict.map_err(|stays| AdminError::Refused(stays.to_string()))
-            }
-            _ => Err(ProposeError::NotSynced.into()),
+            Some(backend) => backend.admin_request(operation).await,
+            None => Err(AdminError::not_server(&self.snapshot())),
         }
     }
 
@@ -72,8 +42,8 @@ impl Cluster {
     pub async fn resign(&self) -> Result<bool, AdminError> {
         let id = self.cluster_status().id;
         let state = self.snapshot();
-        match self.backend_slot.backend() {
-            Some(Backend::Server(_)) if state.servers().any(|member| member.id != id) => {
+        match self.backend_slot.server() {
+            Some(_) if state.servers().any(|member| member.id != id) => {
                 self.admin_request(AdminRequest::RemoveServer(id)).await.map(|()| true)
             }
             _ => Ok(false),
@@ -114,12 +84,5 @@ impl Cluster {
             Outcome::Refused(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),
         }
-    }
-}
-
-fn place(server: &Arc<Member>) -> String {
-    match server.client_urls.first() {
-        Some(url) => format!("{} ({url})", server.name),
-        None => format!("{} (on {})", server.name, server.peer_addr.ip()),
     }
 }

@@ -22,7 +22,7 @@ impl Cluster {
 
     /// Sets the owner of a token as the caller, if that is known without asking a server.
     pub fn audit_token(&self, entry: &AuditEntry, token: &str) {
-        let caller = self.authenticator.cached_caller(token);
+        let caller = self.token_cache.caller(token);
         self.audit_caller(entry, &caller.unwrap_or_else(|| caller_of_secret(token)));
     }
 

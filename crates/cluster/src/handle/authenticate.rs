@@ -1,6 +1,5 @@
-//! Authenticates callers. A server verifies credentials itself; an edge asks a server.
+//! Authenticates callers, and proposes commands for them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -13,8 +12,6 @@ use remora_net::http::AuditEntry;
 use remora_state::{Command, CommandRejected, Outcome};
 
 use super::{Cluster, Consistency};
-use crate::backend::Backend;
-use crate::edge::Edge;
 use crate::membership::login::{self, AuthenticatedCaller, Credential};
 use crate::peer::error::{ProposeError, ReadError};
 use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError};
@@ -52,44 +49,8 @@ impl Cluster {
         if *credential == Credential::Nothing || is_open() {
             return Ok(AuthenticatedCaller::nobody());
         }
-        match (self.backend_slot.backend(), credential) {
-            (None, _) => Err(ReadError::NotSynced),
-            (_, Credential::Nothing) => Ok(AuthenticatedCaller::nobody()),
-            // A server does not trust an edge's listener to verify client certificates.
-            (Some(Backend::Edge(_)), Credential::Name(_)) => Ok(AuthenticatedCaller::nobody()),
-            (Some(_), Credential::Name(name)) => Ok(AuthenticatedCaller::known(Caller::User {
-                name: name.clone(),
-                generation: None,
-            })),
-            (Some(Backend::Edge(edge)), Credential::Token(token)) => {
-                if token.len() > limits::ACCESS_TOKEN {
-                    return Ok(AuthenticatedCaller::known(Caller::InvalidToken));
-                }
-                let caller = match self.authenticator.cached_caller(token) {
-                    Some(caller) => caller,
-                    // Every agent has the digests of token secrets. Login tokens, which contain a
-                    // dot, are verified by servers.
-                    None if !token.contains('.') => login::caller_of_secret(token),
-                    None => self.resolve_by_upstream(edge, token).boxed().await?,
-                };
-                Ok(AuthenticatedCaller { caller, sent: Caller::UnresolvedToken(token.clone()) })
-            }
-            (Some(_), Credential::Token(token)) => {
-                Ok(AuthenticatedCaller::known(self.authenticator.resolve_token(token).caller))
-            }
-        }
-    }
-
-    async fn resolve_by_upstream(
-        &self,
-        edge: &Edge,
-        token: &Arc<str>,
-    ) -> Result<Caller, ReadError> {
-        let mut token_info = edge.resolve_token(token).await?;
-        // The agent asks again before the token expires, which tells the server that it is in use.
-        token_info.left /= 2;
-        self.authenticator.cache_token(token, &token_info);
-        Ok(token_info.caller)
+        let backend = self.backend_slot.backend().ok_or(ReadError::NotSynced)?;
+        backend.authenticate(credential).await
     }
 
     /// Proposes a command for a caller. Permissions are checked when the command is applied.
@@ -150,15 +111,8 @@ impl Cluster {
         if let Some(logged_in) = self.login_of_token(name, &password) {
             return logged_in;
         }
-        match self.backend_slot.backend() {
-            None => Err(LoginError::NoLeader),
-            Some(Backend::Edge(edge)) => edge.login(name, password).boxed().await,
-            Some(Backend::Server(server)) => server.login(name, password).boxed().await,
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(_)) => {
-                self.authenticator.login(&self.snapshot(), name, password).await
-            }
-        }
+        let backend = self.backend_slot.backend().ok_or(LoginError::NoLeader)?;
+        backend.login(name, password).await
     }
 
     /// Accepts the secret of an ACL token as the password of the user name `token`, unless there is
@@ -177,13 +131,8 @@ impl Cluster {
 
     /// Logs a program in. Waits until this agent knows the new token, up to a timeout.
     pub async fn log_in(&self, login: JwtLogin) -> Result<LoggedIn, JwtLoginError> {
-        let logged_in = match self.backend_slot.backend() {
-            None => Err(JwtLoginError::NoLeader),
-            Some(Backend::Server(server)) => server.log_in(&login).boxed().await,
-            Some(Backend::Edge(edge)) => edge.log_in(login).boxed().await,
-            #[cfg(any(test, feature = "test-util"))]
-            Some(Backend::SingleNode(_)) => Err(JwtLoginError::NoMethod),
-        }?;
+        let backend = self.backend_slot.backend().ok_or(JwtLoginError::NoLeader)?;
+        let logged_in = backend.log_in(login).await?;
         let deadline = Instant::now() + limits::LEADER_TIMEOUT;
         // The token is valid even if this agent does not know it yet.
         let _ = timeout_at(deadline, self.replica.wait_for(logged_in.index)).await;
@@ -197,15 +146,7 @@ impl Cluster {
         requester: &AuthenticatedCaller,
         accessor: AclId,
     ) -> Option<Zeroizing<String>> {
-        match (self.backend_slot.backend()?, &requester.sent) {
-            (Backend::Server(server), _) => server.reveal(accessor, &requester.caller),
-            #[cfg(any(test, feature = "test-util"))]
-            (Backend::SingleNode(_), _) => {
-                let state = self.snapshot();
-                state.secret(accessor).and_then(|sealed| self.authenticator.open(sealed))
-            }
-            (Backend::Edge(edge), sent) => edge.reveal(accessor, sent).boxed().await,
-        }
+        self.backend_slot.backend()?.reveal(accessor, requester).await
     }
 
     /// Hashes a new password.
@@ -213,6 +154,6 @@ impl Cluster {
         &self,
         password: Zeroizing<String>,
     ) -> Result<PasswordHash, LoginError> {
-        self.authenticator.hash(password).await
+        self.password_hasher.hash(password).await
     }
 }

@@ -9,7 +9,6 @@ use remora_net::Connection;
 use remora_net::rpc::{BareService, RpcChannel};
 
 use super::Cluster;
-use crate::backend::Backend;
 
 /// A connection to a server for clients' requests.
 pub struct ServerConnection {
@@ -25,16 +24,14 @@ impl Cluster {
     /// not know yet whether it has.
     pub fn may_forward(&self) -> bool {
         match self.backend_slot.backend() {
-            Some(Backend::Edge(edge)) => edge.has_policies(),
-            backend => backend.is_none(),
+            Some(backend) => backend.edge().is_some_and(|edge| edge.has_policies()),
+            None => true,
         }
     }
 
     /// Makes one attempt to connect to a server.
     pub async fn connect_to_server(&self) -> io::Result<ServerConnection> {
-        let Some(Backend::Edge(edge)) = self.backend_slot.backend().cloned() else {
-            return Err(io::ErrorKind::Unsupported.into());
-        };
+        let edge = self.backend_slot.edge().ok_or(io::ErrorKind::Unsupported)?;
         let (addr, connection) = edge.open_bare(RpcChannel::Client).await?;
         let (stream, revoked) = connection.split();
         let permissions_changed = self.permissions_changed();
@@ -57,15 +54,13 @@ impl Cluster {
 
     /// Returns once this agent has no server to forward requests to.
     pub async fn until_no_server(&self) {
-        if let Some(Backend::Edge(edge)) = self.backend_slot.backend() {
+        if let Some(edge) = self.backend_slot.edge() {
             edge.until_server(|addr| addr.is_none()).await;
         }
     }
 
     /// Serves the requests that edges pass on. Called once, when the APIs are there.
     pub fn serve_edges(&self, service: BareService) {
-        if let Some(prober) = self.backend_slot.prober() {
-            let _ = prober.peer_service.client_service.set(service);
-        }
+        self.peer_service.serve_clients(service);
     }
 }

@@ -15,7 +15,7 @@ use super::Cluster;
 use crate::backend::Backend;
 use crate::peer::status::{ClusterStatus, LEADERLESS};
 use crate::server::Server;
-use crate::server::liveness::{PeerContacts, silent};
+use crate::server::liveness::silent;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of names in one log line. The rest are only counted.
@@ -235,7 +235,7 @@ async fn run(cluster: Cluster, status_board: StatusBoard) {
         let view = match cluster.backend_slot.backend() {
             None => continue,
             Some(Backend::Server(server)) => {
-                let view = server_view(server, &cluster.server_stability.contacts, changed);
+                let view = server_view(&server, changed);
                 show(&view, &status_board);
                 view
             }
@@ -260,15 +260,15 @@ fn leader(state: &State, cluster_status: &ClusterStatus) -> Option<(NodeId, Stri
 
 /// Returns the view of a server. `changed`: the state has changes of members or of their
 /// heartbeats.
-fn server_view(server: &Server, contacts: &PeerContacts, changed: bool) -> ClusterView {
+fn server_view(server: &Server, changed: bool) -> ClusterView {
     let (state, cluster_status) = (server.replica.snapshot(), server.cluster_status());
     let servers = state.servers().map(|member| {
-        let silent = contacts.silence_of(member.id).map(Silence::Because);
+        let silent = server.contacts.silence_of(member.id).map(Silence::Because);
         (member.id, LastView { name: member.name.to_string(), silent })
     });
     let servers: BTreeMap<NodeId, LastView> = servers.collect();
     let followers = (changed || cluster_status.leader.is_none()).then(|| {
-        let silent = silent(server, contacts);
+        let silent = silent(server);
         let followers = state.members().filter(|member| member.role != Role::Server);
         let seen = |member: &Arc<Member>| {
             let silent = silent.contains(&member.id).then(|| silence(&state, member));

@@ -6,7 +6,6 @@ use remora_model::Revision;
 use remora_state::{KeyHash, State};
 
 use super::{Cluster, Consistency};
-use crate::backend::Backend;
 use crate::edge::export_client;
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::export::{Backup, ExportError, ExportKind, Request};
@@ -18,7 +17,7 @@ impl Cluster {
         state: Arc<State>,
         work: impl FnOnce(&State) -> T + Send + 'static,
     ) -> Result<T, ExportError> {
-        self.scans.run(state, work).await
+        self.peer_service.scans.run(state, work).await
     }
 
     /// Returns a checksum of the keys at `revision`; 0 is the current one. It is the same on all
@@ -29,12 +28,12 @@ impl Cluster {
         revision: Revision,
     ) -> Result<KeyHash, ExportError> {
         let state = self.read(Consistency::Local).await?;
-        match self.backend_slot.backend() {
-            Some(Backend::Edge(edge)) => {
+        match self.backend_slot.edge() {
+            Some(edge) => {
                 let request = self.request(requester, ExportKind::KeyHash(revision));
-                export_client::key_hash(edge, &request).await
+                export_client::key_hash(&edge, &request).await
             }
-            _ => self.scans.key_hash(state, revision).await,
+            None => self.peer_service.scans.key_hash(state, revision).await,
         }
     }
 
@@ -50,12 +49,12 @@ impl Cluster {
         consistency: Consistency,
         requester: &AuthenticatedCaller,
     ) -> Result<Backup, ExportError> {
-        if let Some(Backend::Edge(edge)) = self.backend_slot.backend() {
-            return export_client::back_up(edge, &self.request(requester, ExportKind::Backup))
-                .await;
+        if let Some(edge) = self.backend_slot.edge() {
+            let request = self.request(requester, ExportKind::Backup);
+            return export_client::back_up(&edge, &request).await;
         }
         let state = self.read(consistency).await?;
-        self.scans.back_up(state).await
+        self.peer_service.scans.back_up(state).await
     }
 
     fn request(&self, requester: &AuthenticatedCaller, kind: ExportKind) -> Request {

@@ -8,32 +8,26 @@ use remora_state::names::NameCommand;
 use remora_state::{CatalogOp, Command, Outcome};
 
 use super::Cluster;
-use crate::backend::Backend;
 use crate::edge::Edge;
 use crate::edge::name_claim::TOPICS;
 use crate::peer::error::ProposeError;
 
 impl Cluster {
-    fn as_edge(&self) -> Option<&Edge> {
-        match self.backend_slot.backend() {
-            Some(Backend::Edge(edge)) => Some(edge),
-            _ => None,
-        }
-    }
-
     /// Returns true if this agent may change its node.
     pub fn holds_name(&self) -> bool {
         let state = self.snapshot();
         // A member that was removed after it failed gets its row back first.
         let is_member = |edge: &Edge| !state.has_claims() || state.member(edge.id()).is_some();
-        self.as_edge().is_none_or(|edge| edge.holds_name(&state) && is_member(edge))
+        self.backend_slot.edge().is_none_or(|edge| edge.holds_name(&state) && is_member(&edge))
     }
 
     /// Returns true if another process runs with this agent's member id. Heartbeats of this one
     /// would hide a failure of the other.
     pub fn is_duplicate(&self) -> bool {
         let state = self.snapshot();
-        self.as_edge().is_some_and(|edge| edge.holder(&state).is_some_and(|run| run != edge.run))
+        self.backend_slot
+            .edge()
+            .is_some_and(|edge| edge.holder(&state).is_some_and(|run| run != edge.run))
     }
 
     /// Waits up to `limits::LEADER_TIMEOUT` until this agent holds its name, or is refused it.
@@ -41,7 +35,8 @@ impl Cluster {
         let mut watch = self.watch(TOPICS);
         let decided = async {
             while !self.holds_name() {
-                let refusal = self.as_edge().and_then(|edge| edge.name_refusal(&self.snapshot()));
+                let refusal =
+                    self.backend_slot.edge().and_then(|edge| edge.name_refusal(&self.snapshot()));
                 match refusal {
                     Some(refusal) => return Outcome::Refused(refusal),
                     None => watch.changed().await,
@@ -59,7 +54,7 @@ impl Cluster {
         ops: Vec<CatalogOp>,
         releases: bool,
     ) -> Result<Outcome, ProposeError> {
-        let edge = self.as_edge().filter(|_| self.snapshot().has_claims());
+        let edge = self.backend_slot.edge().filter(|_| self.snapshot().has_claims());
         let command = match edge {
             Some(edge) => {
                 Command::Name(NameCommand::Write { id: edge.id(), run: edge.run, ops, releases })
@@ -67,7 +62,9 @@ impl Cluster {
             None => Command::Catalog(ops),
         };
         let outcome = self.propose(command).boxed().await?;
-        if let Some(edge) = self.as_edge().filter(|_| releases && outcome == Outcome::Done) {
+        if let Some(edge) =
+            self.backend_slot.edge().filter(|_| releases && outcome == Outcome::Done)
+        {
             edge.released.begin();
         }
         Ok(outcome)

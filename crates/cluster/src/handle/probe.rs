@@ -1,13 +1,11 @@
 //! Checks whether the agent at an address belongs to this cluster.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use remora_net::os_error_text;
 use remora_net::rpc::{ConnectionPool, RpcChannel};
 
 use super::Cluster;
-use crate::dispatch::handler::PeerService;
 use crate::membership::discovery;
 
 /// The result of probing an address.
@@ -23,40 +21,32 @@ pub enum ProbeResult {
     Foreign(String),
 }
 
-/// Asks other agents who they are.
-pub struct Prober {
-    pub pool: ConnectionPool,
-    pub peer_service: Arc<PeerService>,
-}
-
 impl Cluster {
     /// Checks which agent is at `host:port`. Changes nothing: an agent joins as its own
     /// configuration says.
     pub async fn probe(&self, name: &str) -> ProbeResult {
-        let Some(prober) = self.backend_slot.prober() else {
+        let Some(pool) = &self.pool else {
             return ProbeResult::Foreign("this agent cannot contact others".to_owned());
         };
-        let addrs = prober.pool.resolve(name).await.unwrap_or_default();
+        let addrs = pool.resolve(name).await.unwrap_or_default();
         let own = self.snapshot().identity().cluster;
         let mut last = ProbeResult::NoAddress;
         for addr in addrs {
-            last = prober.probe(addr, own).await;
+            last = self.probe_addr(pool, addr, own).await;
             if last == ProbeResult::Member {
                 break;
             }
         }
         last
     }
-}
 
-impl Prober {
-    async fn probe(&self, addr: SocketAddr, own: u128) -> ProbeResult {
+    async fn probe_addr(&self, pool: &ConnectionPool, addr: SocketAddr, own: u128) -> ProbeResult {
         let me = self.peer_service.peer_info();
         // Without a certificate, the agent does not answer itself.
         if addr == me.addr {
             return ProbeResult::Member;
         }
-        let mut connection = match self.pool.exchange(addr, RpcChannel::Join).await {
+        let mut connection = match pool.exchange(addr, RpcChannel::Join).await {
             Ok(connection) => connection,
             Err(error) if error.raw_os_error().is_some() => {
                 return ProbeResult::Unreachable(addr, os_error_text(&error));

@@ -9,8 +9,6 @@ use remora_model::NodeId;
 use remora_replica::Replica;
 use remora_state::{State, Topic};
 
-use crate::server::liveness::PeerContacts;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SeenServer {
     is_up: bool,
@@ -23,13 +21,11 @@ struct SeenServer {
 pub struct ServerStability {
     began: SystemTime,
     seen: Mutex<BTreeMap<NodeId, SeenServer>>,
-    /// This agent's own contacts with other members, if it is a server.
-    pub contacts: PeerContacts,
 }
 
 impl ServerStability {
     pub fn new(began: SystemTime) -> ServerStability {
-        ServerStability { began, seen: Mutex::default(), contacts: PeerContacts::default() }
+        ServerStability { began, seen: Mutex::default() }
     }
 
     fn seen(&self) -> MutexGuard<'_, BTreeMap<NodeId, SeenServer>> {

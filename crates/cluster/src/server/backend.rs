@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,12 +21,13 @@ use remora_replica::Replica;
 use remora_state::{Command, CommandRejected};
 use remora_telemetry::Metrics;
 
+use super::authenticator::Authenticator;
 use super::history;
 use super::join_server::is_reachable;
 use super::leader::consistency_check;
 use super::leader::expiry_loop::LeaderTasks;
+use super::liveness::{self, PeerContacts};
 use super::propagation::is_sent_everywhere;
-use crate::membership::login::Authenticator;
 use crate::peer::addresses::{PeerAddresses, has_room};
 use crate::peer::calls;
 use crate::peer::error::ProposeError;
@@ -36,6 +37,7 @@ use crate::peer::messages::{
     Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
 use crate::peer::raft_transport;
+use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
 use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, RaftRole};
@@ -58,12 +60,14 @@ pub struct Server {
     pub peer_addresses: Arc<PeerAddresses>,
     pub pool: ConnectionPool,
     pub leader_tasks: LeaderTasks,
-    pub authenticator: Arc<Authenticator>,
+    pub authenticator: Authenticator,
+    pub contacts: PeerContacts,
+    pub read_batcher: ReadBatcher,
     /// Constant part of the answer to `Hello`. The method `peer_info` adds the rest.
     peer_info: PeerInfo,
     /// When each server last sent a Raft message.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
-    read_index_batcher: OnceLock<ReadIndexBatcher>,
+    read_index_batcher: ReadIndexBatcher,
     server_count: Mutex<ServerCount>,
     since: Instant,
 }
@@ -85,7 +89,7 @@ pub struct ServerParts {
     pub peer_addresses: Arc<PeerAddresses>,
     pub pool: ConnectionPool,
     pub peer_info: PeerInfo,
-    pub authenticator: Arc<Authenticator>,
+    pub authenticator: Authenticator,
     pub metrics: Metrics,
 }
 
@@ -104,8 +108,9 @@ impl Server {
         peer_info.cluster = me.cluster;
         peer_info.id = me.node;
         let leader_tasks = LeaderTasks::new(raft.clone(), replica.clone(), &metrics);
-        let (heard, read_index_batcher) = (Mutex::default(), OnceLock::new());
-        let server = Arc::new(Server {
+        Arc::new_cyclic(|server| Server {
+            read_index_batcher: Server::batch_read_indexes(server.clone(), context),
+            read_batcher: ReadBatcher::start(context, server.clone(), replica.clone()),
             me,
             raft,
             replica,
@@ -113,23 +118,24 @@ impl Server {
             pool,
             leader_tasks,
             authenticator,
+            contacts: PeerContacts::default(),
             peer_info,
-            heard,
-            read_index_batcher,
+            heard: Mutex::default(),
             server_count: Mutex::default(),
             since: Instant::now(),
-        });
-        let weak = Arc::downgrade(&server);
+        })
+    }
+
+    fn batch_read_indexes(server: Weak<Server>, context: &TaskContext) -> ReadIndexBatcher {
         let route = move |heartbeats| {
-            let weak = weak.clone();
+            let server = server.clone();
             async move {
-                let server = weak.upgrade().ok_or(ReadIndexUnavailable::NotYet)?;
+                let server = server.upgrade().ok_or(ReadIndexUnavailable::NotYet)?;
                 server.confirm_once(heartbeats).await
             }
             .boxed()
         };
-        let _ = server.read_index_batcher.set(ReadIndexBatcher::start(context, Arc::new(route)));
-        server
+        ReadIndexBatcher::start(context, Arc::new(route))
     }
 
     pub fn id(&self) -> NodeId {
@@ -272,9 +278,9 @@ impl Server {
             PeerRequest::WaitReplicated { index, everywhere: true } => {
                 PeerResponse::Replicated(is_sent_everywhere(self, index).await)
             }
-            // `PeerService` and `RequestAuthorizer` answer these requests.
-            PeerRequest::ListUnreachable
-            | PeerRequest::FollowKeys { .. }
+            PeerRequest::ListUnreachable => PeerResponse::Unreachable(liveness::silent(self)),
+            // The authorizer answers these requests, because it knows the caller.
+            PeerRequest::FollowKeys { .. }
             | PeerRequest::CompareToken(_)
             | PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::Join(_) | PeerRequest::Renew { .. } => PeerResponse::Denied(
@@ -386,11 +392,7 @@ impl Server {
         if heartbeats.is_empty() && self.raft.status().borrow().leads() {
             return self.confirm_here(heartbeats).await;
         }
-        self.read_index_batcher
-            .get()
-            .ok_or(ReadIndexUnavailable::NotYet)?
-            .ask(heartbeats, urgency)
-            .await
+        self.read_index_batcher.ask(heartbeats, urgency).await
     }
 
     /// Returns the time since the leader was last heard from, or any server if there is no leader.
@@ -410,6 +412,22 @@ impl Server {
 
     pub fn is_synced(&self) -> bool {
         self.raft.status().borrow().synced && self.replica.snapshot().is_bootstrapped()
+    }
+
+    /// Waits until the server has caught up with a leader. Returns false if Raft ended before.
+    pub async fn until_synced(&self) -> bool {
+        let mut status = self.raft.status();
+        let mut applied = self.replica.applied();
+        while !self.is_synced() {
+            let changed = tokio::select! {
+                changed = status.changed() => changed.is_ok(),
+                changed = applied.changed() => changed.is_ok(),
+            };
+            if !changed {
+                return false;
+            }
+        }
+        true
     }
 
     pub fn header_info(&self) -> HeaderInfo {

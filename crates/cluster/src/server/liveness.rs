@@ -37,10 +37,9 @@ impl Contact {
     }
 }
 
-/// Last contact with each member. Clones are cheap and share the table, which has at most one row
-/// per member.
-#[derive(Debug, Clone, Default)]
-pub struct PeerContacts(Arc<Mutex<BTreeMap<NodeId, Contact>>>);
+/// Last contact with each member. The table has at most one row per member.
+#[derive(Debug, Default)]
+pub struct PeerContacts(Mutex<BTreeMap<NodeId, Contact>>);
 
 impl PeerContacts {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Contact>> {
@@ -110,11 +109,11 @@ impl LivenessCheck<'_> {
 }
 
 /// Returns the members that do not answer, as this server sees it.
-pub fn silent(server: &Server, contacts: &PeerContacts) -> BTreeSet<NodeId> {
+pub fn silent(server: &Server) -> BTreeSet<NodeId> {
     let (state, cluster_status) = (server.replica.snapshot(), server.cluster_status());
     let undecided = cluster_status.leader.is_none().then_some(cluster_status.last_contact);
     let check = LivenessCheck { me: server.id(), state: &state, undecided, now: Instant::now() };
-    let table = contacts.lock().clone();
+    let table = server.contacts.lock().clone();
     let answers = |member: &Arc<Member>| check.answers(member, table.get(&member.id));
     state.members().filter(|member| !answers(member)).map(|member| member.id).collect()
 }

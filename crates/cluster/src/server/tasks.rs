@@ -18,7 +18,6 @@ use super::Server;
 use super::leader::{consistency_check, voters};
 use super::liveness::answering_voters;
 use super::removed::until_removed;
-use crate::dispatch::handler::PeerService;
 use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::{discover, hello};
@@ -41,7 +40,8 @@ const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Everything that a server's background tasks need.
 pub struct ServerTasks {
     pub server: Arc<Server>,
-    pub peer_service: Arc<PeerService>,
+    /// Returns true while a new cluster waits for its voters.
+    pub is_bootstrapping: Box<dyn Fn() -> bool + Send + Sync>,
     pub agent_credentials: Arc<AgentCredentials>,
     /// This server's row in the member table, as it should be.
     pub own: Admission,
@@ -58,7 +58,7 @@ impl ServerTasks {
     pub fn spawn(self, closing: Shutdown) {
         let ServerTasks {
             server,
-            peer_service,
+            is_bootstrapping,
             agent_credentials,
             own,
             join,
@@ -75,7 +75,7 @@ impl ServerTasks {
         });
         let (membership, stop) = (server.clone(), shutdown.clone());
         tasks.spawn("membership", async move {
-            stop.or(voters::run(membership, timings, &peer_service)).await;
+            stop.or(voters::run(membership, timings, is_bootstrapping)).await;
         });
         let (announcer, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
         tasks.spawn("announce", async move {
@@ -102,7 +102,7 @@ impl ServerTasks {
         });
         let (waiting, stop) = (server.clone(), shutdown.clone());
         tasks.spawn("synced", async move {
-            if stop.or(synced(&waiting)).await == Some(true) {
+            if stop.or(waiting.until_synced()).await == Some(true) {
                 readiness_gates.open(Gate::Synced);
             }
         });
@@ -222,7 +222,7 @@ async fn ended(server: &Server) {
 async fn save_peers(server: &Server, identity_store: &IdentityStore) {
     let mut watch = server.replica.watch([Topic::Members]);
     // The member table is empty until the log has been replayed.
-    if !synced(server).await {
+    if !server.until_synced().await {
         return;
     }
     loop {
@@ -257,21 +257,6 @@ async fn watch_disk(server: &Server, status_board: &StatusBoard) {
         }
         sleep(ANNOUNCE).await;
     }
-}
-
-/// Waits until the server has caught up with a leader. Returns false if Raft ended before.
-pub async fn synced(server: &Server) -> bool {
-    let (mut status, mut applied) = (server.raft.status(), server.replica.applied());
-    while !server.is_synced() {
-        let changed = tokio::select! {
-            changed = status.changed() => changed.is_ok(),
-            changed = applied.changed() => changed.is_ok(),
-        };
-        if !changed {
-            return false;
-        }
-    }
-    true
 }
 
 /// Keeps this server's row in the member table up to date. Without a leader, tells the other

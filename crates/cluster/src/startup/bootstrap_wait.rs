@@ -2,18 +2,15 @@
 //! server that bootstrapped it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
 use remora_lifecycle::{Level, StatusBoard};
 use remora_raft::Status;
-use remora_state::Command;
 
-use crate::backend::{Backend, BackendSlot};
+use crate::backend::{Backend, BackendSlot, Phase};
 use crate::membership::identity_store::IdentityStore;
-use crate::peer::messages::PeerRequest;
 use crate::peer::status::SUBJECT;
 use crate::server::Server;
 
@@ -21,37 +18,8 @@ use crate::server::Server;
 /// takes longer has probably failed.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 
-/// A flag that is set while a new cluster waits for its voters and serves no clients. Clones share
-/// the flag.
-#[derive(Debug, Clone, Default)]
-pub struct Bootstrap(Arc<AtomicBool>);
-
-impl Bootstrap {
-    pub fn is_on(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
-
-    /// Returns true for proposals and reads, which have to wait. Changes of the members do not,
-    /// because they are needed to get more voters.
-    pub fn defers(&self, request: &PeerRequest) -> bool {
-        let joins = |command: &Command| {
-            matches!(
-                command,
-                Command::AddMember(_) | Command::UpdateMember { .. } | Command::RemoveMember(_)
-            )
-        };
-        self.is_on()
-            && match request {
-                PeerRequest::Propose { command, .. } => !joins(command),
-                PeerRequest::ReadIndex { .. } => true,
-                _ => false,
-            }
-    }
-}
-
 /// The task that waits until all servers that bootstrap a cluster together are voters.
 pub struct BootstrapWait {
-    pub bootstrap: Bootstrap,
     pub server: Arc<Server>,
     pub backend_slot: Arc<BackendSlot>,
     pub identity_store: IdentityStore,
@@ -59,12 +27,6 @@ pub struct BootstrapWait {
 }
 
 impl BootstrapWait {
-    /// Stops serving clients until `run` returns.
-    pub fn begin(&self) {
-        self.bootstrap.0.store(true, Ordering::Release);
-        self.backend_slot.hold(self.server.clone());
-    }
-
     pub async fn run(self) {
         let mut status = self.server.raft.status();
         let warn_at = Instant::now() + WARN_AFTER;
@@ -98,8 +60,7 @@ impl BootstrapWait {
             tracing::warn!(%error, "cannot save that the cluster is bootstrapped");
         }
         self.status_board.clear(SUBJECT);
-        self.bootstrap.0.store(false, Ordering::Release);
-        self.backend_slot.open(Backend::Server(self.server));
+        self.backend_slot.publish(Phase::Serving(Backend::Server(self.server)));
     }
 
     /// Returns the number of voters to wait for. An operator may have reduced it.

@@ -9,8 +9,7 @@ use remora_state::{Admission, SnapshotScope, State};
 use remora_telemetry::Counter;
 
 use super::Startup;
-use crate::backend::Backend;
-use crate::dispatch::handler::MemberRole;
+use crate::backend::{Backend, Phase};
 use crate::edge::Edge;
 use crate::edge::changed_token;
 use crate::edge::deleted_policies;
@@ -18,7 +17,6 @@ use crate::edge::local_node::LocalNode;
 use crate::edge::receiver::ReplicationReceiver;
 use crate::edge::rejoin::Rejoin;
 use crate::edge::relay::Relay;
-use crate::peer::read_batch::ReadBatcher;
 use crate::peer::status::SUBJECT;
 
 impl Startup {
@@ -48,18 +46,17 @@ impl Startup {
             self.replica.clone(),
             self.pool.clone(),
             receiver.upstream(),
+            self.token_cache.clone(),
             &self.context,
         );
-        if relays {
-            let (edge, replica) = (edge.clone(), self.replica.clone());
-            let peer_info = self.peer_service.peer_info();
-            // It is set only once, so this cannot fail.
-            let relay = Arc::new(Relay::new(edge, replica, peer_info));
-            let _ = self.peer_service.member_role.set(MemberRole::Relay(relay));
-        }
-        let reads = ReadBatcher::start(&self.context, Arc::downgrade(&edge), self.replica.clone());
-        self.backend_slot.set_reads(reads);
-        self.backend_slot.open(Backend::Edge(edge.clone()));
+        let backend = if relays {
+            let relay =
+                Relay::new(edge.clone(), self.replica.clone(), self.peer_service.peer_info());
+            Backend::Relay(Arc::new(relay))
+        } else {
+            Backend::Edge(edge.clone())
+        };
+        self.backend_slot.publish(Phase::Serving(backend));
         self.context.status_board.clear(SUBJECT);
         self.context.tasks.spawn("follower", receiver.run(edge.clone()));
         self.keep_membership(edge, admission);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use zeroize::Zeroizing;
@@ -13,8 +13,9 @@ use remora_state::{Command, KvCommand};
 
 use super::credentials::clock;
 use super::world::{Agent, World};
-use crate::membership::login::Authenticator;
+use crate::membership::token_cache::TokenCache;
 use crate::peer::messages::auth::TokenInfo;
+use crate::server::authenticator::Authenticator;
 use crate::{Cluster, Credential, LoginError};
 
 fn bob() -> Caller {
@@ -35,25 +36,29 @@ fn secret(text: &str) -> Zeroizing<String> {
     Zeroizing::new(text.to_owned())
 }
 
+fn authenticator() -> Authenticator {
+    Authenticator::new(None, Arc::new(SystemTime::now), Arc::default(), Arc::default()).unwrap()
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_token_cache_expires_entries_and_is_bounded() {
-    let authenticator = Authenticator::new(None);
+    let token_cache = TokenCache::default();
     let left = Duration::from_secs(300);
     let token = |n: usize| -> Arc<str> { format!("token {n}").into() };
-    authenticator.cache_token(&token(0), &TokenInfo { caller: bob(), left });
-    assert_eq!(authenticator.cached_caller("token 0"), Some(bob()));
-    assert_eq!(authenticator.cached_caller("token 1"), None);
+    token_cache.insert(&token(0), &TokenInfo { caller: bob(), left });
+    assert_eq!(token_cache.caller("token 0"), Some(bob()));
+    assert_eq!(token_cache.caller("token 1"), None);
     tokio::time::advance(left - Duration::from_millis(1)).await;
-    assert_eq!(authenticator.cached_caller("token 0"), Some(bob()));
+    assert_eq!(token_cache.caller("token 0"), Some(bob()));
     tokio::time::advance(Duration::from_millis(1)).await;
-    assert_eq!(authenticator.cached_caller("token 0"), None);
+    assert_eq!(token_cache.caller("token 0"), None);
     // One more than the cache holds: the token that expires first is evicted.
     for n in 0..=limits::LOGIN_TOKEN_CACHE {
         let left = left + Duration::from_secs(n as u64);
-        authenticator.cache_token(&token(n), &TokenInfo { caller: bob(), left });
+        token_cache.insert(&token(n), &TokenInfo { caller: bob(), left });
     }
-    let known = (0..=limits::LOGIN_TOKEN_CACHE)
-        .filter(|n| authenticator.cached_caller(&token(*n)).is_some());
+    let known =
+        (0..=limits::LOGIN_TOKEN_CACHE).filter(|n| token_cache.caller(&token(*n)).is_some());
     assert_eq!(known.collect::<Vec<_>>(), (1..=limits::LOGIN_TOKEN_CACHE).collect::<Vec<_>>());
 }
 
@@ -83,7 +88,7 @@ async fn a_login_token_stays_valid_while_it_is_in_use() {
 
 #[test]
 fn no_token_enters_the_log() {
-    let authenticator = Authenticator::new(None);
+    let authenticator = authenticator();
     let key = Bytes::from_static(b"k");
     let command = Command::Kv(KvCommand::Delete { key, cas: None });
     let resolved = |caller: Caller| match authenticator.resolve(command.clone().by(caller)) {
@@ -103,7 +108,7 @@ fn no_token_enters_the_log() {
 
 #[test]
 fn a_secret_is_encrypted_before_it_is_logged_and_can_be_decrypted() {
-    let authenticator = Authenticator::new(None);
+    let authenticator = authenticator();
     let put = |secret| AclTokenPut::new(AclId(1), Some(secret));
     let open = put(SecretId::Open("b0d5-1".into()));
     let commands = [

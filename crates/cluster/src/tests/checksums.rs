@@ -15,6 +15,7 @@ async fn corrupt(agent: &Agent, key: &'static [u8]) {
     match agent.cluster.backend_slot.backend() {
         Some(Backend::Server(server)) => server.raft.corrupt(key).await,
         Some(Backend::Edge(edge)) => edge.corrupt(key),
+        Some(Backend::Relay(relay)) => relay.edge.corrupt(key),
         _ => panic!("it has not joined yet"),
     }
 }

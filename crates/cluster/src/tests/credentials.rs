@@ -438,7 +438,7 @@ async fn a_certificate_that_one_server_rejects_is_renewed_by_another() {
     // From here on only its certificate identifies the edge.
     let founding = world.tokens.server.id();
     server.cluster.propose(Command::TokenRetire(founding)).await.unwrap();
-    let agent_credentials = edge.cluster.agent_credentials.clone().unwrap();
+    let agent_credentials = edge.cluster.agent_credentials.clone();
     agent_credentials.certificate_rejected(([127, 0, 0, 1], 1).into(), false);
     assert_eq!(
         request_renewal(&agent_credentials, &pool_with(agent_credentials.clone()), server.addr())

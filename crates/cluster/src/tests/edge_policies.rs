@@ -15,7 +15,6 @@ use remora_state::{
 };
 
 use super::world::{Agent, SOON, World, until};
-use crate::backend::Backend;
 use crate::server::followed_keys::changed_keys;
 use crate::{Config, ConfiguredRole, Consistency};
 
@@ -128,7 +127,7 @@ async fn no_request_gets_a_key_that_the_policies_deny() {
     assert_eq!(edge.cluster.cluster_status().upstream, Some(relay.addr()));
     assert!(relay.has("secret") && !edge.has("secret"));
     // It may not read history either, which servers keep.
-    let Some(Backend::Edge(backend)) = edge.cluster.backend_slot.backend() else { panic!() };
+    let backend = edge.cluster.backend_slot.edge().unwrap();
     let query = HistoryQuery::Rows { range: one("secret"), revision: 2, after: None };
     assert_eq!(backend.read_history(&query, 0).await, None);
     // A server decides by its own table what the edge gets, whatever it asks for.
@@ -225,7 +224,7 @@ async fn relays_pass_connections_on_to_servers_and_to_no_other_agent() {
     stream.read_exact(&mut answer).await.unwrap();
     assert_eq!(&answer, b"ping");
 
-    let Some(Backend::Edge(backend)) = edge.cluster.backend_slot.backend() else { panic!() };
+    let backend = edge.cluster.backend_slot.edge().unwrap();
     let network = backend.pool.network();
     assert!(network.connect(server.addr()).await.is_ok());
     let refused = network.connect(relays[0].addr()).await.err().unwrap();
@@ -366,7 +365,7 @@ async fn changes_outside_a_view_do_not_wake_its_stream_unless_the_edge_waits_for
 async fn a_damaged_view_is_found_by_its_checksum_and_fetched_again() {
     let world = World::new();
     let [edge, relay, server] = chain_with_services(&world).await;
-    let Some(Backend::Edge(backend)) = edge.cluster.backend_slot.backend() else { panic!() };
+    let backend = edge.cluster.backend_slot.edge().unwrap();
     let is_equal = || edge.cluster.snapshot().node("web") == server.cluster.snapshot().node("web");
     backend.corrupt(b"web");
     until("it is damaged", || !is_equal()).await;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use remora_model::{NodeId, limits};
+use remora_model::{Member, NodeId, limits};
 use remora_raft::MembershipError;
-use remora_state::{Command, CommandRejected, Outcome};
+use remora_state::{Command, CommandRejected, Outcome, State};
 
 use super::removal_plan::{self, RemovalPlan, Servers};
 use super::voters::is_caught_up;
@@ -40,6 +40,22 @@ pub enum AdminError {
     Propose(#[from] ProposeError),
 }
 
+impl AdminError {
+    /// Returns the error of an agent that is not a server, which names the servers that it knows.
+    pub(crate) fn not_server(state: &State) -> AdminError {
+        let known: Vec<String> = state.servers().map(place).collect();
+        let ask = if known.is_empty() { "a server".to_owned() } else { known.join(", ") };
+        AdminError::NotServer(ask)
+    }
+}
+
+fn place(server: &Arc<Member>) -> String {
+    match server.client_urls.first() {
+        Some(url) => format!("{} ({url})", server.name),
+        None => format!("{} (on {})", server.name, server.peer_addr.ip()),
+    }
+}
+
 impl From<CommandRejected> for AdminError {
     fn from(refusal: CommandRejected) -> AdminError {
         AdminError::Refused(refusal.to_string())
@@ -52,10 +68,7 @@ const NO_TRANSFEREE: &str =
 
 /// Sends a request to the leader. Retries until a timeout while there is no leader, or while the
 /// leader changes or is not ready.
-pub async fn send_to_leader(
-    server: &Arc<Server>,
-    operation: AdminRequest,
-) -> Result<(), AdminError> {
+pub async fn send_to_leader(server: &Server, operation: AdminRequest) -> Result<(), AdminError> {
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
     loop {
         let leader = server.raft.status().borrow().leader;

@@ -13,10 +13,9 @@ use remora_state::{Command, Topic};
 
 use super::feature_level;
 use super::voter_plan::{ServerView, VoterChange, next_step};
-use crate::dispatch::handler::PeerService;
 use crate::peer::config::RaftTimings;
 use crate::server::Server;
-use crate::server::liveness::{PeerContacts, call};
+use crate::server::liveness::call;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Interval while a cluster is bootstrapped: all of its servers wait for these changes.
@@ -28,13 +27,16 @@ const MAX_LAG: u64 = 256;
 
 /// Runs on every server, to find out which other servers answer. Changes the membership only on the
 /// leader.
-pub async fn run(server: Arc<Server>, mut timings: RaftTimings, peer_service: &PeerService) {
-    let (bootstrap, contacts) = (&peer_service.bootstrap, &peer_service.contacts);
+pub async fn run(
+    server: Arc<Server>,
+    mut timings: RaftTimings,
+    is_bootstrapping: impl Fn() -> bool,
+) {
     let mut watch = server.replica.watch([Topic::Members]);
     let (mut answered, stabilization_time) = (BTreeMap::new(), timings.stabilization_time);
     let mut called: Option<Instant> = None;
     loop {
-        let bootstrapping = bootstrap.is_on();
+        let bootstrapping = is_bootstrapping();
         timings.stabilization_time =
             if bootstrapping { Duration::ZERO } else { stabilization_time };
         // A change of the members wakes the loop at once.
@@ -44,7 +46,7 @@ pub async fn run(server: Arc<Server>, mut timings: RaftTimings, peer_service: &P
         if !status.leads() || !server.replica.snapshot().is_bootstrapped() {
             answered.clear();
             if called.is_none_or(|called| called.elapsed() >= PROBE_INTERVAL) {
-                probe_servers(&server, contacts, &mut BTreeMap::new()).await;
+                probe_servers(&server, &mut BTreeMap::new()).await;
                 called = Some(Instant::now());
             }
             continue;
@@ -58,7 +60,7 @@ pub async fn run(server: Arc<Server>, mut timings: RaftTimings, peer_service: &P
                 tracing::warn!(%error, "cannot raise the feature level");
             }
         }
-        probe_servers(&server, contacts, &mut answered).await;
+        probe_servers(&server, &mut answered).await;
         let view = view(&server, &status, &answered, timings);
         server.record_live_servers(
             view.members.difference(&view.dead).count(),
@@ -100,21 +102,17 @@ async fn apply_change(server: &Server, step: VoterChange) -> Result<(), ChangeEr
 
 /// Calls every other server, and records whether it answers. For a server that was not called
 /// before, the time starts now.
-async fn probe_servers(
-    server: &Server,
-    contacts: &PeerContacts,
-    answered: &mut BTreeMap<NodeId, Reachability>,
-) {
+async fn probe_servers(server: &Server, answered: &mut BTreeMap<NodeId, Reachability>) {
     let state = server.replica.snapshot();
     let others = state.servers().filter(|m| m.id != server.id());
     let others: Vec<NodeId> = others.map(|m| m.id).collect();
     answered.retain(|id, _| others.contains(id));
-    contacts.prune(&state);
+    server.contacts.prune(&state);
     for (id, missed) in join_all(others.into_iter().map(|id| call(server, id))).await {
         let (now, reachable) = (Instant::now(), missed.is_none());
         match missed {
-            None => contacts.heard(id),
-            Some(why) => contacts.missed(id, why),
+            None => server.contacts.heard(id),
+            Some(why) => server.contacts.missed(id, why),
         }
         let last = answered.entry(id).or_insert(Reachability { reachable, since: now, last: now });
         if reachable {

@@ -1,0 +1,170 @@
+//! What only a server can do with credentials, because only servers have the keys and the hashes.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use zeroize::Zeroizing;
+
+use remora_access::{
+    AclCommand, AuthMethodCommand, Caller, EncryptedSecret, PasswordHash, SecretId,
+};
+use remora_auth_method::KeySets;
+use remora_identity::{CertificateAuthority, IdentityError, LoginToken, LoginTokenKey, SealingKey};
+use remora_lifecycle::rng;
+use remora_model::limits;
+use remora_state::{Command, State};
+
+use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};
+use crate::membership::password_hasher::PasswordHasher;
+use crate::membership::token_cache::TokenCache;
+use crate::peer::config::Clock;
+use crate::peer::messages::auth::{LoginError, TokenInfo};
+
+/// How long it is cached that a token is not a valid login token.
+const INVALID_TOKEN_TTL: Duration = Duration::from_secs(10);
+
+/// Verifies passwords, signs and verifies login tokens, and encrypts token secrets.
+pub struct Authenticator {
+    /// Signs login tokens.
+    key: LoginTokenKey,
+    /// Encrypts token secrets.
+    sealing: SealingKey,
+    /// The keys that verify JWTs.
+    pub key_sets: KeySets,
+    clock: Clock,
+    token_cache: Arc<TokenCache>,
+    password_hasher: Arc<PasswordHasher>,
+}
+
+impl Authenticator {
+    /// Derives the keys from the authority that all servers share. Without an authority, login
+    /// tokens are valid until the agent stops, and only the data directory protects the secrets.
+    pub fn new(
+        authority: Option<&CertificateAuthority>,
+        clock: Clock,
+        token_cache: Arc<TokenCache>,
+        password_hasher: Arc<PasswordHasher>,
+    ) -> Result<Authenticator, IdentityError> {
+        let (key, sealing) = match authority {
+            Some(authority) => (LoginTokenKey::of(authority)?, SealingKey::of(authority)?),
+            None => (
+                LoginTokenKey::derive(&rng::random::<[u8; 32]>())?,
+                SealingKey::without_authority()?,
+            ),
+        };
+        let key_sets = KeySets::default();
+        Ok(Authenticator { key, sealing, key_sets, clock, token_cache, password_hasher })
+    }
+
+    /// Decrypts a secret that a server encrypted.
+    pub fn open(&self, sealed: &EncryptedSecret) -> Option<Zeroizing<String>> {
+        self.sealing.open(&sealed.0)
+    }
+
+    /// Encrypts the secrets in a command. Servers do this before anything is logged, because only
+    /// they have the key.
+    pub fn seal(&self, command: Command) -> Command {
+        match command {
+            Command::OnBehalfOf(mut on_behalf) => {
+                on_behalf.command = self.seal(on_behalf.command);
+                Command::OnBehalfOf(on_behalf)
+            }
+            Command::Acl(mut command) => {
+                if let AclCommand::Bootstrap(put)
+                | AclCommand::Reset(put)
+                | AclCommand::TokenPut(put) = &mut command
+                {
+                    put.secret = put.secret.take().map(|secret| self.sealed(secret));
+                }
+                if let AclCommand::AuthMethod(AuthMethodCommand::Login { token, .. }) = &mut command
+                {
+                    token.secret = token.secret.take().map(|secret| self.sealed(secret));
+                }
+                Command::Acl(command)
+            }
+            command => command,
+        }
+    }
+
+    /// Encrypts a secret. If that fails, the secret can never be read again, but still
+    /// authenticates.
+    fn sealed(&self, secret: SecretId) -> SecretId {
+        let SecretId::Open(text) = &secret else { return secret };
+        let sealed = self.sealing.seal(text, rng::random());
+        let sealed = EncryptedSecret(sealed.unwrap_or_default().into());
+        SecretId::Sealed { digest: remora_identity::digest_of_secret(text), sealed }
+    }
+
+    pub fn now(&self) -> SystemTime {
+        (self.clock)()
+    }
+
+    /// Returns the caller that a client of this server has authenticated as.
+    pub fn authenticate(&self, credential: &Credential) -> AuthenticatedCaller {
+        AuthenticatedCaller::known(match credential {
+            Credential::Nothing => Caller::Nobody,
+            Credential::Token(token) => self.resolve_token(token).caller,
+            Credential::Name(name) => Caller::User { name: name.clone(), generation: None },
+        })
+    }
+
+    /// Returns the caller that a token stands for. Only servers can do this, because only they have
+    /// the key. The state decides whether the user still exists and has the same password. As in
+    /// etcd, a login token stays valid for as long as it is in use on this server: clients log in
+    /// once and keep it.
+    pub fn resolve_token(&self, token: &str) -> TokenInfo {
+        let login_token = self.key.verify(token);
+        let is_valid = |login_token: &LoginToken| {
+            login_token.ends > self.now() || self.token_cache.caller(token).is_some()
+        };
+        let Some(LoginToken { user, generation, .. }) = login_token.filter(is_valid) else {
+            return TokenInfo { caller: caller_of_secret(token), left: INVALID_TOKEN_TTL };
+        };
+        let caller = Caller::User { name: user.into(), generation: Some(generation) };
+        let token_info = TokenInfo { caller, left: limits::ACCESS_TOKEN_TTL };
+        self.token_cache.insert(token, &token_info);
+        token_info
+    }
+
+    /// Replaces an unverified token in a command by the caller that it stands for, and encrypts
+    /// secrets. No secret enters the log in clear text.
+    pub fn resolve(&self, command: Command) -> Command {
+        match self.seal(command) {
+            Command::OnBehalfOf(mut on_behalf) => {
+                if let Caller::UnresolvedToken(token) = &on_behalf.caller {
+                    on_behalf.caller = self.resolve_token(token).caller;
+                }
+                Command::OnBehalfOf(on_behalf)
+            }
+            command => command,
+        }
+    }
+
+    /// Checks a user's password and returns a login token. Only servers can do this, because only
+    /// they have the password hashes. Rejecting an unknown user takes as long as rejecting a wrong
+    /// password.
+    pub async fn login(
+        &self,
+        state: &State,
+        name: &str,
+        password: Zeroizing<String>,
+    ) -> Result<String, LoginError> {
+        if !state.accounts().enabled() {
+            return Err(LoginError::NotEnabled);
+        }
+        let user = state.accounts().user(name);
+        if user.is_some_and(|user| user.no_password) {
+            return Err(LoginError::NoPassword);
+        }
+        let hash = state.password(name).filter(|_| user.is_some());
+        let stored_hash =
+            hash.cloned().unwrap_or_else(|| PasswordHash(remora_identity::dummy_hash().into()));
+        let is_correct = self.password_hasher.verify(password, stored_hash).await?;
+        let (Some(user), Some(_), true) = (user, hash, is_correct) else {
+            return Err(LoginError::Wrong);
+        };
+        let ends = self.now() + limits::ACCESS_TOKEN_TTL;
+        let login_token = LoginToken { user: name.to_owned(), generation: user.generation, ends };
+        Ok(self.key.sign(&login_token))
+    }
+}

@@ -1,0 +1,134 @@
+//! Starts the backend and the tasks of a server.
+
+use std::sync::Arc;
+
+use remora_identity::LocalMember;
+use remora_lifecycle::rng;
+use remora_model::Role;
+use remora_replica::Writer;
+use remora_state::{ClusterBootstrap, Command, Effect, Outcome};
+use remora_telemetry::Gauge;
+
+use super::Startup;
+use super::bootstrap_wait::BootstrapWait;
+use crate::backend::{Backend, Phase};
+use crate::membership::identity_store::IdentityStore;
+use crate::membership::join_log::bootstrapped;
+use crate::membership::name_conflict::watch_conflicts;
+use crate::peer::addresses::PeerAddresses;
+use crate::peer::error::ClusterError;
+use crate::peer::raft_transport::RaftTransport;
+use crate::peer::retry;
+use crate::peer::status::SUBJECT;
+use crate::server::Server;
+use crate::server::authenticator::Authenticator;
+use crate::server::backend::ServerParts;
+use crate::server::tasks::ServerTasks;
+
+impl Startup {
+    /// Runs the agent as a server, with its open log.
+    pub(super) async fn serve(
+        self,
+        me: LocalMember,
+        identity_store: IdentityStore,
+        ready: remora_raft::PreparedRaft,
+        writer: Writer,
+    ) -> Result<(), ClusterError> {
+        let authenticator = Authenticator::new(
+            self.agent_credentials.authority().as_deref(),
+            self.config.environment.clock.clone(),
+            self.token_cache.clone(),
+            self.password_hasher.clone(),
+        )?;
+        let peer_addresses = Arc::new(PeerAddresses::new(self.replica.clone()));
+        let raft_transport = RaftTransport {
+            cluster: me.cluster,
+            me: me.node,
+            peer_addresses: peer_addresses.clone(),
+            pool: self.pool.clone(),
+        };
+        let raft = ready.run(writer, Arc::new(raft_transport), &self.metrics).await?;
+        let parts = ServerParts {
+            me,
+            raft,
+            replica: self.replica.clone(),
+            peer_addresses,
+            pool: self.pool.clone(),
+            peer_info: self.peer_service.peer_info(),
+            authenticator,
+            metrics: self.metrics.clone(),
+        };
+        let server = Server::start(parts, &self.context);
+        self.backend_slot.publish(Phase::WaitingForVoters(server.clone()));
+        if me.founder && !self.replica.snapshot().is_bootstrapped() {
+            self.begin_cluster(&server).await?;
+            bootstrapped(&self.config.name, me, self.config.join.is_empty());
+        }
+        self.open(&server, &identity_store);
+        watch_conflicts(&self.replica, &self.context);
+        let own = self.admission(Role::Server, 0);
+        let replicas_differ = self.metrics.register(
+            "cluster_replicas_differ",
+            "1 while the servers' state checksums differ",
+            Gauge::default(),
+        );
+        let backend_slot = self.backend_slot;
+        let server_tasks = ServerTasks {
+            server,
+            is_bootstrapping: Box::new(move || backend_slot.is_waiting_for_voters()),
+            agent_credentials: self.agent_credentials,
+            own,
+            join: self.config.join,
+            configured_settings: self.config.configured_settings,
+            timings: self.config.timings,
+            identity_store,
+            replicas_differ,
+            context: self.context,
+        };
+        server_tasks.spawn(self.closing);
+        Ok(())
+    }
+
+    /// Starts serving clients: at once, or once the `cluster.expect` servers of a bootstrap vote.
+    fn open(&self, server: &Arc<Server>, identity_store: &IdentityStore) {
+        if identity_store.expects() == 0 {
+            self.backend_slot.publish(Phase::Serving(Backend::Server(server.clone())));
+            self.context.status_board.clear(SUBJECT);
+            return;
+        }
+        let bootstrap_wait = BootstrapWait {
+            server: server.clone(),
+            backend_slot: self.backend_slot.clone(),
+            identity_store: identity_store.clone(),
+            status_board: self.context.status_board.clone(),
+        };
+        let stop = self.context.shutdown.clone();
+        self.context.tasks.spawn("bootstrap", async move {
+            stop.or(bootstrap_wait.run()).await;
+        });
+    }
+
+    async fn begin_cluster(&self, server: &Server) -> Result<(), ClusterError> {
+        let failed = |why: String| ClusterError::Bootstrap(why);
+        server.raft.bootstrap().await.map_err(|error| failed(error.to_string()))?;
+        let founding = ClusterBootstrap {
+            cluster: server.me.cluster,
+            lineage: rng::random(),
+            settings: self.config.settings.clone(),
+            founder: self.admission(Role::Server, rng::random()),
+            trust: self.agent_credentials.bootstrap_trust()?,
+            acl: self.config.acl.clone().map(Box::new),
+        };
+        match retry::propose(server, &Command::Bootstrap(founding)).await {
+            Ok((Effect { outcome: Outcome::Refused(refusal), .. }, _)) => {
+                Err(failed(refusal.to_string()))
+            }
+            Ok(_) => {
+                // Waits, so that the agent is ready when its start returns.
+                let _ = server.raft.status().wait_for(|status| status.synced).await;
+                Ok(())
+            }
+            Err(error) => Err(failed(error.to_string())),
+        }
+    }
+}
