@@ -24,8 +24,9 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use remora_testkit::Agent;
+
 use crate::etcd::Etcd;
-use crate::harness::Agent;
 use crate::in_memory;
 
 const DEADLINE: Duration = Duration::from_secs(20);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Client, Loopback, Process, eventually};
+use remora_testkit::{Agent, Client, Loopback, Process, eventually};
 
 const START: Duration = Duration::from_secs(20);
 

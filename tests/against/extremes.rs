@@ -5,10 +5,11 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::channel::mpsc;
 use remora_model::limits;
+use remora_testkit::wire::{self, Answer, Call, Protocol, Server};
+use remora_testkit::{Agent, AgentSpec};
 use serde_json::{Value, json};
 
 use crate::etcd::Etcd;
-use crate::harness::{Agent, AgentSpec};
 use crate::normalize::{Normalizer, number};
 use crate::proto::request_op::Request;
 use crate::proto::watch_request::RequestUnion;
@@ -18,7 +19,6 @@ use crate::proto::{
     RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
-use crate::wire::{self, Answer, Call, Protocol, Server};
 
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(20);
 

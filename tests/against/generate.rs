@@ -6,13 +6,14 @@ mod messages;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use remora_testkit::wire::Protocol;
+
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{
     CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
 };
 use crate::script::{ORIGIN, Script, Step};
-use crate::wire::Protocol;
 
 /// Approximate number of steps in a script.
 const STEPS: std::ops::Range<usize> = 5..16;

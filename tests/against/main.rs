@@ -10,27 +10,23 @@ mod ctl;
 mod etcd;
 mod extremes;
 mod generate;
-#[allow(dead_code, unused_imports, reason = "shared: another binary uses the rest")]
-#[path = "../it/harness/mod.rs"]
-mod harness;
 mod normalize;
 mod play;
 mod rules;
 mod script;
-mod wire;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use remora_etcd_proto as proto;
+use remora_testkit::wire::Server;
+use remora_testkit::{Agent, AgentSpec};
 use serde_json::Value;
 
 use etcd::Etcd;
-use harness::{Agent, AgentSpec};
 use play::play;
 use rules::Rules;
 use script::{Script, Step};
-use wire::Server;
 
 /// Number of scripts in every test run.
 const SCRIPTS: u64 = 300;

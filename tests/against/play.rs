@@ -6,6 +6,8 @@ mod watches;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 
+use remora_testkit::wire::{self, Answer, Protocol, Server};
+
 use crate::normalize::{Normalizer, number};
 use crate::proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, LeaderKey,
@@ -15,7 +17,6 @@ use crate::proto::{
     RangeResponse, ResignResponse, TxnResponse, UnlockResponse,
 };
 use crate::script::{ANSWERED_REVISION, ORIGIN, Script, ScriptMapping, Step};
-use crate::wire::{self, Answer, Protocol, Server};
 
 use queues::Queues;
 use watches::Watches;

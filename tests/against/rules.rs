@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use remora_testkit::wire::Protocol;
+
 use crate::script::{Script, Step};
-use crate::wire::Protocol;
 
 /// One known difference.
 pub struct Rule {

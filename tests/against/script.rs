@@ -4,6 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use remora_testkit::wire::Protocol;
+
 use crate::proto::compare::TargetUnion;
 use crate::proto::request_op::Request;
 use crate::proto::watch_request::RequestUnion;
@@ -12,7 +14,6 @@ use crate::proto::{
     LeaseRevokeRequest, LeaseTimeToLiveRequest, LockRequest, ProclaimRequest, PutRequest,
     RangeRequest, ResignRequest, TxnRequest, UnlockRequest, WatchRequest,
 };
-use crate::wire::Protocol;
 
 /// The revision at which a script begins, in its own numbers. Smaller ones are compacted.
 pub const ORIGIN: i64 = 4;

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::history::{Action, OpResult, ReadResult};
+use remora_testkit::history::{Action, OpResult, ReadResult};
+
 use super::http_client::{Answer, RequestError, decode, encode, number};
 use super::load::{Client, Shared};
 

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use remora_testkit::eventually;
+
 use super::load::{Addresses, Load};
 use super::network::Network;
 use super::node::{Node, Role, Tokens};
 use super::sandbox::run;
-use super::wait::eventually;
 
 /// Time that the cluster may take to recover, even after the worst fault.
 const SETTLE: Duration = Duration::from_secs(60);

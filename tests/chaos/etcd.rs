@@ -16,10 +16,11 @@ use prost::Message;
 use serde::Serialize;
 use serde_json::Value;
 
+use remora_testkit::history::OpResult;
+use remora_testkit::wire::{Answers, Call, Protocol, Server};
+
 use super::clients::was_not_applied;
-use super::history::OpResult;
 use super::load::Client;
-use super::wire::{Answers, Call, Protocol, Server};
 
 /// Timeout of requests, except for those that wait for a lock.
 const TIMEOUT: Duration = Duration::from_millis(2500);

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use http::Method;
 
+use remora_testkit::eventually;
+
 use super::cluster::{Cluster, SERVERS};
 use super::fault::{Fault, FaultSchedule};
 use super::load::{Load, Shared};
 use super::node::Node;
-use super::wait::eventually;
 
 /// Time in which writes have to resume while a majority of the servers works.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(12);

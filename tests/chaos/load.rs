@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use super::history::{Action, History, OpResult, Pending};
+use remora_testkit::history::{Action, History, OpResult, Pending};
+
 use super::http_client::HttpClient;
 use super::node::Node;
 

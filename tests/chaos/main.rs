@@ -5,8 +5,6 @@ mod clients;
 mod cluster;
 mod etcd;
 mod fault;
-#[path = "../history/mod.rs"]
-mod history;
 mod http_client;
 mod inject;
 mod load;
@@ -15,11 +13,6 @@ mod node;
 mod rounds;
 mod sandbox;
 mod verify;
-#[path = "../it/harness/wait.rs"]
-mod wait;
-#[allow(dead_code, reason = "shared: another binary uses the rest")]
-#[path = "../against/wire.rs"]
-mod wire;
 mod workload;
 
 use remora_etcd_proto as proto;

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use remora_testkit::eventually;
+
 use super::network::Host;
 use super::sandbox::run;
-use super::wait::eventually;
 
 /// Time that a graceful shutdown may take.
 const STOP: Duration = Duration::from_secs(20);

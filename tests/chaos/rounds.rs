@@ -3,13 +3,14 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
+use remora_testkit::eventually;
+
 use super::cluster::Cluster;
 use super::fault::{ALL, Fault, FaultSchedule};
 use super::inject::inject;
 use super::load::{Load, Shared};
 use super::sandbox;
 use super::verify::verify;
-use super::wait::eventually;
 use super::workload::Workload;
 
 /// Number of writes that have to be acknowledged before each fault. With less load, a fault would

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use remora_testkit::eventually;
+use remora_testkit::history::{Action, History, OpResult, Operation};
+
 use super::clients::{PREFIX, modified};
-use super::history::{Action, History, OpResult, Operation};
 use super::http_client::{Answer, decode};
 use super::load::{Load, Shared};
-use super::wait::eventually;
 use super::workload::Workload;
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use remora_testkit::eventually;
+use remora_testkit::history::{History, Lease};
+use remora_testkit::wire::Protocol;
+
 use super::clients::{self, PREFIX};
 use super::etcd::deletions::Deletions;
 use super::etcd::{self, Caller};
 use super::fault::{ALL, Fault, SHORT, STREAMS};
-use super::history::History;
 use super::load::Load;
-use super::wait::eventually;
-use super::wire::Protocol;
 
 /// Clients of each kind. There are at least as many as agents, so that each agent has some.
 const CALLERS: usize = 5;
@@ -101,7 +102,7 @@ impl Workload {
             let least = watches.iter().map(|watch| watch.events.len()).min().unwrap_or(0);
             let marks: usize = watches.iter().map(|watch| watch.bookmarks.len()).sum();
             let resumed: usize = watches.iter().map(|watch| watch.resumed.len()).sum();
-            let renewed = |lease: &&super::history::Lease| lease.renewed.len() > 1;
+            let renewed = |lease: &&Lease| lease.renewed.len() > 1;
             let ended = history.leases.iter().filter(|lease| lease.gone.is_some());
             counts.extend([
                 ("watches", watches.len(), WATCHERS.iter().map(|(_, count, _)| count).sum()),

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use super::harness::{Loopback, eventually, tokens};
+use remora_testkit::{Loopback, eventually, tokens};
+
 use super::http::{Request, send};
 use super::live;
 

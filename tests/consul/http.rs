@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use remora_testkit::exchange::Exchange;
+
 use super::body::{bytes, gunzip, written};
 use super::transcript::{Answer, Block};
-use super::wire::Exchange;
 
 /// Time for which an endless response is read.
 const STREAM: Duration = Duration::from_millis(400);

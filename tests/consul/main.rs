@@ -11,22 +11,14 @@ mod agent_group;
 mod body;
 mod dns;
 mod facts;
-#[allow(dead_code, unused_imports, reason = "shared: another binary uses the rest")]
-#[path = "../it/harness/mod.rs"]
-mod harness;
 mod http;
 mod id_map;
 mod live;
 mod mask;
 mod player;
-#[path = "../record/mod.rs"]
-mod record;
 mod rules;
 mod sections;
 mod setup;
 mod stubs;
 mod topics;
 mod transcript;
-#[allow(dead_code, reason = "shared: another binary uses the rest")]
-#[path = "../replay/wire.rs"]
-mod wire;

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use remora_testkit::record;
+
 use super::agent_group::{AgentGroup, LOOPBACK};
 use super::body::bytes;
 use super::facts::{self, WaitResult};
@@ -17,7 +19,7 @@ use super::mask;
 use super::rules::Expected;
 use super::setup::{Action, Setup, SetupRequest};
 use super::transcript::{Answer, Block};
-use super::{dns, record, sections};
+use super::{dns, sections};
 
 /// Timeout of a response that has to come, even on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(30);

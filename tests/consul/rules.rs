@@ -7,7 +7,8 @@ use std::path::Path;
 use regex::Regex;
 use serde_json::Value;
 
-use super::record::{self, Document, code};
+use remora_testkit::record::{self, Document, code};
+
 use super::sections;
 use super::transcript::{Answer, Block};
 
@@ -229,35 +230,33 @@ pub fn load() -> Rules {
     Rules::read(&texts.join("\n"))
 }
 
-impl Rules {
-    /// Applies the rules to a block, and counts those that change it or accept any answer. `all`
-    /// are the blocks of its file.
-    pub fn apply(&mut self, recorded: &Block, all: &[Block]) -> Expected {
-        let mut expected = Expected { block: recorded.clone(), any: false, fits: None };
-        let asked = match &recorded.body {
-            Some(body) => format!("{} {body}", recorded.asked),
-            None => recorded.asked.clone(),
-        };
-        let answered = recorded.answer.text();
-        let exchange = format!("{asked}\n{answered}");
-        for rule in self.0.iter_mut().filter(|r| r.applies_to(&recorded.id, &asked, &answered)) {
-            let before = expected.clone();
-            let (mut meant, mut any) = (true, false);
-            for change in &rule.changes {
-                match change {
-                    Change::When(pattern) => meant = pattern.is_match(&exchange),
-                    Change::Any => any |= meant,
-                    change if meant => expected.change(change, all),
-                    _ => {}
-                }
-            }
-            expected.any |= any;
-            if any || expected != before {
-                rule.hit(&recorded.id);
+/// Applies the rules to a block, and counts those that change it or accept any answer. `all`
+/// are the blocks of its file.
+pub fn apply(rules: &mut Rules, recorded: &Block, all: &[Block]) -> Expected {
+    let mut expected = Expected { block: recorded.clone(), any: false, fits: None };
+    let asked = match &recorded.body {
+        Some(body) => format!("{} {body}", recorded.asked),
+        None => recorded.asked.clone(),
+    };
+    let answered = recorded.answer.text();
+    let exchange = format!("{asked}\n{answered}");
+    for rule in rules.0.iter_mut().filter(|r| r.applies_to(&recorded.id, &asked, &answered)) {
+        let before = expected.clone();
+        let (mut meant, mut any) = (true, false);
+        for change in &rule.changes {
+            match change {
+                Change::When(pattern) => meant = pattern.is_match(&exchange),
+                Change::Any => any |= meant,
+                change if meant => expected.change(change, all),
+                _ => {}
             }
         }
-        expected
+        expected.any |= any;
+        if any || expected != before {
+            rule.hit(&recorded.id);
+        }
     }
+    expected
 }
 
 impl Expected {

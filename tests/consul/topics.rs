@@ -32,8 +32,10 @@ fn replay(profile: &str, topics: &[&str]) {
         player.topic(topic);
         let recorded = blocks(topic);
         let blocks = live_blocks.as_ref().map_or(&recorded, |live_blocks| &live_blocks[at]);
-        let played: Vec<String> =
-            blocks.iter().filter_map(|block| player.play(&rules.apply(block, blocks))).collect();
+        let played: Vec<String> = blocks
+            .iter()
+            .filter_map(|block| player.play(&rules::apply(&mut rules, block, blocks)))
+            .collect();
         if !played.is_empty() {
             let (unequal, of) = (played.len(), blocks.len());
             complaints.extend(played);

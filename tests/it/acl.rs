@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::fs::OFlags;
 
-use crate::harness::{Agent, AgentSpec, Client, Cluster, Process, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, Process, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 

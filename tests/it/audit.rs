@@ -7,8 +7,9 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
+use remora_testkit::{Agent, AgentSpec, eventually};
+
 use crate::edge_policies::RestrictedCluster;
-use crate::harness::{Agent, AgentSpec, eventually};
 
 pub fn lines(log: &Path) -> Vec<Value> {
     let text = fs::read_to_string(log).unwrap();

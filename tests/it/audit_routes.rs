@@ -12,10 +12,11 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use remora_testkit::{Agent, AgentSpec, Process, eventually, tokens};
+
 use crate::audit::lines;
 use crate::edge_policies::RestrictedCluster;
 use crate::edge_routes::requests::{self, Outcome, Sample};
-use crate::harness::{Agent, AgentSpec, Process, eventually, tokens};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const NO_SESSION: &str = "00000000-0000-0000-0000-0000000000fe";

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use remora_identity::JoinToken;
 use remora_model::Role;
-
-use crate::harness::{Agent, AgentSpec, Loopback, dig, tokens};
+use remora_testkit::{Agent, AgentSpec, Loopback, dig, tokens};
 
 /// Runs the agent with a config that must not start. Returns its exit code and its standard error.
 fn run_agent(yaml: &str) -> (i32, String) {

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::{Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, run};
 
 /// Time for the agent to check the files several times, on a loaded machine.
 const RELOAD: Duration = Duration::from_secs(30);

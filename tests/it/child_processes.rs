@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, eventually, tokens};
+use remora_testkit::{Agent, AgentSpec, eventually, tokens};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Loopback, Process, eventually, fails, run, run_ok};
+use remora_testkit::{Agent, AgentSpec, Loopback, Process, eventually, fails, run, run_ok};
 
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 

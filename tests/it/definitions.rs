@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::harness::{Agent, AgentSpec, run};
+use remora_testkit::{Agent, AgentSpec, run};
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 

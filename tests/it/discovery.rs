@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::harness::{
+use remora_testkit::{
     Agent, AgentSpec, App, Client, Cluster, Loopback, Nginx, dig, dig_tcp, eventually,
 };
 

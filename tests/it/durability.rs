@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

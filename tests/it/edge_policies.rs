@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use remora_identity::JoinToken;
+use remora_testkit::{Agent, AgentSpec, Client, Process, eventually, run};
 use serde_json::{Value, json};
-
-use crate::harness::{Agent, AgentSpec, Client, Process, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, eventually, run, run_with};
+use remora_testkit::{Agent, AgentSpec, eventually, run, run_with};
 
 /// Runs etcdctl. `user` is `name:password`, or empty.
 fn etcdctl(agent: &Agent, user: &str, args: &[&str]) -> Result<String, String> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, AgentSpec, Cluster, eventually, run, run_with};
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, run_with};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Cluster, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Cluster, Process, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

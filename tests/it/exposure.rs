@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, AgentSpec};
+use remora_testkit::{Agent, AgentSpec};
 
 /// Returns the `insecure` field of each listener with this name in the status.
 fn insecure(status: &Value, name: &str) -> Vec<Value> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Deserializer, Value, json};
 
-use crate::harness::{Agent, AgentSpec, Process, eventually, run, run_with};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, run, run_with};
 
 fn etcdctl(agent: &Agent, args: &[&str]) -> Result<String, String> {
     let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, eventually, run};
+
 use crate::tls::TlsFixture;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

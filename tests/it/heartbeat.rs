@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, App, Client, Cluster, dig, eventually};
+use remora_testkit::{Agent, AgentSpec, App, Client, Cluster, dig, eventually};
 
 /// The heartbeat TTL that the test harness configures.
 const TTL: Duration = Duration::from_secs(2);

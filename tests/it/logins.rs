@@ -8,7 +8,7 @@ use jsonwebtoken::jwk::{Jwk, JwkSet};
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, AgentSpec, Answer, App, Client, Process, eventually};
+use remora_testkit::{Agent, AgentSpec, Answer, App, Client, Process, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

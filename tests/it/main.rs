@@ -25,12 +25,8 @@ mod examples;
 mod exposure;
 mod generated;
 mod grpc;
-mod harness;
 mod health_checks;
 mod heartbeat;
-#[allow(dead_code, reason = "shared: another binary uses the rest")]
-#[path = "../history/mod.rs"]
-mod history;
 mod keys;
 mod locks;
 mod logins;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::{Agent, AgentSpec, Client, Cluster, Load, Loopback, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, Loopback, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use remora_identity::JoinToken;
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, tokens};
 use serde_json::{Value, json};
-
-use crate::harness::{Agent, AgentSpec, Cluster, eventually, run, tokens};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");

@@ -8,9 +8,8 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use remora_identity::JoinToken;
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, eventually, run};
 use serde_json::Value;
-
-use crate::harness::{Agent, AgentSpec, Client, Cluster, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -6,8 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use remora_identity::{JoinToken, OfflineTokens};
-
-use crate::harness::{Agent, AgentSpec, Cluster, eventually, run, tokens};
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, tokens};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 

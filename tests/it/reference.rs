@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use regex::Regex;
 use remora_model::limits;
-
-use crate::harness::{Agent, AgentSpec, dig, eventually, run};
+use remora_testkit::{Agent, AgentSpec, dig, eventually, run};
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 /// If this variable is set, the test writes outdated files instead of failing.

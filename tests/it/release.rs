@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::harness::run;
+use remora_testkit::run;
 
 /// Runs a script in an overlay over this machine's root directory. Changes are kept in memory.
 const IN_OVERLAY: &str = r#"

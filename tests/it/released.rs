@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, AgentSpec, Client, run, run_ok};
+use remora_testkit::{Agent, AgentSpec, Client, run, run_ok};
 
 /// A release, and what only its fixtures hold.
 struct Release {

@@ -12,8 +12,6 @@ mod responses;
 
 use serde_json::Value;
 
-use crate::harness::{Agent, AgentSpec, Answer};
-
 /// The status and the text of a response. Other protocols than HTTP use 200 and 400.
 type Outcome = (u16, String);
 
@@ -39,6 +37,8 @@ macro_rules! case {
     }};
 }
 use case;
+
+use remora_testkit::{Agent, AgentSpec, Answer};
 
 impl Case {
     fn new(

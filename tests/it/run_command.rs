@@ -4,7 +4,9 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, App, Calls, Client, Loopback, Process, eventually, run};
+use remora_testkit::{
+    Agent, AgentSpec, App, Calls, Client, Loopback, Process, eventually, run, tokens,
+};
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -26,7 +28,7 @@ impl RunProcess {
     fn launch(program: &[&str], server: &Agent, config: &str, arguments: &[&str]) -> RunProcess {
         let (loopback, dir) = (Loopback::new(), tempfile::tempdir().unwrap());
         let path = |name: &str| dir.path().join(name).display().to_string();
-        let token = crate::harness::tokens().edge.reveal();
+        let token = tokens().edge.reveal();
         fs::write(path("token"), token.as_str()).unwrap();
         run("chmod", &["600", &path("token")]).unwrap();
         let ip = loopback.0;

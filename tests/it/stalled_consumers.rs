@@ -13,8 +13,9 @@ use rustix::fs::OFlags;
 use serde_json::json;
 use tempfile::TempDir;
 
+use remora_testkit::{Agent, AgentSpec, Client, dig, dig_tcp, eventually, run};
+
 use crate::edge_routes::requests::Sample;
-use crate::harness::{Agent, AgentSpec, Client, dig, dig_tcp, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

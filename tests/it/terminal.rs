@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{Agent, AgentSpec, Process, eventually, fails, run_ok};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, fails, run_ok};
 
 /// Runs a command in a pseudo-terminal, and types a key once the command has printed a text. Prints
 /// the terminal's output, and exits with the command's code.

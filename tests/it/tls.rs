@@ -19,7 +19,7 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 
-use crate::harness::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, eventually, run};
 
 /// Time for the agent to check the files several times, on a loaded machine.
 const RELOAD: Duration = Duration::from_secs(30);

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use crate::harness::run_ok;
+use remora_testkit::run_ok;
+
 use crate::tls::TlsFixture;
 
 /// Each way in which a command reaches the agent. `$at` is the flag with its address.

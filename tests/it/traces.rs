@@ -14,8 +14,9 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use prost::Message as _;
 
+use remora_testkit::{Agent, AgentSpec, eventually, run};
+
 use crate::edge_policies::RestrictedCluster;
-use crate::harness::{Agent, AgentSpec, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Agent, AgentSpec};
+use remora_testkit::{Agent, AgentSpec, eventually};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
@@ -43,7 +43,7 @@ fn server_with_sample_data(name: &str) -> Agent {
          - {{ service: web, listen: \"{ip}:9001\" }}\n\
          templates: [{{ contents: \"{{{{ key('db/password') }}}}\", destination: {file} }}]"
     )));
-    crate::harness::eventually("the agent has a state", std::time::Duration::from_secs(20), || {
+    eventually("the agent has a state", std::time::Duration::from_secs(20), || {
         let written = agent.client().put("/v1/kv/config/color", "blue")?;
         if written.status == 200 { Ok(()) } else { Err(written.text()) }
     });

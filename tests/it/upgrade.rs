@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Writes that have to be acknowledged between one restart and the next.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::{Agent, AgentSpec, Cluster, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Cluster, Process, eventually, run};
 
 /// The time in which a change must arrive.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::harness::{Agent, AgentSpec, Client, Haproxy, Loopback, Nginx, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Haproxy, Loopback, Nginx, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const RELOADS: usize = 10;

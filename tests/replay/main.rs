@@ -8,20 +8,16 @@
 
 mod abridge;
 mod body;
-#[allow(dead_code, unused_imports, reason = "shared: another binary uses the rest")]
-#[path = "../it/harness/mod.rs"]
-mod harness;
 mod mask;
 mod player;
-#[path = "../record/mod.rs"]
-mod record;
 mod rules;
 mod setup;
 mod transcript;
-mod wire;
 
 use std::fs;
 use std::path::PathBuf;
+
+use remora_testkit::record;
 
 use player::Player;
 use transcript::Block;
@@ -42,7 +38,7 @@ fn replay(topic: &str) {
     let mut player = Player::start(topic, &blocks);
     let mut complaints = Vec::new();
     for recorded in &blocks {
-        let expected = rules.apply(recorded);
+        let expected = rules::apply(&mut rules, recorded);
         let answered = player.play(&expected.block);
         let answered = expected.accept_unchecked(answered);
         if let Some(difference) = difference(&expected.block, &answered, &mut player) {

@@ -8,13 +8,14 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
+use remora_testkit::exchange::{Exchange, QUIET, Request, TIMEOUT};
+use remora_testkit::{Agent, Cluster, eventually};
+
 use super::abridge::shorten;
 use super::body::{base64, bytes, raw_request};
-use super::harness::{Agent, Cluster, eventually};
 use super::mask::Mask;
 use super::setup::{self, SetupStep};
 use super::transcript::{Block, answers};
-use super::wire::{Exchange, QUIET, Request, TIMEOUT};
 
 /// Number of concurrent clients that write many keys.
 const CLIENTS: usize = 32;

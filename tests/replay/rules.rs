@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::record::{self, Document, code};
+use remora_testkit::record::{self, Document, code};
+
 use super::transcript::Block;
 
 const TEXT: &str = include_str!("rules.txt");
@@ -196,26 +197,24 @@ pub fn load() -> Rules {
     Rules::read(TEXT)
 }
 
-impl Rules {
-    /// Applies the rules to a block, and counts those that change it or accept any value.
-    pub fn apply(&mut self, recorded: &Block) -> Expected {
-        let mut expected = Expected { block: recorded.clone(), lax: Vec::new() };
-        let (asked, answered) = (&recorded.path, recorded.answer.join("\n"));
-        for rule in self.0.iter_mut().filter(|r| r.applies_to(&recorded.id, asked, &answered)) {
-            let before = expected.block.clone();
-            for change in &rule.changes {
-                change.apply(&mut expected.block);
-            }
-            let lax = rule.changes.iter().filter(|c| record::Change::is_lax(*c)).cloned();
-            let lax: Vec<Change> = lax.collect();
-            let unchecked = |line: &String| lax.iter().any(|change| change.leaves_unchecked(line));
-            if expected.block != before || before.answer.iter().any(unchecked) {
-                rule.hit(&recorded.id);
-            }
-            expected.lax.extend(lax);
+/// Applies the rules to a block, and counts those that change it or accept any value.
+pub fn apply(rules: &mut Rules, recorded: &Block) -> Expected {
+    let mut expected = Expected { block: recorded.clone(), lax: Vec::new() };
+    let (asked, answered) = (&recorded.path, recorded.answer.join("\n"));
+    for rule in rules.0.iter_mut().filter(|r| r.applies_to(&recorded.id, asked, &answered)) {
+        let before = expected.block.clone();
+        for change in &rule.changes {
+            change.apply(&mut expected.block);
         }
-        expected
+        let lax = rule.changes.iter().filter(|c| record::Change::is_lax(*c)).cloned();
+        let lax: Vec<Change> = lax.collect();
+        let unchecked = |line: &String| lax.iter().any(|change| change.leaves_unchecked(line));
+        if expected.block != before || before.answer.iter().any(unchecked) {
+            rule.hit(&recorded.id);
+        }
+        expected.lax.extend(lax);
     }
+    expected
 }
 
 impl Expected {

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use remora_testkit::AgentSpec;
+
 use super::body::base64;
-use super::harness::AgentSpec;
 
 /// Returns the configuration of the agent for a file. `http.hosts` allows `x`, the host name in the
 /// recorded raw requests.

@@ -9,9 +9,9 @@ use rand::RngExt;
 use remora_cluster::{Cluster, Consistency, ProposeError};
 use remora_lifecycle::rng::Rng;
 use remora_state::{Command, DeleteRange, KeyRange, KvCommand, Outcome, Put, State};
+use remora_testkit::history::{Action, History, Micros, OpResult, Pending, ReadResult, Revision};
 
 use super::clock::{Now, micros};
-use super::history::{Action, History, Micros, OpResult, Pending, ReadResult, Revision};
 use super::host::Host;
 use super::trace::Trace;
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 use remora_cluster::{Cluster, KeepAlive, TtlStatus};
 use remora_model::LeaseId;
 use remora_state::{Command, Outcome};
+use remora_testkit::history::{History, Lease};
 use tokio::time::sleep;
 
 use super::clock::{Now, micros, now};
 use super::faults::{self, Fault};
-use super::history::{History, Lease};
 use super::run::World;
 
 const LEASE: LeaseId = LeaseId(1 << 40);

@@ -10,9 +10,9 @@ use remora_cluster::{KeepAlive, TtlStatus};
 use remora_lifecycle::rng::Rng;
 use remora_model::{LeaseId, SessionId};
 use remora_state::{Behavior, CatalogOp, Command, NodeDef, Outcome, SessionDef, Settings, State};
+use remora_testkit::history::{Lease, Micros};
 
 use super::clock::{Now, micros};
-use super::history::{Lease, Micros};
 use super::host::Host;
 use super::trace::Trace;
 

@@ -9,9 +9,6 @@ mod disk;
 mod elections;
 mod faults;
 mod full_disks;
-#[allow(dead_code, reason = "shared: another binary uses the rest")]
-#[path = "../history/mod.rs"]
-mod history;
 mod host;
 mod leases;
 mod net;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use remora_testkit::history::{Event, Watch};
+
 use super::clients::at;
 use super::clock::Now;
-use super::history::{Event, Watch};
 use super::host::Host;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(14);

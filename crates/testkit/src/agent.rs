@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use super::client::Client;
 use super::loopback::Loopback;
+use super::paths;
 use super::wait::eventually;
 
 /// The startup timeout, for a loaded machine.
@@ -57,7 +58,7 @@ pub struct AgentSpec {
 impl AgentSpec {
     pub fn server(name: &str) -> AgentSpec {
         AgentSpec {
-            program: env!("CARGO_BIN_EXE_remora").into(),
+            program: paths::program(),
             name: name.into(),
             loopback: Loopback::new(),
             server: true,
@@ -163,7 +164,7 @@ impl Agent {
     /// on disk.
     pub fn memory() -> &'static Path {
         let memory = Path::new("/dev/shm");
-        if memory.is_dir() { memory } else { Path::new(env!("CARGO_TARGET_TMPDIR")) }
+        if memory.is_dir() { memory } else { paths::tmp_dir() }
     }
 
     /// Starts the process without waiting.
@@ -173,9 +174,7 @@ impl Agent {
 
     /// Starts the process without waiting, after `prepare` has filled its directory.
     pub fn launch_on(spec: AgentSpec, prepare: impl FnOnce(&Path)) -> Agent {
-        // /tmp may be a tmpfs, where fsync has no effect.
-        let dir =
-            if spec.in_memory { Agent::memory() } else { Path::new(env!("CARGO_TARGET_TMPDIR")) };
+        let dir = if spec.in_memory { Agent::memory() } else { paths::tmp_dir() };
         let dir = tempfile::tempdir_in(dir).unwrap();
         prepare(dir.path());
         let mut agent = Agent { spec, dir, child: None };

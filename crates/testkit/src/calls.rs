@@ -1,13 +1,14 @@
 //! A steady stream of GET requests that records every failure.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
 /// Clients that send one request after the other, until they are stopped.
@@ -36,7 +37,7 @@ impl Calls {
                 while !stop.load(Ordering::Relaxed) {
                     match get(&client, &url).await {
                         Ok(()) => _ = answered.fetch_add(1, Ordering::Relaxed),
-                        Err(error) => failed.lock().unwrap().push((Instant::now(), error)),
+                        Err(error) => failed.lock().push((Instant::now(), error)),
                     }
                     // Enough requests for a test, without taking the machine from the others.
                     tokio::time::sleep(Duration::from_millis(5)).await;
@@ -53,7 +54,7 @@ impl Calls {
 
     /// Returns when the requests failed, and why.
     pub fn failed(&self) -> Vec<(Instant, String)> {
-        self.failed.lock().unwrap().clone()
+        self.failed.lock().clone()
     }
 
     /// Lets the requests under way end, and returns the number of answers and the failures.

@@ -1,22 +1,32 @@
-//! The test harness: starts agents and clusters, queries them, and breaks them.
+//! Shared code of the integration tests: starts agents and clusters, queries them, breaks them, and
+//! checks what clients saw.
+//!
+//! Tests run as threads of one process under `cargo test`, and as one process each under
+//! cargo-nextest. Whatever this crate allocates is therefore unique across processes.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
 mod agent;
 mod app;
 mod calls;
 mod client;
 mod cluster;
+pub mod exchange;
+pub mod history;
 mod load;
 mod loopback;
+pub mod paths;
 mod process;
+pub mod record;
 mod shell;
 mod wait;
+pub mod wire;
 
 pub use agent::{Agent, AgentSpec, tokens};
 pub use app::{App, Haproxy, Nginx};
 pub use calls::Calls;
 pub use client::{Answer, Client, dig, dig_tcp, run, run_with};
 pub use cluster::Cluster;
-pub use load::Load;
+pub use load::{Load, Tally};
 pub use loopback::Loopback;
 pub use process::Process;
 pub use shell::{fails, run_ok};

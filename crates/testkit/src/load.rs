@@ -1,13 +1,14 @@
 //! A steady stream of writes that records which were acknowledged.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
@@ -43,7 +44,7 @@ impl Load {
     }
 
     pub fn tally(&self) -> Tally {
-        self.tally.lock().unwrap().clone()
+        self.tally.lock().clone()
     }
 
     /// Stops the load. Waits for the writes in flight, so that a slow one does not count as failed.
@@ -52,7 +53,7 @@ impl Load {
         let writer = self.writer;
         let drained = self.runtime.block_on(async { timeout(DRAIN_TIMEOUT, writer).await });
         drained.expect("every write gets a response").unwrap();
-        self.tally.lock().unwrap().clone()
+        self.tally.lock().clone()
     }
 }
 
@@ -69,7 +70,7 @@ async fn write(
     while !stop.load(Ordering::Relaxed) {
         tick.tick().await;
         n += 1;
-        tally.lock().unwrap().sent = n;
+        tally.lock().sent = n;
         let url = &urls[usize::try_from(n).unwrap() % urls.len()];
         let request =
             http::Request::put(format!("{url}{n}")).body(Full::new(&b"written"[..])).unwrap();
@@ -79,7 +80,7 @@ async fn write(
             let status = answer.status();
             let Ok(body) = answer.into_body().collect().await else { return };
             if status == 200 && body.to_bytes().trim_ascii() == b"true" {
-                tally.lock().unwrap().acknowledged.insert(n);
+                tally.lock().acknowledged.insert(n);
             }
         });
     }

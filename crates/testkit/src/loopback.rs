@@ -10,6 +10,12 @@ static NEXT: AtomicU16 = AtomicU16::new(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Loopback(pub Ipv4Addr);
 
+impl Default for Loopback {
+    fn default() -> Loopback {
+        Loopback::new()
+    }
+}
+
 impl Loopback {
     pub fn new() -> Loopback {
         let process = u8::try_from(std::process::id() % 200).unwrap() + 20;

@@ -6,5 +6,5 @@ mod rules;
 mod table;
 
 pub use difference::difference;
-pub use rules::{Change, Rules};
+pub use rules::{Change, Rule, Rules};
 pub use table::{Document, code};

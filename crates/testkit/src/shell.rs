@@ -1,19 +1,16 @@
 //! Runs shell scripts in the agent's directory, with `remora` in the path.
 
-use std::path::Path;
 use std::process::{Command, Output};
 
 use super::agent::Agent;
-
-const BIN: &str = env!("CARGO_BIN_EXE_remora");
+use super::paths;
 
 /// Runs a script in bash. `remora` is the tested program there, and the environment holds the
 /// agent's address.
 fn shell(agent: &Agent, script: &str) -> Output {
-    let built = Path::new(BIN).parent().unwrap().display();
-    let path = format!("{built}:{}", std::env::var("PATH").unwrap());
     let mut shell = Command::new("bash");
-    shell.args(["-o", "pipefail", "-c", script]).current_dir(agent.path("")).env("PATH", path);
+    shell.args(["-o", "pipefail", "-c", script]).current_dir(agent.path(""));
+    shell.env("PATH", paths::search_path());
     shell.env("REMORA_HTTP_ADDR", agent.spec.loopback.http()).output().unwrap()
 }
 

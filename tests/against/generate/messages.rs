@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use rand::RngExt as _;
 
+use remora_testkit::wire::Protocol;
+
 use crate::proto::compare::TargetUnion;
 use crate::proto::request_op::Request;
 use crate::proto::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::script::ORIGIN;
-use crate::wire::Protocol;
 
 use super::Generator;
 

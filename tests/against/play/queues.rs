@@ -10,12 +10,13 @@ use futures::StreamExt as _;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
+use remora_testkit::wire::{self, Answer, Answers, Protocol, Server};
+
 use crate::normalize::number;
 use crate::proto::{
     CampaignResponse, LeaderRequest, LeaderResponse, LockResponse, RangeRequest, RangeResponse,
 };
 use crate::script::AcquireRequest;
-use crate::wire::{self, Answer, Answers, Protocol, Server};
 
 use super::{DEADLINE, to_json};
 

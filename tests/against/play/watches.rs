@@ -9,6 +9,8 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use serde_json::{Value, json};
 
+use remora_testkit::wire::{self, Answer, Answers, Protocol};
+
 use crate::normalize::number;
 use crate::proto::request_op::Request;
 use crate::proto::watch_request::RequestUnion;
@@ -16,7 +18,6 @@ use crate::proto::{
     DeleteRangeRequest, PutRequest, PutResponse, RequestOp, TxnRequest, TxnResponse,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use crate::wire::{self, Answer, Answers, Protocol};
 
 use super::{DEADLINE, Player};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::history::{Micros, Revision};
+use remora_testkit::history::{Micros, Revision};
 
 /// Maps each deleted key to the revision of its deletion and the time when a client first saw it.
 #[derive(Clone)]

@@ -3,8 +3,10 @@
 use futures::TryFutureExt as _;
 use serde_json::Value;
 
+use remora_testkit::history::{Action, OpResult, ReadResult};
+use remora_testkit::wire::{self, Server};
+
 use crate::clients::PREFIX;
-use crate::history::{Action, OpResult, ReadResult};
 use crate::http_client::{decode, number};
 use crate::proto::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::request_op::Request;
@@ -13,7 +15,6 @@ use crate::proto::{
     LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RequestOp, TxnRequest, TxnResponse,
 };
-use crate::wire::{self, Server};
 
 use super::{Caller, TIMEOUT, send_request};
 

@@ -1,11 +1,12 @@
 //! A lease kept alive over a stream, through one agent after the other.
 
-use crate::history::Micros;
+use remora_testkit::history::Micros;
+use remora_testkit::wire;
+
 use crate::http_client::number;
 use crate::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
 };
-use crate::wire;
 
 use super::{Caller, KEEP_ALIVE_INTERVAL, RequestStream, TIMEOUT, TTL, TTL_MICROS};
 

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::history::{Lease, Micros};
+use remora_testkit::history::{Lease, Micros};
+use remora_testkit::wire;
+
 use crate::http_client::number;
 use crate::proto::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse,
 };
-use crate::wire;
 
 use super::deletions::Deletions;
 use super::lease_keeper::LeaseKeeper;

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::history::{Hold, Lease};
+use remora_testkit::history::{Hold, Lease};
+use remora_testkit::wire;
+
 use crate::http_client::{decode, number};
 use crate::proto::{
     LeaseRevokeRequest, LeaseRevokeResponse, LockRequest, LockResponse, RangeRequest,
     RangeResponse, UnlockRequest, UnlockResponse,
 };
-use crate::wire;
 
 use super::deletions::Deletions;
 use super::lease_keeper::LeaseKeeper;

@@ -7,11 +7,12 @@ use futures::channel::mpsc;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::history::{Event, Revision};
+use remora_testkit::history::{Event, Revision};
+use remora_testkit::wire::{self, Answers, Protocol};
+
 use crate::http_client::{decode, number};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
-use crate::wire::{self, Answers, Protocol};
 
 use super::Caller;
 

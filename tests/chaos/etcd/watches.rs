@@ -1,8 +1,9 @@
 //! Watchers: some record all keys, some report the end of keys on leases.
 
+use remora_testkit::history::Watch;
+use remora_testkit::wire::Protocol;
+
 use crate::clients::PREFIX;
-use crate::history::Watch;
-use crate::wire::Protocol;
 
 use super::deletions::Deletions;
 use super::watcher::{WatchUpdate, Watcher};

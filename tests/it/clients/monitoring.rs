@@ -9,8 +9,9 @@ use std::time::Duration;
 use regex::Regex;
 use serde_json::Value;
 
+use remora_testkit::{Agent, AgentSpec, dig, eventually, run};
+
 use super::prometheus::Prometheus;
-use crate::harness::{Agent, AgentSpec, dig, eventually, run};
 
 /// A series with its values when something is wrong, and when nothing is. The notation is that of
 /// `promtool test rules`, with one value a minute.

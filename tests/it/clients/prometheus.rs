@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Client, Loopback, Process, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually};
 
 /// Both kinds of discovery refresh every second, but the machine may be loaded.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Agent, AgentSpec};
+use remora_testkit::{Agent, AgentSpec};
 
 /// Returns the directory to which `scripts/test` installs python-consul.
 fn packages() -> PathBuf {

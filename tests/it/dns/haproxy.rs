@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, App, Client, Haproxy, eventually, run};
+use remora_testkit::{Agent, AgentSpec, App, Client, Haproxy, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::harness::{Agent, AgentSpec, run};
+use remora_testkit::{Agent, AgentSpec, run};
 
 const TYPES: [&str; 11] =
     ["A", "AAAA", "SRV", "TXT", "ANY", "NS", "SOA", "PTR", "MX", "HTTPS", "TYPE65400"];

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, eventually, run};
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::harness::{Agent, run};
+use remora_testkit::{Agent, run};
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 

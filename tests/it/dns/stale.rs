@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Agent, AgentSpec, Cluster, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 

@@ -6,12 +6,13 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, dig, eventually};
+
 use super::withdrawal::read_until;
 use super::{Fixture, Sample, get, post};
-use crate::harness::{Agent, AgentSpec, Cluster, dig, eventually};
 
 /// Writes more than the socket buffers of a stalled reader hold.
-fn write_large_values(client: &crate::harness::Client) {
+fn write_large_values(client: &Client) {
     for round in 0..24 {
         let value = vec![round; 400_000];
         assert_eq!(client.put("/v1/kv/web/large", value).unwrap().status, 200);

@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde_json::json;
 
-use crate::harness::Client;
+use remora_testkit::Client;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// An id that nothing has.

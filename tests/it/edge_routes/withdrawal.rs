@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
+use remora_testkit::eventually;
+
 use super::{Fixture, KEYS, KEYS_AND_API, get, post};
-use crate::harness::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

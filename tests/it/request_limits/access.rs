@@ -1,10 +1,10 @@
 //! Limits of users, ACL tokens, policies and roles.
 
 use remora_model::limits;
+use remora_testkit::Agent;
 use serde_json::{Value, json};
 
 use super::{Case, Outcome, capped, case, outcome, post, put, run_cases, text};
-use crate::harness::Agent;
 
 const MANAGEMENT: &str = "00000001-2222-3333-4444-555555555555";
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Map, Value, json};
 
-use crate::harness::{Agent, run};
+use remora_testkit::{Agent, run};
 
 use super::{Case, Outcome, capped, case, get, put, run_cases, text};
 

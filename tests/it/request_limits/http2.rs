@@ -6,7 +6,7 @@ use http::{HeaderMap, Request};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
-use crate::harness::Agent;
+use remora_testkit::Agent;
 
 use super::Outcome;
 

@@ -4,11 +4,11 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use remora_model::limits;
+use remora_testkit::Agent;
 use serde_json::{Value, json};
 
 use super::http2::{self, field, grpc};
 use super::{Case, Outcome, capped, case, get, outcome, padded, post, put, run_cases, text};
-use crate::harness::Agent;
 
 #[test]
 fn limits_of_keys_and_transactions_hold() {

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use remora_model::limits;
+use remora_testkit::Agent;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::access::start_with_acls;
 use super::queries::large_pattern;
 use super::{capped, encode, get, http2, put, text};
-use crate::harness::Agent;
 
 const MIB: usize = 1024 * 1024;
 

@@ -1,10 +1,10 @@
 //! A response that is too large for the agent's memory is refused with an error.
 
 use remora_model::limits;
+use remora_testkit::Agent;
 use serde_json::{Value, json};
 
 use super::{Outcome, capped, encode, get, outcome, post, put, text};
-use crate::harness::Agent;
 
 const MAX: usize = (512 << 20) / limits::RESPONSE_MEMORY_DIVISOR;
 

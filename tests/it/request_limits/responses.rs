@@ -8,10 +8,10 @@ use bytes::Bytes;
 use h2::RecvStream;
 use h2::client::SendRequest;
 use remora_model::limits;
+use remora_testkit::Agent;
 use tokio::runtime::Runtime;
 
 use super::{capped, get, http2, outcome, text};
-use crate::harness::Agent;
 
 const KEYS: usize = 32;
 /// Their responses together are larger than the agent's memory.

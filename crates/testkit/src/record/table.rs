@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::path::Path;
 
 use super::rules::{Change, Rule, Rules};
+use crate::paths;
 
 /// If this variable is set, the test writes outdated files instead of failing.
 const WRITE: &str = "REMORA_GENERATE";
@@ -20,7 +20,7 @@ pub struct Document {
 
 impl Document {
     pub fn is_up_to_date<C: Change>(&self, rules: &Rules<C>) {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(self.path);
+        let path = paths::workspace().join(self.path);
         let known = fs::read_to_string(&path).unwrap();
         let begin = self.begin;
         let (head, _) = known.split_once(begin).unwrap();

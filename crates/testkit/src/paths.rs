@@ -1,0 +1,47 @@
+//! Locations of the built program, the temporary directory and the workspace.
+//!
+//! Cargo passes these only to the integration tests of the root package, so this crate derives them
+//! from the path of the running test: `target/PROFILE/deps/TEST`.
+
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::{env, fs};
+
+/// The directory `target/PROFILE`.
+static PROFILE_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
+    let mut dir = env::current_exe().unwrap();
+    dir.pop();
+    if dir.ends_with("deps") {
+        dir.pop();
+    }
+    dir
+});
+
+/// Returns the program `remora` that was built with the tests.
+pub fn program() -> PathBuf {
+    let program = PROFILE_DIR.join("remora");
+    assert!(program.is_file(), "{} has not been built", program.display());
+    program
+}
+
+/// Returns `target/tmp`. Unlike `/tmp`, which may be a tmpfs, it is on a disk.
+pub fn tmp_dir() -> &'static Path {
+    static DIR: LazyLock<PathBuf> = LazyLock::new(|| {
+        let dir = PROFILE_DIR.with_file_name("tmp");
+        fs::create_dir_all(&dir).unwrap();
+        dir
+    });
+    &DIR
+}
+
+/// Returns the root directory of the repository.
+pub fn workspace() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+}
+
+/// Returns a value for `PATH` that begins with the built program. It also has the `sbin`
+/// directories, which hold `ip` and `nginx` and are not in the path of an ordinary user.
+pub fn search_path() -> String {
+    let inherited = env::var("PATH").unwrap();
+    format!("{}:{inherited}:/usr/sbin:/sbin", PROFILE_DIR.display())
+}
