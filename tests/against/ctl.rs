@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use remora_testkit::Agent;
+use remora_testkit::{Agent, kill_at_exit};
 
 use crate::etcd::Etcd;
 use crate::in_memory;
@@ -85,6 +85,7 @@ impl Side {
             |arg: &String| arg.replace("$L", &self.lease).replace("$ENDPOINT", &self.endpoint);
         command.args(args.iter().map(substitute));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        kill_at_exit(&mut command);
         command
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use remora_testkit::{Loopback, eventually, tokens};
+use remora_testkit::{Loopback, eventually, kill_at_exit, tokens};
 
 use super::http::{Request, send};
 use super::live;
@@ -109,7 +109,7 @@ impl AgentGroup {
             command.args(["agent", "-c"]).arg(self.path(&file));
         }
         let log = File::create(self.path(&format!("{name}.log"))).unwrap();
-        let child = command
+        let child = kill_at_exit(&mut command)
             .env_remove("REMORA_JOIN_TOKEN")
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use remora_testkit::{Agent, AgentSpec, eventually};
+use remora_testkit::{Agent, AgentSpec, eventually, kill_at_exit};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
@@ -13,7 +13,7 @@ fn root() -> PathBuf {
 fn play(test: &str, agents: &[&Agent]) {
     let axe = root().join("target/python/axe_playwright_python/axe.min.js");
     assert!(axe.is_file(), "{}: scripts/test installs it", axe.display());
-    let output = Command::new("python3")
+    let output = kill_at_exit(&mut Command::new("python3"))
         .arg(root().join("tests/it/ui/page.py"))
         .arg(test)
         .args(agents.iter().map(|agent| agent.spec.loopback.http()))

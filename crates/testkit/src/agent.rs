@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use super::client::Client;
 use super::loopback::Loopback;
 use super::paths;
+use super::process::Process;
 use super::wait::eventually;
 
 /// The startup timeout, for a loaded machine.
@@ -149,7 +150,7 @@ impl AgentSpec {
 pub struct Agent {
     pub spec: AgentSpec,
     dir: TempDir,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Agent {
@@ -188,7 +189,8 @@ impl Agent {
         fs::write(&token, self.spec.token.reveal().as_str()).unwrap();
         fs::write(&config, self.spec.yaml(&self.path("data"), &token)).unwrap();
         let log = File::options().create(true).append(true).open(self.path("log")).unwrap();
-        let child = Command::new("sh")
+        let mut command = Command::new("/bin/sh");
+        command
             .args(["-c", &format!("{}\nexec \"$@\"", self.spec.before), "sh"])
             .arg(&self.spec.program)
             .args(["agent", "-c"])
@@ -196,10 +198,8 @@ impl Agent {
             .args(&self.spec.args)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        self.child = Some(child);
+            .stderr(log);
+        self.child = Some(Process::spawn(&mut command));
     }
 
     pub fn wait_ready(&self) {
@@ -247,10 +247,7 @@ impl Agent {
 
     /// Kills the process with SIGKILL, so that it can't notify the cluster.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            child.wait().unwrap();
-        }
+        self.child = None;
     }
 
     /// Stops the agent with SIGTERM. Returns its exit status.

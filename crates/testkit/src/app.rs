@@ -59,16 +59,16 @@ impl App {
 }
 
 /// Starts a program without input or output.
-fn spawn_silent(program: &str, args: &[&str], config: &Path) -> Child {
+fn spawn_silent(program: &str, args: &[&str], config: &Path) -> Process {
     let mut command = Command::new(program);
     command.args(args).arg(config);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    command.spawn().unwrap()
+    Process::spawn(&mut command)
 }
 
 /// Debian's nginx in the foreground with a config of ours.
 pub struct Nginx {
-    child: Child,
+    child: Process,
 }
 
 impl Nginx {
@@ -79,7 +79,7 @@ impl Nginx {
 
 /// Debian's HAProxy in the foreground with a config of ours.
 pub struct Haproxy {
-    child: Child,
+    child: Process,
 }
 
 impl Haproxy {

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::process::kill_at_exit;
+
 /// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Answer {
@@ -149,7 +151,7 @@ pub fn run_with(program: &str, args: &[&str], input: &str) -> Result<String, Str
     let failed = |error: std::io::Error| format!("{program}: {error}");
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(failed)?;
+    let mut child = kill_at_exit(&mut command).spawn().map_err(failed)?;
     // The program may end before it has read all input. Its exit status reports the error.
     let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
     let output = child.wait_with_output().map_err(failed)?;

@@ -28,6 +28,6 @@ pub use client::{Answer, Client, dig, dig_tcp, run, run_with};
 pub use cluster::Cluster;
 pub use load::{Load, Tally};
 pub use loopback::Loopback;
-pub use process::Process;
+pub use process::{Process, kill_at_exit};
 pub use shell::{fails, run_ok};
 pub use wait::eventually;

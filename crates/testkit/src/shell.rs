@@ -4,6 +4,7 @@ use std::process::{Command, Output};
 
 use super::agent::Agent;
 use super::paths;
+use super::process::kill_at_exit;
 
 /// Runs a script in bash. `remora` is the tested program there, and the environment holds the
 /// agent's address.
@@ -11,7 +12,8 @@ fn shell(agent: &Agent, script: &str) -> Output {
     let mut shell = Command::new("bash");
     shell.args(["-o", "pipefail", "-c", script]).current_dir(agent.path(""));
     shell.env("PATH", paths::search_path());
-    shell.env("REMORA_HTTP_ADDR", agent.spec.loopback.http()).output().unwrap()
+    shell.env("REMORA_HTTP_ADDR", agent.spec.loopback.http());
+    kill_at_exit(&mut shell).output().unwrap()
 }
 
 pub fn run_ok(agent: &Agent, script: &str) -> String {
