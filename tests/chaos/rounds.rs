@@ -43,16 +43,16 @@ fn faults(workload: Workload, long: bool) -> Vec<Fault> {
 
 #[test]
 fn faults_lose_no_acknowledged_write() {
-    run("rounds::faults_lose_no_acknowledged_write", Workload::Unary);
+    run(Workload::Unary);
 }
 
 #[test]
 fn watches_leases_and_locks_keep_their_guarantees_under_faults() {
-    run("rounds::watches_leases_and_locks_keep_their_guarantees_under_faults", Workload::Streams);
+    run(Workload::Streams);
 }
 
-fn run(test: &str, workload: Workload) {
-    let Some(dir) = sandbox::enter(test) else { return };
+fn run(workload: Workload) {
+    let Some(dir) = sandbox::enter() else { return };
     let seed = number(SEED).unwrap_or(1);
     let minutes = Duration::from_secs(60 * number(MINUTES).unwrap_or(0));
     let faults = faults(workload, !minutes.is_zero());

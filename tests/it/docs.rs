@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, run, sandbox};
 
 fn readme() -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md")).unwrap()
@@ -22,6 +22,10 @@ fn block<'a>(page: &'a str, language: &str, text: &str) -> &'a str {
 
 #[test]
 fn the_tour_that_dev_prints_works_when_pasted() {
+    // The tour uses the default ports.
+    if !sandbox::enter() {
+        return;
+    }
     let mut dev = Process::spawn(
         Command::new(env!("CARGO_BIN_EXE_remora"))
             .args(["dev", "--log", "warn"])

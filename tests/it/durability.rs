@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually, sandbox};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -186,6 +186,9 @@ impl Drop for FailingSyncs {
 
 #[test]
 fn a_failed_sync_stops_the_agent_without_acknowledging_writes_in_flight() {
+    if !sandbox::enter() {
+        return;
+    }
     let mut server = Agent::start(AgentSpec::server("failing"));
     let client = server.client();
     assert_eq!(client.put("/v1/kv/before", "v").unwrap().text().trim(), "true");

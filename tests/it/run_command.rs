@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use remora_testkit::{
-    Agent, AgentSpec, App, Calls, Client, Loopback, Process, eventually, run, tokens,
+    Agent, AgentSpec, App, Calls, Client, Loopback, Process, eventually, run, sandbox, tokens,
 };
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
@@ -225,6 +225,9 @@ fn an_app_that_is_stopped_under_load_gets_no_more_requests() {
 
 #[test]
 fn as_pid_1_the_agent_reaps_orphans_and_forwards_signals_and_exit_codes() {
+    if !sandbox::enter() {
+        return;
+    }
     let server = Agent::start(AgentSpec::server("server"));
     let own = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", REMORA, "run"];
     // Each subshell leaves an orphan that ends at once.
@@ -245,12 +248,15 @@ fn as_pid_1_the_agent_reaps_orphans_and_forwards_signals_and_exit_codes() {
 
 #[test]
 fn a_sidecar_that_is_stopped_with_its_app_serves_until_that_has_ended() {
+    if !sandbox::enter() {
+        return;
+    }
     let server = Agent::start(AgentSpec::server("server"));
     let ip = server.spec.loopback.0;
     let _back = App::start("back", ip, 8080);
     let register = format!("{{\"Name\": \"back\", \"Address\": \"{ip}\", \"Port\": 8080}}");
     server.client().put("/v1/agent/service/register", register).unwrap();
-    // No other test uses this port: the agent looks for it on all addresses.
+    // The agent looks for this port on all addresses of its network namespace.
     let mut app = App::start("web", ip, 18473);
     let loopback = Loopback::new();
     let config = format!(

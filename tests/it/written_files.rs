@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use remora_testkit::{Agent, AgentSpec, Client, Haproxy, Loopback, Nginx, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Haproxy, Loopback, Nginx, eventually, sandbox};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const RELOADS: usize = 10;
@@ -203,6 +203,9 @@ fn an_agent_that_is_killed_leaves_whole_files() {
 
 #[test]
 fn a_full_disk_keeps_the_old_file_and_says_so() {
+    if !sandbox::enter() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display();
     // The mount is in a namespace of the agent's, and ends with it.

@@ -196,6 +196,7 @@ impl Agent {
             .args(["agent", "-c"])
             .arg(&config)
             .args(&self.spec.args)
+            .env("PATH", paths::search_path())
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log);

@@ -17,6 +17,7 @@ mod loopback;
 pub mod paths;
 mod process;
 pub mod record;
+pub mod sandbox;
 mod shell;
 mod wait;
 pub mod wire;

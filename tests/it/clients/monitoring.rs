@@ -9,7 +9,7 @@ use std::time::Duration;
 use regex::Regex;
 use serde_json::Value;
 
-use remora_testkit::{Agent, AgentSpec, dig, eventually, run};
+use remora_testkit::{Agent, AgentSpec, dig, eventually, run, sandbox};
 
 use super::prometheus::Prometheus;
 
@@ -190,6 +190,9 @@ fn servers() -> [Agent; 2] {
 
 #[test]
 fn a_running_prometheus_evaluates_the_rules_and_fills_the_dashboard() {
+    if !sandbox::enter() {
+        return;
+    }
     let agents = servers();
     let (watched, ip) = (&agents[0], agents[0].spec.loopback.0);
     // Removes the `for` clauses, so that alerts fire at once.

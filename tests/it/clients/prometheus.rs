@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually, sandbox};
 
 /// Both kinds of discovery refresh every second, but the machine may be loaded.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -114,6 +114,9 @@ fn register(client: &Client, id: &str, port: u16, tag: &str) {
 
 #[test]
 fn prometheus_finds_its_targets_and_follows_them() {
+    if !sandbox::enter() {
+        return;
+    }
     let spec = AgentSpec::server("watched");
     let dns = format!("listen: [\"{}:53\"]", spec.loopback.0);
     let agent = Agent::start(AgentSpec { dns, ..spec });

@@ -3,25 +3,32 @@
 use std::fs;
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, eventually, run, sandbox};
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 
 #[test]
 fn the_bind_error_names_the_missing_capability() {
-    // In a new network namespace port 53 is privileged, whatever this machine's setting is.
-    let script = format!(
-        "ip link set lo up; dir=$(mktemp -d); chown 65534 $dir; \
-         setpriv --reuid 65534 --regid 65534 --clear-groups --inh-caps=-all --bounding-set=-all \
-         {REMORA} agent --data-dir $dir --dns 127.0.0.1:53; code=$?; rm -rf $dir; exit $code"
-    );
-    let error = run("unshare", &["--net", "sh", "-c", &script]).unwrap_err();
+    if !sandbox::enter() {
+        return;
+    }
+    // In the sandbox port 53 is privileged, whatever this machine's setting is.
+    let dir = tempfile::tempdir().unwrap();
+    let no_capabilities = ["--inh-caps=-all", "--bounding-set=-all"];
+    let agent =
+        [REMORA, "agent", "--data-dir", dir.path().to_str().unwrap(), "--dns", "127.0.0.1:53"];
+    let error = run("setpriv", &[&no_capabilities[..], &agent].concat()).unwrap_err();
     assert!(error.contains("dns.listen: cannot listen on 127.0.0.1:53"), "{error}");
     assert!(error.contains("CAP_NET_BIND_SERVICE"), "{error}");
 }
 
 #[test]
 fn the_c_library_resolves_services_and_forwarded_names() {
+    if !sandbox::enter() {
+        return;
+    }
+    // The C library looks up IPv4 addresses only on a host that has one besides 127.0.0.1.
+    run("ip", &["address", "add", "192.0.2.1/32", "dev", "lo"]).unwrap();
     // The other names are served by a second agent with another domain.
     let others = Agent::start(AgentSpec::server("n2").with_dns("domains: [others.test]"));
     let register = |agent: &Agent, name: &str, address: &str| {

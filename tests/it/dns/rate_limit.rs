@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use remora_testkit::{Agent, run};
+use remora_testkit::{Agent, run, sandbox};
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 
@@ -36,6 +36,9 @@ fn an_ipv4_client_is_rate_limited_on_a_dual_stack_socket() {
 }
 
 fn is_sent_to_tcp(listen: &str) {
+    if !sandbox::enter() {
+        return;
+    }
     let dir = tempfile::tempdir_in(Agent::memory()).unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let config = format!(
@@ -44,9 +47,9 @@ fn is_sent_to_tcp(listen: &str) {
     );
     fs::write(path("c.yaml"), format!("data_dir: {}\n{config}", path("data"))).unwrap();
     fs::write(path("flood.py"), FLOOD).unwrap();
-    // A new network namespace, with addresses outside of 127.0.0.0/8.
+    // The limit applies to addresses outside of 127.0.0.0/8.
     let script = format!(
-        "ip link set lo up; ip addr add 10.77.0.1/32 dev lo; ip addr add 10.77.0.2/32 dev lo
+        "ip addr add 10.77.0.1/32 dev lo; ip addr add 10.77.0.2/32 dev lo
          {REMORA} agent --node n1 -c {config} > {log} 2>&1 & agent=$!
          register() {{ curl -sf -o /dev/null -X PUT 127.0.0.1:8500/v1/catalog/register \
             -d '{{\"Node\":\"a\",\"Address\":\"10.0.0.1\",\"Service\":{{\"Service\":\"web\"}}}}'; }}
@@ -60,7 +63,7 @@ fn is_sent_to_tcp(listen: &str) {
         log = path("log"),
         flood = path("flood.py"),
     );
-    let output = run("unshare", &["--net", "sh", "-c", &script]).unwrap();
+    let output = run("sh", &["-c", &script]).unwrap();
     let log = fs::read_to_string(path("log")).unwrap_or_default();
     let lines: Vec<&str> = output.lines().collect();
     let [flood, dig, local, limited] = lines.as_slice() else { panic!("{output}\n{log}") };
