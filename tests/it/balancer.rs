@@ -218,9 +218,10 @@ fn clients_of_http2_and_websockets_are_served_by_common_servers() {
     let agent = Agent::start(agent.with(&yaml));
     let dir = tempfile::tempdir().unwrap();
     let conf = dir.path().join("nginx.conf");
+    let private = Nginx::private_paths(dir.path());
     let path = dir.path().display();
     let text = format!(
-        "pid {path}/pid;\nerror_log {path}/log;\nevents {{}}\nhttp {{\n  access_log off;\n  \
+        "pid {path}/pid;\nerror_log {path}/log;\nevents {{}}\nhttp {{\n  {private}\n  \
          server {{ listen {ip}:8080 http2; location / {{ return 200 \"two $server_protocol\"; }} }}\n  \
          server {{ listen {ip}:8081; location / {{ return 200 \"one $server_protocol\"; }} }}\n}}\n"
     );
@@ -280,8 +281,9 @@ fn tls_on_both_sides_brings_large_bodies_to_slow_clients() {
     fs::write(dir.path().join("large"), vec![7; 8 << 20]).unwrap();
     run("chmod", &["-R", "a+rX", &path.to_string()]).unwrap();
     let conf = dir.path().join("nginx.conf");
+    let private = Nginx::private_paths(dir.path());
     let text = format!(
-        "pid {path}/pid;\nerror_log {path}/log;\nevents {{}}\nhttp {{\n  access_log off;\n  \
+        "pid {path}/pid;\nerror_log {path}/log;\nevents {{}}\nhttp {{\n  {private}\n  \
          server {{ listen {ip}:8443 ssl; ssl_certificate {path}/s.crt; \
          ssl_certificate_key {path}/s.key; root {path}; }}\n}}\n"
     );

@@ -19,12 +19,13 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 fn nginx_template(loopback: Loopback, dir: &Path) -> String {
     format!(
         "pid {dir}/nginx.pid;\nerror_log {dir}/nginx.log;\nevents {{}}\nhttp {{\n  \
-         access_log off;\n  upstream web {{\n\
+         {private}\n  upstream web {{\n\
          {{%- for i in service(\"web\") %}}\n    \
          server {{{{ i.address }}}}:{{{{ i.port }}}} max_fails=0;\n\
          {{%- endfor %}}\n  }}\n  \
          server {{\n    listen {ip}:8080;\n    location / {{ proxy_pass http://web; }}\n  }}\n}}\n",
         dir = dir.display(),
+        private = Nginx::private_paths(dir),
         ip = loopback.0,
     )
 }

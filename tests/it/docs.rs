@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Process, eventually, run, sandbox};
+use remora_testkit::{Agent, AgentSpec, Nginx, Process, eventually, run, sandbox};
 
 fn readme() -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md")).unwrap()
@@ -71,6 +71,7 @@ fn nginx_takes_what_the_example_template_renders() {
     let own = [
         ("/etc/nginx/", format!("{here}/")),
         ("events {}", format!("pid {here}/pid; error_log {here}/log; events {{}}")),
+        ("http {", format!("http {{ {}", Nginx::private_paths(dir.path()))),
         ("listen 80;", format!("listen {ip}:8080;")),
         ("[\"nginx\", \"-s\", \"reload\"]", "[\"true\"]".to_owned()),
     ];

@@ -78,10 +78,11 @@ fn nginx_reloads_under_load_without_a_failed_request() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display();
     let loopback = Loopback::new().0;
+    let private = Nginx::private_paths(dir.path());
     let agent = agent(&format!(
         "templates:\n- destination: {path}/nginx.conf\n  contents: |\n    \
          pid {path}/pid;\n    error_log {path}/log;\n    events {{}}\n    http {{\n      \
-         access_log off;\n      server {{\n        listen {loopback}:8080;\n        \
+         {private}\n      server {{\n        listen {loopback}:8080;\n        \
          location / {{ return 200 \"{{{{ key_or('page', 'page 0') }}}}\"; }}\n      }}\n    }}\n  \
          check: [nginx, -t, -c, '{{staged}}']\n  \
          reload: {{ signal: HUP, pid_file: {path}/pid }}\n"

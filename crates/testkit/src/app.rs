@@ -72,6 +72,15 @@ pub struct Nginx {
 }
 
 impl Nginx {
+    /// Returns a line for the `http` block that keeps nginx out of `/var`, which belongs to root.
+    pub fn private_paths(dir: &Path) -> String {
+        let mut line = "access_log off;".to_owned();
+        for kind in ["client_body", "fastcgi", "proxy", "scgi", "uwsgi"] {
+            line += &format!(" {kind}_temp_path {};", dir.join(kind).display());
+        }
+        line
+    }
+
     pub fn start(config: &Path) -> Nginx {
         Nginx { child: spawn_silent("/usr/sbin/nginx", &["-g", "daemon off;", "-c"], config) }
     }
