@@ -572,9 +572,7 @@ mod tests {
 
     #[test]
     fn a_refused_connection_is_an_error_with_advice() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener.local_addr().expect("an address").to_string();
-        drop(listener);
+        let address = remora_net::reserve_port().expect("a port").to_string();
         let api = Api::open(&address, false, &ClientFiles::default(), None)
             .unwrap_or_else(|_| panic!("it opens"));
         let failure = api.get("/v1/status/leader").expect_err("nobody is there");

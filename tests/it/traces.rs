@@ -313,7 +313,7 @@ fn an_instance_continues_the_trace_of_a_balanced_call() {
 #[test]
 fn an_unreachable_collector_only_loses_spans() {
     let gone = Recorder::start("127.0.0.1:0");
-    let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let addr = remora_net::reserve_port().unwrap();
     let away = Recorder { addr, ..gone };
     let agent = Agent::start(away.traces(AgentSpec::server("one")));
     let dropped = || {

@@ -6,6 +6,8 @@ mod interfaces;
 mod listen;
 mod name_servers;
 mod os_error;
+#[cfg(any(test, feature = "test-util"))]
+mod reserved_port;
 mod resolv_conf;
 mod resolve;
 pub mod rpc;
@@ -21,6 +23,8 @@ pub use connect::{ConnectError, connect};
 pub use interfaces::{RouteError, default_route_ip, interface_addresses, interface_ip, is_own};
 pub use listen::{BindError, UnixBindError, bind_tcp, bind_udp, bind_unix, is_loopback};
 pub use name_servers::{AskError, NameServers, QueryTimeouts};
+#[cfg(any(test, feature = "test-util"))]
+pub use reserved_port::reserve_port;
 pub use resolv_conf::{HostDns, is_listener};
 pub use resolve::{ResolveError, resolve};
 pub use rpc::network::{ByteStream, Connection, PeerListener, PeerNetwork, Tcp};

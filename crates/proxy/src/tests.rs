@@ -27,6 +27,7 @@ use tokio::time::timeout;
 use remora_cluster::Cluster;
 use remora_lifecycle::TaskContext;
 use remora_model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef, Source};
+use remora_net::reserve_port;
 use remora_state::{CatalogOp, Command, NodeDef, Outcome};
 use remora_telemetry::Metrics;
 
@@ -222,7 +223,8 @@ impl App {
         name: &'static str,
         serve: impl Fn(TcpStream) -> F + Send + 'static,
     ) -> App {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // The port must stay closed after `kill`.
+        let listener = TcpListener::bind(reserve_port().unwrap()).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let connections = Arc::new(AtomicUsize::new(0));
         let counted = connections.clone();

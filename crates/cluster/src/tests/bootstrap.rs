@@ -57,9 +57,7 @@ fn an_agent_bootstraps_only_if_it_discovers_no_other() {
 
 /// Returns addresses on which nothing listens right now.
 fn free(count: usize) -> Vec<SocketAddr> {
-    let bound = (0..count).map(|_| remora_net::bind_tcp("test", addr(0), &[]).unwrap());
-    let bound: Vec<_> = bound.collect();
-    bound.iter().map(|listener| listener.local_addr().unwrap()).collect()
+    (0..count).map(|_| remora_net::reserve_port().unwrap()).collect()
 }
 
 /// Returns the configs of `count` servers that each expect `count` servers and name all of them.

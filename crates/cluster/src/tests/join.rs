@@ -76,9 +76,7 @@ async fn all_stop_all_start_on_other_addresses_and_find_each_other() {
     }
     // The first server is at the address that the others join through. Those are at unknown
     // addresses.
-    let free = remora_net::bind_tcp("test", ([127, 0, 0, 1], 0).into(), &[]).unwrap();
-    let meeting = free.local_addr().unwrap();
-    drop(free);
+    let meeting = remora_net::reserve_port().unwrap();
     (configs[0].bind, configs[0].advertise) = (meeting, meeting);
     let mut agents = Vec::new();
     for (n, mut config) in configs.into_iter().enumerate() {

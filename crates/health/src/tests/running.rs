@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 
 use remora_lifecycle::TaskContext;
 use remora_model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target, TlsTarget};
+use remora_net::reserve_port;
 use remora_telemetry::Metrics;
 
 use super::app::{App, answer};
@@ -129,7 +130,7 @@ async fn an_app_of_localhost_may_listen_at_either_address() {
             assert_eq!(health, Health::Passing, "{ip}: {output}");
         }
     }
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = reserve_port().unwrap();
     let mut watched = Harness::new();
     watched.runner.put(&tcp(named(closed)));
     let said = format!("dial tcp {closed}: connect: connection refused");
@@ -153,7 +154,7 @@ async fn a_redirect_is_followed() {
 
 #[tokio::test]
 async fn an_unreachable_target_is_critical_with_the_reason() {
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = reserve_port().unwrap();
     let plain = App::start(vec![answer("200 OK", "")]).await;
     let refused = format!("dial tcp {closed}: connect: connection refused");
     let get = |url: &str, why: &str| format!("Get {url:?}: {why}");
@@ -287,7 +288,7 @@ async fn a_dead_app_is_detected_in_time() {
 
 #[tokio::test]
 async fn an_app_that_starts_after_its_agent_is_found_before_the_interval_is_over() {
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = reserve_port().unwrap();
     let mut check = tcp(closed.to_string());
     if let CheckKind::Probe { interval, .. } = &mut check.kind {
         *interval = Duration::from_secs(3600);

@@ -22,7 +22,7 @@ use super::{
     CallError, ConnectionPool, Handler, NotHandled, PeerTls, RpcChannel, Service, StreamSender,
     serve,
 };
-use crate::{PeerNetwork, Tcp};
+use crate::{PeerNetwork, Tcp, reserve_port};
 use identities::{Authority, TestCredentials};
 
 /// One authority for all agents of these tests.
@@ -162,9 +162,7 @@ async fn the_order_holds_for_more_calls_than_a_task_may_handle_in_one_go() {
 
 #[tokio::test]
 async fn an_unhandled_call_fails_as_not_sent() {
-    let nobody = Tcp.listen("test", "127.0.0.1:0".parse().unwrap()).unwrap();
-    let addr = nobody.local_addr().unwrap();
-    drop(nobody);
+    let addr = reserve_port().unwrap();
     let pool = pool();
     assert!(matches!(call(&pool, addr, b"x").await, Err(CallError::NotSent(_))));
 
@@ -231,7 +229,7 @@ async fn no_call_is_lost_when_a_peer_stops_gracefully() {
 
 #[tokio::test]
 async fn a_peer_that_comes_back_is_found_again() {
-    let server = Server::start("127.0.0.1:0", echo());
+    let server = Server::start(&reserve_port().unwrap().to_string(), echo());
     let pool = pool();
     assert!(call(&pool, server.addr, b"x").await.is_ok());
     server.stop().await;

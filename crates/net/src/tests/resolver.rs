@@ -76,7 +76,10 @@ async fn the_next_server_is_asked_where_one_fails() {
         assert_eq!(bad.asked().len(), 2, "a server that has responded is not asked again");
     }
     // A host without a server refuses the query at once.
-    let closed = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    // So does a socket that is connected to itself, and it keeps other tests off the port.
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let closed = socket.local_addr().unwrap();
+    socket.connect(closed).await.unwrap();
     assert_eq!(lookup(&servers(&[closed, good.addr], 1)).await, Ok(ips(&["10.0.0.2"])));
     let refused = AskError::Unreachable(closed, "connection refused".to_owned());
     assert_eq!(lookup(&servers(&[closed], 1)).await, Err(refused));

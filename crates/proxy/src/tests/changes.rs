@@ -31,15 +31,10 @@ fn upstream_at(addr: SocketAddr, service: &str) -> UpstreamConfig {
     UpstreamConfig::new(service, Listen::Tcp(addr), Protocol::Http)
 }
 
-/// Returns an address on which nothing listens.
-async fn free() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
-}
-
 #[tokio::test]
 async fn a_changed_upstream_serves_the_connections_that_are_open() {
     let (_old, _new, harness) = apps().await;
-    let addr = free().await;
+    let addr = reserve_port().unwrap();
     harness.reload(vec![upstream_at(addr, "api")]).unwrap();
     let mut client = TcpStream::connect(addr).await.unwrap();
     assert_eq!(ask(&mut client).await, "old");
@@ -54,7 +49,7 @@ async fn a_changed_upstream_serves_the_connections_that_are_open() {
 #[tokio::test]
 async fn adding_and_removing_an_upstream_leaves_others_running() {
     let (_old, _new, harness) = apps().await;
-    let (one, two) = (free().await, free().await);
+    let (one, two) = (reserve_port().unwrap(), reserve_port().unwrap());
     harness.reload(vec![upstream_at(one, "api")]).unwrap();
     let mut client = TcpStream::connect(one).await.unwrap();
     assert_eq!(ask(&mut client).await, "old");
@@ -72,7 +67,7 @@ async fn adding_and_removing_an_upstream_leaves_others_running() {
 #[tokio::test]
 async fn a_config_that_cannot_be_served_changes_nothing() {
     let (_old, _new, harness) = apps().await;
-    let (addr, other) = (free().await, free().await);
+    let (addr, other) = (reserve_port().unwrap(), reserve_port().unwrap());
     harness.reload(vec![upstream_at(addr, "api")]).unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let wrong = upstream_at(taken.local_addr().unwrap(), "api");
@@ -93,7 +88,8 @@ async fn open_connections_drain_when_the_service_changes() {
     })
     .await;
     let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
-    let mut config = UpstreamConfig::new("api", Listen::Tcp(free().await), Protocol::Tcp);
+    let mut config =
+        UpstreamConfig::new("api", Listen::Tcp(reserve_port().unwrap()), Protocol::Tcp);
     config.timeouts.drain = Duration::from_millis(200);
     harness.reload(vec![config.clone()]).unwrap();
     let mut client = TcpStream::connect(config.listen.addr().unwrap()).await.unwrap();

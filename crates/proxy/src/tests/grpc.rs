@@ -202,9 +202,7 @@ async fn an_ejected_instance_gets_a_trial_on_a_new_connection() {
     upstream.balance = Policy::RoundRobin;
     let harness = Harness::of(upstream).await;
     // At first nobody listens there.
-    let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let late = free.local_addr().unwrap();
-    drop(free);
+    let late = reserve_port().unwrap();
     harness.register("late", "127.0.0.1", late.port(), 1).await;
     harness.register("two", "127.0.0.1", apps[1].addr.port(), 1).await;
     let mut client = client(&harness).await;
