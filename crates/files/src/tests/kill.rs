@@ -19,7 +19,7 @@ use crate::template::{WriteOutcome, commit, stage};
 
 /// Set in the process that writes: its directory.
 const DIRECTORY: &str = "REMORA_TEST_DIRECTORY";
-const NAME: &str = "files::tests::kill::a_writer_that_is_killed_leaves_a_whole_file";
+const NAME: &str = "tests::kill::a_writer_that_is_killed_leaves_a_whole_file";
 const WRITES: usize = 3;
 /// The fewest moments at which the process has to be killed.
 const MOMENTS: usize = 200;
