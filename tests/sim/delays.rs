@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use remora_lifecycle::rng::Rng;
-
-use super::disk::QUICK;
+use remora_raft::SimDisk;
 
 /// The network and disk delays that hold for a whole run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,7 +17,7 @@ pub struct Delays {
 
 impl Delays {
     /// Hosts at one switch, with fast disks.
-    pub const FAST: Delays = Delays { latency: Duration::ZERO, sync: QUICK };
+    pub const FAST: Delays = Delays { latency: Duration::ZERO, sync: SimDisk::QUICK };
 
     /// Draws the delays of a run. Half of the runs are fast. The others have hosts on different
     /// continents, or worn or shared disks.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use rand::RngExt;
 use remora_lifecycle::rng::Rng;
+use remora_raft::DiskFault;
 
 use super::clock::Now;
-use super::disk::DiskFault;
 use super::run::World;
 
 /// A fault of a host, or of the network between hosts.

@@ -7,14 +7,13 @@ use remora_cluster::{Cluster, ClusterStatus, Config, ConfiguredRole, Environment
 use remora_identity::{JoinToken, OfflineTokens};
 use remora_lifecycle::{TaskContext, rng};
 use remora_model::{NodeName, Role};
-use remora_raft::LogSizes;
+use remora_raft::{LogSizes, SimDisk};
 use remora_state::Settings;
 use remora_telemetry::Metrics;
 use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::time::{Instant, advance, sleep};
 
 use super::clock::{self, Now, Wall, now};
-use super::disk::SimDisk;
 use super::net::{Net, address};
 
 /// Small sizes, so that segments fill up and snapshots are sent within seconds.

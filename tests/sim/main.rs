@@ -5,7 +5,6 @@
 mod clients;
 mod clock;
 mod delays;
-mod disk;
 mod elections;
 mod faults;
 mod full_disks;

@@ -19,6 +19,8 @@ mod metrics;
 mod network;
 mod propose;
 mod runtime;
+#[cfg(any(test, feature = "test-util"))]
+mod sim_disk;
 mod status;
 mod status_signals;
 mod storage;
@@ -31,6 +33,8 @@ pub use error::{MembershipError, OpenError, ProposeError, ReadIndexError};
 pub use force_recovery::RecoveredLog;
 pub use handle::{PreparedRaft, RaftHandle};
 pub use network::client::Transport;
+#[cfg(any(test, feature = "test-util"))]
+pub use sim_disk::{DiskFault, SimDisk};
 pub use status::{Role, Status};
 pub use status_signals::StatusSignal;
 pub use storage::archive::set_aside;

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use remora_raft::{Disk, DiskFile};
+
+use crate::{Disk, DiskFile};
 
 /// Unit in which a write survives or is lost when the power fails.
 const SECTOR: usize = 512;
@@ -74,17 +76,17 @@ struct Content {
     starts: u64,
     /// The last start since which the disk refused an operation.
     refused: Option<u64>,
-    lost: u64,
 }
 
 /// A handle of one host's simulated disk.
 #[derive(Clone)]
 pub struct SimDisk(Arc<Mutex<Content>>);
 
-/// Duration of a sync on a fast disk.
-pub const QUICK: Duration = Duration::from_micros(1500);
-
 impl SimDisk {
+    /// Duration of a sync on a fast disk.
+    pub const QUICK: Duration = Duration::from_micros(1500);
+
+    /// Creates an empty disk. The seed decides what survives a power loss.
     pub fn new(seed: u64) -> SimDisk {
         SimDisk(Arc::new(Mutex::new(Content {
             random: SmallRng::seed_from_u64(seed),
@@ -93,19 +95,18 @@ impl SimDisk {
             names: BTreeMap::new(),
             dir_changes: Vec::new(),
             durable_names: BTreeMap::new(),
-            latency: QUICK,
-            usual: QUICK,
+            latency: SimDisk::QUICK,
+            usual: SimDisk::QUICK,
             full: false,
             failing: false,
             changes_until_power_loss: u64::MAX,
             starts: 0,
             refused: None,
-            lost: 0,
         })))
     }
 
     fn lock(&self) -> MutexGuard<'_, Content> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     pub fn inject(&self, fault: DiskFault) {
@@ -155,8 +156,6 @@ impl SimDisk {
                 for (number, sector) in written.chunks(SECTOR).enumerate() {
                     if content.random.random_bool(0.5) {
                         put(&mut file.durable, at + number * SECTOR, sector);
-                    } else {
-                        content.lost += 1;
                     }
                 }
             }
@@ -170,6 +169,12 @@ impl SimDisk {
         content.starts += 1;
         content.changes_until_power_loss = u64::MAX;
         content.sweep();
+    }
+
+    /// Treats all writes as synced, as Linux does after a failed sync. They can be read until the
+    /// power fails, and are then lost.
+    pub fn drop_pending_writes(&self) {
+        self.lock().files.values_mut().for_each(|file| file.pending.clear());
     }
 
     /// Replaces the disk by an empty one.
@@ -248,7 +253,8 @@ impl Disk for SimDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let content = self.lock();
         let inside = content.names.keys().filter(|path| path.parent() == Some(dir));
-        Ok(inside.map(|path| path.file_name().unwrap().to_string_lossy().into_owned()).collect())
+        let names = inside.filter_map(|path| path.file_name());
+        Ok(names.map(|name| name.to_string_lossy().into_owned()).collect())
     }
 
     fn read(&self, path: &Path) -> io::Result<Bytes> {
@@ -315,7 +321,8 @@ struct Open {
 impl Open {
     fn write(&self, bytes: Bytes, offset: u64) -> io::Result<()> {
         let mut content = self.disk.change(Some(self.start))?;
-        let (full, at) = (content.full, usize::try_from(offset).unwrap());
+        let full = content.full;
+        let at = usize::try_from(offset).map_err(io::Error::other)?;
         let Some(file) = content.files.get_mut(&self.file) else { return Ok(()) };
         if full && at + bytes.len() > file.now.len() {
             content.refused = Some(self.start);
@@ -333,7 +340,7 @@ impl DiskFile for Open {
     }
 
     fn zero_at(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.write(vec![0; usize::try_from(len).unwrap()], offset)
+        self.write(vec![0; usize::try_from(len).map_err(io::Error::other)?], offset)
     }
 
     fn sync(&self) -> io::Result<()> {

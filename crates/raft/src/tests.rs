@@ -3,7 +3,6 @@
 pub mod faulty_disk;
 mod full_disk;
 mod openraft_suite;
-pub mod power_loss_disk;
 mod single_server;
 mod snapshot_transfers;
 mod three_servers;

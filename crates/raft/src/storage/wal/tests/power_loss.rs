@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::tests::power_loss_disk::PowerLossDisk;
+use crate::{DiskFault, SimDisk};
 
 /// Returns a random batch that can follow the present log.
 fn batch(random: &mut StdRng, log: &Recovered) -> Vec<Record> {
@@ -34,7 +34,7 @@ fn batch(random: &mut StdRng, log: &Recovered) -> Vec<Record> {
     records
 }
 
-fn open_on(disk: &PowerLossDisk) -> Result<(SegmentWriter, Recovered), WalError> {
+fn open_on(disk: &SimDisk) -> Result<(SegmentWriter, Recovered), WalError> {
     SegmentWriter::open(Arc::new(disk.clone()), Path::new("/log"), SEGMENT)
 }
 
@@ -43,17 +43,16 @@ fn acknowledged_records_survive_a_power_loss() {
     let mut lost_in_the_middle = 0;
     for seed in 0..400 {
         let random = &mut StdRng::seed_from_u64(seed);
-        let mut disk = PowerLossDisk::default();
+        let disk = SimDisk::new(random.random());
         let mut model = Recovered::default();
         for round in 0..4 {
-            disk.fail_power_after(random.random_range(1..300));
+            disk.inject(DiskFault::PowerLossAfter(random.random_range(1..300)));
             let mut doubtful = None;
             if let Ok((mut journal, recovered)) = open_on(&disk) {
                 assert_eq!(recovered, model, "seed {seed}, round {round}");
                 doubtful = Some(write_until_the_power_goes(random, &mut journal, &mut model));
             }
-            disk = disk.after_power_loss(random.random());
-            disk.fail_power_after(u64::MAX);
+            disk.lose_power();
             let found = open_on(&disk);
             let (_, recovered) = found.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             // The batch in flight may have reached the disk as a whole.
@@ -75,19 +74,18 @@ fn acknowledged_records_survive_a_power_loss() {
 fn recovered_records_survive_a_power_loss() {
     for seed in 0..200 {
         let random = &mut StdRng::seed_from_u64(seed);
-        let mut disk = PowerLossDisk::default();
+        let disk = SimDisk::new(random.random());
         for round in 0..3 {
-            disk.fail_power_after(random.random_range(1..200));
+            disk.inject(DiskFault::PowerLossAfter(random.random_range(1..200)));
             if let Ok((mut journal, mut model)) = open_on(&disk) {
                 write_until_the_power_goes(random, &mut journal, &mut model);
             }
-            disk.fail_power_after(u64::MAX);
+            disk.end_process();
             if random.random() {
                 disk.drop_pending_writes();
             }
             let found = open_on(&disk).map(|(_, found)| found);
-            disk = disk.after_power_loss(random.random());
-            disk.fail_power_after(u64::MAX);
+            disk.lose_power();
             let kept = open_on(&disk).map(|(_, kept)| kept);
             assert_eq!(kept.unwrap(), found.unwrap(), "seed {seed}, round {round}");
         }
