@@ -1,5 +1,5 @@
 //! Integration tests of the real program, with clusters and real clients, and the repository's
-//! style rules.
+//! architecture rules.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
 mod acl;

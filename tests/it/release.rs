@@ -1,8 +1,9 @@
-//! Installs the Debian package from `scripts/release`, runs the command of its systemd unit, and
-//! purges it.
+//! The released artifacts: the Debian package, and the build context of the image.
 
-use std::path::Path;
+use std::fs;
+use std::process::Command;
 
+use remora_testkit::paths::workspace;
 use remora_testkit::run;
 
 /// Runs a script in an overlay over this machine's root directory. Changes are kept in memory.
@@ -50,7 +51,7 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
     let program = dir.path().join("remora");
     let program = program.to_str().unwrap();
     run("strip", &["-o", program, env!("CARGO_BIN_EXE_remora")]).unwrap();
-    let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/release");
+    let release = workspace().join("scripts/release");
     let packages = dir.path().join("packages");
     let packages = packages.to_str().unwrap();
     let remora = format!("REMORA={program}");
@@ -70,4 +71,31 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
     let package = format!("{packages}/remora_{version}_{}.deb", architecture.trim());
     let own = ["--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-eu", "-c"];
     run("unshare", &[&own[..], &[IN_OVERLAY, "sh", INSTALL_RUN_PURGE, &package]].concat()).unwrap();
+}
+
+#[test]
+fn the_image_is_built_of_what_cargo_needs() {
+    let listed = fs::read_to_string(workspace().join(".dockerignore")).unwrap();
+    let sent: Vec<&str> = listed.lines().filter_map(|line| line.strip_prefix('!')).collect();
+    let context = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    for name in sent {
+        let at = workspace().join(name);
+        assert!(at.exists(), "{name}: .dockerignore lets in what is not there");
+        let copied = Command::new("cp").arg("-r").args([&at, context.path()]).status();
+        assert!(copied.unwrap().success(), "{name}");
+    }
+    let dockerfile = fs::read_to_string(workspace().join("Dockerfile")).unwrap();
+    // This holds for every stage: Docker's legacy builder builds all stages above the target.
+    for line in dockerfile.lines().filter(|line| !line.contains("--from=")) {
+        let Some(copied) = line.strip_prefix("COPY ") else { continue };
+        let (sources, _) = copied.rsplit_once(' ').unwrap();
+        for source in sources.split(' ').filter(|word| !word.starts_with("--")) {
+            assert!(context.path().join(source).exists(), "Dockerfile: {line}: not sent");
+        }
+    }
+    let mut fetch = Command::new(env!("CARGO"));
+    // `cargo fetch` reads the manifest as a build does, so all files that it names must exist.
+    fetch.current_dir(&context).args(["fetch", "--locked", "--offline", "--target", "host-tuple"]);
+    let output = fetch.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
