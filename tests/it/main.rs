@@ -29,6 +29,7 @@ mod health_checks;
 mod heartbeat;
 mod keys;
 mod locks;
+mod logging;
 mod logins;
 mod membership;
 mod names;
