@@ -12,6 +12,7 @@ pub mod rights;
 mod tests;
 
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,8 @@ use rights::RightsWatch;
 
 pub use cached_query::QueryIndex;
 
-/// How long catalog and health queries wait for a leader before they use the local state.
+/// How long catalog and health queries wait for a leader before they use the local state. They keep
+/// waiting while the agent is in contact with a leader.
 const CATALOG_LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// How a read behaves without a leader.
@@ -251,8 +253,18 @@ pub async fn fresh(
     let falls_back = class.falls_back(options);
     // The cluster's own wait for a leader is longer than a fallback should take.
     let hold = if falls_back { CATALOG_LEADER_WAIT } else { limits::LEADER_TIMEOUT };
-    let read = timeout(hold, cluster.read(Consistency::Linearizable)).await;
-    match read.unwrap_or(Err(ReadError::NoLeader)) {
+    let deadline = Instant::now() + limits::LEADER_TIMEOUT;
+    let mut read = pin!(cluster.read(Consistency::Linearizable));
+    let result = loop {
+        if let Ok(result) = timeout(hold, &mut read).await {
+            break result;
+        }
+        // A slow leader is no reason for a stale response, which may lack the client's own write.
+        if Instant::now() >= deadline || cluster.cluster_status().leader.is_none() {
+            break Err(ReadError::NoLeader);
+        }
+    };
+    match result {
         Ok(state) => Ok((state, true)),
         Err(ReadError::NoLeader | ReadError::NoQuorum) if falls_back => {
             Ok((cluster.read(Consistency::Local).await?, false))

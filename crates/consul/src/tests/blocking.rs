@@ -171,6 +171,25 @@ async fn leader_loss_ends_queries_that_need_a_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_catalog_read_waits_for_a_slow_leader_but_not_for_a_lost_one() {
+    let api = Api::new();
+    sleep(Duration::from_millis(5)).await;
+    // Whether the leader is lost, its delay, and the response's duration and `KnownLeader`.
+    for (is_lost, delay, seconds, known) in
+        [(false, 3, 3, "true"), (false, 60, 7, "false"), (true, 60, 1, "false")]
+    {
+        api.cluster.cut(is_lost);
+        let held = api.cluster.hold().await;
+        let task = waiting(&api, "/v1/catalog/nodes".to_owned()).await;
+        sleep(Duration::from_secs(delay)).await;
+        drop(held);
+        let (response, took) = task.await.expect("no panic");
+        assert_eq!((response.status, took.as_secs()), (200, seconds));
+        assert_eq!(response.header("x-consul-knownleader"), known);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn shutdown_answers_waiting_queries() {
     let api = Api::new();
     let (index, task) = kv_query(&api, "/v1/catalog/nodes").await;
