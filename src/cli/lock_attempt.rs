@@ -84,7 +84,7 @@ impl<'a> LockAttempt<'a> {
 
     /// Returns the reason why the lock has not been acquired.
     pub(super) fn blocker(&self) -> &str {
-        self.blocker.as_deref().unwrap_or("an agent that does not answer")
+        self.blocker.as_deref().unwrap_or("the time ran out before the queue was read")
     }
 
     /// Revokes the leases. The guard goes first, so that it is free when the next waiter sees the

@@ -11,6 +11,10 @@ use tempfile::TempDir;
 use remora_testkit::{Agent, AgentSpec, Process, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Long enough that a busy machine renews in time. A holder checks its key every third of it.
+const TTL: &str = "12s";
+/// For a holder whose lease has to expire.
+const SHORT_TTL: &str = "4s";
 
 struct Fixture {
     server: Agent,
@@ -22,9 +26,9 @@ impl Fixture {
         Fixture { server: Agent::start(AgentSpec::server("server")), dir: TempDir::new().unwrap() }
     }
 
-    /// Starts `remora VERB... -- sh -c SCRIPT` through an agent, with a lease of 2 s.
+    /// Starts `remora VERB... -- sh -c SCRIPT` through an agent.
     fn start(&self, agent: &Agent, verb: &[&str], script: &str) -> Process {
-        self.start_for("2s", agent, verb, script)
+        self.start_for(TTL, agent, verb, script)
     }
 
     fn start_for(&self, ttl: &str, agent: &Agent, verb: &[&str], script: &str) -> Process {
@@ -132,10 +136,11 @@ fn a_lost_lease_stops_the_command_and_a_commands_own_exit_is_reported() {
 #[test]
 fn a_dead_holders_lock_is_released_when_its_lease_expires() {
     let fixture = Fixture::new();
-    let mut holder = fixture.start(
+    let mut holder = fixture.start_for(
+        SHORT_TTL,
         &fixture.server,
-        &["elect", "boss", "--value", "one"],
-        "touch one; exec sleep 20",
+        &["elect", "boss", "--value", "one", "--grace", "1s"],
+        "touch one; exec sleep 600",
     );
     wait_for_file(&fixture.file("one"));
     assert_eq!(fixture.etcdctl(&["get", "--prefix", "--print-value-only", "boss/"]), "one\n");
@@ -263,7 +268,7 @@ fn a_waiter_keeps_its_place_while_its_agent_restarts() {
 fn at_terminal(fixture: &Fixture, script: &str) -> Process {
     fs::write(fixture.file("job.sh"), script).unwrap();
     let (remora, address) = (env!("CARGO_BIN_EXE_remora"), fixture.server.spec.loopback.http());
-    let line = format!("{remora} lock job --http-addr {address} --ttl 2s -- sh job.sh");
+    let line = format!("{remora} lock job --http-addr {address} --ttl {TTL} -- sh job.sh");
     let mut terminal = Command::new("script");
     terminal.args(["-q", "-e", "-c", &line, "/dev/null"]).current_dir(fixture.dir.path());
     Process::spawn(terminal.stdin(Stdio::piped()).stdout(Stdio::null()))
@@ -317,13 +322,21 @@ fn try_and_timeout_give_up_with_the_conflict_exit_code() {
     for (verb, code) in [
         (&["lock", "job", "--try"][..], 1),
         (&["elect", "job", "--try", "--conflict-exit-code", "9"], 9),
-        (&["lock", "job", "--timeout", "200ms"], 1),
     ] {
         let (exit_code, stderr) =
             wait_for_output(fixture.start(&fixture.server, verb, "touch never"));
         assert_eq!(exit_code, Some(code), "{verb:?}: {stderr}");
         assert!(stderr.contains(&format!("process {} has it", holder.id())), "{verb:?}: {stderr}");
     }
+    // A timeout that ends before the queue is read cannot report the holder.
+    let reports_holder = ["200ms", "1s", "5s", "25s"].into_iter().any(|timeout| {
+        let verb = ["lock", "job", "--timeout", timeout];
+        let (code, stderr) = wait_for_output(fixture.start(&fixture.server, &verb, "touch never"));
+        assert_eq!(code, Some(1), "{stderr}");
+        let (_, reason) = stderr.split_once(&format!(" within {timeout}: ")).expect(&stderr);
+        reason.contains(&format!("process {} has it", holder.id()))
+    });
+    assert!(reports_holder);
     fixture.wait_for_queue("job", 1);
     fs::write(fixture.file("go"), "").unwrap();
     assert_eq!(wait_for_output(holder).0, Some(0));
@@ -336,7 +349,7 @@ fn try_and_timeout_give_up_with_the_conflict_exit_code() {
 fn unrelated_keys_below_a_locks_name_do_not_block_it() {
     let fixture = Fixture::new();
     fixture.etcdctl(&["put", "shop/color", "blue"]);
-    let other = fixture.start(&fixture.server, &["lock", "shop/eu"], "touch begun; exec sleep 20");
+    let other = fixture.start(&fixture.server, &["lock", "shop/eu"], "touch begun; exec sleep 600");
     wait_for_file(&fixture.file("begun"));
     for verb in ["lock", "elect"] {
         let taken = fixture.start(&fixture.server, &[verb, "shop", "--try"], "exit 3");
@@ -353,7 +366,7 @@ const SLOW: &str = "trap 'sleep 1; echo out >> log; exit' TERM; echo in >> log; 
 /// Checks that the first holder's command ends before the second's begins, even though `fault`
 /// disturbs the first.
 fn assert_exclusive(fixture: &Fixture, agent: &Agent, fault: impl FnOnce(u32)) {
-    let holder = fixture.start(agent, &["lock", "job", "--grace", "3s"], SLOW);
+    let holder = fixture.start_for(SHORT_TTL, agent, &["lock", "job", "--grace", "8s"], SLOW);
     wait_for_file(&fixture.file("begun"));
     let next = fixture.start(&fixture.server, &["lock", "job"], "echo next >> log");
     fixture.wait_for_queue("job", 2);
@@ -384,7 +397,8 @@ fn a_command_whose_key_was_deleted_is_over_before_the_next_begins() {
 fn a_command_whose_holder_is_paused_is_killed_before_the_next_begins() {
     let fixture = Fixture::new();
     let work = "touch begun; while :; do date +%s%N > last; sleep 0.01; done";
-    let holder = fixture.start(&fixture.server, &["lock", "job", "--grace", "0s"], work);
+    let holder =
+        fixture.start_for(SHORT_TTL, &fixture.server, &["lock", "job", "--grace", "0s"], work);
     wait_for_file(&fixture.file("begun"));
     let next =
         fixture.start(&fixture.server, &["lock", "job"], "cp last then; sleep 0.2; cp last now");
