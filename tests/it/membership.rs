@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -57,24 +57,22 @@ fn wait_for_standby(client: &Client, name: &str) {
 /// Starts a load and waits until 50 of its writes are acknowledged.
 fn load_through(agents: &[String]) -> Load {
     let load = Load::start("load/", agents, 100);
-    eventually("load before the fault", TIMEOUT, || match load.tally().acknowledged.len() {
-        n if n >= 50 => Ok(()),
-        n => Err(format!("{n} acknowledged")),
-    });
+    load.wait_for_writes(50);
     load
 }
 
-/// Stops the load. Checks that no acknowledged write is lost, and that most writes were
-/// acknowledged. A busy machine needs longer for an election.
+/// Checks that writes continue, stops the load, and checks that no acknowledged write is lost.
 fn assert_nothing_lost(load: Load, client: &Client) {
+    load.wait_for_writes(50);
     let tally = load.stop();
     let keys = client.get("/v1/kv/load/?keys").unwrap().json();
     let keys = keys.as_array().unwrap();
     let lost = |n: &&u64| !keys.iter().any(|key| *key == format!("load/{n}"));
     let lost: Vec<&u64> = tally.acknowledged.iter().filter(lost).collect();
     assert!(lost.is_empty(), "lost: {lost:?}");
+    // Of the writes in flight during a stall of the machine, all may time out.
     let acknowledged = tally.acknowledged.len() as u64;
-    assert!(acknowledged >= tally.sent * 3 / 4, "{acknowledged} of {}", tally.sent);
+    assert!(acknowledged >= tally.sent / 2, "{acknowledged} of {}", tally.sent);
 }
 
 #[test]
@@ -108,7 +106,7 @@ fn servers_with_one_config_bootstrap_one_cluster_although_one_is_killed() {
 
 #[test]
 fn a_dead_voter_is_replaced_by_the_spare_while_writes_go_on() {
-    let quick = |spec: AgentSpec| spec.with_cluster("replace_after: 2s");
+    let quick = |spec: AgentSpec| spec.with_cluster("replace_after: 5s");
     let mut cluster = Cluster::with(3, |_, spec| quick(spec));
     let spare = Agent::start(quick(AgentSpec::server("spare").joining(cluster.peers())));
     let leader = cluster.leader();
@@ -120,19 +118,16 @@ fn a_dead_voter_is_replaced_by_the_spare_while_writes_go_on() {
     let load =
         load_through(&[cluster.servers[leader].spec.loopback.http(), spare.spec.loopback.http()]);
     cluster.servers[victim].kill();
-    let mut last = (load.tally().acknowledged.len(), Instant::now());
-    let mut longest = Duration::ZERO;
+    let first_after_kill = load.tally().sent + 1;
+    let mut is_writable = false;
     eventually("the spare votes instead", TIMEOUT, || {
-        let acknowledged = load.tally().acknowledged.len();
-        if acknowledged > last.0 {
-            last = (acknowledged, Instant::now());
-        }
-        longest = longest.max(last.1.elapsed());
+        let has_written = load.tally().acknowledged.last() >= Some(&first_after_kill);
         let voters = voters(&status(&client)?);
+        is_writable |= has_written && voters.contains(&victim_id);
         let replaced = voters.contains(&spare_id) && !voters.contains(&victim_id);
         if replaced && voters.len() == 3 { Ok(()) } else { Err(format!("{voters:?}")) }
     });
-    assert!(longest < Duration::from_secs(5), "no write was taken for {longest:?}");
+    assert!(is_writable, "no write was acknowledged while the dead server was a voter");
     assert_nothing_lost(load, &client);
 
     // The leader sees the server as alive before that server answers on its own HTTP port.

@@ -14,15 +14,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Writes that have to be acknowledged between one restart and the next.
 const BETWEEN: usize = 100;
 
-/// Waits until `BETWEEN` more writes of the load are acknowledged.
-fn wait_for_writes(load: &Load, when: &str) {
-    let before = load.tally().acknowledged.len();
-    eventually(&format!("writes {when}"), TIMEOUT, || {
-        let acknowledged = load.tally().acknowledged.len() - before;
-        if acknowledged >= BETWEEN { Ok(()) } else { Err(format!("{acknowledged} acknowledged")) }
-    });
-}
-
 /// The address of the external service `db`, which does not depend on any agent.
 const DB: &str = "192.0.2.7";
 
@@ -117,7 +108,7 @@ fn agents_are_replaced_one_by_one_under_load() {
     }
 
     let load = Load::start("load/", &agents, 200);
-    wait_for_writes(&load, "before the upgrade");
+    load.wait_for_writes(BETWEEN);
     for at in 0..3 {
         let server = &mut cluster.servers[at];
         lookups.remove(at).finish();
@@ -126,7 +117,7 @@ fn agents_are_replaced_one_by_one_under_load() {
         server.start_again();
         lookups.insert(at, Lookups::start(server));
         cluster.wait_voters(3);
-        wait_for_writes(&load, &format!("with {} of 3 servers replaced", at + 1));
+        load.wait_for_writes(BETWEEN);
         wait_for_web();
     }
     lookups.remove(3).finish();
@@ -134,7 +125,7 @@ fn agents_are_replaced_one_by_one_under_load() {
     edge.spec.program.clone_from(&after);
     edge.start_again();
     lookups.push(Lookups::start(&edge));
-    wait_for_writes(&load, "with every agent replaced");
+    load.wait_for_writes(BETWEEN);
     lookups.into_iter().for_each(Lookups::finish);
     let acknowledged = load.stop().acknowledged;
     done.store(true, Ordering::Relaxed);

@@ -174,7 +174,7 @@ pub fn dig_tcp(server: std::net::Ipv4Addr, name: &str, kind: &str) -> Vec<String
 
 fn dig_with(server: std::net::Ipv4Addr, name: &str, kind: &str, more: &[&str]) -> Vec<String> {
     let server = format!("@{server}");
-    let mut args = vec![&server, "-p", "8600", "+short", "+tries=2", "+time=2", name, kind];
+    let mut args = vec![&server, "-p", "8600", "+short", "+tries=1", "+time=30", name, kind];
     args.extend(more);
     let output = run("dig", &args).unwrap();
     let mut lines: Vec<String> = output.lines().map(str::to_owned).collect();

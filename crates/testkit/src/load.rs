@@ -10,11 +10,17 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
+use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{MissedTickBehavior, timeout};
+
+use super::wait::eventually;
 
 /// Far longer than an agent takes to answer or reject a write.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Without a bound, a cluster that is slower than the load builds a backlog in which every write
+/// times out.
+const MAX_IN_FLIGHT: usize = 16;
 
 /// A load that writes the keys `<prefix><n>`, through the given agents in turn, until it is
 /// stopped.
@@ -33,6 +39,7 @@ pub struct Tally {
 }
 
 impl Load {
+    /// Starts at most `per_second` writes per second, and fewer if the agents are slow.
     pub fn start(prefix: &str, agents: &[String], per_second: u32) -> Load {
         let runtime = Runtime::new().unwrap();
         let stop = Arc::new(AtomicBool::new(false));
@@ -47,11 +54,22 @@ impl Load {
         self.tally.lock().clone()
     }
 
+    /// Waits until `count` writes that are sent after this call are acknowledged.
+    pub fn wait_for_writes(&self, count: usize) {
+        let next = self.tally().sent + 1;
+        eventually("writes are acknowledged", TIMEOUT, || {
+            let tally = self.tally();
+            let acknowledged = tally.acknowledged.range(next..).count();
+            let sent = tally.sent + 1 - next;
+            if acknowledged >= count { Ok(()) } else { Err(format!("{acknowledged} of {sent}")) }
+        });
+    }
+
     /// Stops the load. Waits for the writes in flight, so that a slow one does not count as failed.
     pub fn stop(self) -> Tally {
         self.stop.store(true, Ordering::Relaxed);
         let writer = self.writer;
-        let drained = self.runtime.block_on(async { timeout(DRAIN_TIMEOUT, writer).await });
+        let drained = self.runtime.block_on(async { timeout(TIMEOUT, writer).await });
         drained.expect("every write gets a response").unwrap();
         self.tally.lock().clone()
     }
@@ -65,10 +83,13 @@ async fn write(
 ) {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<&'static [u8]>>();
     let mut tick = tokio::time::interval(Duration::from_secs(1) / per_second);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let slots = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
     let mut writes = JoinSet::new();
     let mut n = 0;
     while !stop.load(Ordering::Relaxed) {
         tick.tick().await;
+        let slot = slots.clone().acquire_owned().await.unwrap();
         n += 1;
         tally.lock().sent = n;
         let url = &urls[usize::try_from(n).unwrap() % urls.len()];
@@ -76,6 +97,7 @@ async fn write(
             http::Request::put(format!("{url}{n}")).body(Full::new(&b"written"[..])).unwrap();
         let (client, tally) = (client.clone(), tally.clone());
         writes.spawn(async move {
+            let _slot = slot;
             let Ok(answer) = client.request(request).await else { return };
             let status = answer.status();
             let Ok(body) = answer.into_body().collect().await else { return };
