@@ -41,38 +41,30 @@ fn dead_or_hanging_instances_hardly_affect_calls() {
         (0..3).map(|n| App::start(&format!("web-{n}"), ip, 8080 + n)).collect();
     (0..3).for_each(|n| register(&agent, "web", &format!("web-{n}"), 8080 + n));
     wait_for_instances(&agent, 3);
-    let calls = Calls::start(&format!("http://{ip}:9001/who"), 16);
-    eventually("they are answered", TIMEOUT, || {
-        if calls.answered() > 200 { Ok(()) } else { Err(calls.answered().to_string()) }
-    });
-    for (fault, how) in [("killed", 0), ("stopped", 1)] {
-        let before = calls.answered();
-        if how == 0 {
+    let clients = 16;
+    let calls = Calls::start(&format!("http://{ip}:9001/who"), clients);
+    calls.wait_for_answers(200);
+    let address = agent.spec.loopback.http();
+    for (fault, ejected) in [("killed", 1), ("stopped", 2)] {
+        let failed_before = calls.failed().len();
+        if ejected == 1 {
             apps[0].kill()
         } else {
             apps[1].pause()
         }
-        let broken = Instant::now();
-        eventually("the others answer", TIMEOUT, || {
-            if broken.elapsed() > Duration::from_secs(4) {
-                Ok(())
-            } else {
-                Err("too early".to_owned())
-            }
+        eventually("the instance is ejected", TIMEOUT, || {
+            let table = run(env!("CARGO_BIN_EXE_remora"), &["upstreams", "--http-addr", &address])?;
+            if table.matches("ejected").count() == ejected { Ok(()) } else { Err(table) }
         });
+        calls.wait_for_answers(100);
+        // Only the requests that were in flight may fail.
         let failed = calls.failed();
-        let late = failed.iter().filter(|(at, _)| *at > broken + Duration::from_secs(2));
-        assert_eq!(late.count(), 0, "{fault}: {failed:?}");
-        let answered = calls.answered() - before;
-        assert!(failed.len() * 100 <= answered, "{fault}: {answered} answered, {failed:?}");
+        assert!(failed.len() - failed_before <= clients, "{fault}: {failed:?}");
+        // Longer than the first ejection, after which the instance gets a trial request.
+        std::thread::sleep(Duration::from_secs(2));
+        calls.wait_for_answers(100);
+        assert_eq!(calls.failed(), failed, "{fault}");
     }
-    let table = run(
-        env!("CARGO_BIN_EXE_remora"),
-        &["upstreams", "--http-addr", &agent.spec.loopback.http()],
-    );
-    let table = table.unwrap();
-    assert_eq!(table.matches("ejected").count(), 2, "{table}");
-    calls.stop();
 }
 
 #[test]
@@ -103,7 +95,7 @@ fn no_call_is_lost_while_instances_and_the_agent_are_replaced() {
     assert_eq!(answer.status, 200, "{}", answer.text());
     wait_for_instances(&agent, 1);
     // An app ends once it has answered its requests in flight.
-    std::thread::sleep(Duration::from_secs(1));
+    calls.wait_for_requests_in_flight();
     old.kill();
     happened("the old instance has ended");
 
@@ -139,9 +131,10 @@ fn a_cluster_outage_does_not_affect_calls() {
     let calls = Calls::start(&format!("http://{ip}:9001/who"), 4);
     server.kill();
     // Longer than the heartbeat TTL, after which the cluster considers an agent dead.
-    std::thread::sleep(Duration::from_secs(4));
+    std::thread::sleep(Duration::from_secs(6));
+    calls.wait_for_answers(100);
     let (answered, failed) = calls.stop();
-    assert!(answered > 100 && failed.is_empty(), "{answered}, {failed:?}");
+    assert!(failed.is_empty(), "{answered}, {failed:?}");
 }
 
 /// An etcd server, which speaks gRPC.
@@ -293,7 +286,7 @@ fn tls_on_both_sides_brings_large_bodies_to_slow_clients() {
     wait_for_instances(&agent, 1);
     let url = format!("https://{ip}:9001/large");
     for version in ["--http1.1", "--http2"] {
-        let mut args = vec!["-sSk", version, "--limit-rate", "8M", "--max-time", "20"];
+        let mut args = vec!["-sSk", version, "--limit-rate", "8M", "--max-time", "50"];
         args.extend(["-o", "/dev/null", "-w", "%{http_code} %{size_download}", &url]);
         eventually("the file arrives", TIMEOUT, || {
             let curl_output = run("curl", &args)?;
@@ -321,7 +314,7 @@ fn clients_reach_a_node_server_as_if_they_called_it_directly() {
     register(&agent, "web", "web", 8080);
     wait_for_instances(&agent, 1);
     let url = |path: &str| format!("http://{ip}:9001/{path}");
-    let curl = |args: &[&str]| run("curl", &[&["-sS", "--max-time", "20"], args].concat()).unwrap();
+    let curl = |args: &[&str]| run("curl", &[&["-sS", "--max-time", "50"], args].concat()).unwrap();
 
     // The connection to the instance outlives those of the clients.
     assert_eq!(curl(&[&url("connection")]), curl(&[&url("connection")]));

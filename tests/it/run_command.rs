@@ -206,19 +206,13 @@ fn an_app_that_is_stopped_under_load_gets_no_more_requests() {
         if count == 2 { Ok(()) } else { Err(format!("{count} instances")) }
     });
     let calls = Calls::start(&format!("http://{listen}/"), 8);
-    let answered = |more: usize| {
-        let before = calls.answered();
-        eventually("requests are answered", TIMEOUT, || {
-            if calls.answered() > before + more { Ok(()) } else { Err(String::new()) }
-        });
-    };
-    answered(100);
+    calls.wait_for_answers(100);
     apps[0].signal("-TERM");
     assert_eq!(apps[0].code(), Some(4), "{}", apps[0].read("log"));
     let log = apps[0].read("log");
     assert_eq!(apps[0].read("out"), "serves\nlate: 0\n", "{log}");
     assert!(!log.contains("not every agent has confirmed"), "{log}");
-    answered(100);
+    calls.wait_for_answers(100);
     let (_, failed) = calls.stop();
     assert!(failed.is_empty(), "{failed:?}");
 }
