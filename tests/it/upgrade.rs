@@ -69,7 +69,7 @@ fn agents_are_replaced_one_by_one_under_load() {
     let edge = AgentSpec::edge("edge", cluster.peers()).with(service);
     let mut edge = Agent::start(old(edge));
     let edge_ip = edge.spec.loopback.0;
-    // The edge's presence lasts 2 s, which a loaded machine can miss. Its service then returns.
+    // The edge's presence lasts 5 s, which a loaded machine can miss. Its service then returns.
     let wait_for_web = || {
         eventually("the service is found", TIMEOUT, || {
             let ports = dig(edge_ip, "web.service.remora", "SRV");

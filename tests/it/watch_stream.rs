@@ -16,7 +16,7 @@ use remora_testkit::{Agent, AgentSpec, Cluster, Process, eventually, run};
 /// The time in which a change must arrive.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const SERVICE: &str =
-    "services:\n  - { name: web, port: 80, checks: [{ ttl: 60s, initial: passing }] }";
+    "services:\n  - { name: web, port: 80, checks: [{ ttl: 1h, initial: passing }] }";
 
 /// A stream that curl reads, line by line.
 struct Curl {

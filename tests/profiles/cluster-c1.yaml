@@ -5,6 +5,5 @@ meta: { zone: a }
 cluster:
   join: ["127.0.0.1:18502"]
   token_file: edge-token
-  presence_ttl: 2s
 http: { listen: ["127.0.0.1:18520"] }
 dns: { listen: ["127.0.0.1:18521"] }

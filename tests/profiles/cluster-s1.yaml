@@ -4,6 +4,5 @@ data_dir: s1
 cluster:
   bind: 127.0.0.1:18502
   token_file: token
-  presence_ttl: 2s
 http: { listen: ["127.0.0.1:18500"] }
 dns: { listen: ["127.0.0.1:18501"] }

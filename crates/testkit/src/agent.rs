@@ -135,7 +135,7 @@ impl AgentSpec {
         };
         format!(
             "node: {name}\n{data}cluster:\n  {bind}\n  join: {join:?}\n  \
-             token_file: {token}\n  {cluster}\n  presence_ttl: 2s\nhttp: {{ {http} }}\n\
+             token_file: {token}\n  {cluster}\nhttp: {{ {http} }}\n\
              dns: {{ {dns} }}\n{extra}",
             name = self.name,
             join = self.join,
