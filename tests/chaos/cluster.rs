@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use remora_testkit::eventually;
+use remora_testkit::{Client, eventually};
 
 use super::load::{Addresses, Load};
 use super::network::Network;
@@ -54,7 +54,7 @@ impl Cluster {
             cluster.launch(i);
         }
         cluster.settle(&load);
-        let status = cluster.status(&load, SIDECAR).unwrap();
+        let status = eventually("the sidecar's status", SETTLE, || cluster.status(&load, SIDECAR));
         assert_eq!(status["holds_all_keys"], false, "{status}");
         (cluster, load)
     }
@@ -157,8 +157,8 @@ impl Cluster {
 /// Has the first server create a join token with a policy.
 fn restricted_token(load: &Load) -> String {
     let agent = load.shared.authority(0);
-    let manager = load.run(load.shared.http.put(&agent, "/v1/acl/bootstrap", "")).unwrap();
-    let manager = manager.ok_json().unwrap()["SecretID"].as_str().unwrap().to_owned();
+    let manager = Client::new(&agent).put("/v1/acl/bootstrap", "").unwrap();
+    let manager = manager.json()["SecretID"].as_str().unwrap().to_owned();
     let args = ["join-token", "--policy", POLICY, "--http-addr", &agent, "--token", &manager];
     run(env!("CARGO_BIN_EXE_remora"), &args).trim().to_owned()
 }

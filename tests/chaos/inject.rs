@@ -159,7 +159,9 @@ fn fill(cluster: &mut Cluster, load: &Load) {
     wait_for_writes(load, writes_without(cluster, small));
     // The full server still serves stale reads.
     let path = format!("/v1/kv/{}?recurse&stale", super::clients::PREFIX);
-    let answer = load.run(load.shared.http.get(&load.shared.authority(small), &path));
+    let full = load.shared.authority(small);
+    let read = load.shared.http.send_with_timeout(Method::GET, &full, &path, "", RESUME_TIMEOUT);
+    let answer = load.run(read);
     answer.map_err(|why| why.to_string()).and_then(|answer| answer.ok_json()).unwrap();
     cluster.nodes[small].unfill();
 }

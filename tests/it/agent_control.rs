@@ -3,12 +3,14 @@
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use rustix::fs::OFlags;
 
-use remora_testkit::{Agent, AgentSpec, Client, Cluster, Process, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, eventually};
+
+use crate::edge_routes::requests::Sample;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -136,11 +138,7 @@ fn a_reload_applies_upstreams_or_changes_nothing() {
     let wrong = format!("{renamed}\nupstreams: [{}]\n", upstream(taken.parse().unwrap()));
     let (status, text) = reload(wrong);
     assert!(status == 500 && text.contains("upstreams[0].listen"), "{text}");
-    assert!(
-        agent.log().contains("cannot reload the config: the old one stays in use"),
-        "{}",
-        agent.log()
-    );
+    agent.wait_for_log("cannot reload the config: the old one stays in use");
     assert_eq!(services(&agent), ["web"]);
     assert_eq!(through.get("/livez").unwrap().status, 200);
     assert_eq!(reload(before).0, 200);
@@ -219,24 +217,15 @@ fn join_succeeds_only_for_an_address_of_the_same_cluster() {
 #[test]
 fn the_log_is_streamed_at_the_requested_level() {
     let agent = Agent::start(AgentSpec::server("talks").with_args(&["--log", "warn"]));
-    let url = format!("http://{}/v1/agent/monitor?loglevel=info", agent.spec.loopback.http());
-    let mut watch = Process::spawn(
-        Command::new("curl").args(["-sSN", "--max-time", "20", &url]).stdout(Stdio::piped()),
-    );
-    let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-    let joining = std::thread::spawn({
-        let (client, edges) = (agent.client(), vec![agent.spec.loopback.peer()]);
-        move || {
-            // The server logs a line when an agent joins.
-            let edge = Agent::start(AgentSpec::edge("guest", edges));
-            let member_list = client.get("/v1/agent/members").unwrap().text();
-            (edge, member_list)
-        }
-    });
+    let target = "/v1/agent/monitor?loglevel=info".to_owned();
+    let request = Sample { method: "GET", target, body: Vec::new() };
+    let mut lines = BufReader::new(request.open(&agent.spec.loopback.http(), "")).lines();
+    // The stream has only the lines that are logged after its response has begun.
+    assert_eq!(lines.next().unwrap().unwrap(), "HTTP/1.1 200 OK");
+    let _guest = Agent::start(AgentSpec::edge("guest", vec![agent.spec.loopback.peer()]));
     let line = lines.map_while(Result::ok).find(|line| line.contains("agent joined"));
     let line = line.expect("a line about the guest");
     let begin = "Z [INFO]  cluster.membership.join_server: agent joined: ";
     assert!(line.contains(begin) && line.contains("name=guest"), "{line}");
-    drop(joining.join().unwrap());
     assert!(!agent.log().contains("agent joined"), "its own log is as quiet as before");
 }

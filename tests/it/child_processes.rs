@@ -73,7 +73,7 @@ fn orphans_are_reaped_and_checks_keep_their_exit_status() {
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
     eventually("the check has run often", TIMEOUT, || {
-        let runs = fs::read_to_string(&runs).unwrap().lines().count();
+        let runs = fs::read_to_string(&runs).unwrap_or_default().lines().count();
         if runs > 20 { Ok(()) } else { Err(format!("{runs} times")) }
     });
     let log = agent.log();

@@ -167,7 +167,7 @@ fn blocking_queries_and_watches_go_through_the_edge() {
     let first = client.get("/v1/kv/web/size").unwrap();
     let index = first.header("x-consul-index").unwrap().to_owned();
     let waiting = client.clone();
-    let path = format!("/v1/kv/web/size?raw&index={index}&wait=30s");
+    let path = format!("/v1/kv/web/size?raw&index={index}&wait=5m");
     let changed = std::thread::spawn(move || waiting.get(&path).unwrap().text());
     let mut watch = Etcdctl::watch(edge, app, "web/color");
     watch.wait_until_open(&agents.manager());

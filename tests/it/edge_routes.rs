@@ -177,14 +177,13 @@ fn every_route_answers_as_at_a_server() {
 #[test]
 fn an_edge_that_has_just_started_answers_all_reads_at_once() {
     let mut fixture = Fixture::start();
-    let mut reads = fixture.reads();
-    reads.extend(stale_reads("web/color"));
-    reads.extend(stale_reads("db/password"));
+    let reads = [stale_reads("db/password"), stale_reads("web/color"), fixture.reads()].concat();
     fixture.agents.edge.stop();
     fixture.agents.edge.start_again();
     let token = &fixture.agents.manager;
     let at_edge = send_together(&reads, &fixture.edge(), token);
-    assert_same(&reads, &at_edge, &send_together(&reads, &fixture.server(), token));
+    let at_server: Vec<_> = reads.iter().map(|read| read.send(&fixture.server(), token)).collect();
+    assert_same(&reads, &at_edge, &at_server);
 }
 
 #[test]

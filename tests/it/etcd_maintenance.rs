@@ -175,6 +175,8 @@ fn three_servers_agree_and_members_change() {
     etcdctl_ok(&agents[leader], &["put", "k", "v"]);
     etcdctl_ok(&agents[leader], &["put", "k", "w"]);
     for agent in agents {
+        // A linearizable read returns once this server has applied both writes.
+        etcdctl_ok(agent, &["get", "k"]);
         let (theirs, ours) = (hash(agent, 3), hash(&agents[leader], 3));
         assert_eq!((&theirs["hash"], &theirs["compact_revision"]), (&ours["hash"], &json!(-1)));
     }
@@ -289,7 +291,10 @@ fn metrics_for_alerts_have_etcds_names() {
     let syncs = number("etcd_disk_wal_fsync_duration_seconds_count");
     etcdctl_ok(&server, &["put", "key", "value"]);
     assert_eq!(number("etcd_mvcc_db_total_size_in_bytes"), size + 128.0 + 8.0);
-    assert!(number("etcd_server_proposals_applied_total") > applied);
+    eventually("the write is counted", TIMEOUT, || {
+        let now = number("etcd_server_proposals_applied_total");
+        if now > applied { Ok(()) } else { Err(now.to_string()) }
+    });
     assert!(number("etcd_disk_wal_fsync_duration_seconds_count") > syncs && syncs > 0.0);
     assert_eq!(number("etcd_debugging_mvcc_keys_total"), 1.0);
     assert_eq!(number("etcd_debugging_mvcc_current_revision"), 2.0);

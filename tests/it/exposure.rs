@@ -17,7 +17,7 @@ fn every_insecure_listener_shows_in_the_log_the_status_and_a_metric() {
          { service: web, listen: \"127.0.0.1:0\" }]",
     );
     spec.http = format!("listen: [\"{}\", \"0.0.0.0:0\"], insecure: true", spec.loopback.http());
-    let agent = Agent::start(spec);
+    let mut agent = Agent::start(spec);
     let status = agent.client().get("/status").unwrap().json();
     assert_eq!(status["insecure"], true, "{status}");
     assert_eq!(insecure(&status, "http"), [json!(false), json!(true)], "{status}");
@@ -34,6 +34,8 @@ fn every_insecure_listener_shows_in_the_log_the_status_and_a_metric() {
         let has_subject = |entry: &&Value| entry["subject"].as_str().unwrap().starts_with(subject);
         assert_eq!(status_board.iter().filter(has_subject).count(), 1, "{subject}: {status}");
     }
+    // The log is complete once the agent has stopped.
+    agent.stop();
     let warned = agent.log().lines().filter(|line| line.contains("without TLS")).count();
     assert_eq!(warned, 2, "{}", agent.log());
 }

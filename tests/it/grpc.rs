@@ -67,22 +67,23 @@ fn etcdctl_puts_gets_and_deletes_through_any_agent() {
 fn etcdctl_grants_leases_that_end_when_nobody_renews_them() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
-    let granted = etcdctl(&edge, &["lease", "grant", "2"]).unwrap();
+    let granted = etcdctl(&edge, &["lease", "grant", "15"]).unwrap();
     let id = granted.split_whitespace().nth(1).unwrap().to_owned();
-    assert_eq!(granted, format!("lease {id} granted with TTL(2s)\n"));
+    assert_eq!(granted, format!("lease {id} granted with TTL(15s)\n"));
     let lease = format!("--lease={id}");
     assert_eq!(etcdctl(&server, &["put", "app/lock", "held", &lease]).unwrap(), "OK\n");
     let left = etcdctl(&edge, &["lease", "timetolive", "--keys", &id]).unwrap();
-    assert!(left.starts_with(&format!("lease {id} granted with TTL(2s), remaining(")), "{left}");
+    assert!(left.starts_with(&format!("lease {id} granted with TTL(15s), remaining(")), "{left}");
     assert!(left.ends_with("attached keys([app/lock])\n"), "{left}");
     let once = etcdctl(&server, &["lease", "keep-alive", "--once", &id]).unwrap();
-    assert_eq!(once, format!("lease {id} keepalived with TTL(2)\n"));
+    assert_eq!(once, format!("lease {id} keepalived with TTL(15)\n"));
     assert!(etcdctl(&server, &["lease", "list"]).unwrap().contains(&id));
     eventually("the lease has ended", Duration::from_secs(20), || {
-        let left = etcdctl(&edge, &["lease", "timetolive", &id])?;
-        if left.contains("already expired") { Ok(()) } else { Err(left) }
+        let key = server.client().get("/v1/kv/app/lock")?;
+        if key.status == 404 { Ok(()) } else { Err(key.text()) }
     });
-    assert_eq!(etcdctl(&server, &["get", "app/lock"]).unwrap(), "");
+    let left = etcdctl(&edge, &["lease", "timetolive", &id]).unwrap();
+    assert!(left.contains("already expired"), "{left}");
     let gone = etcdctl(&server, &["lease", "revoke", &id]).unwrap_err();
     assert!(gone.contains("requested lease not found"), "{gone}");
 }
@@ -238,7 +239,7 @@ fn hundreds_of_leases_are_kept_alive_on_one_stream() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     let many = format!("http://{}/v3/lease/grant?[1-400]", edge.spec.loopback.http());
-    let granted = run("curl", &["-sS", "-d", r#"{"TTL":"60"}"#, &many]).unwrap();
+    let granted = run("curl", &["-sS", "-d", r#"{"TTL":"600"}"#, &many]).unwrap();
     let granted = Deserializer::from_str(&granted).into_iter::<Value>();
     let leases: Vec<Value> = granted.map(|lease| json!({"ID": lease.unwrap()["ID"]})).collect();
     assert_eq!(leases.len(), 400);
@@ -246,7 +247,7 @@ fn hundreds_of_leases_are_kept_alive_on_one_stream() {
     let kept = edge.client().post("/v3/lease/keepalive", body).unwrap().text();
     let kept = kept.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let kept = kept.map(|line| (line["result"]["ID"].clone(), line["result"]["TTL"].clone()));
-    let expected = leases.iter().map(|lease| (lease["ID"].clone(), json!("60")));
+    let expected = leases.iter().map(|lease| (lease["ID"].clone(), json!("600")));
     assert_eq!(kept.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
 }
 

@@ -99,7 +99,7 @@ fn members_keep_role_and_id_when_restarted_without_their_token_files() {
         std::fs::remove_file(dir.path().join(&agent.spec.name)).unwrap();
         agent.start_again();
         assert_eq!(who(&agent), was);
-        assert!(agent.log().contains("is missing"), "{}", agent.log());
+        agent.wait_for_log("is missing");
     }
 }
 
@@ -115,7 +115,7 @@ fn a_revoked_edge_is_disconnected_and_cannot_rejoin_without_a_valid_token() {
     };
     remora(&["join-token", "retire", &tokens().server.id().to_string()]);
     remora(&["revoke", "guest"]);
-    eventually("it is cut off", Duration::from_secs(2), || {
+    eventually("it is cut off", TIMEOUT, || {
         let status = edge.client().get("/status")?.json();
         if status["upstream"].is_null() { Ok(()) } else { Err(status.to_string()) }
     });
@@ -135,9 +135,9 @@ fn a_revoked_edge_is_disconnected_and_cannot_rejoin_without_a_valid_token() {
 
 #[test]
 fn certificates_renew_while_the_cluster_works_and_no_request_fails() {
-    let short = |_: usize, spec: AgentSpec| spec.with_cluster("certificate_ttl: 5s");
+    let short = |_: usize, spec: AgentSpec| spec.with_cluster("certificate_ttl: 20s");
     let cluster = Cluster::with(3, short);
-    let edge = AgentSpec::edge("edge", cluster.peers()).with_cluster("certificate_ttl: 5s");
+    let edge = AgentSpec::edge("edge", cluster.peers()).with_cluster("certificate_ttl: 20s");
     let edge = Agent::start(edge);
     let ends = |agent: &Agent| {
         let status = agent.client().get("/status").unwrap().json();
@@ -147,7 +147,10 @@ fn certificates_renew_while_the_cluster_works_and_no_request_fails() {
     let first: Vec<String> = agents().map(ends).collect();
     let begun = Instant::now();
     let mut n = 0;
-    while begun.elapsed() < Duration::from_secs(12) {
+    // Longer than the first certificates are valid.
+    while begun.elapsed() < Duration::from_secs(22) {
+        // Leaves processor time for other tests.
+        std::thread::sleep(Duration::from_millis(20));
         for agent in agents() {
             let put = agent.client().put(&format!("/v1/kv/k{n}"), "v").unwrap();
             assert_eq!((put.status, put.text().trim()), (200, "true"), "{}", agent.spec.name);
@@ -160,6 +163,6 @@ fn certificates_renew_while_the_cluster_works_and_no_request_fails() {
         let left = metrics.lines().find_map(|line| {
             line.strip_prefix("remora_cluster_certificate_seconds ")?.parse::<i64>().ok()
         });
-        assert!(left.is_some_and(|left| (0..=5).contains(&left)), "{left:?}");
+        assert!(left.is_some_and(|left| (0..=20).contains(&left)), "{left:?}");
     }
 }

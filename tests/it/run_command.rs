@@ -98,7 +98,7 @@ fn a_job_gets_its_files_and_variables_and_its_exit_code_is_returned() {
     };
     assert!(ready(&[]).unwrap_err().contains("app/name"));
     server.client().put("/v1/kv/app/name", "shop").unwrap();
-    ready(&["--wait", "20s"]).unwrap();
+    ready(&["--wait", "60s"]).unwrap();
     assert_eq!(job.read("out"), "", "it waits for a service");
     let db = "{\"Name\": \"db\", \"Port\": 5432}";
     server.client().put("/v1/agent/service/register", db).unwrap();
@@ -301,13 +301,13 @@ fn missing_dependencies_are_reported_after_the_timeout() {
         ("", vec!["--wait-for", &address], "accepts no connection"),
     ];
     let start = |(config, options, expected): (&str, Vec<&str>, &'static str)| {
-        let options = [&["--wait-timeout", "8s"], &options[..]].concat();
+        let options = [&["--wait-timeout", "20s"], &options[..]].concat();
         (RunProcess::start(&server, config, &options, &["true"]), expected)
     };
     for (mut app, expected) in waits.map(start) {
         assert_eq!(app.code(), Some(1));
         let log = app.read("log");
-        assert!(log.contains(expected) && log.contains(" after 8s"), "{log}");
+        assert!(log.contains(expected) && log.contains(" after 20s"), "{log}");
     }
 }
 

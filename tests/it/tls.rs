@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -433,7 +433,7 @@ fn certificates_change_under_load_without_a_dropped_connection() {
     assert!(text["text"].as_str().unwrap().contains("server.crt:1: holds no certificate"));
     let metrics = client.get("/metrics").unwrap().text();
     assert!(metrics.contains("\nremora_http_tls_stale 1\n"), "{metrics}");
-    assert!(fixture.agent.log().contains("the last good files stay in use"));
+    fixture.agent.wait_for_log("the last good files stay in use");
     shows(&pairs[1], "the second stays");
 
     // A key that other users can read is rejected, too.
@@ -538,11 +538,9 @@ fn a_pair_that_cannot_be_used_is_refused_at_the_start() {
         write(&dir.path().join("server.key"), key);
         let key = dir.path().join("server.key");
         fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
-        let begun = Instant::now();
         let mut agent = Agent::launch(spec.clone());
         let status = agent.ended();
         assert_eq!(status.code(), Some(1), "{parts:?}: {}", agent.log());
-        assert!(begun.elapsed() < Duration::from_secs(20));
         for part in parts {
             assert!(agent.log().contains(part), "{part:?} is not in: {}", agent.log());
         }

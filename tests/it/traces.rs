@@ -327,6 +327,7 @@ fn an_unreachable_collector_only_loses_spans() {
         3.. => Ok(()),
         few => Err(few.to_string()),
     });
+    agent.wait_for_log("cannot export spans to the collector");
     let count_in_log = |text: &str| agent.log().matches(text).count();
     assert_eq!(count_in_log("cannot export spans to the collector"), 1, "{}", agent.log());
     assert!(agent.log().contains("refused"), "{}", agent.log());

@@ -199,7 +199,10 @@ fn an_agent_that_is_killed_leaves_whole_files() {
         written if written == n.to_string() => Ok(()),
         written => Err(format!("{written}, not {n}")),
     });
-    assert_eq!(names_in(dir.path()), ["out", "out.bak"], "nothing is left of a crash");
+    eventually("nothing is left of a crash", TIMEOUT, || {
+        let names = names_in(dir.path());
+        if names == ["out", "out.bak"] { Ok(()) } else { Err(format!("{names:?}")) }
+    });
 }
 
 #[test]

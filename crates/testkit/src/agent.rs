@@ -224,6 +224,14 @@ impl Agent {
         fs::read_to_string(self.path("log")).unwrap_or_default()
     }
 
+    /// Waits until the log contains a text. The agent writes its log on a separate thread.
+    pub fn wait_for_log(&self, text: &str) {
+        eventually(&format!("{} logs {text:?}", self.spec.name), START, || {
+            let log = self.log();
+            if log.contains(text) { Ok(()) } else { Err(log) }
+        });
+    }
+
     pub fn client(&self) -> Client {
         Client::new(&self.spec.loopback.http())
     }

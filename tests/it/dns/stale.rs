@@ -1,6 +1,7 @@
 //! DNS during a cluster outage: answers are marked as stale, and fail after `max_stale` if it is
 //! set.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run};
@@ -10,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 fn ask(agent: &Agent) -> String {
     let server = format!("@{}", agent.spec.loopback.0);
     let name = "web.service.remora";
-    run("dig", &[&server, "-p", "8600", "+tries=2", "+time=2", name, "A"]).unwrap()
+    run("dig", &[&server, "-p", "8600", "+tries=1", "+time=30", name, "A"]).unwrap()
 }
 
 fn wait_for_answer(what: &str, agent: &Agent, wanted: &[&str], unwanted: &[&str]) {
@@ -35,6 +36,15 @@ fn staleness_level(agent: &Agent) -> String {
     about.map(|entry| entry["level"].as_str().unwrap()).collect()
 }
 
+/// Waits until the status reports this level, and the metric is in this range.
+fn wait_for_staleness(agent: &Agent, level: &str, seconds: Range<f64>) {
+    eventually("the staleness is reported", TIMEOUT, || {
+        let found = (staleness_level(agent), staleness(agent));
+        let is_expected = found.0 == level && seconds.contains(&found.1);
+        if is_expected { Ok(()) } else { Err(format!("{found:?}")) }
+    });
+}
+
 #[test]
 fn stale_answers_are_marked_and_fail_after_max_stale() {
     let mut cluster = Cluster::of(1);
@@ -45,8 +55,7 @@ fn stale_answers_are_marked_and_fail_after_max_stale() {
     assert_eq!(server.client().put("/v1/catalog/register", body).unwrap().status, 200);
     for agent in [&patient, &strict] {
         wait_for_answer("the service resolves", agent, &["NOERROR", "10.0.0.1"], &["EDE"]);
-        assert!(staleness(agent) < 3.0);
-        assert_eq!(staleness_level(agent), "");
+        wait_for_staleness(agent, "", 0.0..3.0);
     }
     server.kill();
     wait_for_answer(
@@ -55,24 +64,17 @@ fn stale_answers_are_marked_and_fail_after_max_stale() {
         &["SERVFAIL", "EDE: 22"],
         &["10.0.0.1"],
     );
-    assert!(staleness(&strict) > 3.0);
-    assert_eq!(staleness_level(&strict), "failed");
+    wait_for_staleness(&strict, "failed", 3.0..f64::INFINITY);
     wait_for_answer(
         "the other edge marks its answers as stale",
         &patient,
         &["NOERROR", "10.0.0.1", "EDE: 3 "],
         &[],
     );
-    assert!(staleness(&patient) > 10.0);
-    assert_eq!(staleness_level(&patient), "warning");
+    wait_for_staleness(&patient, "warning", 10.0..f64::INFINITY);
     server.launch_again();
     for agent in [&patient, &strict] {
         wait_for_answer("answers are fresh again", agent, &["NOERROR", "10.0.0.1"], &["EDE"]);
-        eventually("the status reports no staleness", TIMEOUT, || {
-            match staleness_level(agent).as_str() {
-                "" => Ok(()),
-                level => Err(level.to_owned()),
-            }
-        });
+        wait_for_staleness(agent, "", 0.0..3.0);
     }
 }

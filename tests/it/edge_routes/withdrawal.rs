@@ -35,7 +35,7 @@ fn blocking_queries_streams_watches_and_locks_outlast_changes_of_the_policies() 
     let blocking = |path: &str| {
         let response = manager.get(path).unwrap();
         let index = response.header("x-consul-index").unwrap();
-        open(get(&format!("{path}&index={index}&wait=25s&pretty")))
+        open(get(&format!("{path}&index={index}&wait=5m&pretty")))
     };
     let lock = json!({ "name": BASE64_STANDARD.encode("web/mutex") });
     let holder = manager.post("/v3/lock/lock", lock.to_string()).unwrap().json()["key"].clone();
