@@ -8,7 +8,7 @@ use remora_testkit::exchange::Exchange;
 use super::body::{bytes, gunzip, written};
 use super::transcript::{Answer, Block};
 
-/// Time for which an endless response is read.
+/// Time for which an endless response is read after its head.
 const STREAM: Duration = Duration::from_millis(400);
 
 pub struct Request<'a> {
@@ -63,6 +63,7 @@ pub fn send(to: SocketAddr, request: &Request<'_>, timeout: Duration) -> Result<
     exchange.send_body(body.unwrap_or_default());
     let endless = ["/v1/agent/monitor", "/v1/agent/metrics/stream"];
     let streams = endless.iter().any(|stream| path.starts_with(stream));
+    while exchange.head.is_none() && streams && exchange.read(start + timeout) {}
     let finished = exchange.finish(if streams { STREAM } else { timeout });
     let took = start.elapsed();
     exchange.disconnect();

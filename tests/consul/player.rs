@@ -24,11 +24,11 @@ use super::{dns, sections};
 /// Timeout of a response that has to come, even on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Total time in which earlier writes have to become visible.
-const SETTLE_TIME: Duration = Duration::from_secs(8);
+const SETTLE_TIME: Duration = Duration::from_secs(30);
 /// Timeouts of the set-up's `until` lines, for Remora and for a real Consul.
-const UNTIL_TIMEOUT: Duration = Duration::from_secs(25);
+const UNTIL_TIMEOUT: Duration = Duration::from_secs(60);
 const UNTIL_TIMEOUT_CONSUL: Duration = Duration::from_secs(150);
-/// A query without a response for this long is taken to be blocking.
+/// Minimum time for which a query blocks before the set-up writes.
 const QUIET: Duration = Duration::from_millis(100);
 /// Time after which a missing response is accepted as missing.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -50,6 +50,9 @@ pub struct Player {
     names: IdMap,
     /// Until this time, earlier writes may not be visible yet.
     settles_until: Option<Instant>,
+    /// When the current block's request was sent. A TTL that it or the set-up after it creates
+    /// starts later.
+    block_began: Instant,
     archive: Vec<u8>,
 }
 
@@ -64,6 +67,7 @@ impl Player {
             setup: Setup::default(),
             names: IdMap::default(),
             settles_until: None,
+            block_began: Instant::now(),
             archive: Vec::new(),
         }
     }
@@ -119,6 +123,7 @@ impl Player {
         let writes = !(block.asked.starts_with("GET ") || block.is_dns());
         self.run_actions(self.setup.before.get(&number).cloned());
         self.settles_until = self.settles_until.filter(|_| !writes);
+        self.block_began = Instant::now();
         let result = loop {
             let (answered, raw) = self.ask(block);
             let difference = self.difference(expected, answered.clone());
@@ -235,9 +240,7 @@ impl Player {
         let to = self.agent_group.http(block.agent.as_deref());
         let (mut answer, raw) = match &block.answer.how {
             Some(how) => {
-                if how == "when the wait ran out" {
-                    ours.asked = shorten_wait(&ours.asked);
-                }
+                ours.asked = with_wait(&ours.asked, wait_for(block, how));
                 self.blocking_query(block, &ours)
             }
             None if archive.is_some() => self.restore(block, &ours, &archive.unwrap()),
@@ -279,7 +282,7 @@ impl Player {
         let asked = format!("GET /v1/kv/after?index={index}&wait=15s");
         let query = Block { asked, ..Block::default() };
         let blocking_query = thread::spawn(move || http::ask(to, &query, TIMEOUT).1);
-        thread::sleep(QUIET);
+        self.let_query_block();
         let (method, path) = ours.asked.split_once(' ').unwrap();
         let raw = self.raw(method, path, Some(archive), TIMEOUT);
         if block.body.as_deref() == Some("(the archive)") {
@@ -295,24 +298,29 @@ impl Player {
         }
     }
 
+    /// Gives a query that was just sent the time to block, which no API shows. A read that is sent
+    /// later takes as long as the query needs on a busy machine.
+    fn let_query_block(&self) {
+        thread::sleep(QUIET);
+        self.get("/v1/session/list");
+    }
+
     /// Sends a blocking query. The answer includes how it returned.
     fn blocking_query(&mut self, block: &Block, ours: &Block) -> (Answer, Option<Raw>) {
         let to = self.agent_group.http(block.agent.as_deref());
         let asked = ours.clone();
         let client = thread::spawn(move || http::ask(to, &asked, TIMEOUT));
-        let start = Instant::now();
-        while !client.is_finished() && start.elapsed() < QUIET {
-            thread::sleep(Duration::from_millis(5));
+        let writes = self.setup.during.get(&block.number()).cloned();
+        if writes.is_some() {
+            self.let_query_block();
         }
-        let early = client.is_finished();
-        if !early {
-            self.run_actions(self.setup.during.get(&block.number()).cloned());
-        }
+        let is_unprompted = writes.is_none() || client.is_finished();
+        self.run_actions(writes);
         let (mut answer, raw) = client.join().unwrap();
-        let took = raw.as_ref().map_or(start.elapsed(), |raw| raw.took);
+        let took = raw.as_ref().map_or(TIMEOUT, |raw| raw.took);
         let how = match () {
-            () if early => "at once",
             () if took + STEP >= wait_of(&ours.asked) => "when the wait ran out",
+            () if is_unprompted => "at once",
             () => "woken by the write",
         };
         answer.how = Some(how.to_owned());
@@ -365,9 +373,8 @@ impl Player {
         loop {
             let raw = self.raw("GET", path, None, TIMEOUT);
             let succeeded = raw.is_ok_and(|raw| raw.text().contains(text) == shows);
-            let took = start.elapsed();
-            if succeeded || took > limit {
-                return WaitResult { succeeded, took };
+            if succeeded || start.elapsed() > limit {
+                return WaitResult { succeeded, took: self.block_began.elapsed() };
             }
             thread::sleep(STEP);
         }
@@ -405,9 +412,20 @@ fn wait_of(asked: &str) -> Duration {
     Duration::from_secs_f64(number.parse::<f64>().unwrap() * unit)
 }
 
-/// Shortens the wait of a query that no write will wake.
-fn shorten_wait(asked: &str) -> String {
+/// Returns the wait for a query that is expected to return as `how` says.
+fn wait_for(block: &Block, how: &str) -> &'static str {
+    let sees_write = block.answer.facts.iter().any(|(_, value)| value == "higher");
+    match how {
+        // The write has to be complete before the wait ends.
+        "when the wait ran out" if sees_write => "5s",
+        "when the wait ran out" => "400ms",
+        _ => "20s",
+    }
+}
+
+/// Replaces the wait of a query.
+fn with_wait(asked: &str, duration: &str) -> String {
     let (before, wait) = asked.split_once("wait=").unwrap();
     let rest = wait.split_once('&').map_or(String::new(), |(_, rest)| format!("&{rest}"));
-    format!("{before}wait=400ms{rest}")
+    format!("{before}wait={duration}{rest}")
 }

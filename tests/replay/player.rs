@@ -244,9 +244,15 @@ impl Player {
     fn raw(&self, block: &Block) -> Block {
         let bytes = raw_request(block.body.as_deref().unwrap_or_default());
         let mut connection = Exchange::connect_raw(self.address(None), bytes.as_bytes());
+        let expected = block.answer.join("\n");
+        let count_responses = |text: &str| text.matches("HTTP/1.").count();
+        let closes = expected.ends_with("<connection closed>");
         let mut until = Instant::now() + TIMEOUT;
         while connection.read_raw(until) {
-            until = Instant::now() + QUIET;
+            let received = count_responses(&String::from_utf8_lossy(connection.raw()));
+            if !closes && received >= count_responses(&expected) {
+                until = Instant::now() + QUIET;
+            }
         }
         let received = String::from_utf8_lossy(connection.raw()).replace("\r\n", "\n");
         let state = if connection.closed { "closed" } else { "open" };
