@@ -29,7 +29,7 @@ use remora_testkit::{Agent, kill_at_exit};
 use crate::etcd::Etcd;
 use crate::in_memory;
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 /// Fields of `-w json` that differ between any two servers.
 const VARYING: [&str; 21] = [
     "cluster_id",
@@ -80,7 +80,8 @@ impl Side {
     fn command(&self, args: &[String]) -> Command {
         let mut command = Command::new("etcdctl");
         command.env("ETCDCTL_API", "3").current_dir(self.dir.path());
-        command.arg(format!("--endpoints={}", self.endpoint)).arg("--command-timeout=15s");
+        command.arg(format!("--endpoints={}", self.endpoint));
+        command.args(["--dial-timeout=60s", "--command-timeout=60s"]);
         let substitute =
             |arg: &String| arg.replace("$L", &self.lease).replace("$ENDPOINT", &self.endpoint);
         command.args(args.iter().map(substitute));

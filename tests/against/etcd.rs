@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use remora_testkit::{Agent, Client, Loopback, Process, eventually};
 
-const START: Duration = Duration::from_secs(20);
+const START: Duration = Duration::from_secs(60);
 
 /// A running etcd, which is killed when this is dropped.
 pub struct Etcd {

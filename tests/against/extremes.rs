@@ -20,7 +20,7 @@ use crate::proto::{
     WatchResponse,
 };
 
-const DEADLINE: std::time::Duration = std::time::Duration::from_secs(20);
+const DEADLINE: std::time::Duration = std::time::Duration::from_secs(60);
 
 fn to_json(answer: Answer) -> Value {
     answer.unwrap_or_else(|refused| json!({ "refused": refused }))

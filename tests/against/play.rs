@@ -22,7 +22,7 @@ use queues::Queues;
 use watches::Watches;
 
 /// Timeout of responses that have to come.
-const DEADLINE: std::time::Duration = std::time::Duration::from_secs(10);
+const DEADLINE: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// One answer for each step, followed by one for each watch.
 pub type Transcript = Vec<Value>;

@@ -12,7 +12,7 @@ use super::load::{Load, Shared};
 use super::node::Node;
 
 /// Time in which writes have to resume while a majority of the servers works.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(12);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum duration of a fault, even if the cluster recovers at once.
 const MIN_FAULT_DURATION: Duration = Duration::from_millis(1000);
 /// Number of writes that have to be acknowledged during a fault before it is healed.

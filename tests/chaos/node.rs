@@ -12,8 +12,8 @@ use super::network::Host;
 use super::sandbox::run;
 
 /// Time that a graceful shutdown may take.
-const STOP: Duration = Duration::from_secs(20);
-const ATTACH: Duration = Duration::from_secs(10);
+const STOP: Duration = Duration::from_secs(60);
+const ATTACH: Duration = Duration::from_secs(60);
 const HTTP: u16 = 8500;
 const PEERS: u16 = 8300;
 /// Size of the small disk. It holds the log up to the next snapshot, and some snapshots.

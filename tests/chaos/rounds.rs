@@ -16,7 +16,7 @@ use super::workload::Workload;
 /// Number of writes that have to be acknowledged before each fault. With less load, a fault would
 /// prove nothing.
 const LOAD: u64 = 50;
-const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Duration of a long run in minutes. If it is 0 or not set, the short round runs.
 const MINUTES: &str = "REMORA_CHAOS_MINUTES";
 const SEED: &str = "REMORA_CHAOS_SEED";

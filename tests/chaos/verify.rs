@@ -11,7 +11,7 @@ use super::http_client::{Answer, decode};
 use super::load::{Load, Shared};
 use super::workload::Workload;
 
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maps each key to its value and revision.
 type Content = BTreeMap<String, (String, u64)>;

@@ -20,7 +20,7 @@ const WATCHERS: [(&str, usize, Protocol); 2] =
     [("watch", 5, Protocol::Grpc), ("watch-json", 2, Protocol::Json)];
 /// Number of watchers that report deleted keys, one for each agent.
 const DELETION_WATCHERS: usize = 5;
-const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The set of clients that runs during the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

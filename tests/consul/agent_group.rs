@@ -13,8 +13,8 @@ use remora_testkit::{Loopback, eventually, kill_at_exit, tokens};
 use super::http::{Request, send};
 use super::live;
 
-const START: Duration = Duration::from_secs(30);
-const TIMEOUT: Duration = Duration::from_secs(10);
+const START: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of log lines that are printed for an agent when a test fails.
 const LOG_LINES: usize = 20;
 /// The machine's address in the profiles and the record. Each group replaces it by its own address.

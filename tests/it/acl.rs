@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use remora_testkit::{Agent, AgentSpec, eventually, run};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 /// The status and the body of a response.
@@ -41,7 +41,7 @@ fn assert_denied(response: Response, lacks: &str) {
 fn etcdctl(agent: &Agent, user: &str, args: &[&str]) -> Result<String, String> {
     let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
     let user = format!("--user={user}");
-    let mut all = vec![endpoint.as_str(), "--command-timeout=15s"];
+    let mut all = vec![endpoint.as_str(), "--dial-timeout=60s", "--command-timeout=60s"];
     if user != "--user=" {
         all.push(&user);
     }

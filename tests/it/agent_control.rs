@@ -12,7 +12,7 @@ use remora_testkit::{Agent, AgentSpec, Client, Cluster, eventually};
 
 use crate::edge_routes::requests::Sample;
 
-const TIMEOUT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the ids of the services that are registered with an agent.
 fn services(agent: &Agent) -> Vec<String> {

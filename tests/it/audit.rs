@@ -81,7 +81,7 @@ fn each_request_is_logged_without_secrets() {
 
     let moved = dir.path().join("audit.log.1");
     fs::rename(&log, moved).unwrap();
-    eventually("a new file", Duration::from_secs(20), || {
+    eventually("a new file", Duration::from_secs(60), || {
         server.client().get("/v1/status/leader")?;
         if log.exists() { Ok(()) } else { Err("only the old one".to_owned()) }
     });
@@ -161,7 +161,7 @@ fn each_outage_of_the_log_is_reported_once() {
         for (device, message) in [("full", "lines are lost"), ("null", "is written again")] {
             fs::remove_file(&log).unwrap();
             std::os::unix::fs::symlink(Path::new("/dev").join(device), &log).unwrap();
-            eventually(message, Duration::from_secs(20), || {
+            eventually(message, Duration::from_secs(60), || {
                 server.client().get("/v1/status/leader")?;
                 let count = server.log().matches(message).count();
                 if count >= outages { Ok(()) } else { Err(format!("{count} times")) }

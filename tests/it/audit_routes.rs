@@ -18,7 +18,7 @@ use crate::audit::lines;
 use crate::edge_policies::RestrictedCluster;
 use crate::edge_routes::requests::{self, Outcome, Sample};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const NO_SESSION: &str = "00000000-0000-0000-0000-0000000000fe";
 const ADMIN: [(&str, &str); 23] = [
     ("GET", "/"),

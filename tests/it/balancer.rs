@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use remora_testkit::{Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, run};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Registers an instance without a health check, so that only failed requests can reveal its state.
 fn register(agent: &Agent, service: &str, id: &str, port: u16) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use remora_testkit::{Agent, AgentSpec, Process, eventually, run};
 
 /// Time for the agent to check the files several times, on a loaded machine.
-const RELOAD: Duration = Duration::from_secs(30);
+const RELOAD: Duration = Duration::from_secs(60);
 
 /// An agent whose certificate is also the authority of its clients, with the directory of the
 /// certificates and the agent's HTTPS URL.

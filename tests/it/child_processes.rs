@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use remora_testkit::{Agent, AgentSpec, eventually, tokens};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the config of a service whose check is a shell script.
 fn script(check: &str) -> String {

@@ -121,7 +121,7 @@ fn dev_listens_on_the_given_addresses_and_prints_them_in_its_tour() {
     let output = run(BIN, &["status", "--http-addr", &http]).unwrap();
     assert!(output.contains("leader"), "{output}");
     run("kill", &[&dev.id().to_string()]).unwrap();
-    let status = eventually("dev stops", Duration::from_secs(10), || {
+    let status = eventually("dev stops", Duration::from_secs(60), || {
         dev.try_wait().unwrap().ok_or_else(|| "it still runs".to_owned())
     });
     assert!(status.success(), "{status}");

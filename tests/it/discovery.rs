@@ -12,7 +12,7 @@ use remora_testkit::{
 const INTERVAL: &str = "200ms";
 /// A dead app refuses connections at once. A slow one must not fail its check.
 const TIMEOUT: &str = "30s";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn nginx_template(loopback: Loopback, dir: &Path) -> String {
     format!(

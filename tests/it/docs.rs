@@ -54,7 +54,7 @@ fn the_tour_that_dev_prints_works_when_pasted() {
     assert!(outputs[4].contains("leader"), "status says who leads: {outputs:?}");
 
     run("kill", &[&dev.id().to_string()]).unwrap();
-    let status = eventually("dev stops", Duration::from_secs(10), || {
+    let status = eventually("dev stops", Duration::from_secs(60), || {
         dev.try_wait().unwrap().ok_or_else(|| "it still runs".to_owned())
     });
     assert!(status.success(), "{status}");
@@ -80,7 +80,7 @@ fn nginx_takes_what_the_example_template_renders() {
         text.replace(theirs, own)
     });
     let _agent = Agent::start(spec.with(&templates));
-    eventually("nginx.conf is written", Duration::from_secs(10), || {
+    eventually("nginx.conf is written", Duration::from_secs(60), || {
         let text = fs::read_to_string(dir.path().join("nginx.conf"));
         text.is_ok_and(|text| text.contains("server 127.0.0.1:1 down;"))
             .then_some(())

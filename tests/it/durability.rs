@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually, sandbox};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn keys(client: &Client, prefix: &str, query: &str) -> Result<Vec<u64>, String> {
     let answer = client.get(&format!("/v1/kv/{prefix}?keys{query}"))?;

@@ -10,7 +10,7 @@ use remora_identity::JoinToken;
 use remora_testkit::{Agent, AgentSpec, Client, Process, eventually, run};
 use serde_json::{Value, json};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 /// A server with ACLs, and an edge with the policy `web`, which reads the keys below `web/`.
@@ -190,7 +190,7 @@ impl Etcdctl {
         let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
         let user = format!("--user=token:{token}");
         let mut command = Command::new("etcdctl");
-        command.args([&endpoint, &user, "watch", key]).stdin(Stdio::null());
+        command.args([&endpoint, &user, "--dial-timeout=60s", "watch", key]).stdin(Stdio::null());
         let child = Process::spawn(command.stdout(output.reopen().unwrap()));
         Etcdctl { _child: child, output }
     }

@@ -7,7 +7,7 @@ use remora_testkit::{Agent, AgentSpec, eventually, run, run_with};
 /// Runs etcdctl. `user` is `name:password`, or empty.
 fn etcdctl(agent: &Agent, user: &str, args: &[&str]) -> Result<String, String> {
     let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
-    let mut all = vec![endpoint.as_str(), "--command-timeout=15s"];
+    let mut all = vec![endpoint.as_str(), "--dial-timeout=60s", "--command-timeout=60s"];
     let user = format!("--user={user}");
     if user != "--user=" {
         all.push(&user);
@@ -92,7 +92,7 @@ fn etcdctl_enables_and_disables_auth_on_every_agent() {
     // A new password revokes the token on all agents.
     etcdctl_passwd(&server, "bob", "new");
     for agent in [&server, &edge] {
-        eventually("the token has ended", Duration::from_secs(10), || {
+        eventually("the token has ended", Duration::from_secs(60), || {
             let answer = agent.client().get(&format!("/v1/kv/app/a?token={token}"))?;
             if answer.text() == "ACL not found" { Ok(()) } else { Err(answer.text()) }
         });
@@ -107,7 +107,8 @@ fn etcdctl_enables_and_disables_auth_on_every_agent() {
 fn etcdctl_passwd(agent: &Agent, name: &str, password: &str) {
     let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
     let user = format!("--user={ROOT}");
-    let args = [&*endpoint, &user, "user", "passwd", "--interactive=false", name];
+    let args =
+        [&*endpoint, "--dial-timeout=60s", &user, "user", "passwd", "--interactive=false", name];
     assert_eq!(run_with("etcdctl", &args, password).unwrap(), "Password updated\n");
 }
 

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, run_with};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn etcdctl(agent: &Agent, args: &[&str]) -> Result<String, String> {
     let endpoint = format!("--endpoints={}", agent.spec.loopback.http());
-    run("etcdctl", &[&[&*endpoint, "--command-timeout=10s"], args].concat())
+    run("etcdctl", &[&[&*endpoint, "--command-timeout=60s"], args].concat())
 }
 
 fn etcdctl_ok(agent: &Agent, args: &[&str]) -> String {

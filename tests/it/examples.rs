@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use remora_testkit::{Agent, AgentSpec, Cluster, Process, eventually, run};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One of the scripts of `examples/coordination`, killed when it is dropped.
 struct Script {

@@ -10,7 +10,7 @@ use remora_testkit::{Agent, AgentSpec, Process, eventually, run, run_with};
 
 fn etcdctl(agent: &Agent, args: &[&str]) -> Result<String, String> {
     let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
-    let mut all = vec![endpoint.as_str(), "--command-timeout=10s"];
+    let mut all = vec![endpoint.as_str(), "--command-timeout=60s"];
     all.extend(args);
     run("etcdctl", &all)
 }
@@ -78,7 +78,7 @@ fn etcdctl_grants_leases_that_end_when_nobody_renews_them() {
     let once = etcdctl(&server, &["lease", "keep-alive", "--once", &id]).unwrap();
     assert_eq!(once, format!("lease {id} keepalived with TTL(15)\n"));
     assert!(etcdctl(&server, &["lease", "list"]).unwrap().contains(&id));
-    eventually("the lease has ended", Duration::from_secs(20), || {
+    eventually("the lease has ended", Duration::from_secs(60), || {
         let key = server.client().get("/v1/kv/app/lock")?;
         if key.status == 404 { Ok(()) } else { Err(key.text()) }
     });

@@ -9,7 +9,7 @@ use remora_testkit::{Agent, AgentSpec, eventually, run};
 
 use crate::tls::TlsFixture;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn register(agent: &Agent, check: &str) -> Result<String, String> {
     let url = format!("http://{}/v1/agent/check/register", agent.spec.loopback.http());

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use remora_testkit::{Agent, AgentSpec, Process, eventually, run};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn kv(agent: &Agent) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use remora_testkit::{Agent, AgentSpec, Process, eventually, run};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough that a busy machine renews in time. A holder checks its key every third of it.
 const TTL: &str = "12s";
 /// For a holder whose lease has to expire.

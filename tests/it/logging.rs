@@ -5,7 +5,7 @@ use std::time::Duration;
 use remora_testkit::{Agent, AgentSpec, eventually};
 use serde_json::Value;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a server that bootstraps a cluster and registers a service. Asserts that it logs lines with
 /// the target `prefix`, and no other lines of Remora's crates.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use remora_testkit::{Agent, AgentSpec, Answer, App, Client, Process, eventually};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An issuer of JWTs, with the key that signs them.
 struct Issuer(EncodingKey);

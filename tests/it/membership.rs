@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, Loopback, eventually, run};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn status(client: &Client) -> Result<Value, String> {
     Ok(client.get("/status")?.json())

@@ -6,7 +6,7 @@ use remora_identity::JoinToken;
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, tokens};
 use serde_json::{Value, json};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 /// The kinds of agents that can ask for a name.

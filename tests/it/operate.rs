@@ -11,7 +11,7 @@ use remora_identity::JoinToken;
 use remora_testkit::{Agent, AgentSpec, Client, Cluster, eventually, run};
 use serde_json::Value;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn remora(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use remora_identity::{JoinToken, OfflineTokens};
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, tokens};
 
-const TIMEOUT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Attempts a TLS handshake with openssl. Returns openssl's output.
 fn handshake(peer: &str, version: &str) -> String {

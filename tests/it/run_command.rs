@@ -9,7 +9,7 @@ use remora_testkit::{
 };
 
 const REMORA: &str = env!("CARGO_BIN_EXE_remora");
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `remora run` on an edge of a server, with a directory of its own.
 struct RunProcess {
@@ -143,7 +143,7 @@ fn a_changed_variable_restarts_the_app() {
     let server = Agent::start(AgentSpec::server("server"));
     server.client().put("/v1/kv/app/mode", "one").unwrap();
     let options = ["--env", "app/", "--on-change", "restart"];
-    let script = "echo $MODE; exec sleep 60";
+    let script = "echo $MODE; exec sleep 600";
     let mut app = RunProcess::start(&server, "", &options, &["sh", "-c", script]);
     let wait_for_output = |app: &RunProcess, text: &str| {
         eventually("it has started", TIMEOUT, || {
@@ -255,7 +255,7 @@ fn a_sidecar_that_is_stopped_with_its_app_serves_until_that_has_ended() {
     let loopback = Loopback::new();
     let config = format!(
         "services: [{{ name: web, port: 18473 }}]\n\
-         upstreams: [{{ service: back, listen: \"{}:9001\", protocol: http, drain: 60s }}]",
+         upstreams: [{{ service: back, listen: \"{}:9001\", protocol: http, drain: 10m }}]",
         loopback.0
     );
     let own = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", REMORA, "agent"];
@@ -314,7 +314,7 @@ fn missing_dependencies_are_reported_after_the_timeout() {
 #[test]
 fn the_before_step_runs_under_a_lock_and_must_succeed() {
     let server = Agent::start(AgentSpec::server("server"));
-    let options = ["--before", "echo migrates; exec sleep 60", "--lock", "migrations"];
+    let options = ["--before", "echo migrates; exec sleep 600", "--lock", "migrations"];
     let mut first = RunProcess::start(&server, "", &options, &["echo", "app"]);
     first.wait_for_output("migrates\n");
     let options = ["--before", "echo migrated", "--lock", "migrations", "--after", "echo cleaned"];

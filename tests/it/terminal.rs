@@ -189,7 +189,7 @@ fn the_log_is_followed_until_nobody_reads_it_and_a_wrong_config_is_refused() {
     let output = monitor.stdout.take().unwrap();
     // Reads one line, and closes the pipe.
     let reader = thread::spawn(|| BufReader::new(output).lines().next().unwrap().unwrap());
-    let status = eventually("the monitor ends", Duration::from_secs(30), || {
+    let status = eventually("the monitor ends", Duration::from_secs(60), || {
         // The agent logs each refusal.
         let (code, why) = fails(&server, "remora reload");
         assert!(code == Some(1) && why.contains("nonsense"), "{why}");

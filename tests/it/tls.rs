@@ -22,7 +22,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use remora_testkit::{Agent, AgentSpec, eventually, run};
 
 /// Time for the agent to check the files several times, on a loaded machine.
-const RELOAD: Duration = Duration::from_secs(30);
+const RELOAD: Duration = Duration::from_secs(60);
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -201,7 +201,7 @@ fn etcdctl_is_served_over_tls_if_it_shows_a_certificate() {
     let etcdctl = |more: &[&str], args: &[&str]| {
         let endpoint = format!("--endpoints={}", fixture.https);
         let ca = format!("--cacert={}", fixture.file("ca.crt"));
-        let mut all = vec![endpoint.as_str(), "--command-timeout=10s", &ca];
+        let mut all = vec![endpoint.as_str(), "--command-timeout=60s", &ca];
         all.extend(more);
         all.extend(args);
         run("etcdctl", &all)

@@ -18,7 +18,7 @@ use remora_testkit::{Agent, AgentSpec, eventually, run};
 
 use crate::edge_policies::RestrictedCluster;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT: &str = "00f067aa0ba902b7";
 

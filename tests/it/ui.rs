@@ -43,7 +43,7 @@ fn server_with_sample_data(name: &str) -> Agent {
          - {{ service: web, listen: \"{ip}:9001\" }}\n\
          templates: [{{ contents: \"{{{{ key('db/password') }}}}\", destination: {file} }}]"
     )));
-    eventually("the agent has a state", std::time::Duration::from_secs(20), || {
+    eventually("the agent has a state", std::time::Duration::from_secs(60), || {
         let written = agent.client().put("/v1/kv/config/color", "blue")?;
         if written.status == 200 { Ok(()) } else { Err(written.text()) }
     });

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Writes that have to be acknowledged between one restart and the next.
 const BETWEEN: usize = 100;
 

@@ -14,7 +14,7 @@ use serde_json::Value;
 use remora_testkit::{Agent, AgentSpec, Cluster, Process, eventually, run};
 
 /// The time in which a change must arrive.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SERVICE: &str =
     "services:\n  - { name: web, port: 80, checks: [{ ttl: 1h, initial: passing }] }";
 

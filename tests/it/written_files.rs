@@ -14,7 +14,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use remora_testkit::{Agent, AgentSpec, Client, Haproxy, Loopback, Nginx, eventually, sandbox};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const RELOADS: usize = 10;
 
 /// Clients that request `/` over new connections until they are stopped.

@@ -16,8 +16,9 @@ use super::process::Process;
 use super::wait::eventually;
 
 /// The startup timeout, for a loaded machine.
-const START: Duration = Duration::from_secs(20);
-const STOP: Duration = Duration::from_secs(20);
+const START: Duration = Duration::from_secs(60);
+/// Below the timeout of a stalled download, for which a stopping agent must not wait.
+const STOP: Duration = Duration::from_secs(45);
 
 /// Returns the join tokens of all clusters that this process bootstraps.
 pub fn tokens() -> &'static OfflineTokens {

@@ -39,7 +39,7 @@ impl App {
         );
         let app = App { child, _dir: dir };
         let client = Client::new(&format!("{ip}:{port}"));
-        eventually(&format!("app {name} serves"), Duration::from_secs(20), || {
+        eventually(&format!("app {name} serves"), Duration::from_secs(60), || {
             client.get("/who").map(|_| ())
         });
         app

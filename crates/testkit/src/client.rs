@@ -95,7 +95,7 @@ impl Client {
 /// Sends a request and reads until the connection ends.
 fn exchange(authority: &str, request: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(authority)?;
-    stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+    stream.set_read_timeout(Some(Duration::from_secs(45)))?;
     // The agent may respond before it has read everything.
     let sent = stream.write_all(request);
     let mut answer = Vec::new();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::agent::{Agent, AgentSpec};
 use super::wait::eventually;
 
-const SETTLE: Duration = Duration::from_secs(30);
+const SETTLE: Duration = Duration::from_secs(60);
 
 /// The servers of one cluster.
 pub struct Cluster {

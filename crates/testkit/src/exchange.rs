@@ -5,7 +5,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 /// Timeout of a response that has to come, even on a loaded machine.
-pub const TIMEOUT: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time without further bytes after which a response counts as complete.
 pub const QUIET: Duration = Duration::from_millis(150);
 

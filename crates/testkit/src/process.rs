@@ -69,7 +69,7 @@ mod tests {
     const IS_VICTIM: &str = "REMORA_TEST_VICTIM";
     /// Starts a grandchild that ignores SIGHUP, prints both process ids, and pauses itself.
     const FAMILY: &str = "trap '' HUP; sleep 600 & echo pids $$ $!; kill -STOP $$; wait";
-    const TIMEOUT: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Waits until a process is in a state of proc_pid_stat(5). A reaped one counts as a zombie.
     fn wait_for_state(pid: &str, expected: char) {

@@ -180,7 +180,7 @@ fn servers() -> [Agent; 2] {
     ));
     let watched = Agent::launch(spec);
     let client = watched.client();
-    eventually("the server leads", Duration::from_secs(20), || {
+    eventually("the server leads", Duration::from_secs(60), || {
         let answer = client.get("/v1/status/leader")?.text();
         if answer.contains(":8300") { Ok(()) } else { Err(answer) }
     });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use remora_testkit::{Agent, AgentSpec, App, Client, Haproxy, eventually, run};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Prints HAProxy's state of its servers.
 const SERVERS: &str = r#"

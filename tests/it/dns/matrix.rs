@@ -99,7 +99,7 @@ fn ask(program: &str, server: Ipv4Addr, options: &[&str], names: &[&str]) -> Vec
     for name in names {
         for kind in TYPES {
             let tries = if program == "dig" { "+tries=2" } else { "+retry=1" };
-            args.extend([&server, "-p", "8600", tries, "+time=5", "+norecurse"]);
+            args.extend([&server, "-p", "8600", tries, "+time=30", "+norecurse"]);
             args.extend(options);
             args.extend([*name, kind]);
         }

@@ -55,7 +55,7 @@ fn the_c_library_resolves_services_and_forwarded_names() {
          getent hosts 10.4.4.4",
         resolv.display()
     );
-    let found = eventually("names are found", Duration::from_secs(20), || {
+    let found = eventually("names are found", Duration::from_secs(60), || {
         run("unshare", &["--mount", "sh", "-c", &script])
     });
     assert_eq!(found.matches("10.4.4.4").count(), 7, "{found}");

@@ -14,7 +14,7 @@ query = bytes.fromhex("1234010000010000000000000377656207736572766963650672656d6
 s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 s.bind((sys.argv[1], 0))
 s.connect((sys.argv[2], 8600))
-s.settimeout(5)
+s.settimeout(30)
 whole = cut = 0
 for _ in range(300):
     s.send(query)

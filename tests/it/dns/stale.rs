@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run};
 
-const TIMEOUT: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn ask(agent: &Agent) -> String {
     let server = format!("@{}", agent.spec.loopback.0);

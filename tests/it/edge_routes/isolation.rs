@@ -90,7 +90,7 @@ fn a_stalled_follower_or_edge_delays_no_other_agent() {
     let follower = (leader + 1) % 3;
     cluster.servers[follower].pause();
     write_large_values(&cluster.servers[leader].client());
-    eventually("the live edge has left the paused server", Duration::from_secs(20), || {
+    eventually("the live edge has left the paused server", Duration::from_secs(60), || {
         let response = live.client().get("/v1/kv/web/large?raw")?;
         if response.body.first() == Some(&23) { Ok(()) } else { Err(response.status.to_string()) }
     });

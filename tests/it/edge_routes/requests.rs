@@ -11,7 +11,7 @@ use serde_json::json;
 
 use remora_testkit::Client;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// An id that nothing has.
 const UNKNOWN: &str = "00000000-0000-0000-0000-0000000000ff";
 

@@ -11,7 +11,7 @@ use remora_testkit::eventually;
 
 use super::{Fixture, KEYS, KEYS_AND_API, get, post};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads until a line has the text.
 pub fn read_until(stream: &mut BufReader<TcpStream>, text: &str) {

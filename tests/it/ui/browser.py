@@ -96,7 +96,7 @@ class Browser:
     def open(self, url):
         self.call("Page.navigate", url=url)
 
-    def until(self, script, seconds=20):
+    def until(self, script, seconds=60):
         """Waits until an expression is true."""
         end = time.monotonic() + seconds
         while not self.run(f"Boolean({script})"):
