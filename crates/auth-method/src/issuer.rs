@@ -7,8 +7,8 @@ use serde_json::Value;
 use tokio::time::timeout;
 use url::Url;
 
-use remora_health::document;
 use remora_model::limits;
+use remora_net::http::fetch_document;
 
 use super::config::Config;
 use super::key::Key;
@@ -72,7 +72,8 @@ impl Issuer {
 
     async fn get(&self, url: &str) -> Result<String, String> {
         let ca = (!self.ca.is_empty()).then_some(self.ca.as_str());
-        document(url, ca, limits::PEM_FILE, FETCH_TIMEOUT).await
+        let fetched = fetch_document(url, ca, limits::PEM_FILE, FETCH_TIMEOUT).await;
+        fetched.map_err(|error| error.to_string())
     }
 }
 

@@ -1,14 +1,14 @@
 //! HTTP/2 PING and gRPC health checks.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use h2::client::{self, Connection, SendRequest};
+use h2::client::{self, SendRequest};
 use h2::{Ping, RecvStream};
 use http::{HeaderMap, Request, header};
 
 use remora_model::{Health, TlsTarget};
-
-use super::address::normalize;
-use super::tcp_udp::{Io, Tls, while_driven};
+use remora_net::Connection;
+use remora_net::dial::{Dialer, normalize_address};
+use remora_net::http::client::while_driven;
 
 const ALPN: &[&[u8]] = &[b"h2"];
 /// Most bytes of a response that are kept. One of `grpc.health.v1` has a few bytes.
@@ -36,12 +36,19 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-async fn http2_handshake(io: Io) -> Result<(SendRequest<Bytes>, Connection<Io>), String> {
+async fn http2_handshake(
+    io: Connection,
+) -> Result<(SendRequest<Bytes>, client::Connection<Connection>), String> {
     client::handshake(io).await.map_err(|error| format!("http2: {error}"))
 }
 
-pub(super) async fn ping(tls: &Tls, address: &str, with: Option<&TlsTarget>) -> Result<(), String> {
-    let (_client, mut connection) = http2_handshake(tls.open(address, with, ALPN).await?).await?;
+pub(super) async fn ping(
+    dialer: &Dialer,
+    address: &str,
+    with: Option<&TlsTarget>,
+) -> Result<(), String> {
+    let io = dialer.open(address, with, ALPN).await.map_err(|error| error.to_string())?;
+    let (_client, mut connection) = http2_handshake(io).await?;
     let mut pinger =
         connection.ping_pong().ok_or("http2: cannot send a PING on this connection")?;
     let pong = while_driven(connection, pinger.ping(Ping::opaque())).await;
@@ -49,7 +56,7 @@ pub(super) async fn ping(tls: &Tls, address: &str, with: Option<&TlsTarget>) -> 
 }
 
 pub(super) async fn grpc(
-    tls: &Tls,
+    dialer: &Dialer,
     address: &str,
     service: &str,
     with: Option<&TlsTarget>,
@@ -60,8 +67,9 @@ pub(super) async fn grpc(
              while dialing {why}\""
         )
     };
-    let authority = normalize(address).map_err(unavailable)?;
-    let io = tls.open(&authority, with, ALPN).await.map_err(unavailable)?;
+    let authority = normalize_address(address).map_err(|error| unavailable(error.to_string()))?;
+    let io = dialer.open(&authority, with, ALPN).await;
+    let io = io.map_err(|error| unavailable(error.to_string()))?;
     let (mut client, connection) = http2_handshake(io).await.map_err(unavailable)?;
     let scheme = if with.is_some() { "https" } else { "http" };
     let request = Request::post(format!("{scheme}://{authority}/grpc.health.v1.Health/Check"))

@@ -3,7 +3,6 @@
 //! Independent of the catalog and the cluster: `registration` starts the checks and receives the
 //! findings.
 
-mod address;
 mod exec;
 mod flap_filter;
 mod http;
@@ -12,14 +11,13 @@ mod output;
 mod probe;
 mod probe_times;
 mod runner;
-mod tcp_udp;
 mod timers;
+mod udp;
 
 #[cfg(test)]
 mod tests;
 
 pub use flap_filter::{FlapFilter, FlapOutcome};
-pub use http::document;
 pub use output::{expired, truncate_note};
 pub use probe_times::{ProbeTime, ProbeTimes};
 pub use runner::{CheckUpdate, Runner, log_status_change};

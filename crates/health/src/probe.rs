@@ -5,8 +5,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use remora_model::{CheckDef, CheckKind, Health, Target};
+use remora_net::dial::Dialer;
 
-use super::{HealthError, exec, http, http2, tcp_udp};
+use super::{HealthError, exec, http, http2, udp};
 
 /// A check that this agent runs itself.
 #[derive(Debug, Clone)]
@@ -53,13 +54,13 @@ impl Probe {
 /// Runs probes, with the TLS configuration that all of them share.
 #[derive(Clone)]
 pub(super) struct Prober {
-    tls: tcp_udp::Tls,
+    dialer: Dialer,
 }
 
 impl Prober {
     pub(super) fn new() -> Result<Prober, HealthError> {
-        let tls = tcp_udp::Tls::new().map_err(|error| HealthError::Client(error.to_string()))?;
-        Ok(Prober { tls })
+        let dialer = Dialer::new().map_err(|error| HealthError::Client(error.to_string()))?;
+        Ok(Prober { dialer })
     }
 
     /// Runs a probe, which ends within its timeout.
@@ -69,7 +70,7 @@ impl Prober {
             // `exec` handles the timeout itself: it has to stop the program with all its children.
             Target::Exec { argv } => return exec::run(argv, probe.timeout, probe.keep).await,
             // Only the status has to arrive in time: the body may go on.
-            Target::Http(target) => http::run(&self.tls, target, probe.keep, until).await,
+            Target::Http(target) => http::run(&self.dialer, target, probe.keep, until).await,
             _ => timeout_at(until, self.probe_network(probe))
                 .await
                 .unwrap_or_else(|_| Err(probe.timeout_output())),
@@ -80,19 +81,20 @@ impl Prober {
     async fn probe_network(&self, probe: &Probe) -> Result<(Health, String), String> {
         match &probe.target {
             Target::Tcp { address, tls } => {
-                drop(self.tls.open(address, tls.as_ref(), &[]).await?);
+                let opened = self.dialer.open(address, tls.as_ref(), &[]).await;
+                drop(opened.map_err(|error| error.to_string())?);
                 Ok((Health::Passing, format!("TCP connect {address}: Success")))
             }
             Target::Udp { address } => {
-                tcp_udp::udp(address, probe.timeout).await?;
+                udp::run(address, probe.timeout).await?;
                 Ok((Health::Passing, format!("UDP connect {address}: Success")))
             }
             Target::H2Ping { address, tls } => {
-                http2::ping(&self.tls, address, tls.as_ref()).await?;
+                http2::ping(&self.dialer, address, tls.as_ref()).await?;
                 Ok((Health::Passing, "HTTP2 ping was successful".to_owned()))
             }
             Target::Grpc { address, service, tls } => {
-                http2::grpc(&self.tls, address, service, tls.as_ref()).await
+                http2::grpc(&self.dialer, address, service, tls.as_ref()).await
             }
             Target::Http(_) | Target::Exec { .. } => {
                 Err("this check is not a network probe".to_owned())

@@ -1,9 +1,11 @@
-//! The HTTP/1 and HTTP/2 server: accept loop, TLS, limits, graceful shutdown.
+//! The HTTP/1 and HTTP/2 server: accept loop, TLS, limits, graceful shutdown. Also a small client.
 
 mod audit_log;
 mod blocking_body;
 mod body;
+pub mod client;
 mod conn;
+mod document;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod grpc_status;
@@ -28,6 +30,7 @@ pub use blocking_body::written;
 pub use body::{BodyError, collect, pieces};
 pub use conn::detect_version::Rewind;
 pub use conn::drain_body::DrainableBody;
+pub use document::{DocumentError, fetch_document};
 pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
 pub use listener::{HttpListener, UnixSocketListener};
 pub use metrics::HttpMetrics;

@@ -1,6 +1,7 @@
-//! Networking: listeners, TLS, HTTP serving, name resolution, RPC.
+//! Networking: listeners, TLS, HTTP, name resolution, RPC.
 
 mod connect;
+pub mod dial;
 pub mod http;
 mod interfaces;
 mod listen;

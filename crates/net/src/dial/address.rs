@@ -1,6 +1,8 @@
-//! The addresses of checks, in the forms that Go's `net.Dial`, and therefore Consul, accepts.
+//! Addresses in the forms that Go's `net.Dial`, and therefore Consul, accepts.
 
 use std::borrow::Cow;
+
+use super::DialError;
 
 /// An empty host is this machine.
 const DEFAULT_HOST: &str = "localhost";
@@ -10,11 +12,11 @@ const WELL_KNOWN_SERVICES: &str = "ftp 21/tcp\nssh 22/tcp\ntelnet 23/tcp\nsmtp 2
     domain 53/udp\nhttp 80/tcp\npop3 110/tcp\nimap2 143/tcp\nhttps 443/tcp\nftps 990/tcp\n\
     imaps 993/tcp\npop3s 995/tcp";
 
-/// Returns the address as `host:port`, with a host and a numeric port. The error has Go's text.
-pub(super) fn normalize(address: &str) -> Result<String, String> {
+/// Returns the address as `host:port`, with a host and a numeric port.
+pub fn normalize_address(address: &str) -> Result<String, DialError> {
     let parts = address.rsplit_once(':').filter(|_| !address.ends_with(']'));
     let Some((host, port)) = parts.filter(|(_, port)| !port.is_empty()) else {
-        return Err(format!("dial tcp: address {address}: missing port in address"));
+        return Err(DialError::MissingPort(address.to_owned()));
     };
     let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         // Only an IPv6 address needs its brackets.
@@ -26,12 +28,12 @@ pub(super) fn normalize(address: &str) -> Result<String, String> {
     let number = number.or_else(|| find_port(&std::fs::read_to_string(SERVICES_FILE).ok()?, port));
     match number {
         Some(number) => Ok(format!("{host}:{number}")),
-        None => Err(format!("dial tcp: lookup tcp/{port}: unknown port")),
+        None => Err(DialError::UnknownPort(port.to_owned())),
     }
 }
 
 /// Returns the URL with the default host, if it has only a port.
-pub(super) fn with_default_host(url: &str) -> Cow<'_, str> {
+pub(crate) fn with_default_host(url: &str) -> Cow<'_, str> {
     let Some((scheme, rest)) = url.split_once("://") else { return url.into() };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let (user, host) = rest.split_at(authority.rfind('@').map_or(0, |at| at + 1));
@@ -66,7 +68,8 @@ mod tests {
             ("[::1]", "dial tcp: address [::1]: missing port in address"),
             ("db:65536", "dial tcp: lookup tcp/65536: unknown port"),
         ] {
-            assert_eq!(normalize(given).unwrap_or_else(|error| error), expected);
+            let text = normalize_address(given).unwrap_or_else(|error| error.to_string());
+            assert_eq!(text, expected);
         }
         assert_eq!(
             find_port("# x 1/tcp\npostgresql 5432/tcp postgres # db", "postgres"),

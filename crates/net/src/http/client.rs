@@ -1,10 +1,10 @@
-//! HTTP health checks: 2xx passes, 429 warns, everything else is critical.
+//! An HTTP/1 client for single requests. It behaves as Go's does, because Consul's health checks
+//! use that one: in its headers, its redirects and its error texts.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::io::{self, Write as _};
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -19,100 +19,107 @@ use tokio::time::{Instant, timeout_at};
 use url::Url;
 
 use remora_lifecycle::process::Tail;
-use remora_model::{Health, HttpTarget};
-use remora_net::http::url::decode;
-use remora_net::os_error_text;
+use remora_model::HttpTarget;
 
-use super::address::with_default_host;
-use super::tcp_udp::{Tls, while_driven};
+use super::url::decode;
+use crate::dial::{DialError, Dialer, with_default_host};
+use crate::os_error_text;
 
 /// Most redirects to follow, as in Go's clients, and so in Consul's.
 const REDIRECTS: usize = 10;
-const TIMEOUT_TEXT: &str = "no response within the timeout";
 
-/// Runs an HTTP check. The status has to arrive by `until`. The output has what arrived of the body
-/// by then, up to the last `keep` bytes.
-pub(super) async fn run(
-    tls: &Tls,
-    target: &HttpTarget,
-    keep: usize,
-    until: Instant,
-) -> Result<(Health, String), String> {
-    let fetched = fetch(tls, target, keep, until, Downgrade::Allowed).await;
-    let (status, body) = fetched.map_err(|why| failed(target, &why))?;
-    let health = match status.as_u16() {
-        200..=299 => Health::Passing,
-        429 => Health::Warning,
-        _ => Health::Critical,
-    };
-    let reason = status.canonical_reason().unwrap_or_default();
-    let (method, url) = (method(target), target.shown_url());
-    let code = status.as_u16();
-    Ok((health, format!("HTTP {method} {url}: {code} {reason} Output: {body}")))
+/// A request got no response. The text has the format of Go's clients.
+#[derive(Debug, thiserror::Error)]
+#[error("{method} {url:?}: {cause}")]
+pub struct FetchError {
+    method: String,
+    /// The URL with its password masked.
+    url: String,
+    cause: Box<RequestError>,
 }
 
-/// Fetches a document of at most `max` bytes. The server's certificate must be issued by an
-/// authority in `ca` (PEM), or without `ca` by one of the system's.
-pub async fn document(
-    url: &str,
-    ca: Option<&str>,
-    max: usize,
-    within: Duration,
-) -> Result<String, String> {
-    let tls = ca.map_or_else(Tls::new, Tls::with_authorities).map_err(|error| error.to_string())?;
-    let mut target = HttpTarget::get(url);
-    target.redirects = true;
-    let headers = [("User-Agent", "remora"), ("Accept", "application/json")];
-    let headers = headers.map(|(name, value)| (name.to_owned(), vec![value.to_owned()]));
-    target.headers = headers.into();
-    let fetched = fetch(&tls, &target, max + 1, Instant::now() + within, Downgrade::Refused).await;
-    match fetched.map_err(|why| failed(&target, &why))? {
-        (StatusCode::OK, body) if body.len() <= max => Ok(body),
-        (StatusCode::OK, _) => Err(format!("{url} has more than {max} bytes")),
-        (status, _) => Err(format!("{url} answers {status}")),
-    }
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("unsupported protocol scheme {0:?}")]
+    Scheme(String),
+    #[error(transparent)]
+    Url(#[from] url::ParseError),
+    #[error("invalid method {0:?}")]
+    Method(String),
+    #[error("{0:?} is not a valid header name")]
+    HeaderName(String),
+    #[error("header {name} cannot have the value {value:?}")]
+    HeaderValue { name: HeaderName, value: String },
+    #[error(transparent)]
+    Credentials(#[from] header::InvalidHeaderValue),
+    #[error(transparent)]
+    Malformed(#[from] http::Error),
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    #[error("no response within the timeout")]
+    Timeout,
+    #[error("{}", describe_http_error(.0))]
+    Http(#[from] hyper::Error),
+    #[error("it redirects to a URL without TLS")]
+    Downgrade,
+    #[error("stopped after {} redirects", REDIRECTS)]
+    TooManyRedirects,
 }
 
 /// The handling of a redirect from `https` to `http`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Downgrade {
+pub enum Downgrade {
     Allowed,
     Refused,
 }
 
-async fn fetch(
-    tls: &Tls,
+/// Sends a request, and returns the status and the body. The status has to arrive by `until`. The
+/// body is what arrived by then, up to the last `keep` bytes.
+pub async fn fetch(
+    dialer: &Dialer,
     target: &HttpTarget,
     keep: usize,
     until: Instant,
     downgrade: Downgrade,
-) -> Result<(StatusCode, String), String> {
-    let mut current = ProbeRequest::of(target)?;
+) -> Result<(StatusCode, String), FetchError> {
+    follow_redirects(dialer, target, keep, until, downgrade).await.map_err(|cause| FetchError {
+        method: capitalize_method(target),
+        url: target.shown_url().into_owned(),
+        cause: Box::new(cause),
+    })
+}
+
+async fn follow_redirects(
+    dialer: &Dialer,
+    target: &HttpTarget,
+    keep: usize,
+    until: Instant,
+    downgrade: Downgrade,
+) -> Result<(StatusCode, String), RequestError> {
+    let mut current = ClientRequest::of(target)?;
     for _ in 0..=REDIRECTS {
-        // Each request has a connection of its own: connecting is part of the check.
+        // Each request has a connection of its own: connecting is part of a health check.
         let with = (current.url.scheme() == "https").then_some(&target.tls);
-        let io = timeout_at(until, tls.open(&current.address(), with, &[])).await;
-        let io = io.map_err(|_| TIMEOUT_TEXT.to_owned())??;
+        let io = timeout_at(until, dialer.open(&current.address(), with, &[])).await;
+        let io = io.map_err(|_| RequestError::Timeout)??;
         let (mut client, connection) = http1::Builder::new()
             // Header names are capitalized as in Go's clients: an app may look for `X-Token` and
             // not for `x-token`.
             .title_case_headers(true)
             .handshake(TokioIo::new(io))
-            .await
-            .map_err(|error| why(&error))?;
+            .await?;
         let request = current.request()?;
         let exchange = async {
             let answer = timeout_at(until, client.send_request(request)).await;
-            let answer =
-                answer.map_err(|_| TIMEOUT_TEXT.to_owned())?.map_err(|error| why(&error))?;
+            let answer = answer.map_err(|_| RequestError::Timeout)??;
             if target.redirects
                 && let Some(next) = current.redirected(&answer)
             {
                 if downgrade == Downgrade::Refused && with.is_some() && next.url.scheme() != "https"
                 {
-                    return Err("it redirects to a URL without TLS".to_owned());
+                    return Err(RequestError::Downgrade);
                 }
-                return Ok::<_, String>(ControlFlow::Continue(next));
+                return Ok::<_, RequestError>(ControlFlow::Continue(next));
             }
             Ok(ControlFlow::Break((answer.status(), text(answer, keep, until).await)))
         };
@@ -121,7 +128,18 @@ async fn fetch(
             ControlFlow::Continue(next) => current = next,
         }
     }
-    Err(format!("stopped after {REDIRECTS} redirects"))
+    Err(RequestError::TooManyRedirects)
+}
+
+/// Drives an HTTP connection while `exchange` runs on it.
+pub async fn while_driven<T>(connection: impl Future, exchange: impl Future<Output = T>) -> T {
+    tokio::pin!(exchange);
+    tokio::select! {
+        biased;
+        done = &mut exchange => done,
+        // The exchange fails, too, when the connection ends, and has the better error.
+        _ = connection => exchange.await,
+    }
 }
 
 /// Returns the end of the body. The status counts even if the body breaks off or never ends.
@@ -137,33 +155,33 @@ async fn text(answer: Response<Incoming>, keep: usize, until: Instant) -> String
 
 /// A request. A redirect turns it into another one.
 #[derive(Clone)]
-struct ProbeRequest {
+struct ClientRequest {
     method: Method,
     url: Url,
     headers: HeaderMap,
     body: Bytes,
 }
 
-impl ProbeRequest {
-    fn of(target: &HttpTarget) -> Result<ProbeRequest, String> {
+impl ClientRequest {
+    fn of(target: &HttpTarget) -> Result<ClientRequest, RequestError> {
         let scheme = target.url.split_once("://").map_or("", |(scheme, _)| scheme);
         if !["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known)) {
-            return Err(format!("unsupported protocol scheme {scheme:?}"));
+            return Err(RequestError::Scheme(scheme.to_owned()));
         }
-        let url = Url::parse(&with_default_host(&target.url)).map_err(|error| error.to_string())?;
+        let url = Url::parse(&with_default_host(&target.url))?;
         let method = Method::from_bytes(method(target).as_bytes());
-        let method = method.map_err(|_| format!("invalid method {:?}", target.method))?;
+        let method = method.map_err(|_| RequestError::Method(target.method.clone()))?;
         let mut headers = headers(&target.headers)?;
         if !url.username().is_empty() && !headers.contains_key(header::AUTHORIZATION) {
             let pair = format!("{}:{}", url.username(), url.password().unwrap_or_default());
             let pair = decode(&pair, false).unwrap_or(pair.as_bytes().into());
             let shown = HeaderValue::from_str(&format!("Basic {}", BASE64.encode(pair)));
-            headers.insert(header::AUTHORIZATION, shown.map_err(|error| error.to_string())?);
+            headers.insert(header::AUTHORIZATION, shown?);
         }
         if target.body.is_empty() && matches!(method, Method::POST | Method::PUT | Method::PATCH) {
             headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
-        Ok(ProbeRequest { method, url, headers, body: Bytes::from(target.body.clone()) })
+        Ok(ClientRequest { method, url, headers, body: Bytes::from(target.body.clone()) })
     }
 
     /// Returns `host:port`, to which the request is sent.
@@ -172,8 +190,8 @@ impl ProbeRequest {
         format!("{}:{port}", self.url.host_str().unwrap_or_default())
     }
 
-    fn request(&self) -> Result<Request<Full<Bytes>>, String> {
-        let ProbeRequest { method, url, headers, body } = self;
+    fn request(&self) -> Result<Request<Full<Bytes>>, RequestError> {
+        let ClientRequest { method, url, headers, body } = self;
         let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
         let host = url.host_str().unwrap_or_default();
         let host = url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
@@ -181,15 +199,14 @@ impl ProbeRequest {
         if !headers.contains_key(header::HOST) {
             request = request.header(header::HOST, host);
         }
-        let request = request.body(Full::new(body.clone()));
-        let mut request = request.map_err(|error| error.to_string())?;
+        let mut request = request.body(Full::new(body.clone()))?;
         request.headers_mut().extend(headers.clone());
         Ok(request)
     }
 
     /// Returns the request that follows a redirect, as Go's clients do; none if the response isn't
     /// to be followed.
-    fn redirected(&self, answer: &Response<Incoming>) -> Option<ProbeRequest> {
+    fn redirected(&self, answer: &Response<Incoming>) -> Option<ClientRequest> {
         let status = answer.status().as_u16();
         let keeps_method = match status {
             301..=303 => matches!(self.method, Method::GET | Method::HEAD),
@@ -247,41 +264,42 @@ impl BodyTail {
     }
 }
 
-fn method(target: &HttpTarget) -> String {
+/// Returns the method of a target in upper case. The default is GET.
+pub fn method(target: &HttpTarget) -> String {
     if target.method.is_empty() { "GET".to_owned() } else { target.method.to_uppercase() }
 }
 
-/// Returns the output for a target that didn't respond, in the format of Go's clients.
-fn failed(target: &HttpTarget, why: &str) -> String {
+/// Returns the method as Go's clients write it in errors: `Get`.
+fn capitalize_method(target: &HttpTarget) -> String {
     let method = method(target).to_lowercase();
     let mut chars = method.chars();
     let first = chars.next().map(|c| c.to_ascii_uppercase());
-    let method: String = first.into_iter().chain(chars).collect();
-    format!("{method} {:?}: {why}", target.shown_url())
+    first.into_iter().chain(chars).collect()
 }
 
-/// Returns Consul's own headers, unless the check sets them.
-fn headers(wanted: &BTreeMap<String, Vec<String>>) -> Result<HeaderMap, String> {
+/// Returns Consul's own headers, unless the target sets them.
+fn headers(wanted: &BTreeMap<String, Vec<String>>) -> Result<HeaderMap, RequestError> {
     let mut headers = HeaderMap::new();
     headers.insert(header::USER_AGENT, HeaderValue::from_static("Consul Health Check"));
     headers.insert(header::ACCEPT, HeaderValue::from_static("text/plain, text/*, */*"));
     headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     for (name, values) in wanted {
-        let name: HeaderName =
-            name.parse().map_err(|_| format!("{name:?} is not a valid header name"))?;
+        let name: HeaderName = name.parse().map_err(|_| RequestError::HeaderName(name.clone()))?;
         headers.remove(&name);
         for value in values {
-            let value = HeaderValue::from_str(value)
-                .map_err(|_| format!("header {name} cannot have the value {value:?}"))?;
+            let value = HeaderValue::from_str(value).map_err(|_| RequestError::HeaderValue {
+                name: name.clone(),
+                value: value.clone(),
+            })?;
             headers.append(name.clone(), value);
         }
     }
     Ok(headers)
 }
 
-/// Returns the reason why there was no response, for the check's output.
-fn why(error: &hyper::Error) -> String {
+/// Returns the reason why there was no response.
+fn describe_http_error(error: &hyper::Error) -> String {
     let io = error.source().and_then(|source| source.downcast_ref::<io::Error>());
     match io {
         Some(io) => os_error_text(io),
@@ -302,6 +320,29 @@ mod tests {
         let mut tail = BodyTail::new(keep, gzip);
         sent.chunks(7).for_each(|chunk| tail.push(chunk));
         tail.into_text()
+    }
+
+    #[tokio::test]
+    async fn an_invalid_request_is_reported_in_gos_format() {
+        let get = || HttpTarget::get("http://u:secret@127.0.0.1:1/");
+        let with_header = |name: &str, value: &str| HttpTarget {
+            headers: [(name.to_owned(), vec![value.to_owned()])].into(),
+            ..get()
+        };
+        let cases = [
+            (HttpTarget::get("ftp://127.0.0.1/"), "Get", r#"unsupported protocol scheme "ftp""#),
+            (HttpTarget::get("http://127.0.0.1:x/"), "Get", "invalid port number"),
+            (HttpTarget { method: "a B".to_owned(), ..get() }, "A b", r#"invalid method "a B""#),
+            (with_header("a b", "c"), "Get", r#""a b" is not a valid header name"#),
+            (with_header("A", "\n"), "Get", r#"header a cannot have the value "\n""#),
+        ];
+        let dialer = Dialer::new().unwrap();
+        for (target, method, cause) in cases {
+            let fetched = fetch(&dialer, &target, 1, Instant::now(), Downgrade::Allowed).await;
+            let text = fetched.unwrap_err().to_string();
+            assert_eq!(text, format!("{method} {:?}: {cause}", target.shown_url()));
+            assert!(!text.contains("secret"), "{text}");
+        }
     }
 
     #[test]
