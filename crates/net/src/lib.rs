@@ -32,7 +32,7 @@ pub use rpc::network::{ByteStream, Connection, PeerListener, PeerNetwork, Tcp};
 pub use socket_store::SocketStore;
 pub use source_limit::{SourceLimit, SourcePermit};
 pub use tls::client_files::ClientFiles;
-pub use tls::connector::TlsConnector;
+pub use tls::connector::{HandshakeError, TlsConnector};
 pub use tls::pem::PemError;
 
 pub use os_error::{is_not_http, is_not_tls, os_error_text, reason, tls_error_text};

@@ -29,6 +29,15 @@ pub struct ResolveError {
     pub why: String,
 }
 
+/// Why a host has no address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum LookupError {
+    #[error("no such host")]
+    NoSuchHost,
+    #[error(transparent)]
+    Server(AskError),
+}
+
 /// Returns all addresses of `host:port`, those first that this machine has a route to. An IP
 /// address is returned as it is. Takes as long as `/etc/resolv.conf` allows.
 pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, ResolveError> {
@@ -39,7 +48,7 @@ pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, ResolveError> {
     let (host, port) =
         name.rsplit_once(':').ok_or_else(|| failed("it has no port: use host:port".to_owned()))?;
     let port: u16 = port.parse().map_err(|_| failed(format!("{port:?} is not a port")))?;
-    let found = HOST.addresses(host).await.map_err(failed)?;
+    let found = HOST.addresses(host).await.map_err(|error| failed(error.to_string()))?;
     Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }
 
@@ -50,7 +59,7 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
-    pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, LookupError> {
         if is_localhost(host) {
             return Ok(loopback());
         }
@@ -67,12 +76,12 @@ impl Resolver {
                 // A server that does not respond for one name does not respond for the next one
                 // either.
                 Err(error @ (AskError::Silent(_) | AskError::Unreachable(..))) => {
-                    return Err(error.to_string());
+                    return Err(LookupError::Server(error));
                 }
                 Err(error) => _ = failure.get_or_insert(error),
             }
         }
-        Err(failure.map_or_else(|| "no such host".to_owned(), |error| error.to_string()))
+        Err(failure.map_or(LookupError::NoSuchHost, LookupError::Server))
     }
 }
 

@@ -26,7 +26,7 @@ use crate::Connection;
 pub use auth::identity::{
     Binding, LocalCertificate, Peer, PeerAuthenticator, PeerCaller, PeerRejected, VerifiedPeer,
 };
-pub use auth::tls::PeerTls;
+pub use auth::tls::{ChannelRefused, PeerTls};
 pub use dedicated::{BareConnection, DedicatedConnection};
 pub use pool::ConnectionPool;
 pub use server::{Service, serve};

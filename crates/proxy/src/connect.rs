@@ -85,7 +85,8 @@ impl Connector {
         let Some(tls) = &self.tls else { return Ok(Stream::Tcp(stream)) };
         let name = self.server_name.as_deref().unwrap_or(&endpoint.host);
         let secured = timeout(limit, tls.connect(name, alpn.protocols(), stream)).await;
-        let secured = secured.map_err(|_| format!("no TLS handshake within {limit:?}"))??;
+        let secured = secured.map_err(|_| format!("no TLS handshake within {limit:?}"))?;
+        let secured = secured.map_err(|error| error.to_string())?;
         Ok(Stream::Tls(Box::new(TlsStream::Client(secured))))
     }
 

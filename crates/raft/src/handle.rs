@@ -25,7 +25,7 @@ use remora_telemetry::{Gauge, Metrics};
 use super::clock::ClusterClock;
 use super::config::Config;
 use super::election_turns::run_elections;
-use super::error::{MembershipError, OpenError, ProposeError, ReadIndexError};
+use super::error::{MembershipError, OpenError, ProposeError, ReadIndexError, TakeSnapshotError};
 use super::feature_level::FeatureLevelGuard;
 use super::maintenance::{Maintenance, take_snapshot};
 use super::metrics::{RaftMetrics, publish_status};
@@ -446,7 +446,7 @@ impl RaftHandle {
     }
 
     /// Writes a snapshot of the present state, and purges the log before it except for a tail.
-    pub async fn snapshot_now(&self) -> Result<(), String> {
+    pub async fn snapshot_now(&self) -> Result<(), TakeSnapshotError> {
         take_snapshot(&self.inner.core, self.inner.service.store()).await
     }
 

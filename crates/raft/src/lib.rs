@@ -29,7 +29,7 @@ mod tests;
 mod types;
 
 pub use config::{Config, LogSizes};
-pub use error::{MembershipError, OpenError, ProposeError, ReadIndexError};
+pub use error::{MembershipError, OpenError, ProposeError, ReadIndexError, TakeSnapshotError};
 pub use force_recovery::RecoveredLog;
 pub use handle::{PreparedRaft, RaftHandle};
 pub use network::client::Transport;

@@ -13,6 +13,7 @@ use remora_net::rpc::RpcChannel;
 use remora_telemetry::Gauge;
 
 use super::config::LogSizes;
+use super::error::TakeSnapshotError;
 use super::handle::Core;
 use super::network::client::Transport;
 use super::network::messages::{self, Request, Response};
@@ -68,7 +69,7 @@ impl Maintenance {
         });
     }
 
-    async fn snapshot(&self, taken_at: &mut u64) -> Result<(), String> {
+    async fn snapshot(&self, taken_at: &mut u64) -> Result<(), TakeSnapshotError> {
         let written = self.pressure.written();
         let last = self.store.newest().map_or(0, |newest| newest.sum.bytes);
         let grown = written - *taken_at;
@@ -114,15 +115,18 @@ impl Maintenance {
 
 /// Writes a snapshot of the present state and tells openraft, which then purges the log before it.
 /// The file is written first, because openraft stops for good if it fails to build a snapshot.
-pub(super) async fn take_snapshot(core: &Core, store: &SnapshotStore) -> Result<(), String> {
+pub(super) async fn take_snapshot(
+    core: &Core,
+    store: &SnapshotStore,
+) -> Result<(), TakeSnapshotError> {
     let view = core.with_state_machine(|machine| Box::pin(std::future::ready(machine.view())));
-    let (meta, state) = view.await.map_err(|fatal| fatal.to_string())?;
+    let (meta, state) =
+        view.await.map_err(|fatal| TakeSnapshotError::Stopped(fatal.to_string()))?;
     let newest = store.newest().and_then(|newest| newest.meta.last_log_id);
     if meta.last_log_id <= newest {
         return Ok(());
     }
     let store = store.clone();
-    let written = run_blocking(move || store.save(&meta, &state));
-    written.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    core.trigger().snapshot().await.map_err(|fatal| fatal.to_string())
+    run_blocking(move || store.save(&meta, &state)).await??;
+    core.trigger().snapshot().await.map_err(|fatal| TakeSnapshotError::Stopped(fatal.to_string()))
 }

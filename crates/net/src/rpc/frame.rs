@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use remora_model::limits;
 
 use super::auth::connections::ConnectionGuard;
-use super::auth::tls::{PeerTls, describe_tls_error};
+use super::auth::tls::{ChannelRefused, PeerTls, describe_tls_error};
 use super::{PeerCaller, RpcChannel};
 use crate::http::Rewind;
 use crate::{Connection, PeerNetwork};
@@ -277,10 +277,11 @@ pub(super) async fn accept(
         };
         let channel = read_hello(hello)?;
         let admitted = match peer_tls.admits(secured.peer, secured.late, channel) {
-            Ok(()) if !offers(channel) => Err(format!("{channel:?} is not served here")),
+            Ok(()) if !offers(channel) => Err(ChannelRefused::NotServed(channel)),
             admitted => admitted,
         };
-        if let Err(why) = admitted {
+        if let Err(refusal) = admitted {
+            let why = refusal.to_string();
             writer.send(&Frame::new(Kind::Refused, 0, why.clone().into())).await?;
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }

@@ -169,7 +169,7 @@ impl Host {
     }
 
     async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
-        self.resolver.addresses(host).await
+        self.resolver.addresses(host).await.map_err(|error| error.to_string())
     }
 }
 
@@ -214,7 +214,7 @@ async fn the_hosts_file_comes_first_and_needs_no_server() {
     let dns = HostDns::of(&host.dir.path().join("none"), 1);
     let bare = Resolver { hosts: host.dir.path().join("none"), dns };
     assert_eq!(bare.addresses("localhost").await.unwrap()[0], ips(&["127.0.0.1"])[0]);
-    let why = bare.addresses("db.test").await.unwrap_err();
+    let why = bare.addresses("db.test").await.unwrap_err().to_string();
     assert!(why.contains("127.0.0.1:1") || why.contains("[::1]:1"), "{why}");
 }
 

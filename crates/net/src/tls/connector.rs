@@ -1,6 +1,7 @@
 //! TLS connections to servers. The certificates are read again while the agent runs, as they are
 //! renewed.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,19 @@ use crate::os_error::{reason, tls_error_text};
 /// How old the certificates may be for a new connection.
 const RELOAD_AFTER: Duration = Duration::from_secs(60);
 
+/// Why a TLS handshake with a server failed.
+#[derive(Debug, thiserror::Error)]
+pub enum HandshakeError {
+    #[error("{0:?} is not a valid TLS server name")]
+    ServerName(String),
+    #[error("TLS: {}", describe_error(.0))]
+    Failed(io::Error),
+}
+
+fn describe_error(error: &io::Error) -> String {
+    tls_error_text(error).unwrap_or_else(|| reason(error))
+}
+
 /// Opens TLS connections as a client, and reloads its certificate files periodically.
 pub struct TlsConnector {
     files: ClientFiles,
@@ -32,22 +46,20 @@ impl TlsConnector {
     }
 
     /// Performs the handshake. `name`: the name that the server's certificate must have.
-    /// `protocols`: those that are offered (ALPN). The error is a text for users.
+    /// `protocols`: those that are offered (ALPN).
     pub async fn connect(
         &self,
         name: &str,
         protocols: &[&[u8]],
         stream: TcpStream,
-    ) -> Result<TlsStream<TcpStream>, String> {
+    ) -> Result<TlsStream<TcpStream>, HandshakeError> {
         let server = ServerName::try_from(name.to_owned())
-            .map_err(|_| format!("{name:?} is not a valid TLS server name"))?;
+            .map_err(|_| HandshakeError::ServerName(name.to_owned()))?;
         let mut config = ClientConfig::clone(&*self.current().await);
         config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         let connected =
             tokio_rustls::TlsConnector::from(Arc::new(config)).connect(server, stream).await;
-        connected.map_err(|error| {
-            format!("TLS: {}", tls_error_text(&error).unwrap_or_else(|| reason(&error)))
-        })
+        connected.map_err(HandshakeError::Failed)
     }
 
     /// Returns the configuration, and reads the files again if it is old. If they cannot be read

@@ -1,5 +1,6 @@
 //! Answers Raft's requests of other servers.
 
+use std::fmt::Display;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use tokio::sync::{Mutex, watch};
 
 use remora_lifecycle::run_blocking;
 
-use super::codec::PlainVote;
+use super::codec::{CodecError, PlainVote};
 use super::lost_log::LogExtent;
 use super::messages::{self, Append, Chunk, ChunkReply, Request, Response};
 use crate::storage::log_store::LogStore;
@@ -21,6 +22,22 @@ use crate::storage::wal::FillLevel;
 use crate::types::{Snapshot, SnapshotMeta, Types};
 
 type Core = openraft::Raft<Types, StateMachine>;
+
+/// Why a request failed. Its sender receives the text in `Response::Failed`.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error(transparent)]
+    Malformed(#[from] CodecError),
+    #[error("the disk is full")]
+    DiskFull,
+    #[error("another leader has taken over")]
+    LeaderChanged,
+    /// A snapshot cannot be stored or read back.
+    #[error(transparent)]
+    Snapshot(#[from] io::Error),
+    #[error("{0}")]
+    Stopped(String),
+}
 
 /// Handles the Raft requests of other servers.
 #[derive(Clone)]
@@ -71,27 +88,28 @@ impl RaftService {
         async move {
             let answer = match request {
                 Ok(request) => service.answer(request).await,
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(RequestError::Malformed(error)),
             };
-            messages::encode(&answer.unwrap_or_else(Response::Failed))
+            messages::encode(&answer.unwrap_or_else(|error| Response::Failed(error.to_string())))
         }
     }
 
-    async fn answer(&self, request: Request) -> Result<Response, String> {
+    async fn answer(&self, request: Request) -> Result<Response, RequestError> {
         match request {
             Request::Append(append) => self.append(append).await,
             Request::Vote(ballot) => {
-                let reply = self.core.vote(ballot.request(self.log.vote())).await.map_err(text)?;
+                let reply =
+                    self.core.vote(ballot.request(self.log.vote())).await.map_err(stopped)?;
                 Ok(Response::Vote((&reply).into(), self.extent()))
             }
             Request::PreVote(ballot) => {
-                let reply = self.core.pre_vote(ballot.request(None)).await.map_err(text)?;
+                let reply = self.core.pre_vote(ballot.request(None)).await.map_err(stopped)?;
                 Ok(Response::Vote((&reply).into(), self.extent()))
             }
             Request::Chunk(chunk) => self.chunk(chunk).await,
             Request::Transfer(transfer) => {
                 let reply = self.core.handle_transfer_leader(transfer.into()).await;
-                Ok(Response::Transfer(reply.map_err(text)?.into()))
+                Ok(Response::Transfer(reply.map_err(stopped)?.into()))
             }
             Request::Lost(log) => {
                 if log.incarnation == self.incarnation {
@@ -103,31 +121,31 @@ impl RaftService {
         }
     }
 
-    async fn append(&self, append: Append) -> Result<Response, String> {
+    async fn append(&self, append: Append) -> Result<Response, RequestError> {
         // openraft stops for good when an append fails, so an append that would fail must not reach
         // it.
         if append.has_entries() && self.pressure.refuses(append.size()) {
-            return Err(FULL.to_owned());
+            return Err(RequestError::DiskFull);
         }
-        let request: AppendEntriesRequest<Types> = append.try_into().map_err(text)?;
+        let request: AppendEntriesRequest<Types> = append.try_into()?;
         let term = request.vote.leader_id().term;
-        let result = self.core.append_entries(request).await.map_err(text)?;
+        let result = self.core.append_entries(request).await.map_err(stopped)?;
         if let Ok(Some(last)) = &result
             && !self.log.keeps(last)
         {
-            return Err(FULL.to_owned());
+            return Err(RequestError::DiskFull);
         }
         let extent = match result {
             Err(AppendError::HigherVote(_)) => self.extent(),
             _ => {
-                let next = self.log.next_in(term).ok_or("another leader has taken over")?;
+                let next = self.log.next_in(term).ok_or(RequestError::LeaderChanged)?;
                 LogExtent { next, ..self.extent() }
             }
         };
         Ok(Response::Append(result.into(), extent))
     }
 
-    async fn chunk(&self, chunk: Chunk) -> Result<Response, String> {
+    async fn chunk(&self, chunk: Chunk) -> Result<Response, RequestError> {
         let _turn = self.receive_lock.lock().await;
         let Chunk { vote, snapshot_id, offset, bytes } = chunk;
         // The leader has not received the response to the last chunk. openraft ignores a snapshot
@@ -138,7 +156,7 @@ impl RaftService {
         if self.pressure.is_short() {
             // The received chunks take up room that the log needs.
             self.store.forget(&snapshot_id);
-            return Err(FULL.to_owned());
+            return Err(RequestError::DiskFull);
         }
         let store = self.store.clone();
         let received =
@@ -160,22 +178,21 @@ impl RaftService {
         vote: PlainVote,
         meta: SnapshotMeta,
         snapshot: SnapshotSource,
-    ) -> Result<Response, String> {
+    ) -> Result<Response, RequestError> {
         let snapshot = Snapshot { meta, snapshot };
-        let answer = self.core.install_full_snapshot(vote.into(), snapshot).await.map_err(text)?;
+        let answer =
+            self.core.install_full_snapshot(vote.into(), snapshot).await.map_err(stopped)?;
         Ok(Response::Chunk(ChunkReply::Installed(PlainVote::from(&answer.vote))))
     }
 }
 
-/// The error for any request that needs room on a full disk.
-const FULL: &str = "the disk is full";
-
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    run_blocking(work).await.map_err(text)?.map_err(text)
+) -> io::Result<T> {
+    run_blocking(work).await?
 }
 
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
+/// Converts an error of openraft, which fails a request only once it has stopped.
+fn stopped(error: impl Display) -> RequestError {
+    RequestError::Stopped(error.to_string())
 }

@@ -12,7 +12,7 @@ use rustls::{AlertDescription, ConnectionCommon, Error};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use remora_lifecycle::Repeats;
-use remora_model::limits;
+use remora_model::{Role, limits};
 
 use super::connections::{ConnectionGuard, ConnectionRegistry};
 use super::handshakes::{HandshakeSlot, Handshakes};
@@ -49,6 +49,19 @@ pub struct SecuredConnection {
     pub late: bool,
     pub binding: Binding,
     pub guard: ConnectionGuard,
+}
+
+/// Why a caller may not use a channel. The caller receives the text.
+#[derive(Debug, thiserror::Error)]
+pub enum ChannelRefused {
+    #[error("{0:?} is not for agents without a certificate")]
+    NoCertificate(RpcChannel),
+    #[error("the certificate has expired")]
+    Expired,
+    #[error("{:?} is not for the role {}", .0, .1.as_str())]
+    WrongRole(RpcChannel, Role),
+    #[error("{0:?} is not served here")]
+    NotServed(RpcChannel),
 }
 
 impl PeerTls {
@@ -108,14 +121,14 @@ impl PeerTls {
         caller: Option<Peer>,
         late: bool,
         channel: RpcChannel,
-    ) -> Result<(), String> {
+    ) -> Result<(), ChannelRefused> {
         let authenticator = &self.shared.authenticator;
         match caller {
             _ if channel == RpcChannel::Join => Ok(()),
-            None => Err(format!("{channel:?} is not for agents without a certificate")),
-            Some(_) if late => Err("the certificate has expired".to_owned()),
+            None => Err(ChannelRefused::NoCertificate(channel)),
+            Some(_) if late => Err(ChannelRefused::Expired),
             Some(peer) if authenticator.admits(peer, channel) => Ok(()),
-            Some(peer) => Err(format!("{channel:?} is not for the role {}", peer.role.as_str())),
+            Some(peer) => Err(ChannelRefused::WrongRole(channel, peer.role)),
         }
     }
 

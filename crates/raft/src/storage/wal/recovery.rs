@@ -125,7 +125,7 @@ fn read_frames(
             if let Record::Entry(position, _) = &record {
                 found.last_index = found.last_index.max(Some(position.index));
             }
-            recovered.apply(record).map_err(|why| corrupt(found.end, why))?;
+            recovered.apply(record).map_err(|error| corrupt(found.end, error.to_string()))?;
         }
         (found.last, found.end) = (found.end, frame.next);
         found.next_frame += 1;

@@ -16,6 +16,14 @@ pub struct Recovered {
     pub entries: VecDeque<(Position, Bytes)>,
 }
 
+/// An entry whose index does not follow that of the entry before it.
+#[derive(Debug, thiserror::Error)]
+#[error("entry {index} follows {previous}")]
+pub(super) struct OutOfOrder {
+    index: u64,
+    previous: u64,
+}
+
 impl Recovered {
     /// Returns the position of the last entry, purged or not.
     pub fn last(&self) -> Option<Position> {
@@ -28,14 +36,14 @@ impl Recovered {
         behind.map(|(at, payload)| Record::Entry(*at, payload.clone()).size() as u64).sum()
     }
 
-    /// Applies one record. Returns the reason if it cannot follow the records before it.
-    pub(super) fn apply(&mut self, record: Record) -> Result<(), String> {
+    /// Applies one record. Fails if it cannot follow the records before it.
+    pub(super) fn apply(&mut self, record: Record) -> Result<(), OutOfOrder> {
         match record {
             Record::Entry(position, payload) => {
                 if let Some((last, _)) = self.entries.back()
                     && position.index != last.index + 1
                 {
-                    return Err(format!("entry {} follows {}", position.index, last.index));
+                    return Err(OutOfOrder { index: position.index, previous: last.index });
                 }
                 self.entries.push_back((position, payload));
             }
