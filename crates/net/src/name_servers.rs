@@ -1,5 +1,16 @@
 //! Queries name servers in order, as resolv.conf(5) describes. The next server is tried after a
 //! timeout, SERVFAIL, NOTIMP or REFUSED.
+//!
+//! hickory-resolver (0.26.4) does not serve, even with `UserProvidedOrder` and one request at a
+//! time. In its `PoolState::try_send`:
+//!
+//! - `timeout` is the deadline for all servers together, and also the timeout of each one. A first
+//!   server that drops queries uses it up, and every retry starts there again, so the second server
+//!   is never asked. Our test: `a_silent_server_is_asked_after_the_others_for_a_while`.
+//! - SERVFAIL leads to the next server, but REFUSED, NOTIMP and a referral end the query. Our test:
+//!   `the_next_server_is_asked_where_one_fails`.
+//! - A truncated answer is discarded if TCP fails. Our test:
+//!   `a_truncated_answer_is_returned_if_tcp_fails`.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,4 +1,7 @@
 //! Resolves `host:port` as the host does.
+//!
+//! hickory-resolver (0.26.4) reads `/etc/resolv.conf` and `/etc/hosts` only when it is built, and
+//! ignores `rotate` and `use-vc`. `name_servers` says what else it lacks.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};

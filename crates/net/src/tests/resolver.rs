@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
@@ -130,6 +131,23 @@ async fn queries_fall_back_to_tcp_if_truncated_and_to_no_edns_if_unsupported() {
     }
 }
 
+#[tokio::test]
+async fn a_truncated_answer_is_returned_if_tcp_fails() {
+    // The second query is the one over TCP: its connection is closed without a response.
+    let has_responded = AtomicBool::new(false);
+    let respond = move |_: &Message, _: &Query| {
+        if has_responded.swap(true, Ordering::Relaxed) {
+            MockResponse::Nothing
+        } else {
+            MockResponse::Cut(ips(&["10.0.0.1", "10.0.0.2"]))
+        }
+    };
+    let server = NameServer::start("127.0.0.1", 0, respond).await;
+    let answer = servers(&[server.addr], 1).ask(&query("db.test.")).await.unwrap();
+    assert!(answer.metadata.truncation);
+    assert_eq!(answer.answers.len(), 1);
+}
+
 /// Two name servers, and a host that uses them.
 struct Host {
     dir: TempDir,
@@ -208,6 +226,8 @@ async fn the_hosts_file_comes_first_and_needs_no_server() {
     assert_eq!(host.addresses("my_db").await, Ok(ips(&["10.1.1.1"])));
     assert_eq!(host.addresses("db.example.").await, Ok(ips(&["10.1.1.2"])));
     assert!(host.servers[0].asked().is_empty());
+    fs::write(host.dir.path().join("hosts"), "10.1.1.3 db\n").unwrap();
+    assert_eq!(host.addresses("db").await, Ok(ips(&["10.1.1.3"])), "a change counts at once");
     let local = host.addresses("app.localhost").await.unwrap();
     assert_eq!(local[0], ips(&["127.0.0.1"])[0]);
     // An empty image has neither file: the server on this host is asked, as by any program.
