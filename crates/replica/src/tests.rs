@@ -3,6 +3,11 @@
 mod feed;
 mod topics;
 
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake, Waker};
+
 use bytes::Bytes;
 
 use remora_model::{Applied, ClusterTime, Folded, LeaseId, NodeName, Role, ServiceDef, Source};
@@ -82,6 +87,26 @@ pub(super) fn instance(node: &str, id: &str, service: &str, port: i32) -> Catalo
     CatalogOp::PutInstance { node: Folded::new(node), def, source: Source::Api }
 }
 
+/// Asserts that `wait` is pending, and that `change` wakes its task and completes it.
+pub(super) fn assert_wakes(wait: impl Future<Output = ()>, change: impl FnOnce()) {
+    struct WakeFlag(AtomicBool);
+
+    impl Wake for WakeFlag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    let flag = Arc::new(WakeFlag(AtomicBool::new(false)));
+    let waker = Waker::from(flag.clone());
+    let mut context = Context::from_waker(&waker);
+    let mut wait = pin!(wait);
+    assert!(wait.as_mut().poll(&mut context).is_pending(), "it ends before the change");
+    change();
+    assert!(flag.0.load(Ordering::Relaxed), "the task is not woken");
+    assert!(wait.as_mut().poll(&mut context).is_ready(), "it does not end after the change");
+}
+
 #[test]
 fn readers_see_nothing_before_publish_and_all_after() {
     let (mut writer, replica) = bootstrapped();
@@ -97,16 +122,13 @@ fn readers_see_nothing_before_publish_and_all_after() {
     assert_eq!(*replica.applied().borrow(), after.applied());
 }
 
-#[tokio::test]
-async fn a_blank_entry_wakes_waiters_for_its_index() {
+#[test]
+fn a_blank_entry_wakes_waiters_for_its_index() {
     let (mut writer, replica) = bootstrapped();
     let next = Applied { term: 2, index: writer.state().applied().index + 1 };
-    let waiter = tokio::spawn({
-        let replica = replica.clone();
-        async move { replica.wait_for(next.index).await }
+    assert_wakes(replica.wait_for(next.index), || {
+        writer.blank(next);
+        writer.publish();
     });
-    writer.blank(next);
-    writer.publish();
-    waiter.await.unwrap();
     assert_eq!(replica.snapshot().applied(), next);
 }

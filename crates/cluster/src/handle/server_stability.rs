@@ -111,16 +111,13 @@ mod tests {
     #[tokio::test]
     async fn the_watch_task_notices_each_change() {
         let cluster = Cluster::solo(NodeName::new("n1").expect("a name"));
-        report(&cluster, Health::Passing).await;
-        let server_stability = std::sync::Arc::new(ServerStability::new(UNIX_EPOCH));
-        let (watching, replica) = (server_stability.clone(), cluster.replica.clone());
-        tokio::spawn(async move { watching.watch(&replica).await });
-        while server_stability.seen().get(&NodeId(1)).is_none_or(|seen| !seen.is_up) {
-            tokio::task::yield_now().await;
-        }
-        report(&cluster, Health::Critical).await;
-        while server_stability.seen().get(&NodeId(1)).is_none_or(|seen| seen.is_up) {
-            tokio::task::yield_now().await;
+        let server_stability = ServerStability::new(UNIX_EPOCH);
+        let mut watching = std::pin::pin!(server_stability.watch(&cluster.replica));
+        for status in [Health::Passing, Health::Critical, Health::Passing] {
+            report(&cluster, status).await;
+            assert!(futures::poll!(watching.as_mut()).is_pending());
+            let is_up = server_stability.seen().get(&NodeId(1)).map(|seen| seen.is_up);
+            assert_eq!(is_up, Some(status == Health::Passing));
         }
     }
 }

@@ -93,7 +93,9 @@ mod tests {
             Ok(())
         });
         // Paused time does not advance by itself while a blocking task runs.
+        let start = std::time::Instant::now();
         while receiver.is_empty() {
+            assert!(start.elapsed().as_secs() < 60, "the writer is still blocked");
             tokio::time::advance(limits::DOWNLOAD_STALL_TIMEOUT).await;
         }
         assert_eq!(receiver.recv().await, Some(true));
@@ -103,15 +105,12 @@ mod tests {
     async fn the_writer_fails_once_the_client_disconnects() {
         let (told, hears) = tokio::sync::oneshot::channel();
         let pieces = written(10, move |out| {
-            let failed = loop {
-                if let Err(error) = out.write_all(&[0; 10]) {
-                    break error.kind();
-                }
-            };
+            // More than the buffer holds, so the writer cannot finish before the client is gone.
+            let failed = out.write_all(&[0; 10 * (WAITING + 1)]).map_err(|error| error.kind());
             let _ = told.send(failed);
             Ok(())
         });
         drop(pieces);
-        assert_eq!(hears.await, Ok(io::ErrorKind::BrokenPipe));
+        assert_eq!(hears.await, Ok(Err(io::ErrorKind::BrokenPipe)));
     }
 }

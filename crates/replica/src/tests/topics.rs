@@ -1,7 +1,5 @@
 //! Tests of the subscriptions that each change wakes.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::FutureExt;
 
@@ -10,7 +8,7 @@ use remora_state::{
     CatalogOp, Command, DeleteRange, KeyRange, SnapshotScope, State, Topic, presence_check,
 };
 
-use super::{bootstrapped, instance, node, put, run, take};
+use super::{assert_wakes, bootstrapped, instance, node, put, run, take};
 use crate::{Replica, Watch};
 
 /// Returns whether the subscription was woken since the last call.
@@ -177,33 +175,30 @@ fn a_watch_that_is_dropped_leaves_nothing_behind() {
     assert!(replica.shared.topics.is_empty());
 }
 
-#[tokio::test]
-async fn ten_thousand_watches_of_one_topic_all_wake() {
+#[test]
+fn ten_thousand_watches_of_one_topic_all_wake() {
     let (mut writer, replica) = bootstrapped();
     let mut waiting: Vec<Watch> = (0..10_000).map(|_| replica.watch([prefix("a")])).collect();
     run(&mut writer, put("a", "1"));
-    for watch in &mut waiting {
-        watch.changed().await;
-    }
+    assert!(waiting.iter_mut().all(woken));
     drop(waiting);
     assert!(replica.shared.topics.is_empty());
 }
 
-#[tokio::test]
-async fn a_change_between_two_waits_is_not_missed() {
+#[test]
+fn a_change_between_two_waits_is_not_missed() {
     let (mut writer, replica) = bootstrapped();
     let mut watch = replica.watch([key("a")]);
-    let seen = Arc::new(tokio::sync::Notify::new());
-    run(&mut writer, put("a", "1"));
-    let waiter = tokio::spawn({
-        let seen = seen.clone();
-        async move {
-            watch.changed().await;
-            seen.notify_one();
-            watch.changed().await;
-        }
-    });
-    seen.notified().await;
-    run(&mut writer, put("a", "2"));
-    waiter.await.unwrap();
+    for value in ["1", "2"] {
+        assert!(!woken(&mut watch), "before {value}");
+        run(&mut writer, put("a", value));
+        assert!(woken(&mut watch), "after {value}");
+    }
+}
+
+#[test]
+fn a_change_wakes_a_task_that_is_waiting() {
+    let (mut writer, replica) = bootstrapped();
+    let mut watch = replica.watch([key("a")]);
+    assert_wakes(watch.changed(), || run(&mut writer, put("a", "1")));
 }
