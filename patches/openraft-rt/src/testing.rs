@@ -1,4 +1,4 @@
-//! What a runtime has to keep to.
+//! A test suite for runtimes. It has the name of upstream's suite, but the tests are Remora's own.
 
 use std::future::{pending, ready};
 use std::marker::PhantomData;

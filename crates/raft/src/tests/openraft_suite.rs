@@ -1,4 +1,5 @@
-//! openraft's own storage test suite, on the log and the state machine here.
+//! Runs openraft's storage suite on the log and the state machine, and the runtime suite of
+//! `patches/openraft-rt` on the runtime.
 
 use std::sync::Arc;
 
@@ -39,11 +40,12 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for EmptyStoreBuilder 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn openrafts_suite_passes() {
+async fn the_storage_passes_openrafts_suite() {
     Suite::test_all(EmptyStoreBuilder).await.unwrap();
 }
 
+/// openraft re-exports this suite from `openraft-rt`, so it is the patch's own and not upstream's.
 #[test]
-fn the_runtime_passes_openrafts_suite() {
+fn the_runtime_passes_the_suite_of_our_openraft_rt_patch() {
     runtime::Suite::<Runtime>::test_all();
 }
