@@ -8,8 +8,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use remora_model::{Digest, NodeId, NodeName};
-use remora_raft::{Disk, LogMark};
+use remora_lifecycle::disk::Disk;
+use remora_model::{Digest, LogMark, NodeId, NodeName};
 
 use super::{AgentCertificate, CertificateAuthority, IdentityError, Key};
 

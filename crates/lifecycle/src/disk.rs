@@ -1,4 +1,4 @@
-//! The file system under log and snapshots, which the simulation replaces.
+//! The file system under the data directory, which the simulation replaces.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io;
@@ -13,14 +13,16 @@ const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
-/// File system for the log and the snapshots. A name is durable after `sync_dir`, the bytes of a
-/// file after `sync`; nothing else is.
+/// File system of the data directory. A name is durable after `sync_dir`, the bytes of a file
+/// after `sync`; nothing else is.
 pub trait Disk: Send + Sync + 'static {
     /// Creates a directory and its parents. Succeeds if it already exists.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
     /// Turns off copy-on-write for files that are created in a directory from now on, if the file
     /// system can do so. Such files need no new room when they are overwritten.
-    fn write_in_place(&self, _dir: &Path) {}
+    fn write_in_place(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
     /// Returns the names in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
@@ -80,15 +82,11 @@ impl Disk for RealDisk {
         std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)
     }
 
-    fn write_in_place(&self, dir: &Path) {
+    fn write_in_place(&self, dir: &Path) -> io::Result<()> {
         // Only btrfs has this flag. Other file systems do not know it, or write in place anyway.
-        let marked = File::open(dir).and_then(|dir| {
-            let flags = ioctl_getflags(&dir)?;
-            Ok(ioctl_setflags(&dir, flags | IFlags::NOCOW)?)
-        });
-        if let Err(error) = marked {
-            tracing::debug!(%error, dir = %dir.display(), "cannot turn off copy-on-write");
-        }
+        let dir = File::open(dir)?;
+        let flags = ioctl_getflags(&dir)?;
+        Ok(ioctl_setflags(&dir, flags | IFlags::NOCOW)?)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {

@@ -1,10 +1,11 @@
-//! Tasks, readiness, status board, shutdown, backoff, child processes.
+//! Tasks, readiness, status board, shutdown, backoff, child processes, the disk.
 
 mod allocator;
 mod backoff;
 mod blocking;
 mod context;
 mod control;
+pub mod disk;
 pub mod orphans;
 pub mod process;
 mod readiness;

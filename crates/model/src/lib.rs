@@ -11,6 +11,7 @@ mod instance;
 mod json_size;
 pub mod limits;
 mod lock_key;
+mod log_mark;
 mod member;
 mod name;
 mod range;
@@ -25,6 +26,7 @@ pub use id::{AclId, Applied, Index, LeaseId, NodeId, QueryId, Revision, SessionI
 pub use instance::{Endpoint, ServiceDef, Source, TaggedAddress, Weights, host_of};
 pub use json_size::{JsonTooLarge, check_json_size};
 pub use lock_key::{lease_of_lock_key, lock_key};
+pub use log_mark::LogMark;
 pub use member::{Member, Role};
 pub use name::{Folded, NameError, NodeName, fold, validate_service_name};
 pub use range::KeyRange;

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use remora_model::{NodeId, limits};
+use remora_model::{LogMark, NodeId, limits};
 use remora_state::LEVEL;
 
-use super::storage::log_marker::{LogMark, Marker};
+use super::storage::log_marker::Marker;
 
 /// Size limits of the log and of snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 
+use remora_lifecycle::disk::Disk;
 use remora_lifecycle::run_blocking;
 use remora_model::{Applied, NodeId};
 use remora_state::{Command, Outcome, Proposal, SnapshotScope, State};
 
 use super::config::Config;
 use super::error::OpenError;
-use super::storage::fs::Disk;
 use super::storage::open::{Storage, open};
 use super::storage::wal::Position;
 use super::types::{Membership, SnapshotMeta, StoredMembership, Vote, applied, log_id, position};

@@ -16,6 +16,7 @@ use openraft::{ChangeMembers, EmptyNode, ReadPolicy};
 use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
+use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_lifecycle::run_blocking;
 use remora_model::{Applied, ClusterTime, NodeId, limits};
 use remora_replica::Writer;
@@ -35,7 +36,6 @@ use super::network::server::RaftService;
 use super::propose::Proposer;
 use super::status::Status;
 use super::status_signals::{StatusSignal, StatusSignals};
-use super::storage::fs::{Disk, RealDisk};
 use super::storage::log_store::LogStore;
 use super::storage::open::{Storage, open};
 use super::storage::state_machine::StateMachine;

@@ -38,6 +38,5 @@ pub use sim_disk::{DiskFault, SimDisk};
 pub use status::{Role, Status};
 pub use status_signals::StatusSignal;
 pub use storage::archive::set_aside;
-pub use storage::fs::{Disk, DiskFile, RealDisk};
-pub use storage::log_marker::{LogMark, Marker};
+pub use storage::log_marker::Marker;
 pub use storage::wal;

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::{Disk, DiskFile};
+use remora_lifecycle::disk::{Disk, DiskFile};
 
 /// Unit in which a write survives or is lost when the power fails.
 const SECTOR: usize = 512;

@@ -1,7 +1,6 @@
 //! Raft's storage: the log, snapshots, the state machine.
 
 pub mod archive;
-pub mod fs;
 pub mod log_marker;
 pub mod log_store;
 pub mod open;

@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use remora_identity::{DataDir, IdentityError};
+use remora_lifecycle::disk::RealDisk;
 use remora_lifecycle::{Backoff, Tasks, run_blocking};
 use remora_model::{CheckDef, CheckKind, Index, ServiceDef, Source};
-use remora_raft::RealDisk;
 
 use super::approved_checks::ApprovedChecks;
 use super::local_state::{Check, Edit, LocalState, Service};

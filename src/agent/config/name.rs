@@ -31,7 +31,7 @@ mod tests {
     use std::sync::Arc;
 
     use remora_identity::{DataDir, Identity};
-    use remora_raft::RealDisk;
+    use remora_lifecycle::disk::RealDisk;
 
     use super::*;
 

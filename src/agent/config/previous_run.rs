@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use remora_cluster::ConfiguredRole;
 use remora_identity::{DataDir, Identity, Trust, verify_chain};
+use remora_lifecycle::disk::RealDisk;
 use remora_model::{NodeName, Role};
-use remora_raft::RealDisk;
 
 /// The identity that a previous run left in the data directory.
 pub(super) struct PreviousRun {

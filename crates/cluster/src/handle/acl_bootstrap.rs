@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use remora_access::{AclCommand, AclTokenPut, SecretId};
 use remora_identity::{DataDir, IdentityError};
+use remora_lifecycle::disk::RealDisk;
 use remora_lifecycle::run_blocking;
-use remora_raft::RealDisk;
 use remora_state::{Command, Outcome};
 
 use super::Cluster;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use remora_identity::{DataDir, Identity, IdentityError, LocalMember};
+use remora_lifecycle::disk::Disk;
 use remora_lifecycle::rng;
-use remora_model::{NodeId, NodeName};
-use remora_raft::{Disk, LogMark};
+use remora_model::{LogMark, NodeId, NodeName};
 
 use crate::peer::config::Config;
 use crate::peer::error::ClusterError;

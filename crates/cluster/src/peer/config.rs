@@ -8,9 +8,10 @@ use std::time::{Duration, SystemTime};
 
 use remora_access::AclCommand;
 use remora_identity::{JoinToken, Lifetimes};
+use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_model::{NodeName, Role, limits};
 use remora_net::{PeerNetwork, Tcp};
-use remora_raft::{Disk, LogSizes, RealDisk};
+use remora_raft::LogSizes;
 use remora_state::{LEVEL, Settings};
 use remora_telemetry::Tracer;
 

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use remora_identity::{DataDir, LocalMember};
+use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_lifecycle::rng;
 use remora_model::{NodeId, NodeName, Role};
-use remora_raft::{Disk, RealDisk, RecoveredLog};
+use remora_raft::RecoveredLog;
 use remora_state::{Command, State};
 
 use crate::peer::error::ClusterError;

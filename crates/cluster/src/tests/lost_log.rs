@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use remora_identity::{DataDir, Identity};
 use remora_lifecycle::Level;
-use remora_model::{NodeId, NodeName};
-use remora_raft::{LogMark, RealDisk};
+use remora_lifecycle::disk::RealDisk;
+use remora_model::{LogMark, NodeId, NodeName};
 use remora_state::Command;
 
 use super::world::{Agent, World, until};

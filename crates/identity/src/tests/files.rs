@@ -4,8 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use remora_model::{Digest, NodeId, NodeName, Role};
-use remora_raft::{LogMark, RealDisk};
+use remora_lifecycle::disk::RealDisk;
+use remora_model::{Digest, LogMark, NodeId, NodeName, Role};
 
 use super::member;
 use crate::{

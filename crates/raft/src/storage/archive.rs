@@ -3,7 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use super::fs::Disk;
+use remora_lifecycle::disk::Disk;
+
 use super::open::{SNAPSHOTS, WAL};
 
 const ASIDE: &str = "lost";

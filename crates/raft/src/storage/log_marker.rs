@@ -3,17 +3,7 @@
 use std::sync::Arc;
 use std::{fmt, io};
 
-use serde::{Deserialize, Serialize};
-
-/// Mark that is stored outside of the log, and compared with the log when it is opened again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LogMark {
-    /// Random number, drawn when the log was created. Tells it from any other log of this server.
-    pub incarnation: u64,
-    /// An index that the log has reached and must never fall behind again. 0 if none is known.
-    pub floor: u64,
-}
+use remora_model::LogMark;
 
 /// Makes a mark durable. Called when the log is created, with its first entries, and with each new
 /// segment, before the written entries are acknowledged. Never called from two threads at once.

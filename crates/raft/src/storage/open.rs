@@ -4,10 +4,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use remora_lifecycle::disk::Disk;
 use remora_lifecycle::rng;
+use remora_model::LogMark;
 
-use super::fs::Disk;
-use super::log_marker::LogMark;
 use super::log_store::LogStore;
 use super::snapshot_store::SnapshotStore;
 use super::wal::{self, FillLevel, FloorStore, Recovered, Wal};
@@ -37,7 +37,9 @@ pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Storage, OpenError>
         let unusable = |source| OpenError::DataDir { path: path.clone(), source };
         disk.create_dir(path).map_err(unusable)?;
     }
-    disk.write_in_place(&wal_dir);
+    if let Err(error) = disk.write_in_place(&wal_dir) {
+        tracing::debug!(%error, dir = %wal_dir.display(), "cannot turn off copy-on-write");
+    }
     let unusable = |source| OpenError::DataDir { path: dir.to_owned(), source };
     disk.sync_dir(dir).map_err(unusable)?;
     let snapshots = SnapshotStore::open(disk.clone(), &snapshot_dir)?;

@@ -9,9 +9,9 @@ use std::path::Path;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use remora_lifecycle::disk::{Disk, DiskFile};
 use remora_state::{Decoder, SnapshotScope, State};
 
-use super::fs::{Disk, DiskFile};
 use crate::network::codec::{self, PlainId, PlainMembership};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
@@ -238,8 +238,9 @@ impl Read for ChecksumReader<'_> {
 
 #[cfg(test)]
 mod tests {
+    use remora_lifecycle::disk::RealDisk;
+
     use super::*;
-    use crate::RealDisk;
 
     /// A section of a later release. Its rows are skipped, and take up no memory.
     const LATER: u8 = 100;

@@ -7,9 +7,9 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 
+use remora_lifecycle::disk::Disk;
 use remora_state::State;
 
-use super::fs::Disk;
 use super::snapshot_file::{self, FileChecksum, SnapshotError};
 use crate::error::OpenError;
 use crate::network::codec::PlainId;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::storage::fs::{Disk, DiskFile, RealDisk};
+use remora_lifecycle::disk::{Disk, DiskFile, RealDisk};
 
 /// The machine's disk, with failures that a test can turn on.
 #[derive(Default)]

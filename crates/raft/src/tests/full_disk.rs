@@ -7,12 +7,12 @@ use std::time::Duration;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 
+use remora_lifecycle::disk::Disk;
 use remora_state::SnapshotScope;
 use remora_telemetry::Metrics;
 
 use super::faulty_disk::{FaultyDisk, SharedDisk};
 use super::world::{CHUNK, Cluster, NoTransport, bootstrap_command, config, dir, put};
-use crate::storage::fs::Disk;
 use crate::storage::log_store::LogStore;
 use crate::storage::open::open;
 use crate::storage::wal::Position;

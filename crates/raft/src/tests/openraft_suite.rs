@@ -8,13 +8,13 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::testing::runtime;
 use tempfile::TempDir;
 
+use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_state::{LEVEL, SnapshotScope};
 use remora_telemetry::Metrics;
 
 use crate::clock::ClusterClock;
 use crate::feature_level::FeatureLevelGuard;
 use crate::runtime::Runtime;
-use crate::storage::fs::{Disk, RealDisk};
 use crate::storage::log_store::LogStore;
 use crate::storage::open::open;
 use crate::storage::state_machine::StateMachine;

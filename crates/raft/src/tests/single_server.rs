@@ -7,13 +7,13 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use remora_model::{NodeId, limits};
+use remora_model::{LogMark, NodeId, limits};
 use remora_replica::Replica;
 use remora_state::{Outcome, SnapshotScope};
 use remora_telemetry::Metrics;
 
 use super::world::{NoTransport, bootstrap_command, config, dir, put};
-use crate::{Config, LogMark, Marker, OpenError, ProposeError, RaftHandle, Role};
+use crate::{Config, Marker, OpenError, ProposeError, RaftHandle, Role};
 
 async fn open(dir: &TempDir) -> Result<(RaftHandle, Replica), OpenError> {
     let (writer, replica) = remora_replica::new(SnapshotScope::Server);

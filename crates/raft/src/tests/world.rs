@@ -14,7 +14,8 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
-use remora_model::{LeaseId, NodeId, NodeName, Role};
+use remora_lifecycle::disk::{Disk as _, RealDisk};
+use remora_model::{LeaseId, LogMark, NodeId, NodeName, Role};
 use remora_net::rpc::{CallError, RpcChannel};
 use remora_replica::Replica;
 use remora_state::{Admission, ClusterBootstrap, Command, Put, Settings, SnapshotScope};
@@ -22,10 +23,7 @@ use remora_telemetry::Metrics;
 
 use super::faulty_disk::{FaultyDisk, SharedDisk};
 use crate::network::messages::{self, ChunkReply, Response};
-use crate::{
-    Config, Disk as _, LogMark, LogSizes, Marker, ProposeError, RaftHandle, RealDisk, Status,
-    Transport,
-};
+use crate::{Config, LogSizes, Marker, ProposeError, RaftHandle, Status, Transport};
 
 /// Returns a directory below the build directory, as syncs on its file system reach a disk.
 pub fn dir() -> TempDir {

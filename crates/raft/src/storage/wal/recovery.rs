@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use remora_lifecycle::disk::Disk;
+
 use super::error::WalError;
 use super::frame;
 use super::record::{self, Record};
 use super::replay::Recovered;
 use super::segment::{self, Header, HeaderError};
-use crate::storage::fs::Disk;
 
 /// The log that was found on disk.
 #[derive(Debug)]

@@ -5,8 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
+use remora_lifecycle::disk::Disk;
+
 use super::error::WalError;
-use crate::storage::fs::Disk;
 
 /// Bytes reserved for the header. Frames begin after it.
 pub(super) const HEADER: usize = 64;

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use remora_lifecycle::disk::Disk;
+
 use super::segment;
-use crate::storage::fs::Disk;
 
 /// Number of spare segments that are kept. Further ones are removed.
 const KEPT: usize = 4;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use remora_lifecycle::disk::{Disk, DiskFile};
 use remora_lifecycle::rng;
 
 use super::error::WalError;
@@ -16,7 +17,6 @@ use super::recovery::{self, ScannedLog};
 use super::replay::Recovered;
 use super::segment::{self, Header};
 use super::segment_pool::SegmentPool;
-use crate::storage::fs::{Disk, DiskFile};
 
 /// Writes the log. It is synchronous, and owned by one thread: the writer's, or a simulation's.
 pub(super) struct SegmentWriter {

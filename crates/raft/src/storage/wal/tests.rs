@@ -11,11 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tempfile::TempDir;
 
+use remora_lifecycle::disk::{Disk, RealDisk};
+
 use super::error::WalError;
 use super::record::{Position, Record};
 use super::replay::Recovered;
 use super::segment_writer::SegmentWriter;
-use crate::storage::fs::{Disk, RealDisk};
 
 const SEGMENT: usize = 4096;
 

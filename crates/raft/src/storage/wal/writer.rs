@@ -12,13 +12,13 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_lifecycle::Worker;
+use remora_lifecycle::disk::Disk;
 use remora_telemetry::{Histogram, latencies};
 
 use super::error::WalError;
 use super::record::Record;
 use super::replay::Recovered;
 use super::segment_writer::SegmentWriter;
-use crate::storage::fs::Disk;
 
 /// Size of a batch in bytes after which no more operations are added to it.
 const BATCH: usize = 4 * 1024 * 1024;
