@@ -8,7 +8,8 @@ use bytes::Bytes;
 use rand::RngExt;
 use remora_cluster::{Cluster, Consistency, ProposeError};
 use remora_lifecycle::rng::Rng;
-use remora_state::{Command, DeleteRange, KeyRange, KvCommand, Outcome, Put, State};
+use remora_model::KeyRange;
+use remora_state::{Command, DeleteRange, KvCommand, Outcome, Put, State};
 use remora_testkit::history::{Action, History, Micros, OpResult, Pending, ReadResult, Revision};
 
 use super::clock::{Now, micros};

@@ -7,14 +7,12 @@ mod tests;
 
 use http::StatusCode;
 
-use remora_filter::{CheckedFilter, Fields, parse, typecheck_within};
+use remora_filter::{CheckedFilter, Fields, Row, parse, typecheck_within};
 use remora_go::regexp::PatternBudget;
 use remora_model::limits;
 
 use super::http::error::Failure;
 use super::http::params::Params;
-
-pub use remora_filter::{Datum, Row};
 
 const ERROR_PREFIX: &str = "Failed to create boolean expression evaluator: ";
 

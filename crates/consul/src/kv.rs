@@ -7,9 +7,9 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 
 use remora_access::RequiredPermission;
-use remora_model::{Revision, SessionId};
+use remora_model::{KeyRange, Revision, SessionId};
 use remora_net::http::url;
-use remora_state::{Command, Key, KeyRange, KvCommand, Outcome, State, Topic};
+use remora_state::{Command, Key, KvCommand, Outcome, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use super::blocking::{self, Class};

@@ -4,8 +4,8 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 
 use remora_access::RequiredPermission;
 use remora_cluster::Consistency;
-use remora_model::{LeaseId, Revision};
-use remora_state::{Command, Key, KeyRange, Outcome, Topic, Txn};
+use remora_model::{KeyRange, LeaseId, Revision};
+use remora_state::{Command, Key, Outcome, Topic, Txn};
 
 use remora_etcd_proto::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,

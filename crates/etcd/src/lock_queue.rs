@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep_until};
 
 use remora_access::RequiredPermission;
 use remora_cluster::{Consistency, KeepAlive, TtlStatus};
-use remora_model::{LeaseId, Revision, lease_of_lock_key, lock_key};
+use remora_model::{KeyRange, LeaseId, Revision, lease_of_lock_key, lock_key};
 use remora_state::{
-    Command, Compare, DeleteRange, Key, KeyRange, KeyRow, Outcome, Put, Relation, State, Target,
-    Topic, Txn, TxnOp,
+    Command, Compare, DeleteRange, Key, KeyRow, Outcome, Put, Relation, State, Target, Topic, Txn,
+    TxnOp,
 };
 
 use remora_etcd_proto::LeaseGrantRequest;

@@ -26,10 +26,10 @@ use remora_access::RequiredPermission;
 use remora_cluster::Cluster;
 use remora_lifecycle::Backoff;
 use remora_lifecycle::rng::Rng;
-use remora_model::Revision;
+use remora_model::{KeyRange, Revision};
 use remora_net::http::AuditEntry;
 use remora_replica::Watch;
-use remora_state::{CommandRejected, EventsQuery, HistoryPage, KeyRange, State, Topic};
+use remora_state::{CommandRejected, EventsQuery, HistoryPage, State, Topic};
 
 use quota::{WatchPermit, WatchQuota};
 use remora_etcd_proto::event::Event;

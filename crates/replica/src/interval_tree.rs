@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use remora_state::KeyRange;
+use remora_model::KeyRange;
 
 /// A treap of key ranges, which finds all ranges that contain a key.
 #[derive(Debug)]

@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use remora_access::{AclCommand, AclError, AclRow, Caller, Denied, UserCommand, UserError};
 use remora_model::{
-    AclId, CheckDef, ClusterTime, Digest, Folded, Health, Index, LeaseId, NodeId, NodeName,
-    QueryId, Revision, Role, ServiceDef, SessionId, Source, TokenId, limits,
+    AclId, CheckDef, ClusterTime, Digest, Folded, Health, Index, KeyRange, LeaseId, NodeId,
+    NodeName, QueryId, Revision, Role, ServiceDef, SessionId, Source, TokenId, limits,
 };
 
 use super::LEVEL;
 use super::alarms::Alarm;
 use super::autopilot::Autopilot;
 use super::catalog::user_events::EventDef;
-use super::mvcc::range::{KeyRange, RangeError};
+use super::mvcc::range::RangeError;
 use super::names::{NAMES_LEVEL, NameCommand};
 use super::prepared_query::{QueryDef, QueryRejected};
 use super::rows::{Key, KeyRow, NodeDef, NodeRow, SessionDef, Settings};

@@ -63,7 +63,7 @@ pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
 pub use mvcc::hash::KeyHash;
 pub use mvcc::history::{History, KeyEvent, RevisionLog};
 pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};
-pub use mvcc::range::{KeyRange, RangeError, RangeQuery, RangeResult, SortBy};
+pub use mvcc::range::{RangeError, RangeQuery, RangeResult, SortBy};
 pub use prepared_query::{
     QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
 };

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use remora_model::{Folded, Index, NodeId};
-
-use super::mvcc::range::KeyRange;
+use remora_model::{Folded, Index, KeyRange, NodeId};
 
 /// Something that can change. Subscribers are woken exactly when the index of the topic advances.
 ///

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use remora_model::{LeaseId, Revision};
+use remora_model::{KeyRange, LeaseId, Revision};
 
 use super::State;
 use super::command::{CommandRejected, DeleteRange, Put};
-use super::mvcc::range::{KeyRange, RangeQuery, RangeResult};
+use super::mvcc::range::{RangeQuery, RangeResult};
 use super::mvcc::scan_budget::ScanBudget;
 use super::rows::{Key, KeyRow};
 use super::snapshot::decode_depth;

@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use remora_access::{AclCommand, Caller, UserCommand};
 use remora_model::{
-    AclId, Applied, CheckDef, CheckKind, ClusterTime, Digest, Folded, Health, LeaseId, NodeId,
-    NodeName, Role, Source, TokenId,
+    AclId, Applied, CheckDef, CheckKind, ClusterTime, Digest, Folded, Health, KeyRange, LeaseId,
+    NodeId, NodeName, Role, Source, TokenId,
 };
 use remora_net::rpc::{NotHandled, Peer, RpcChannel};
 use remora_state::{
     Admission, Alarm, AlarmKind, CatalogOp, ClusterBootstrap, Command, ConsulTxnOp, DeleteRange,
-    HistoryQuery, KeyRange, KvCommand, NodeDef, Outcome, Proposal, Put, RowOp, Settings,
-    SnapshotScope, State, TokenDef, TokenPut, Trust,
+    HistoryQuery, KvCommand, NodeDef, Outcome, Proposal, Put, RowOp, Settings, SnapshotScope,
+    State, TokenDef, TokenPut, Trust,
 };
 
 use crate::peer::authorization::{PeerKind, decode_permitted, may_open, may_report, may_serve};

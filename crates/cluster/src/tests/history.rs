@@ -1,6 +1,7 @@
 //! Reads of old revisions through an edge, which asks a server for them.
 
-use remora_state::{CommandRejected, EventsQuery, HistoryPage, HistoryQuery, KeyRange};
+use remora_model::KeyRange;
+use remora_state::{CommandRejected, EventsQuery, HistoryPage, HistoryQuery};
 
 use super::world::{Agent, World, until};
 

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use remora_cluster::Consistency;
+use remora_filter::{Datum, Row};
 use remora_model::{Member, NodeId, Role};
 use remora_state::{PRESENCE_CHECK, State};
 
-use crate::filter::{Datum, Filter, Row, schema};
+use crate::filter::{Filter, schema};
 use crate::http::error::Failure;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::{params, response};

@@ -13,12 +13,10 @@ use remora_access::{
     RoutePermission,
 };
 use remora_cluster::{AuditOps, AuthenticatedCaller, Credential};
-use remora_model::{CheckDef, Folded, Health, ServiceDef, Source};
+use remora_model::{CheckDef, Folded, Health, KeyRange, ServiceDef, Source};
 use remora_net::http::{AuditEntry, token};
 use remora_registration::RegistrationError;
-use remora_state::{
-    CatalogOp, CheckKey, CheckRow, InstanceRow, Key, KeyRange, KeyRow, SessionRow, State,
-};
+use remora_state::{CatalogOp, CheckKey, CheckRow, InstanceRow, Key, KeyRow, SessionRow, State};
 
 use super::error::{Failure, UNKNOWN_TOKEN};
 use super::params::Params;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use remora_access::Caller;
 use remora_forward::Subject;
-use remora_model::limits;
-use remora_state::{KeyRange, State};
+use remora_model::{KeyRange, limits};
+use remora_state::State;
 
 use super::cursor::Cursor;
 use crate::blocking::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};

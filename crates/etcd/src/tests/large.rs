@@ -4,10 +4,8 @@ use bytes::Bytes;
 use serde_json::json;
 
 use remora_cluster::Cluster;
-use remora_model::{LeaseId, NodeName, limits};
-use remora_state::{
-    Command, DeleteRange, EventsQuery, HistoryPage, HistoryQuery, KeyRange, Put, Txn, TxnOp,
-};
+use remora_model::{KeyRange, LeaseId, NodeName, limits};
+use remora_state::{Command, DeleteRange, EventsQuery, HistoryPage, HistoryQuery, Put, Txn, TxnOp};
 
 use super::{api_of, call};
 use crate::history;

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-use remora_model::limits;
-use remora_state::KeyRange;
+use remora_model::{KeyRange, limits};
 
 use super::watcher::WatchRejected;
 

@@ -15,11 +15,9 @@ use remora_etcd_proto::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use remora_lifecycle::{Shutdown, TaskContext};
-use remora_model::{LeaseId, NodeName};
+use remora_model::{KeyRange, LeaseId, NodeName};
 use remora_net::http::HttpMetrics;
-use remora_state::{
-    Command, DeleteRange, HistoryEvent, KeyEvent, KeyRange, KeyRow, Put, Txn, TxnOp,
-};
+use remora_state::{Command, DeleteRange, HistoryEvent, KeyEvent, KeyRow, Put, Txn, TxnOp};
 use remora_telemetry::Metrics;
 
 use super::watcher::{Next, Watcher};

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use remora_access::{Caller, Denied, RequiredPermission};
 use remora_etcd_proto::{WatchCreateRequest, watch_create_request};
-use remora_model::{Revision, limits};
-use remora_state::{EventsPage, EventsQuery, HistoryEvent, KeyRange, RangeError, State, Topic};
+use remora_model::{KeyRange, Revision, limits};
+use remora_state::{EventsPage, EventsQuery, HistoryEvent, RangeError, State, Topic};
 
 /// A watch that is this many revisions behind counts as slow. It catches up in responses of many
 /// revisions, while other watches get a response for each.

@@ -3,10 +3,8 @@
 use bytes::Bytes;
 use futures::FutureExt;
 
-use remora_model::{Folded, Health};
-use remora_state::{
-    CatalogOp, Command, DeleteRange, KeyRange, SnapshotScope, State, Topic, presence_check,
-};
+use remora_model::{Folded, Health, KeyRange};
+use remora_state::{CatalogOp, Command, DeleteRange, SnapshotScope, State, Topic, presence_check};
 
 use super::{assert_wakes, bootstrapped, instance, node, put, run, take};
 use crate::{Replica, Watch};

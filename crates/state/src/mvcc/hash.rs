@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use remora_model::Revision;
+use remora_model::{KeyRange, Revision};
 
-use super::range::{KeyRange, RangeError};
+use super::range::RangeError;
 use crate::State;
 use crate::rows::KeyRow;
 

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use remora_model::{ClusterTime, Revision};
+use remora_model::{ClusterTime, KeyRange, Revision};
 
 use super::quota_usage;
-use super::range::KeyRange;
 use crate::rows::{Key, KeyRow};
 
 /// A key put (`Some`) or deleted (`None`).

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use remora_model::{Revision, limits};
+use remora_model::{KeyRange, Revision, limits};
 
 use super::history::{History, KeyEvent};
 use super::quota_usage;
-use super::range::{KeyRange, RangeError};
+use super::range::RangeError;
 use crate::State;
 use crate::command::CommandRejected;
 use crate::rows::{Key, KeyRow};

@@ -5,12 +5,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use remora_model::Revision;
+use remora_model::{KeyRange, Revision};
 
 use crate::State;
 use crate::rows::{Key, KeyRow};
-
-pub use remora_model::KeyRange;
 
 /// The field that rows are sorted by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

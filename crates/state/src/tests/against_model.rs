@@ -2,14 +2,14 @@
 
 use proptest::prelude::*;
 
-use remora_model::{Folded, Health, LeaseId, Role, SessionId};
+use remora_model::{Folded, Health, KeyRange, LeaseId, Role, SessionId};
 
 use super::commands::{KEYS, NODES, PREFIXES, SERVICES, commands, query};
 use super::model::Model;
 use super::{TestStore, founder, key_row};
 use crate::{
-    CheckRow, InstanceRow, KeyRange, KeyRow, LeaseRow, NodeRow, QueryRow, RangeError, RangeQuery,
-    SortBy, State,
+    CheckRow, InstanceRow, KeyRow, LeaseRow, NodeRow, QueryRow, RangeError, RangeQuery, SortBy,
+    State,
 };
 
 proptest! {

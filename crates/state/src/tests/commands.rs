@@ -7,16 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use remora_model::ClusterTime;
 use remora_model::{
     CheckDef, CheckKind, Folded, Health, LeaseId, NodeId, NodeName, QueryId, Role, ServiceDef,
     SessionId, Source, TokenId,
 };
+use remora_model::{ClusterTime, KeyRange};
 
 use crate::{
-    Admission, Autopilot, Behavior, CatalogOp, Command, DeleteRange, EventDef, Key, KeyRange,
-    KvCommand, NodeDef, PRESENCE_CHECK, Put, QueryDef, QueryTarget, QueryTemplate, RangeQuery,
-    ServiceCheck, SessionDef, Settings, SortBy, TokenDef, TokenPut,
+    Admission, Autopilot, Behavior, CatalogOp, Command, DeleteRange, EventDef, Key, KvCommand,
+    NodeDef, PRESENCE_CHECK, Put, QueryDef, QueryTarget, QueryTemplate, RangeQuery, ServiceCheck,
+    SessionDef, Settings, SortBy, TokenDef, TokenPut,
 };
 
 pub const KEYS: [&[u8]; 7] = [b"a", b"a/b", b"a/c", b"a0", b"b", b"b/\xff", b"\xff"];

@@ -2,12 +2,12 @@
 
 use proptest::prelude::*;
 
-use remora_model::ClusterTime;
+use remora_model::{ClusterTime, KeyRange};
 
 use super::commands::{KEYS, key_command};
 use super::model::Model;
 use super::{TestStore, founder, key_row};
-use crate::{Command, KeyRange, RangeError, RangeQuery, State};
+use crate::{Command, RangeError, RangeQuery, State};
 
 fn compacted(state: &State, revision: i64) -> State {
     let mut store = TestStore { state: state.clone(), entries: Vec::new() };

@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use remora_model::{ClusterTime, LeaseId, NodeId, SessionId, limits};
+use remora_model::{ClusterTime, KeyRange, LeaseId, NodeId, SessionId, limits};
 
 use super::TestStore;
 use super::commands::key_command;
 use crate::{
-    Alarm, AlarmKind, CatalogOp, Command, CommandRejected, DeleteRange, KeyRange, KvCommand, LEVEL,
-    NodeDef, Outcome, Put, SessionDef, Settings, SnapshotScope, State, Txn, TxnOp,
+    Alarm, AlarmKind, CatalogOp, Command, CommandRejected, DeleteRange, KvCommand, LEVEL, NodeDef,
+    Outcome, Put, SessionDef, Settings, SnapshotScope, State, Txn, TxnOp,
 };
 
 const VERSION: u64 = 128;

@@ -2,13 +2,13 @@
 
 use proptest::prelude::*;
 
-use remora_model::{Applied, ClusterTime, Folded, Revision, limits};
+use remora_model::{Applied, ClusterTime, Folded, KeyRange, Revision, limits};
 
 use super::commands::{NODES, SERVICES, commands};
 use super::{TestStore, put};
 use crate::{
-    Command, DeleteRange, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, KeyRange,
-    Proposal, RangeError, RangeQuery, SnapshotScope as Scope, State,
+    Command, DeleteRange, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, Proposal,
+    RangeError, RangeQuery, SnapshotScope as Scope, State,
 };
 
 /// Returns the rows, indexes and derived tables of a state as text, by running the queries that use

@@ -144,7 +144,7 @@ proptest! {
             prop_assert!(state.key_index(prefix) >= revision);
         }
         // History starts here, with the current keys.
-        let mut then = RangeQuery::new(crate::KeyRange::prefix(&Bytes::new()));
+        let mut then = RangeQuery::new(remora_model::KeyRange::prefix(&Bytes::new()));
         let now = state.range(&then).unwrap();
         let mut later = store.state.clone();
         let set = super::commands::key_put("later");

@@ -1,13 +1,13 @@
 //! The limit on the keys that one transaction examines.
 
 use remora_access::Caller;
-use remora_model::{ClusterTime, LeaseId, limits};
+use remora_model::{ClusterTime, KeyRange, LeaseId, limits};
 
 use super::{TestStore, put};
 use crate::mvcc::scan_budget::{SCAN_LIMIT_LEVEL, ScanBudget};
 use crate::{
-    Command, CommandRejected, Compare, ConsulTxnOp, DeleteRange, KeyOp, KeyRange, OpError,
-    OpFailure, Outcome, Put, RangeQuery, Relation, SortBy, Target, Txn, TxnOp,
+    Command, CommandRejected, Compare, ConsulTxnOp, DeleteRange, KeyOp, OpError, OpFailure,
+    Outcome, Put, RangeQuery, Relation, SortBy, Target, Txn, TxnOp,
 };
 
 const KEYS: usize = 1000;

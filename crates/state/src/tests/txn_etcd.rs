@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use remora_model::{ClusterTime, LeaseId, limits};
+use remora_model::{ClusterTime, KeyRange, LeaseId, limits};
 
 use super::TestStore;
 use super::against_model::model_answer;
 use super::commands::{self, KEYS};
 use super::model::Model;
 use crate::{
-    Command, CommandRejected, Compare, KeyRange, Outcome, Put, RangeQuery, Relation, Target, Txn,
-    TxnAnswer, TxnDone, TxnOp,
+    Command, CommandRejected, Compare, Outcome, Put, RangeQuery, Relation, Target, Txn, TxnAnswer,
+    TxnDone, TxnOp,
 };
 
 /// Puts in one transaction have distinct keys, and no key is both put and deleted: the API
