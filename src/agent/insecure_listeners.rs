@@ -1,7 +1,10 @@
 //! Reports listeners that other hosts reach without TLS: in the log, in the status and as a metric.
 
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+
 use remora_lifecycle::{Level, StatusBoard};
-use remora_telemetry::{Family, Gauge, Labels, Metrics};
+use remora_telemetry::{Labels, Metrics};
 
 use crate::admin::ListenerInfo;
 

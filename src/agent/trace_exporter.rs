@@ -25,10 +25,11 @@ use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider, Span, SpanData,
     SpanExporter as Exporter, SpanProcessor,
 };
+use prometheus_client::metrics::counter::Counter;
 
 use remora_lifecycle::run_blocking;
 use remora_net::ClientFiles;
-use remora_telemetry::{Counter, Metrics, Tracer};
+use remora_telemetry::{Metrics, Tracer};
 
 use collector::Collector;
 use settings::Settings;

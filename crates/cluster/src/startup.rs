@@ -9,6 +9,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use prometheus_client::metrics::gauge::Gauge;
+
 use remora_identity::LocalMember;
 use remora_lifecycle::{Backoff, Level, Shutdown, TaskContext, rng};
 use remora_model::{NodeId, Role};
@@ -17,7 +19,7 @@ use remora_net::rpc::{ConnectionPool, PeerTls, serve};
 use remora_raft::OpenError;
 use remora_replica::{Replica, Writer};
 use remora_state::{Admission, SnapshotScope};
-use remora_telemetry::{Gauge, Metrics};
+use remora_telemetry::Metrics;
 
 use crate::backend::BackendSlot;
 use crate::dispatch::handler::{PeerService, services};

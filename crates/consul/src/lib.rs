@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::Router;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Semaphore;
 
 use remora_cluster::Cluster;
@@ -39,7 +40,7 @@ use remora_lifecycle::{AgentControl, Shutdown, TaskContext};
 use remora_model::limits;
 use remora_net::http::HttpMetrics;
 use remora_registration::Registration;
-use remora_telemetry::{Gauge, Logs, Metrics};
+use remora_telemetry::{Logs, Metrics};
 
 use agent::user_events::UserEvents;
 use blocking::cached_query::ResponseCache;

@@ -3,9 +3,12 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use remora_telemetry::{
-    Counter, Family, Gauge, Histogram, Labels, Metrics, latencies, short_times,
-};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+
+use remora_telemetry::{Labels, Metrics, latencies, short_times};
 
 use super::responder::ResponseKind;
 use super::wire::{Rcode, rtype};

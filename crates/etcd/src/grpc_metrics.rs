@@ -3,9 +3,11 @@
 use std::sync::{Arc, LazyLock};
 
 use futures::stream::{BoxStream, StreamExt as _};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 
 use remora_access::Call;
-use remora_telemetry::{Counter, Family, Labels, Metrics};
+use remora_telemetry::{Labels, Metrics};
 
 use super::error::{Code, EtcdError};
 use super::gateway::ROUTES;

@@ -2,7 +2,10 @@
 
 use std::sync::atomic::AtomicI64;
 
-use remora_telemetry::{Counter, Gauge, Metrics};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+
+use remora_telemetry::Metrics;
 
 use remora_etcd_proto::TxnResponse;
 use remora_etcd_proto::response_op::Response;

@@ -1,7 +1,10 @@
 //! The metrics that etcd's operators alert on, under etcd's names.
 
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+
 use remora_cluster::{Cluster, RaftRole};
-use remora_telemetry::{Family, Gauge, Labels, Metrics, Reading, Value};
+use remora_telemetry::{Labels, Metrics, Reading, Value};
 
 use super::{ETCD_VERSION, EtcdMetrics};
 

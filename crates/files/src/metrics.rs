@@ -1,6 +1,11 @@
 //! Metrics per file.
 
-use remora_telemetry::{Counter, Family, Gauge, Histogram, Labels, Metrics, short_times};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+
+use remora_telemetry::{Labels, Metrics, short_times};
 
 /// The metric families of all files.
 #[derive(Clone)]

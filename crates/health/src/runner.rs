@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
 use remora_lifecycle::{Shutdown, TaskContext, Tasks};
 use remora_model::{CheckDef, Health, limits};
-use remora_telemetry::{Counter, Metrics};
+use remora_telemetry::Metrics;
 
 use super::HealthError;
 use super::flap_filter::{FlapFilter, FlapOutcome};

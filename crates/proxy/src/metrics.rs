@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+
 use remora_model::Endpoint;
-use remora_telemetry::{Counter, Family, Gauge, Histogram, Labels, Metrics, latencies};
+use remora_telemetry::{Labels, Metrics, latencies};
 
 use super::endpoint::address;
 use crate::balance::RecentRequests;

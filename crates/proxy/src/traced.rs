@@ -2,9 +2,10 @@
 //! header stays unchanged without tracing, and for a trace that the collector does not get.
 
 use http::{HeaderValue, Request};
+use opentelemetry::trace::SpanKind;
 
 use remora_net::http::known_method;
-use remora_telemetry::{Span, SpanKind, TRACEPARENT, Tracer};
+use remora_telemetry::{Span, TRACEPARENT, Tracer};
 
 /// Begins the span of an HTTP/1 request, and puts it into the request's head.
 pub(super) fn begin(tracer: &Tracer, service: &str, head: &mut Vec<u8>) -> Option<Span> {

@@ -13,6 +13,7 @@ use openraft::errors::{
     RaftError,
 };
 use openraft::{ChangeMembers, EmptyNode, ReadPolicy};
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
@@ -21,7 +22,7 @@ use remora_lifecycle::run_blocking;
 use remora_model::{Applied, ClusterTime, NodeId, limits};
 use remora_replica::Writer;
 use remora_state::{Command, Effect};
-use remora_telemetry::{Gauge, Metrics};
+use remora_telemetry::Metrics;
 
 use super::clock::ClusterClock;
 use super::config::Config;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::run_blocking;
 use remora_model::NodeId;
 use remora_net::rpc::RpcChannel;
-use remora_telemetry::Gauge;
 
 use super::config::LogSizes;
 use super::error::TakeSnapshotError;

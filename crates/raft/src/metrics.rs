@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use remora_replica::Replica;
-use remora_telemetry::{Counter, Gauge, Metrics};
+use remora_telemetry::Metrics;
 
 use super::handle::Core;
 use super::status::{Role, Status};

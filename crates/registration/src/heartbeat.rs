@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Notify;
 
 use remora_cluster::{Cluster, KeepAlive, TtlStatus};
 use remora_lifecycle::{Backoff, Level, TaskContext};
-use remora_telemetry::Counter;
 
 const SUBJECT: &str = "presence/heartbeat";
 

@@ -1,6 +1,9 @@
 //! Metrics of registrations.
 
-use remora_telemetry::{Counter, Gauge, Metrics};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+
+use remora_telemetry::Metrics;
 
 /// Metrics of this agent's instances, catalog updates and heartbeats.
 #[derive(Clone)]

@@ -185,7 +185,11 @@ fn read_labels(text: &str) -> BTreeMap<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Counter, Family, Gauge, Labels, Metrics, latencies};
+    use prometheus_client::metrics::counter::Counter;
+    use prometheus_client::metrics::family::Family;
+    use prometheus_client::metrics::gauge::Gauge;
+
+    use super::super::{Labels, Metrics, latencies};
     use super::*;
 
     fn metrics() -> Metrics {

@@ -14,11 +14,9 @@ pub use excerpt::{excerpt, truncate};
 pub use exposition::{Format, Kind, Sample, prometheus, samples};
 pub use log_stream::{LogLine, LogWatch, Logs, Verbosity};
 pub use logging::{LogConfig, LogFormat, init_logging, print_error};
-pub use metrics::{
-    Counter, Family, Gauge, Histogram, Labels, Metrics, Reading, Value, latencies, short_times,
-};
+pub use metrics::{Labels, Metrics, Reading, Value, latencies, short_times};
 pub use output::{
     Output, OutputMessage, dropped_output, flush_outputs, register_output_metrics, write_to_fd,
 };
 pub use redactor::Redactor;
-pub use tracer::{Scope, Span, SpanKind, TRACEPARENT, Tracer, set_route};
+pub use tracer::{Scope, Span, TRACEPARENT, Tracer, set_route};

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use parking_lot::{Mutex, MutexGuard};
+use prometheus_client::metrics::counter::Counter;
 use serde_json::{Map, Value};
 use tokio::sync::broadcast;
 use tracing::field::{Field, Visit};
@@ -15,7 +16,6 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 use remora_model::limits;
 
 use super::logging::QUIET;
-use super::metrics::Counter;
 use super::output::dropped_output;
 
 /// The level of a log line; more verbose is greater.

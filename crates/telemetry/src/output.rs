@@ -9,13 +9,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tokio::sync::watch;
 
 use remora_model::limits;
 
-use super::metrics::{Counter, Family, Labels, Metrics};
+use super::metrics::{Labels, Metrics};
 
 /// An output is stalled once a message has been queued for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(1);

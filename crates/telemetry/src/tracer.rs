@@ -7,10 +7,8 @@ use std::sync::Arc;
 
 use opentelemetry::global::{BoxedTracer, ObjectSafeTracer};
 use opentelemetry::propagation::TextMapPropagator;
-use opentelemetry::trace::{FutureExt as _, SpanBuilder, Status, TraceContextExt as _};
+use opentelemetry::trace::{FutureExt as _, SpanBuilder, SpanKind, Status, TraceContextExt as _};
 use opentelemetry::{Context, KeyValue, Value};
-
-pub use opentelemetry::trace::SpanKind;
 
 /// The header that joins the spans of one trace (W3C Trace Context).
 pub const TRACEPARENT: &str = "traceparent";

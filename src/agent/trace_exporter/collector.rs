@@ -7,11 +7,11 @@ use anyhow::{Context as _, Result};
 use futures::future::{BoxFuture, FutureExt as _};
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
+use prometheus_client::metrics::counter::Counter;
 use prost::Message as _;
 use tokio::runtime::Handle;
 
 use remora_net::{is_not_http, tls_error_text};
-use remora_telemetry::Counter;
 
 use super::settings::Settings;
 

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use remora_telemetry::SpanKind;
+use opentelemetry::trace::SpanKind;
 
 use super::*;
 

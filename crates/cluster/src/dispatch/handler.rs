@@ -7,12 +7,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
 
 use remora_model::NodeId;
 use remora_net::rpc::{BareService, Handler, NotHandled, RpcChannel, Service};
 use remora_replica::Replica;
 use remora_state::Command;
-use remora_telemetry::{Gauge, Tracer};
+use remora_telemetry::Tracer;
 
 use super::authorizer::RequestAuthorizer;
 use super::export_server::export_service;

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +14,6 @@ use remora_lifecycle::{Backoff, Gate, Level, TaskContext, rng};
 use remora_model::{Member, Role};
 use remora_net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
 use remora_replica::Writer;
-use remora_telemetry::Counter;
 
 use super::Edge;
 use super::followed_keys::{KeyFollower, KeyUpdate};

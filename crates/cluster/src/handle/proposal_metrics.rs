@@ -1,8 +1,11 @@
 //! Metrics of the commands that this agent proposes.
 
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
-use remora_telemetry::{Counter, Gauge, Histogram, Metrics, latencies};
+use remora_telemetry::{Metrics, latencies};
 
 pub struct ProposalMetrics {
     proposals: Counter,

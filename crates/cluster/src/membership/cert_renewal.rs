@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::sleep;
 
 use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, rng};
 use remora_net::rpc::{ConnectionPool, PeerTls};
 use remora_replica::Replica;
 use remora_state::Topic;
-use remora_telemetry::{Gauge, Metrics};
+use remora_telemetry::Metrics;
 
 use super::credentials::AgentCredentials;
 use super::join_client::{JoinRejection, ask_servers, request_renewal};

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use opentelemetry::trace::SpanKind;
 
 use remora_net::rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
-use remora_telemetry::{Span, SpanKind, Tracer};
+use remora_telemetry::{Span, Tracer};
 
 use super::messages::{self, PeerResponse};
 

@@ -1,11 +1,11 @@
 //! Compares this edge's state with the servers' checksum after each checkpoint.
 
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
 
 use remora_lifecycle::run_blocking;
 use remora_replica::{Checksum, Replica};
 use remora_state::SnapshotScope;
-use remora_telemetry::Counter;
 
 /// The checksums of this agent and of the servers, which arrive in any order.
 pub struct ChecksumComparison {

@@ -164,12 +164,12 @@ fn fitting(tail: &[Arc<Published>]) -> usize {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use prometheus_client::metrics::gauge::Gauge;
     use tokio::io::{DuplexStream, duplex};
 
     use remora_model::{NodeName, limits};
     use remora_net::rpc::{PeerCaller, StreamSender};
     use remora_state::{Changes, Command, KvCommand};
-    use remora_telemetry::Gauge;
 
     use super::*;
     use crate::Cluster;

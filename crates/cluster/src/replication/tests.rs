@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 use tokio::time::{Instant, timeout};
 
@@ -14,7 +16,6 @@ use remora_state::{
     Admission, Change, Changes, ClusterBootstrap, Command, Identity, KvCommand, LEVEL, Outcome,
     Proposal, Settings, SnapshotScope,
 };
-use remora_telemetry::{Counter, Gauge};
 
 use super::apply_stream::{StreamApplier, StreamError};
 use super::checksum::ChecksumComparison;

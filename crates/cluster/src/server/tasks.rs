@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::MutexGuard;
 use tokio::time::{sleep, timeout};
 
@@ -12,7 +13,6 @@ use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext, Tasks, r
 use remora_model::limits;
 use remora_raft::Role;
 use remora_state::{Admission, Topic};
-use remora_telemetry::Gauge;
 
 use super::Server;
 use super::leader::{consistency_check, voters};

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use prometheus_client::metrics::counter::Counter;
+
 use remora_identity::JoinToken;
 use remora_model::{NodeId, Role};
 use remora_replica::Writer;
 use remora_state::{Admission, SnapshotScope, State};
-use remora_telemetry::Counter;
 
 use super::Startup;
 use crate::backend::{Backend, Phase};

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use prometheus_client::metrics::gauge::Gauge;
+
 use remora_identity::LocalMember;
 use remora_lifecycle::rng;
 use remora_model::Role;
 use remora_replica::Writer;
 use remora_state::{ClusterBootstrap, Command, Effect, Outcome};
-use remora_telemetry::Gauge;
 
 use super::Startup;
 use super::bootstrap_wait::BootstrapWait;

@@ -5,12 +5,14 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
 
 use remora_cluster::Cluster;
 use remora_model::limits;
 use remora_replica::Watch;
 use remora_state::State;
-use remora_telemetry::{Counter, Gauge, Metrics};
+use remora_telemetry::Metrics;
 
 use super::cache_entry::WaiterGuard;
 use super::cached_body::CachedBody;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream::unfold;
+use prometheus_client::metrics::gauge::Gauge;
 use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use remora_model::limits;
 use remora_replica::Watch;
-use remora_telemetry::Gauge;
 
 use super::cursor::Cursor;
 use super::subscription::Subscription;

@@ -18,10 +18,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use prometheus_client::metrics::counter::Counter;
 use tokio::time::timeout;
 
 use remora_model::limits;
-use remora_telemetry::{Counter, Metrics, Output, OutputMessage, Redactor};
+use remora_telemetry::{Metrics, Output, OutputMessage, Redactor};
 
 use destination::Destination;
 use request_kind::RequestKind;

@@ -2,7 +2,11 @@
 
 use std::time::Instant;
 
-use remora_telemetry::{Counter, Family, Histogram, Metrics, short_times};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::Histogram;
+
+use remora_telemetry::{Metrics, short_times};
 
 type Labels = [(&'static str, &'static str); 2];
 type Durations = Family<[(&'static str, &'static str); 1], Histogram, fn() -> Histogram>;

@@ -6,9 +6,10 @@ use std::task::{Context, Poll};
 use futures::future::{BoxFuture, Either, FutureExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response};
+use opentelemetry::trace::SpanKind;
 use tower::Service;
 
-use remora_telemetry::{Redactor, Span, SpanKind, TRACEPARENT, Tracer, excerpt};
+use remora_telemetry::{Redactor, Span, TRACEPARENT, Tracer, excerpt};
 
 use super::{grpc_status, url};
 

@@ -6,6 +6,9 @@ use std::time::SystemTime;
 
 use aws_lc_rs::digest;
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use rustix::process::geteuid;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs as provider;
@@ -18,7 +21,7 @@ use tokio_rustls::server::TlsStream;
 
 use remora_lifecycle::{Level, TaskContext};
 use remora_model::limits;
-use remora_telemetry::{Counter, Family, Gauge, Metrics};
+use remora_telemetry::Metrics;
 
 use super::certificate::{expiry_warning, validity};
 use super::client_name::{ClientName, common_name};

@@ -17,12 +17,14 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
 use remora_lifecycle::run_blocking;
 use remora_model::NodeId;
 use remora_net::rpc::{CallError, RpcChannel};
-use remora_telemetry::{Family, Histogram, Labels, Metrics, latencies};
+use remora_telemetry::{Labels, Metrics, latencies};
 
 use super::codec::PlainVote;
 use super::lost_log::{AckTracker, LogExtent};

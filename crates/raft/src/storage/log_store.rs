@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
-use remora_telemetry::{Histogram, latencies};
+use remora_telemetry::latencies;
 
 use super::open::Lock;
 use super::wal::{Record, Recovered, Wal};

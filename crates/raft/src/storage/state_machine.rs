@@ -6,11 +6,13 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
 use remora_replica::Writer;
 use remora_state::{Effect, State};
-use remora_telemetry::{Counter, Histogram, Metrics, short_times};
+use remora_telemetry::{Metrics, short_times};
 
 use super::snapshot_store::{SnapshotStore, StoredSnapshot};
 use crate::clock::ClusterClock;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Level, Shutdown, StatusBoard, run_blocking};
 use remora_model::{Applied, NodeId};
 use remora_replica::Checksum;
 use remora_state::{Command, SnapshotScope, State};
-use remora_telemetry::Gauge;
 
 use super::state_checksum::compare_checksums;
 use crate::membership::identity_store::IdentityStore;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use parking_lot::{Mutex, MutexGuard};
+use prometheus_client::metrics::counter::Counter;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use remora_access::AclCommand;
@@ -12,7 +13,7 @@ use remora_model::{AclId, ClusterTime, limits};
 use remora_raft::{ProposeError, RaftHandle, Role};
 use remora_replica::Replica;
 use remora_state::{Command, Proposal, State, Topic};
-use remora_telemetry::{Counter, Metrics};
+use remora_telemetry::Metrics;
 
 use super::consistency_check::ChecksumReports;
 use super::ttl_table::{Due, Moment, TICK, TtlTable, prologue};

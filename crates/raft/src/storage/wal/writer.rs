@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_lifecycle::Worker;
 use remora_lifecycle::disk::Disk;
-use remora_telemetry::{Histogram, latencies};
+use remora_telemetry::latencies;
 
 use super::error::WalError;
 use super::record::Record;
