@@ -225,7 +225,7 @@ fn the_log_is_streamed_at_the_requested_level() {
     let _guest = Agent::start(AgentSpec::edge("guest", vec![agent.spec.loopback.peer()]));
     let line = lines.map_while(Result::ok).find(|line| line.contains("agent joined"));
     let line = line.expect("a line about the guest");
-    let begin = "Z [INFO]  cluster.membership.join_server: agent joined: ";
+    let begin = "Z [INFO]  cluster.server.join_server: agent joined: ";
     assert!(line.contains(begin) && line.contains("name=guest"), "{line}");
     assert!(!agent.log().contains("agent joined"), "its own log is as quiet as before");
 }
