@@ -6,6 +6,19 @@ use std::path::{Path, PathBuf};
 use remora_testkit::paths::workspace;
 use toml::Table;
 
+/// The parts of `crates/cluster`, lowest first.
+const CLUSTER_PARTS: [&str; 9] = [
+    "peer",
+    "membership",
+    "replication",
+    "server",
+    "edge",
+    "backend",
+    "dispatch",
+    "handle",
+    "startup",
+];
+
 const FRONTENDS: [&str; 5] = ["consul", "dns", "etcd", "files", "proxy"];
 
 /// The first files of the pure crates and modules, below `crates/`.
@@ -59,6 +72,20 @@ fn assert_uses_only(src: &str, module: &str, others: &[&str]) {
 
 fn manifest(package: &Path) -> Table {
     toml::from_str(&read(&package.join("Cargo.toml"))).unwrap()
+}
+
+#[test]
+fn parts_of_the_cluster_use_only_lower_ones() {
+    for (position, part) in CLUSTER_PARTS.into_iter().enumerate() {
+        let mut lower = CLUSTER_PARTS[..position].to_vec();
+        match part {
+            "edge" => lower.retain(|other| *other != "server"),
+            // The test double is one of the backends.
+            "backend" => lower.push("single_node"),
+            _ => {}
+        }
+        assert_uses_only("crates/cluster/src", part, &lower);
+    }
 }
 
 #[test]
