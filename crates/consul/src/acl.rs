@@ -24,7 +24,7 @@ use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
 use super::blocking::{self, Class, QueryIndex, View};
 use super::http::auth::AclFilter;
 use super::http::decode::{self, DecodeError, Fields};
-use super::http::error::{Failure, plain};
+use super::http::error::{ConsulError, plain};
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
@@ -97,23 +97,23 @@ pub async fn answer(call: ConsulRequest<'_>, path: Path, body: Body) -> HttpResu
 }
 
 /// Returns the error of all these endpoints while ACLs are disabled.
-pub fn disabled() -> Failure {
-    Failure::new(StatusCode::UNAUTHORIZED, AclError::Disabled.to_string())
+pub fn disabled() -> ConsulError {
+    ConsulError::new(StatusCode::UNAUTHORIZED, AclError::Disabled.to_string())
 }
 
 /// Decodes a body that must be an object. The error has Consul's text.
-async fn fields(body: Body, kind: &'static str) -> Result<Fields, Failure> {
+async fn fields(body: Body, kind: &'static str) -> Result<Fields, ConsulError> {
     let body = whole(body, limits::HTTP_BODY).await?;
     decode::object(&body, "").map_err(|error| undecoded(kind, &error))
 }
 
-fn undecoded(kind: &str, error: &DecodeError) -> Failure {
-    Failure::bad(format!("Bad request: {kind} decoding failed: {error}"))
+fn undecoded(kind: &str, error: &DecodeError) -> ConsulError {
+    ConsulError::bad(format!("Bad request: {kind} decoding failed: {error}"))
 }
 
 /// Parses the id of an item of that kind. The error has Consul's text.
-fn id(text: &str, kind: &str) -> Result<AclId, Failure> {
-    let wrong = |why: &str| Failure::internal(format!("failed acl {kind} lookup: {why}"));
+fn id(text: &str, kind: &str) -> Result<AclId, ConsulError> {
+    let wrong = |why: &str| ConsulError::internal(format!("failed acl {kind} lookup: {why}"));
     if text.len() != 36 {
         return Err(wrong("index error: UUID must be 36 characters"));
     }
@@ -123,17 +123,17 @@ fn id(text: &str, kind: &str) -> Result<AclId, Failure> {
 
 /// Returns the id of the item to write: a new one, or on an update the id in the path, which the
 /// body may repeat.
-fn id_of(path: Option<&str>, given: &str, kind: &str) -> Result<AclId, Failure> {
+fn id_of(path: Option<&str>, given: &str, kind: &str) -> Result<AclId, ConsulError> {
     let lower = kind.to_ascii_lowercase();
     match path {
         None if given.is_empty() => Ok(draw()),
         None => {
             let why = format!("Bad request: Cannot specify the ID when creating a new {lower}");
-            Err(Failure::bad(why))
+            Err(ConsulError::bad(why))
         }
         Some(path) if given.is_empty() || given == path => id(path, &lower),
         Some(_) => {
-            Err(Failure::bad(format!("Bad request: {kind} ID in URL and payload do not match")))
+            Err(ConsulError::bad(format!("Bad request: {kind} ID in URL and payload do not match")))
         }
     }
 }
@@ -159,7 +159,7 @@ impl<F: Fn(&Acl) -> CachedBody + Send + Sync> CacheableQuery for ListQuery<F> {
         mark(state)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         Ok((self.rows)(acl_filter.state.acl()))
     }
 }
@@ -169,11 +169,12 @@ async fn listed(
     rows: impl Fn(&Acl) -> CachedBody + Send + Sync + 'static,
 ) -> HttpResult {
     let options = call.options()?;
-    let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(ListQuery { rows })) };
+    let make =
+        || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(ListQuery { rows })) };
     let cached = cached_query::read(call, Class::Keys, &options, call.key(""), make).await?;
     admit_again(call, &options).await?;
     let Some(mut response) = response::content(&cached.evaluated.content) else {
-        return Err(Failure::internal("the ACL query returned no rows"));
+        return Err(ConsulError::internal("the ACL query returned no rows"));
     };
     response::add_freshness(response.headers_mut(), &cached.freshness);
     Ok(response)
@@ -183,7 +184,7 @@ fn mark(state: &State) -> QueryIndex {
     QueryIndex { index: state.acl().switch().index, found: true }
 }
 
-async fn read(call: &ConsulRequest<'_>) -> Result<View, Failure> {
+async fn read(call: &ConsulRequest<'_>) -> Result<View, ConsulError> {
     let options = call.options()?;
     let topics = || vec![Topic::Acl];
     let view = blocking::read(call.frontend, Class::Keys, &options, topics, mark).await?;
@@ -194,7 +195,7 @@ async fn read(call: &ConsulRequest<'_>) -> Result<View, Failure> {
 }
 
 /// Checks the permission again after a blocking query: the caller may have lost it while waiting.
-async fn admit_again(call: &ConsulRequest<'_>, options: &Options) -> Result<(), Failure> {
+async fn admit_again(call: &ConsulRequest<'_>, options: &Options) -> Result<(), ConsulError> {
     match options.index {
         0 => Ok(()),
         _ => call.admit(call.route.permission(call.method)).await,
@@ -209,21 +210,21 @@ fn shown<T: Serialize>(call: &ConsulRequest<'_>, view: &View, value: &T) -> Http
 
 /// Returns Consul's response for a missing item, which has the text of an unknown token.
 fn missing(view: &View) -> HttpResult {
-    let mut response = Failure::from(Denied::Token).into_response();
+    let mut response = ConsulError::from(Denied::Token).into_response();
     response::add_freshness(response.headers_mut(), &view.freshness);
     Ok(response)
 }
 
 /// Proposes a change and returns the item as it is stored now.
-async fn change(call: &ConsulRequest<'_>, command: AclCommand) -> Result<AclRow, Failure> {
+async fn change(call: &ConsulRequest<'_>, command: AclCommand) -> Result<AclRow, ConsulError> {
     let level = call.frontend.cluster.snapshot().identity().level;
     if matches!(command, AclCommand::AuthMethod(_)) && level < AUTH_METHODS {
         let why = "auth methods need every agent of the cluster upgraded to this release";
-        return Err(Failure::internal(why));
+        return Err(ConsulError::internal(why));
     }
     match call.propose(Command::Acl(command)).await? {
         Outcome::Acl(row) => Ok(row),
-        other => Err(Failure::internal(format!("unexpected outcome {other:?}"))),
+        other => Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),
     }
 }
 
@@ -261,16 +262,16 @@ async fn agent_token(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         "config_file_service_registration" => OwnToken::Unused("config_file_service_registration"),
         other => {
             let why = format!("Token {other:?} is unknown");
-            return Err(Failure::new(StatusCode::NOT_FOUND, why));
+            return Err(ConsulError::new(StatusCode::NOT_FOUND, why));
         }
     };
     let body = whole(body, limits::HTTP_BODY).await?;
-    let wrong = |error: DecodeError| Failure::bad(format!("Request decode failed: {error}"));
+    let wrong = |error: DecodeError| ConsulError::bad(format!("Request decode failed: {error}"));
     let mut fields = decode::object(&body, "").map_err(wrong)?;
     let token = fields.string(&["Token"]).map_err(wrong)?;
     fields.finish().map_err(wrong)?;
     if token.len() > limits::ACCESS_TOKEN {
-        return Err(Failure::bad("Request decode failed: Token is too long"));
+        return Err(ConsulError::bad("Request decode failed: Token is too long"));
     }
     call.frontend.cluster.set_own_token(kind, &token);
     Ok(response::empty(StatusCode::OK))

@@ -29,7 +29,7 @@ use super::blocking;
 use super::catalog::json::{AgentServiceJson, CheckJson};
 use super::filter::rows::{Check, Service};
 use super::filter::{Filter, schema};
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::params::{self, Options};
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::{go_json, response};
@@ -134,7 +134,7 @@ pub async fn service(call: ConsulRequest<'_>) -> HttpResult {
     }
     let Some(row) = own(&state, &node, &id) else {
         let text = format!("unknown service ID: {id}");
-        return Err(Failure::new(StatusCode::NOT_FOUND, text));
+        return Err(ConsulError::new(StatusCode::NOT_FOUND, text));
     };
     call.may(&state, RequiredPermission::Rule(Resource::Service, &row.def.name, Level::Read))?;
     let hash = content_hash(row, &datacenter);
@@ -177,7 +177,7 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
     let id = call.name();
     if id.is_empty() {
-        return Err(Failure::internal("ServiceID missing"));
+        return Err(ConsulError::internal("ServiceID missing"));
     }
     // The edge that has forwarded the request does not have the instance.
     if call.from_edge.is_none() {
@@ -216,7 +216,7 @@ pub async fn register_check(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     match call.frontend.registration.register_check(def).await {
         Err(RegistrationError::UnknownService(id)) => {
             let text = format!("ServiceID {id:?} does not exist");
-            Err(Failure::new(StatusCode::NOT_FOUND, text))
+            Err(ConsulError::new(StatusCode::NOT_FOUND, text))
         }
         outcome => done(outcome),
     }
@@ -226,7 +226,7 @@ pub async fn deregister_check(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
     let id = call.name();
     if id.is_empty() {
-        return Err(Failure::internal("CheckID missing"));
+        return Err(ConsulError::internal("CheckID missing"));
     }
     call.may_report(&id)?;
     done(call.frontend.registration.deregister_check(&id).await)
@@ -253,7 +253,7 @@ async fn report_status(call: &ConsulRequest<'_>, status: Health, output: String)
     };
     // Apps register again after status 500. Older clients (Spring's) do so after no other status.
     reported.await.map_err(|failure| match failure.status {
-        StatusCode::NOT_FOUND => Failure::internal(failure.text),
+        StatusCode::NOT_FOUND => ConsulError::internal(failure.text),
         _ => failure,
     })
 }

@@ -27,7 +27,7 @@ use remora_replica::Watch;
 use remora_state::{State, Topic};
 
 use super::ConsulContext;
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::params::{Mode, Options};
 use super::http::request::ConsulRequest;
 use super::http::response::{self, QueryMeta};
@@ -90,7 +90,7 @@ pub async fn read(
     options: &Options,
     topics: impl FnOnce() -> Vec<Topic>,
     mark: impl Fn(&State) -> QueryIndex,
-) -> Result<View, Failure> {
+) -> Result<View, ConsulError> {
     if options.index == 0 {
         let (state, known_leader) = fresh(&frontend.cluster, class, options).await?;
         let mark = mark(&state);
@@ -129,7 +129,7 @@ pub async fn until(
     options: &Options,
     topics: impl FnOnce() -> Vec<Topic>,
     done: impl Fn(&State) -> bool,
-) -> Result<Option<Arc<State>>, Failure> {
+) -> Result<Option<Arc<State>>, ConsulError> {
     let frontend = call.frontend;
     let mut watch = frontend.cluster.watch(topics());
     let mut rights = RightsWatch::new(&frontend.cluster, &call.requester.caller);
@@ -153,7 +153,7 @@ async fn wait(
     watch: &mut Watch,
     end: End,
     mut done: impl FnMut(&State) -> bool,
-) -> Result<Arc<State>, Failure> {
+) -> Result<Arc<State>, ConsulError> {
     let Ok(_permit) = frontend.limits.waiters.try_acquire() else {
         return Err(cached_query::too_many());
     };
@@ -173,7 +173,7 @@ pub async fn wait_for_change<T>(
     frontend: &ConsulContext,
     end: End,
     change: impl Future<Output = T>,
-) -> Result<Option<T>, Failure> {
+) -> Result<Option<T>, ConsulError> {
     tokio::select! {
         happened = timeout_at(end.deadline, change) => Ok(happened.ok()),
         () = frontend.shutdown.begun() => Ok(None),
@@ -225,7 +225,7 @@ pub fn respond<T: Serialize>(call: &ConsulRequest<'_>, view: &View, rows: &T) ->
 }
 
 /// Checks that there is a leader, unless the client accepts stale data.
-pub async fn led(frontend: &ConsulContext, options: &Options) -> Result<(), Failure> {
+pub async fn led(frontend: &ConsulContext, options: &Options) -> Result<(), ConsulError> {
     match options.mode {
         Mode::Stale => drop(frontend.cluster.read(Consistency::Local).await?),
         Mode::Default | Mode::Consistent => {
@@ -240,7 +240,7 @@ pub async fn fresh(
     cluster: &Cluster,
     class: Class,
     options: &Options,
-) -> Result<(Arc<State>, bool), Failure> {
+) -> Result<(Arc<State>, bool), ConsulError> {
     if options.mode == Mode::Stale {
         let cluster_status = cluster.cluster_status();
         if options.max_stale.is_none_or(|most| cluster_status.last_contact <= most) {

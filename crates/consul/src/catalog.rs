@@ -18,7 +18,7 @@ use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex
 use super::filter::rows::{Node, Service, ServiceNode};
 use super::filter::{Filter, schema};
 use super::http::auth::AclFilter;
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::{params, response};
 use json::{NodeJson, ServiceJson, ServiceNodeJson};
@@ -60,11 +60,11 @@ impl CacheableQuery for Nodes {
         QueryIndex { index: state.nodes_index(), found: true }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let datacenter = &*self.datacenter;
         let rows = acl_filter.state.nodes().filter(|(name, _)| acl_filter.node(name.as_str()));
         let mut rows: Vec<(&Folded, &Arc<NodeRow>)> = self.filter.apply(|filter| {
@@ -125,11 +125,11 @@ impl CacheableQuery for Services {
         QueryIndex { index, found: true }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let datacenter = &*self.datacenter;
         let services: BTreeMap<Arc<str>, Vec<Arc<str>>> = match self.is_unrestricted() {
             true => acl_filter.state.services().into_iter().collect(),
@@ -191,11 +191,11 @@ impl CacheableQuery for ServiceInstancesQuery {
         QueryIndex { index: state.service_catalog_index(name), found: state.has_service(name) }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         Ok(acl_filter.state.require_service(&self.wanted.name)?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let datacenter = &*self.wanted.datacenter;
         let mut instances: Vec<_> = self.wanted.chosen(acl_filter).collect();
         self.filter.apply(|filter| {
@@ -275,11 +275,11 @@ impl CacheableQuery for NodeServicesQuery {
         [state.node_catalog_index(self.folded.as_str()), state.nodes_index()]
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let seen = look_up(acl_filter.state, &self.asked)
             .filter(|(name, _)| acl_filter.node(name.as_str()));
         let Some((folded, row)) = seen else {

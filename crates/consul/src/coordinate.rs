@@ -10,7 +10,7 @@ use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex, respond};
 use super::http::decode::{self, DecodeError};
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::params::{self, Options};
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
@@ -29,17 +29,17 @@ pub async fn nodes(call: ConsulRequest<'_>) -> HttpResult {
     // The only read in Consul's API that ignores namespaces.
     let datacenter = &call.frontend.config.datacenter;
     let options = Options::parse(&call.params, call.cache_control(), datacenter)
-        .map_err(Failure::with_index)?;
+        .map_err(ConsulError::with_index)?;
     let mark = |_: &State| QueryIndex { index: 1, found: false };
     let view = blocking::read(call.frontend, Class::Keys, &options, Vec::new, mark)
         .await
-        .map_err(Failure::with_index)?;
+        .map_err(ConsulError::with_index)?;
     Ok(respond(&call, &view, &[(); 0]))
 }
 
 /// Responds as for a node without measurements.
 pub fn node(call: &ConsulRequest<'_>) -> HttpResult {
-    call.options().map_err(Failure::with_index)?;
+    call.options().map_err(ConsulError::with_index)?;
     Ok(response::empty(StatusCode::NOT_FOUND))
 }
 
@@ -47,21 +47,24 @@ pub fn node(call: &ConsulRequest<'_>) -> HttpResult {
 pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     params::no_namespace(&call.params)?;
     let body = whole(body, limits::HTTP_BODY).await?;
-    let undecodable = |error: DecodeError| Failure::bad(format!("Request decode failed: {error}"));
+    let undecodable =
+        |error: DecodeError| ConsulError::bad(format!("Request decode failed: {error}"));
     let mut fields =
         decode::object(&body, "structs.CoordinateUpdateRequest").map_err(undecodable)?;
     let datacenter = fields.string(&["Datacenter"]).map_err(undecodable)?;
     if !datacenter.is_empty() && datacenter != call.frontend.config.datacenter {
-        return Err(Failure::internal("No path to datacenter"));
+        return Err(ConsulError::internal("No path to datacenter"));
     }
     let node = fields.string(&["Node"]).map_err(undecodable)?;
     fields.string(&["Segment"]).map_err(undecodable)?;
     let coordinate = fields.object(&["Coord"], "coordinate.Coordinate").map_err(undecodable)?;
     fields.skip(&["Partition", "WriteRequest"]);
     fields.finish().map_err(undecodable)?;
-    let Some(mut coordinate) = coordinate else { return Err(Failure::bad("Missing coordinate")) };
+    let Some(mut coordinate) = coordinate else {
+        return Err(ConsulError::bad("Missing coordinate"));
+    };
     if node.is_empty() {
-        return Err(Failure::bad("Missing node name"));
+        return Err(ConsulError::bad("Missing node name"));
     }
     let state = call.frontend.cluster.snapshot();
     call.authorizer(&state)?.may(RequiredPermission::Rule(Resource::Node, &node, Level::Write))?;
@@ -71,6 +74,6 @@ pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     };
     match dimensions {
         DIMENSIONS => Ok(response::empty(StatusCode::OK)),
-        _ => Err(Failure::internal("incompatible coordinate")),
+        _ => Err(ConsulError::internal("incompatible coordinate")),
     }
 }

@@ -11,7 +11,7 @@ use remora_filter::{CheckedFilter, Fields, Row, parse, typecheck_within};
 use remora_go::regexp::PatternBudget;
 use remora_model::limits;
 
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::params::Params;
 
 const ERROR_PREFIX: &str = "Failed to create boolean expression evaluator: ";
@@ -31,15 +31,15 @@ pub struct Matcher(Option<CheckedFilter>);
 
 impl Filter {
     /// Parses the first `filter` of a request, for rows with these fields.
-    pub fn of(params: &Params<'_>, fields: Fields) -> Result<Filter, Failure> {
+    pub fn of(params: &Params<'_>, fields: Fields) -> Result<Filter, ConsulError> {
         Ok(Filter::new(params, fields)?)
     }
 
     /// Like [`Filter::of`], but the error has no prefix if the expression can be parsed and does
     /// not fit the rows.
-    pub fn bare(params: &Params<'_>, fields: Fields) -> Result<Filter, Failure> {
+    pub fn bare(params: &Params<'_>, fields: Fields) -> Result<Filter, ConsulError> {
         Filter::new(params, fields).map_err(|error| match error {
-            FilterError::Mismatch(why) => Failure::internal(why),
+            FilterError::Mismatch(why) => ConsulError::internal(why),
             other => other.into(),
         })
     }
@@ -69,7 +69,7 @@ impl Filter {
 
     /// Compiles the filter and calls `select`, which tests the rows. Fails if the regular
     /// expressions take too many steps.
-    pub fn apply<T>(&self, select: impl FnOnce(&Matcher) -> T) -> Result<T, Failure> {
+    pub fn apply<T>(&self, select: impl FnOnce(&Matcher) -> T) -> Result<T, ConsulError> {
         let max = limits::PATTERN_STEPS;
         let mut budget = PatternBudget::new(limits::PATTERN_BUDGET, max);
         let selected = select(&self.compile(&mut budget)?);
@@ -100,12 +100,12 @@ enum FilterError {
     Mismatch(String),
 }
 
-impl From<FilterError> for Failure {
-    fn from(error: FilterError) -> Failure {
+impl From<FilterError> for ConsulError {
+    fn from(error: FilterError) -> ConsulError {
         match error {
-            FilterError::Limit(why) => Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why),
+            FilterError::Limit(why) => ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, why),
             FilterError::Syntax(why) | FilterError::Mismatch(why) => {
-                Failure::internal(format!("{ERROR_PREFIX}{why}"))
+                ConsulError::internal(format!("{ERROR_PREFIX}{why}"))
             }
         }
     }

@@ -15,7 +15,7 @@ use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex
 use super::blocking::{self, Class};
 use super::catalog::json::KeyJson;
 use super::http::auth::AclFilter;
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::go_json::{self, TooLarge};
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, moved, whole};
@@ -33,7 +33,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 async fn get(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
     if call.rest.is_empty() && !is_listing(&call) {
-        return Err(Failure::bad("Missing key name"));
+        return Err(ConsulError::bad("Missing key name"));
     }
     let key = Bytes::from(call.rest.to_vec());
     if is_listing(&call) {
@@ -68,7 +68,7 @@ async fn one(call: &ConsulRequest<'_>, options: &Options, key: Key) -> HttpResul
         return Ok(shown(call, options, &query.key, &content, &freshness));
     }
     let key = query.key.clone();
-    let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(query)) };
+    let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(query)) };
     let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
     Ok(shown(call, options, &key, &cached.evaluated.content, &cached.freshness))
 }
@@ -93,12 +93,12 @@ impl CacheableQuery for OneKey {
         }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         acl_filter.may(RequiredPermission::Read(&self.range))?;
         holds(acl_filter.state, &self.range)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let Some(row) = acl_filter.state.key(&self.key) else {
             return Ok(CachedBody::Nothing { omitted: 0 });
         };
@@ -157,7 +157,7 @@ async fn prefix(
     let separator = lists.then(|| separator.unwrap_or_default().as_bytes().to_vec());
     let query = Keys { prefix: prefix.clone(), range, separator, pretty: call.pretty() };
     query.admit(&call.acl_filter(&call.frontend.cluster.snapshot())?)?;
-    let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(query)) };
+    let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(query)) };
     let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
     Ok(shown(call, options, &prefix, &cached.evaluated.content, &cached.freshness))
 }
@@ -183,12 +183,12 @@ impl CacheableQuery for Keys {
         }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         acl_filter.may_list(&self.range)?;
         holds(acl_filter.state, &self.range)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let mut omitted = 0;
         let body = match &self.separator {
             Some(separator) => self.names(acl_filter, separator, &mut omitted),
@@ -205,10 +205,10 @@ impl CacheableQuery for Keys {
 
 /// Checks that this agent holds all keys of a range. An agent with policies forwards reads to a
 /// server, and answers them itself only while no server is reachable.
-fn holds(state: &State, range: &KeyRange) -> Result<(), Failure> {
-    state.holds_range(range).map_err(|why| Failure {
+fn holds(state: &State, range: &KeyRange) -> Result<(), ConsulError> {
+    state.holds_range(range).map_err(|why| ConsulError {
         text: format!("No cluster leader: {why}").into(),
-        ..Failure::from(why)
+        ..ConsulError::from(why)
     })
 }
 
@@ -270,11 +270,12 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let flags = call.params.number("flags")?.unwrap_or_default();
     let cas = cas(&call)?;
     let limit = call.frontend.config.kv_value_limit;
-    let value =
-        whole(body, limit).await.map_err(|error| Failure::of_body(error, "kv_max_value_size"))?;
+    let value = whole(body, limit)
+        .await
+        .map_err(|error| ConsulError::of_body(error, "kv_max_value_size"))?;
     let command = match (call.params.get("acquire"), call.params.get("release")) {
         (Some(session), _) => {
-            let session = parse_session(session)?.map_err(Failure::internal)?;
+            let session = parse_session(session)?.map_err(ConsulError::internal)?;
             KvCommand::Acquire { key, value, flags, session }
         }
         (None, Some(session)) => {
@@ -288,9 +289,9 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 /// Parses a session id. The inner error is Consul's text for an invalid one.
-fn parse_session(text: &str) -> Result<Result<SessionId, &'static str>, Failure> {
+fn parse_session(text: &str) -> Result<Result<SessionId, &'static str>, ConsulError> {
     match text {
-        "" => Err(Failure::internal("missing session")),
+        "" => Err(ConsulError::internal("missing session")),
         text => Ok(session::id(text)),
     }
 }
@@ -313,19 +314,19 @@ async fn delete(call: ConsulRequest<'_>) -> HttpResult {
 async fn write(call: &ConsulRequest<'_>, command: KvCommand) -> HttpResult {
     let held = match call.propose(Command::Kv(command)).await? {
         Outcome::Kv(held) => held,
-        other => return Err(Failure::internal(format!("unexpected outcome {other:?}"))),
+        other => return Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),
     };
     Ok(response::json(&held, call.pretty()))
 }
 
-fn key(call: &ConsulRequest<'_>) -> Result<Key, Failure> {
+fn key(call: &ConsulRequest<'_>) -> Result<Key, ConsulError> {
     match call.rest.is_empty() {
-        true => Err(Failure::bad("Missing key name")),
+        true => Err(ConsulError::bad("Missing key name")),
         false => Ok(Bytes::from(call.rest.to_vec())),
     }
 }
 
-fn cas(call: &ConsulRequest<'_>) -> Result<Option<Revision>, Failure> {
+fn cas(call: &ConsulRequest<'_>) -> Result<Option<Revision>, ConsulError> {
     let asked = call.params.number("cas")?;
     // No revision exceeds an `i64`. So a larger number becomes the maximum, which matches nothing
     // either.
@@ -336,8 +337,8 @@ fn conflicting(call: &ConsulRequest<'_>, flags: &[&str]) -> bool {
     flags.iter().filter(|flag| call.params.has(flag)).count() > 1
 }
 
-fn conflict(call: &ConsulRequest<'_>) -> Failure {
-    Failure::bad(format!("Conflicting flags: {}\n", call.params.sorted()))
+fn conflict(call: &ConsulRequest<'_>) -> ConsulError {
+    ConsulError::bad(format!("Conflicting flags: {}\n", call.params.sorted()))
 }
 
 fn index(revision: Revision) -> u64 {

@@ -13,7 +13,7 @@ use remora_model::{Member, NodeId};
 use remora_state::State;
 
 use super::blocking;
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
 
@@ -108,7 +108,7 @@ fn by_id(state: &State, asked: &str) -> Option<NodeId> {
 async fn remove(call: &ConsulRequest<'_>) -> HttpResult {
     let given = |name| call.params.get(name).filter(|text| !text.is_empty());
     let state = call.frontend.cluster.snapshot();
-    let bad = |why: &str| Failure::bad(format!("Bad request: {why}"));
+    let bad = |why: &str| ConsulError::bad(format!("Bad request: {why}"));
     let found = match (given("id"), given("address")) {
         (None, None) => {
             return Err(bad(
@@ -124,7 +124,7 @@ async fn remove(call: &ConsulRequest<'_>) -> HttpResult {
             .ok_or(("address", asked)),
     };
     let server = found.map_err(|(what, asked)| {
-        Failure::internal(format!("{what} {asked:?} was not found in the Raft configuration"))
+        ConsulError::internal(format!("{what} {asked:?} was not found in the Raft configuration"))
     })?;
     call.frontend
         .cluster
@@ -138,20 +138,20 @@ async fn transfer(call: &ConsulRequest<'_>) -> HttpResult {
     let to = match call.params.get("id").filter(|id| !id.is_empty()) {
         None => None,
         Some(asked) => Some(by_id(&call.frontend.cluster.snapshot(), asked).ok_or_else(|| {
-            Failure::internal(format!("id {asked:?} was not found in the Raft configuration"))
+            ConsulError::internal(format!("id {asked:?} was not found in the Raft configuration"))
         })?),
     };
     call.frontend.cluster.admin_request(AdminRequest::TransferLeader(to)).await.map_err(failed)?;
     Ok(response::json(&json!({ "Success": true }), call.pretty()))
 }
 
-pub fn failed(error: AdminError) -> Failure {
+pub fn failed(error: AdminError) -> ConsulError {
     match error {
         AdminError::Propose(error) => error.into(),
         AdminError::NotServer(_) => {
-            Failure::new(StatusCode::MISDIRECTED_REQUEST, error.to_string())
+            ConsulError::new(StatusCode::MISDIRECTED_REQUEST, error.to_string())
         }
-        _ => Failure::internal(error.to_string()),
+        _ => ConsulError::internal(error.to_string()),
     }
 }
 

@@ -22,7 +22,7 @@ use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
 use super::blocking::{self, Class, QueryIndex, View, respond};
 use super::catalog::json::HealthJson;
 use super::http::auth::AclFilter;
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::params;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, QueryMeta};
@@ -57,7 +57,7 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
     let read = body::read(&body)?;
     if !read.id.is_empty() {
-        return Err(Failure::internal("ID must be empty when creating a new prepared query"));
+        return Err(ConsulError::internal("ID must be empty when creating a new prepared query"));
     }
     let mut def = read.check(call.frontend.cluster.snapshot().identity().level)?;
     for _ in 0..ID_ATTEMPTS {
@@ -69,7 +69,7 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
             _ => return Ok(response::json(&Created { id: def.id.to_string() }, call.pretty())),
         }
     }
-    Err(Failure::internal("cannot find an unused id for the prepared query"))
+    Err(ConsulError::internal("cannot find an unused id for the prepared query"))
 }
 
 /// Handles `/v1/query/:id`, with `execute` and `explain` below it.
@@ -91,13 +91,13 @@ pub async fn one(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 async fn show(call: &ConsulRequest<'_>, name: &str) -> HttpResult {
-    let id = QueryId::parse(name).ok_or_else(|| Failure::internal(NO_UUID).with_index())?;
+    let id = QueryId::parse(name).ok_or_else(|| ConsulError::internal(NO_UUID).with_index())?;
     shown(call, Some(id)).await
 }
 
 /// Returns one query, or all of them.
 async fn shown(call: &ConsulRequest<'_>, one: Option<QueryId>) -> HttpResult {
-    let make = || -> Result<Box<dyn CacheableQuery>, Failure> {
+    let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> {
         Ok(Box::new(Queries { one, pretty: call.pretty() }))
     };
     cached_query::of_catalog_or(call, "", not_found, make).await
@@ -118,7 +118,7 @@ impl CacheableQuery for Queries {
         QueryIndex { index: state.queries_index(), found: true }
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let state = acl_filter.state;
         if let Some(id) = self.one {
             return Ok(match state.query(id) {
@@ -158,17 +158,17 @@ async fn delete(call: &ConsulRequest<'_>, name: &str) -> HttpResult {
     Ok(response::empty(StatusCode::OK))
 }
 
-fn known(name: &str) -> Result<QueryId, Failure> {
-    let lookup = || Failure::internal(format!("Prepared Query lookup failed: {NO_UUID}"));
+fn known(name: &str) -> Result<QueryId, ConsulError> {
+    let lookup = || ConsulError::internal(format!("Prepared Query lookup failed: {NO_UUID}"));
     QueryId::parse(name).ok_or_else(lookup)
 }
 
-fn not_found() -> Failure {
-    Failure::new(StatusCode::NOT_FOUND, "Query not found")
+fn not_found() -> ConsulError {
+    ConsulError::new(StatusCode::NOT_FOUND, "Query not found")
 }
 
 /// Checks that the caller may read a query. For one without a name, knowing its id is sufficient.
-fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<(), Failure> {
+fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<(), ConsulError> {
     match row.def.is_named() && !acl_filter.manages() {
         true => {
             acl_filter.may(RequiredPermission::Rule(Resource::Query, &row.def.name, Level::Read))
@@ -177,20 +177,20 @@ fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<(), Failure> {
     }
 }
 
-fn check_write(call: &ConsulRequest<'_>) -> Result<(), Failure> {
+fn check_write(call: &ConsulRequest<'_>) -> Result<(), ConsulError> {
     params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
     params::no_namespace(&call.params)
 }
 
 /// Reads the state without waiting for an index, because clients cannot wait for another result of
 /// a query.
-async fn read_state(call: &ConsulRequest<'_>) -> Result<View, Failure> {
-    let mut options = call.options().map_err(Failure::with_index)?;
+async fn read_state(call: &ConsulRequest<'_>) -> Result<View, ConsulError> {
+    let mut options = call.options().map_err(ConsulError::with_index)?;
     options.index = 0;
     let mark = |_: &State| QueryIndex { index: 1, found: true };
     blocking::read(call.frontend, Class::Catalog, &options, Vec::new, mark)
         .await
-        .map_err(Failure::with_index)
+        .map_err(ConsulError::with_index)
 }
 
 fn inline(freshness: &QueryMeta) -> BodyMeta {
@@ -203,10 +203,10 @@ fn inline(freshness: &QueryMeta) -> BodyMeta {
     }
 }
 
-fn found(state: &State, asked: &str) -> Result<Arc<QueryRow>, Failure> {
+fn found(state: &State, asked: &str) -> Result<Arc<QueryRow>, ConsulError> {
     state.find_query(asked).ok_or_else(|| match QueryId::parse(asked) {
-        Some(id) if state.query(id).is_some() => Failure::internal(BY_ID).with_index(),
-        _ if asked.len() > limits::QUERY_NAME => Failure::bad(format!(
+        Some(id) if state.query(id).is_some() => ConsulError::internal(BY_ID).with_index(),
+        _ if asked.len() > limits::QUERY_NAME => ConsulError::bad(format!(
             "Query name has {} bytes, at most {} are allowed",
             asked.len(),
             limits::QUERY_NAME
@@ -260,11 +260,11 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
 }
 
 /// Returns whether only instances in a service mesh are requested, of which there are none.
-fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
+fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool, ConsulError> {
     match call.params.get("connect").filter(|text| !text.is_empty()) {
         None => Ok(false),
         Some(text) => parse_bool(text)
-            .map_err(|why| Failure::internal(format!("Error parsing 'connect' value: {why}"))),
+            .map_err(|why| ConsulError::internal(format!("Error parsing 'connect' value: {why}"))),
     }
 }
 
@@ -275,10 +275,11 @@ fn near(call: &ConsulRequest<'_>, wanted: &str) -> Option<Folded> {
 }
 
 /// Parses the limit. A number that is not above zero means no limit.
-fn limit(call: &ConsulRequest<'_>) -> Result<usize, Failure> {
+fn limit(call: &ConsulRequest<'_>) -> Result<usize, ConsulError> {
     let Some(text) = call.params.get("limit").filter(|text| !text.is_empty()) else {
         return Ok(usize::MAX);
     };
-    let number = atoi(text).map_err(|error| Failure::internal(format!("Bad limit: {error}")))?;
+    let number =
+        atoi(text).map_err(|error| ConsulError::internal(format!("Bad limit: {error}")))?;
     Ok(usize::try_from(number).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX))
 }

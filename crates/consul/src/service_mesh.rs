@@ -11,7 +11,7 @@ use remora_state::State;
 use super::blocking::{self, Class, QueryIndex};
 use super::filter::Filter;
 use super::http::decode;
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, QueryMeta};
 
@@ -62,9 +62,9 @@ pub enum Mesh {
 pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResult {
     match mesh {
         Mesh::Instances(fields) => {
-            call.options().map_err(Failure::with_index)?;
+            call.options().map_err(ConsulError::with_index)?;
             call.required("Missing service name")?;
-            Filter::of(&call.params, fields).map_err(Failure::with_index)?;
+            Filter::of(&call.params, fields).map_err(ConsulError::with_index)?;
             empty(&call, "[]").await
         }
         Mesh::Empty(missing, shown) => {
@@ -74,23 +74,23 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
             }
             empty(&call, shown).await
         }
-        Mesh::Disabled(true) => Err(Failure::internal(DISABLED).with_index()),
-        Mesh::Disabled(false) => Err(Failure::internal(DISABLED)),
+        Mesh::Disabled(true) => Err(ConsulError::internal(DISABLED).with_index()),
+        Mesh::Disabled(false) => Err(ConsulError::internal(DISABLED)),
         Mesh::Config => config(call, body).await,
         Mesh::Authorize => {
             let body = whole(body, limits::HTTP_BODY).await?;
-            let bad = |why: &str| Failure::bad(format!("Bad request: {why}"));
+            let bad = |why: &str| ConsulError::bad(format!("Bad request: {why}"));
             let mut fields = decode::object(&body, "")
                 .map_err(|error| bad(&format!("Request decode failed: {error}")))?;
             match fields.take(&["Target"]) {
                 None => Err(bad("Target service must be specified")),
-                Some(_) => Err(Failure::internal(DISABLED)),
+                Some(_) => Err(ConsulError::internal(DISABLED)),
             }
         }
         Mesh::IntentionMatch => {
             let name = call.params.get("name").filter(|name| !name.is_empty());
             let name =
-                name.ok_or_else(|| Failure::bad("required query parameter 'name' not set"))?;
+                name.ok_or_else(|| ConsulError::bad("required query parameter 'name' not set"))?;
             let matched = serde_json::Map::from_iter([(name.to_owned(), serde_json::Value::Null)]);
             Ok(response::json(&matched, call.pretty()))
         }
@@ -101,12 +101,12 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
             Ok(response::json(&serde_json::json!({ "Allowed": allowed }), call.pretty()))
         }
         Mesh::Intention => Err(match QueryId::parse(&call.name()) {
-            Some(_) => Failure::new(StatusCode::NOT_FOUND, "Intention not found"),
-            None => Failure::bad(
+            Some(_) => ConsulError::new(StatusCode::NOT_FOUND, "Intention not found"),
+            None => ConsulError::bad(
                 "Bad request: failed intention lookup: index error: UUID must be 36 characters",
             ),
         }),
-        Mesh::CrossCluster(what) => Err(Failure::new(
+        Mesh::CrossCluster(what) => Err(ConsulError::new(
             StatusCode::NOT_IMPLEMENTED,
             format!("{what} are not supported: there is one cluster, and no service mesh"),
         )),
@@ -114,12 +114,12 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
 }
 
 /// Waits for the whole wait time of a blocking query, because the response never changes.
-async fn nothing(call: &ConsulRequest<'_>) -> Result<QueryMeta, Failure> {
+async fn nothing(call: &ConsulRequest<'_>) -> Result<QueryMeta, ConsulError> {
     let options = call.options()?;
     let mark = |_: &State| QueryIndex { index: 1, found: false };
     let view = blocking::read(call.frontend, Class::Catalog, &options, Vec::new, mark)
         .await
-        .map_err(Failure::with_index)?;
+        .map_err(ConsulError::with_index)?;
     Ok(view.freshness)
 }
 
@@ -135,14 +135,14 @@ async fn config(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let (kind, entry) = name.split_once('/').unwrap_or((&name, ""));
     let is_read = *call.method == http::Method::GET;
     if is_read && !kind.is_empty() && !KINDS.contains(&kind) {
-        return Err(Failure::internal(format!("invalid config entry kind: {kind}")));
+        return Err(ConsulError::internal(format!("invalid config entry kind: {kind}")));
     }
     match (is_read, entry) {
         (true, "") => empty(&call, "[]").await,
         (true, entry) => {
             let freshness = nothing(&call).await?;
             let text = format!("Config entry not found for {kind:?} / {entry:?}");
-            let mut response = Failure::new(StatusCode::NOT_FOUND, text).into_response();
+            let mut response = ConsulError::new(StatusCode::NOT_FOUND, text).into_response();
             response::add_freshness(response.headers_mut(), &freshness);
             Ok(response)
         }
@@ -155,15 +155,16 @@ async fn config(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 /// Returns why an entry is rejected. Errors in the entry itself come first.
-fn refused(body: &[u8]) -> Failure {
-    let bad = |why: String| Failure::bad(format!("Bad request: Request decoding failed: {why}"));
+fn refused(body: &[u8]) -> ConsulError {
+    let bad =
+        |why: String| ConsulError::bad(format!("Bad request: Request decoding failed: {why}"));
     let kind = decode::object(body, "").and_then(|mut fields| fields.string(&["Kind"]));
     match kind {
         Err(error) => bad(error.to_string()),
         Ok(kind) if !KINDS.contains(&kind.as_str()) => {
             bad(format!("invalid config entry kind: {kind}"))
         }
-        Ok(_) => Failure::new(
+        Ok(_) => ConsulError::new(
             StatusCode::NOT_IMPLEMENTED,
             "config entries are not supported: there is no service mesh",
         ),

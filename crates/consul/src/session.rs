@@ -19,7 +19,7 @@ use remora_state::{Command, CommandRejected, Outcome, SessionRow, State, Topic};
 use super::blocking::Class;
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use super::http::auth::AclFilter;
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::params::{self, Options};
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
@@ -49,13 +49,13 @@ pub async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         return match call.frontend.cluster.propose_for(&call.requester, command).await? {
             Outcome::Refused(CommandRejected::SessionExists(_)) => continue,
             Outcome::Refused(CommandRejected::NoNode(_)) => {
-                Err(Failure::internal("Missing node registration"))
+                Err(ConsulError::internal("Missing node registration"))
             }
             Outcome::Refused(refusal) => Err(refusal.into()),
             _ => Ok(response::json(&Created { id: def.id.to_string() }, call.pretty())),
         };
     }
-    Err(Failure::internal("cannot find an unused id for the session"))
+    Err(ConsulError::internal("cannot find an unused id for the session"))
 }
 
 #[derive(Serialize)]
@@ -80,7 +80,7 @@ pub async fn renew(call: ConsulRequest<'_>) -> HttpResult {
     state.permits_session(&call.authorizer(&state)?, id)?;
     let gone = || {
         let text = format!("Session id '{}' not found", call.name());
-        Failure::new(StatusCode::NOT_FOUND, text)
+        ConsulError::new(StatusCode::NOT_FOUND, text)
     };
     let session = state.session(id).ok_or_else(gone)?;
     if session.def.ttl.is_some()
@@ -92,40 +92,40 @@ pub async fn renew(call: ConsulRequest<'_>) -> HttpResult {
 }
 
 pub async fn info(call: ConsulRequest<'_>) -> HttpResult {
-    let options = call.options().map_err(Failure::with_index)?;
+    let options = call.options().map_err(ConsulError::with_index)?;
     call.required(MISSING)?;
-    let id = id(&call.name()).map_err(|text| Failure::internal(text).with_index())?;
+    let id = id(&call.name()).map_err(|text| ConsulError::internal(text).with_index())?;
     read(&call, &options, SessionSelector::One(id)).await
 }
 
 pub async fn node(call: ConsulRequest<'_>) -> HttpResult {
-    let options = call.options().map_err(Failure::with_index)?;
+    let options = call.options().map_err(ConsulError::with_index)?;
     let node = Folded::new(&call.required("Missing node name")?);
     read(&call, &options, SessionSelector::On(node)).await
 }
 
 pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
-    let options = call.options().map_err(Failure::with_index)?;
+    let options = call.options().map_err(ConsulError::with_index)?;
     read(&call, &options, SessionSelector::All).await
 }
 
 const MISSING: &str = "Missing session";
 
-fn check_write(call: &ConsulRequest<'_>) -> Result<(), Failure> {
+fn check_write(call: &ConsulRequest<'_>) -> Result<(), ConsulError> {
     params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
     params::no_namespace(&call.params)
 }
 
-fn named(call: &ConsulRequest<'_>) -> Result<SessionId, Failure> {
-    id(&call.required(MISSING)?).map_err(Failure::internal)
+fn named(call: &ConsulRequest<'_>) -> Result<SessionId, ConsulError> {
+    id(&call.required(MISSING)?).map_err(ConsulError::internal)
 }
 
 async fn read(call: &ConsulRequest<'_>, options: &Options, which: SessionSelector) -> HttpResult {
     let query = Sessions { which, pretty: call.pretty() };
-    let make = || -> Result<Box<dyn CacheableQuery>, Failure> { Ok(Box::new(query)) };
+    let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(query)) };
     let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
     let Some(mut response) = response::content(&cached.evaluated.content) else {
-        return Err(Failure::internal("the session query returned no rows"));
+        return Err(ConsulError::internal("the session query returned no rows"));
     };
     response::add_freshness(response.headers_mut(), &cached.freshness);
     Ok(response)
@@ -164,7 +164,7 @@ impl CacheableQuery for Sessions {
         QueryIndex { index: state.sessions_index(), found: true }
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let state = acl_filter.state;
         Ok(match &self.which {
             SessionSelector::All => self.shown(acl_filter, state.sessions()),

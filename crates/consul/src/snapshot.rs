@@ -10,7 +10,7 @@ use remora_net::http::pieces;
 use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex};
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::params::{self, Mode};
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
@@ -46,11 +46,11 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
     Ok(response)
 }
 
-fn save_failure(error: ExportError) -> Failure {
+fn save_failure(error: ExportError) -> ConsulError {
     match error {
         ExportError::Read(error) => error.into(),
         ExportError::Refused(refusal) => refusal.into(),
-        ExportError::Broken(_) => Failure::internal(error.to_string()),
+        ExportError::Broken(_) => ConsulError::internal(error.to_string()),
     }
 }
 
@@ -60,7 +60,7 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let cluster = &call.frontend.cluster;
     cluster.require_server().map_err(operator::failed)?;
     let Ok(_permit) = call.frontend.limits.restores.try_acquire() else {
-        return Err(Failure::new(
+        return Err(ConsulError::new(
             StatusCode::TOO_MANY_REQUESTS,
             "too many snapshots are being restored through this agent",
         ));
@@ -72,12 +72,12 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 
 /// Converts an error. A file that is not a snapshot gets Consul's status too, which its clients
 /// know.
-fn restore_failure(error: RestoreError) -> Failure {
+fn restore_failure(error: RestoreError) -> ConsulError {
     match error {
         RestoreError::Staging(error) | RestoreError::Cluster(error) => error.into(),
         RestoreError::Refused(refusal) => refusal.into(),
         RestoreError::Backup(_) | RestoreError::UnexpectedResponse => {
-            Failure::internal(error.to_string())
+            ConsulError::internal(error.to_string())
         }
     }
 }

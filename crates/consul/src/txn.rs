@@ -16,7 +16,7 @@ use remora_state::{
 
 use super::blocking::{self, Class, QueryIndex};
 use super::catalog::json::{CheckJson, KeyJson, NodeJson, ServiceJson};
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, QueryMeta};
@@ -27,7 +27,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let config = &call.frontend.config;
     let limit = config.txn_body_limit.max(config.kv_value_limit);
     let body =
-        whole(body, limit).await.map_err(|error| Failure::of_body(error, "txn_max_req_len"))?;
+        whole(body, limit).await.map_err(|error| ConsulError::of_body(error, "txn_max_req_len"))?;
     let wanted = body::decode(&body, config.txn_ops, config.kv_value_limit)?;
     AuditEntry::record(|entry| {
         wanted.iter().flat_map(|wanted| &wanted.op).for_each(|op| entry.add_consul_op(op));
@@ -46,7 +46,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     };
     let done = match call.propose(Command::ConsulTxn(ops)).await? {
         Outcome::Sequence(done) => done.map_err(|failures| op_errors(&wanted, failures)),
-        other => return Err(Failure::internal(format!("unexpected outcome {other:?}"))),
+        other => return Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),
     };
     Ok(respond(&call, &call.frontend.cluster.snapshot(), done, None))
 }
@@ -97,7 +97,7 @@ fn dry_run(
     call: &ConsulRequest<'_>,
     state: &State,
     wanted: &[DecodedOp],
-) -> Result<TxnResult, Failure> {
+) -> Result<TxnResult, ConsulError> {
     // An anonymous caller may use what is open to all. An invalid token is rejected.
     if let Err(Denied::Token) = state.authorizer(&call.requester.caller) {
         return Err(Denied::Token.into());

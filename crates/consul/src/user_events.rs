@@ -16,7 +16,7 @@ use remora_state::{Command, CommandRejected, EventDef, Outcome, State, Topic};
 
 use super::agent::user_events::NumberedEvent;
 use super::blocking;
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::{params, response};
 
@@ -73,7 +73,7 @@ pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let fired = Command::EventFire(event.clone());
     match call.frontend.cluster.propose_for(&call.requester, fired).await? {
         Outcome::Refused(CommandRejected::EventTooLarge { max, .. }) => {
-            Err(Failure::internal(format!(
+            Err(ConsulError::internal(format!(
                 "1 error occurred:\n\t* error broadcasting event to segment \"\": user event exceeds \
              configured limit of {max} bytes before encoding\n\n"
             )))
@@ -83,16 +83,16 @@ pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
 }
 
-fn check(event: &EventDef) -> Result<(), Failure> {
+fn check(event: &EventDef) -> Result<(), ConsulError> {
     if event.service.is_empty() && !event.tag.is_empty() {
-        return Err(Failure::internal("Cannot provide tag filter without service filter"));
+        return Err(ConsulError::internal("Cannot provide tag filter without service filter"));
     }
     let mut budget = PatternBudget::default();
     for (what, pattern) in [("node", &event.node), ("service", &event.service), ("tag", &event.tag)]
     {
         budget
             .compile(pattern)
-            .map_err(|error| Failure::internal(format!("Invalid {what} filter: {error}")))?;
+            .map_err(|error| ConsulError::internal(format!("Invalid {what} filter: {error}")))?;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use remora_model::limits;
 
 use super::blocking::rights::RightsWatch;
 use super::blocking::{self, Class, cached_query};
-use super::http::error::Failure;
+use super::http::error::ConsulError;
 use super::http::forward::ForwardedRequest;
 use super::http::params::{self, Options};
 use super::http::request::{ConsulRequest, HttpResult};
@@ -88,22 +88,22 @@ async fn resume_on_server(request: Option<ForwardedRequest>, position: Cursor) -
 
 /// Returns the position to resume from. The header takes precedence, because a reconnecting browser
 /// repeats its first URL.
-fn resume_position(call: &ConsulRequest<'_>) -> Result<Option<Cursor>, Failure> {
+fn resume_position(call: &ConsulRequest<'_>) -> Result<Option<Cursor>, ConsulError> {
     let header = call.headers.get(LAST_EVENT).and_then(|value| value.to_str().ok());
     let given = header.or_else(|| call.params.get("index")).filter(|text| !text.is_empty());
     let parse = |text: &str| {
-        let unknown = || Failure::bad(format!("Invalid index: {text:?} is not an event id"));
+        let unknown = || ConsulError::bad(format!("Invalid index: {text:?} is not an event id"));
         Cursor::parse(text).ok_or_else(unknown)
     };
     given.map(parse).transpose()
 }
 
 /// Returns the time at which the stream ends, or `None` if it lasts until the client disconnects.
-pub fn until(call: &ConsulRequest<'_>) -> Result<Option<Instant>, Failure> {
+pub fn until(call: &ConsulRequest<'_>) -> Result<Option<Instant>, ConsulError> {
     let Some(text) = call.params.get("wait").filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
     let wait = duration::parse(text).ok().and_then(duration::positive);
-    let wait = wait.ok_or_else(|| Failure::bad("Invalid wait time"))?;
+    let wait = wait.ok_or_else(|| ConsulError::bad("Invalid wait time"))?;
     Ok(Some(Instant::now() + wait.min(limits::STREAM_WAIT_MAX)))
 }

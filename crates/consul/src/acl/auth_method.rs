@@ -18,7 +18,7 @@ use remora_model::{Index, limits};
 use super::{change, delete, fields, listed, read, shown, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -99,7 +99,10 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 /// Returns the auth method that a write is about. This agent's own state may lack a new one.
-async fn find(call: &ConsulRequest<'_>, name: &str) -> Result<Option<Arc<AuthMethod>>, Failure> {
+async fn find(
+    call: &ConsulRequest<'_>,
+    name: &str,
+) -> Result<Option<Arc<AuthMethod>>, ConsulError> {
     let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
     Ok(state.acl().auth_methods().find_method(name).cloned())
 }
@@ -115,7 +118,7 @@ async fn put(call: &ConsulRequest<'_>, path: &str, body: Body) -> HttpResult {
         (path, given) if given.is_empty() || given == path => path.to_owned(),
         _ => {
             let why = "Bad request: AuthMethod Name in URL and payload do not match";
-            return Err(Failure::bad(why));
+            return Err(ConsulError::bad(why));
         }
     };
     let old = find(call, &name).await?;
@@ -125,7 +128,9 @@ async fn put(call: &ConsulRequest<'_>, path: &str, body: Body) -> HttpResult {
         AclRow::AuthMethod(method) => {
             Ok(response::json(&AuthMethodJson::new(&method), call.pretty()))
         }
-        _ => Err(Failure::internal(format!("unexpected outcome of writing auth method {name:?}"))),
+        _ => Err(ConsulError::internal(format!(
+            "unexpected outcome of writing auth method {name:?}"
+        ))),
     }
 }
 
@@ -133,7 +138,7 @@ fn requested(
     name: &str,
     mut fields: Fields,
     old: Option<&Arc<AuthMethod>>,
-) -> Result<AuthMethodPut, Failure> {
+) -> Result<AuthMethodPut, ConsulError> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
     let kind = fields.string(&["Type"]).map_err(wrong)?;
     let display_name = fields.string(&["DisplayName"]).map_err(wrong)?;
@@ -147,7 +152,7 @@ fn requested(
     };
     fields.skip(&["CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
-    let invalid = |why: &str| Failure::internal(format!("Invalid Auth Method: {why}"));
+    let invalid = |why: &str| ConsulError::internal(format!("Invalid Auth Method: {why}"));
     if name.is_empty() {
         return Err(invalid("no Name is set"));
     }
@@ -182,7 +187,7 @@ fn requested(
 }
 
 /// Checks `MaxTokenTTL`. Only 0 stands for tokens that never expire, a negative value does not.
-fn check_ttl(nanoseconds: i64) -> Result<Option<Duration>, Failure> {
+fn check_ttl(nanoseconds: i64) -> Result<Option<Duration>, ConsulError> {
     let (min, max) = limits::ACL_TTL;
     let (word, bound) = match duration::positive(nanoseconds) {
         None if nanoseconds == 0 => return Ok(None),
@@ -192,5 +197,5 @@ fn check_ttl(nanoseconds: i64) -> Result<Option<Duration>, Failure> {
     };
     let ttl = duration::format_signed(nanoseconds);
     let bound = duration::format(bound);
-    Err(Failure::internal(format!("MaxTokenTTL {ttl} cannot be {word} than {bound}")))
+    Err(ConsulError::internal(format!("MaxTokenTTL {ttl} cannot be {word} than {bound}")))
 }

@@ -12,7 +12,7 @@ use remora_model::Index;
 use super::{change, delete, fields, id, id_of, listed, read, shown, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -73,7 +73,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             delete(call, AclCommand::AuthMethod(command)).await
         }
         _ => {
-            let id = id(&name, "binding rule").map_err(Failure::with_index)?;
+            let id = id(&name, "binding rule").map_err(ConsulError::with_index)?;
             let view = read(call).await?;
             match view.state.acl().auth_methods().rule(id) {
                 Some(rule) => shown(call, &view, &BindingRuleJson::new(rule)),
@@ -98,7 +98,7 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
     fields.finish().map_err(wrong)?;
     if path.is_none() && !given.is_empty() {
         let why = "Bad request: BindingRule ID in URL and payload do not match";
-        return Err(Failure::bad(why));
+        return Err(ConsulError::bad(why));
     }
     let id = id_of(path, &given, KIND)?;
     // The rule is checked against its auth method, which this agent's own state may lack.
@@ -109,7 +109,7 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
         Some(old) if method.is_empty() => old.method.clone(),
         _ => known.find_method(&method).map_or_else(|| method.into(), |found| found.name.clone()),
     };
-    let invalid = |why: &str| Failure::internal(format!("Invalid Binding Rule: {why}"));
+    let invalid = |why: &str| ConsulError::internal(format!("Invalid Binding Rule: {why}"));
     for (text, field) in
         [(&*method, "AuthMethod"), (&*bind_type, "BindType"), (&*bind_name, "BindName")]
     {
@@ -130,9 +130,9 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
         BindingRule { id, description, method, selector, bind_type, bind_name, create, modified };
     if let Some(method) = known.method(&rule.method) {
         let config = Config::kept(&method.config);
-        let config = config.map_err(|error| Failure::internal(error.to_string()))?;
+        let config = config.map_err(|error| ConsulError::internal(error.to_string()))?;
         if let Some(rule_error) = rule_error(&rule, &config) {
-            return Err(Failure::internal(rule_error));
+            return Err(ConsulError::internal(rule_error));
         }
     }
     let put = BindingRulePut { new: path.is_none(), rule };
@@ -141,7 +141,7 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
         AclRow::BindingRule(rule) => {
             Ok(response::json(&BindingRuleJson::new(&rule), call.pretty()))
         }
-        _ => Err(Failure::internal(format!("unexpected outcome of writing binding rule {id}"))),
+        _ => Err(ConsulError::internal(format!("unexpected outcome of writing binding rule {id}"))),
     }
 }
 

@@ -8,7 +8,7 @@ use remora_model::AclId;
 
 use super::{id, undecoded};
 use crate::http::decode::{DecodeError, Fields};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::ConsulRequest;
 
 /// Reads the policies and identities that the body of a token or role links to. Only tokens link to
@@ -18,12 +18,12 @@ pub(super) fn take(
     call: &ConsulRequest<'_>,
     acl: &Acl,
     kind: &'static str,
-) -> Result<Links, Failure> {
+) -> Result<Links, ConsulError> {
     let wrong = |error: DecodeError| undecoded(kind, &error);
     let templated =
         fields.objects(&["TemplatedPolicies"], "structs.ACLTemplatedPolicy").map_err(wrong)?;
     if !templated.is_empty() {
-        return Err(Failure::bad(
+        return Err(ConsulError::bad(
             "Bad request: TemplatedPolicies are not supported: say it with ServiceIdentities, \
              NodeIdentities or Policies",
         ));
@@ -33,7 +33,7 @@ pub(super) fn take(
         ("", name) => acl
             .policy_named(name)
             .map(|policy| policy.id)
-            .ok_or_else(|| Failure::internal(format!("No such ACL policy with name {name:?}"))),
+            .ok_or_else(|| ConsulError::internal(format!("No such ACL policy with name {name:?}"))),
         (link, _) => looked_up(link, "policy"),
     });
     let policies = deduplicated(policies.collect::<Result<_, _>>()?);
@@ -46,7 +46,7 @@ pub(super) fn take(
         item.finish().map_err(wrong)?;
         if name.is_empty() {
             let why = "Service identity is missing the service name field on this token";
-            return Err(Failure::internal(why));
+            return Err(ConsulError::internal(why));
         }
         check_datacenters(call, &datacenters)?;
         services.push(ServiceIdentity { name, datacenters });
@@ -59,7 +59,7 @@ pub(super) fn take(
         for (text, field) in [(&*name, "node name"), (datacenter.as_str(), "datacenter")] {
             if text.is_empty() {
                 let why = format!("Node identity is missing the {field} field on this token");
-                return Err(Failure::internal(why));
+                return Err(ConsulError::internal(why));
             }
         }
         check_datacenters(call, std::slice::from_ref(&datacenter))?;
@@ -68,13 +68,13 @@ pub(super) fn take(
     Ok(Links { policies, services, nodes })
 }
 
-pub(super) fn roles(fields: &mut Fields, acl: &Acl) -> Result<Vec<AclId>, Failure> {
+pub(super) fn roles(fields: &mut Fields, acl: &Acl) -> Result<Vec<AclId>, ConsulError> {
     let roles = named(fields, "Roles", "Token")?;
     let role = |(link, name): (String, String)| match (link.as_str(), &*name) {
         ("", name) => acl
             .role_named(name)
             .map(|role| role.id)
-            .ok_or_else(|| Failure::internal(format!("No such ACL role with name {name:?}"))),
+            .ok_or_else(|| ConsulError::internal(format!("No such ACL role with name {name:?}"))),
         (link, _) => looked_up(link, "role"),
     };
     roles.into_iter().map(role).collect::<Result<_, _>>().map(deduplicated)
@@ -91,7 +91,7 @@ fn named(
     fields: &mut Fields,
     list: &'static str,
     kind: &'static str,
-) -> Result<Vec<(String, String)>, Failure> {
+) -> Result<Vec<(String, String)>, ConsulError> {
     let wrong = |error: DecodeError| undecoded(kind, &error);
     let mut links = Vec::new();
     for mut item in fields.objects(&[list], "structs.ACLLink").map_err(wrong)? {
@@ -102,9 +102,9 @@ fn named(
     Ok(links)
 }
 
-fn looked_up(text: &str, kind: &str) -> Result<AclId, Failure> {
+fn looked_up(text: &str, kind: &str) -> Result<AclId, ConsulError> {
     id(text, kind).map_err(|failure| {
-        Failure::internal(format!("Error looking up {kind} for id {text:?}: {}", failure.text))
+        ConsulError::internal(format!("Error looking up {kind} for id {text:?}: {}", failure.text))
     })
 }
 
@@ -113,12 +113,12 @@ fn looked_up(text: &str, kind: &str) -> Result<AclId, Failure> {
 pub(super) fn check_datacenters(
     call: &ConsulRequest<'_>,
     datacenters: &[String],
-) -> Result<(), Failure> {
+) -> Result<(), ConsulError> {
     let ours = &call.frontend.config.datacenter;
     if datacenters.is_empty() || datacenters.contains(ours) {
         return Ok(());
     }
     let theirs = datacenters.join(", ");
     let why = format!("No path to datacenter {theirs}: this cluster is {ours}");
-    Err(Failure::internal(why))
+    Err(ConsulError::internal(why))
 }

@@ -11,14 +11,14 @@ use remora_state::Command;
 
 use super::json::TokenJson;
 use crate::http::decode::{self, DecodeError};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult, whole};
 use crate::http::response;
 
 pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
     let wrong = |error: DecodeError| {
-        Failure::bad(format!("Bad request: Failed to decode request body: {error}"))
+        ConsulError::bad(format!("Bad request: Failed to decode request body: {error}"))
     };
     let mut fields = decode::object(&body, "").map_err(wrong)?;
     let method = fields.string(&["AuthMethod"]).map_err(wrong)?;
@@ -41,7 +41,7 @@ pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let logged_in = result.map_err(|error| match error {
         JwtLoginError::NoMethod => Denied::Token.into(),
         JwtLoginError::Denied => Denied::Permission.into(),
-        other => Failure::new(StatusCode::INTERNAL_SERVER_ERROR, other.to_string()),
+        other => ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, other.to_string()),
     })?;
     let (state, secret) = (cluster.snapshot(), logged_in.secret().to_owned());
     let token = TokenJson::new(state.acl(), &logged_in.token, Some(secret));

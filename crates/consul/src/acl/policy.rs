@@ -10,7 +10,7 @@ use super::json::{PolicyJson, PolicyStub};
 use super::{change, delete, fields, id, id_of, links, listed, missing, read, shown, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::DecodeError;
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -31,7 +31,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         Method::PUT => put(call, Some(&name), body).await,
         Method::DELETE => delete(call, AclCommand::PolicyDelete(id(&name, "policy")?)).await,
         _ => {
-            let id = id(&name, "policy").map_err(Failure::with_index)?;
+            let id = id(&name, "policy").map_err(ConsulError::with_index)?;
             let view = read(call).await?;
             match view.state.acl().policy(id) {
                 Some(policy) => shown(call, &view, &PolicyJson::new(policy)),
@@ -58,7 +58,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let name = fields.string(&["Name"]).map_err(wrong)?.into();
     let description = fields.string(&["Description"]).map_err(wrong)?;
     let text = fields.string(&["Rules"]).map_err(wrong)?;
-    remora_access::check_rules(&text).map_err(|error| Failure::internal(error.to_string()))?;
+    remora_access::check_rules(&text).map_err(|error| ConsulError::internal(error.to_string()))?;
     let datacenters = fields.strings(&["Datacenters"]).map_err(wrong)?;
     fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
@@ -72,8 +72,8 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
 fn respond(call: &ConsulRequest<'_>, id: AclId, row: AclRow) -> HttpResult {
     match row {
         AclRow::Policy(policy) => Ok(response::json(&PolicyJson::new(&policy), call.pretty())),
-        other => {
-            Err(Failure::internal(format!("unexpected outcome of writing policy {id}: {other:?}")))
-        }
+        other => Err(ConsulError::internal(format!(
+            "unexpected outcome of writing policy {id}: {other:?}"
+        ))),
     }
 }

@@ -9,7 +9,7 @@ use super::json::RoleJson;
 use super::{change, delete, fields, id, id_of, links, listed, read, shown, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::DecodeError;
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -37,7 +37,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         Method::PUT => put(call, Some(&name), body).await,
         Method::DELETE => delete(call, AclCommand::RoleDelete(id(&name, "role")?)).await,
         _ => {
-            let id = id(&name, "role").map_err(Failure::with_index)?;
+            let id = id(&name, "role").map_err(ConsulError::with_index)?;
             let view = read(call).await?;
             let acl = view.state.acl();
             match acl.role(id) {
@@ -71,7 +71,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let id = id_of(path, &given, KIND)?;
     let put = RolePut { id, new: path.is_none(), name, description, links };
     let AclRow::Role(role) = change(call, AclCommand::RolePut(put)).await? else {
-        return Err(Failure::internal(format!("unexpected outcome of writing role {id}")));
+        return Err(ConsulError::internal(format!("unexpected outcome of writing role {id}")));
     };
     let state = call.frontend.cluster.snapshot();
     Ok(response::json(&RoleJson::new(state.acl(), &role), call.pretty()))

@@ -18,7 +18,7 @@ use remora_state::{Outcome, State};
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};
 use super::{change, delete, draw, fields, id, links, missing, read, shown, undecoded};
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult, whole};
 use crate::http::response;
 
@@ -47,7 +47,7 @@ pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
     let filters = [asked("policy"), asked("role"), asked("servicename"), asked("authmethod")];
     if filters.iter().flatten().count() > 1 {
         let why = "can only filter by one of policy, role, serviceName, or methodName at a time";
-        return Err(Failure::internal(why).with_index());
+        return Err(ConsulError::internal(why).with_index());
     }
     let [policy, role, service, method] = filters;
     let view = read(call).await?;
@@ -97,11 +97,11 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             let state = call.frontend.cluster.snapshot();
             if call.authorizer(&state)?.token() == Some(id) {
                 let why = "Deletion of the request's authorization token is not permitted";
-                return Err(Failure::internal(why));
+                return Err(ConsulError::internal(why));
             }
             delete(call, AclCommand::TokenDelete(id)).await
         }
-        _ => get(call, id(&name, "token").map_err(Failure::with_index)?).await,
+        _ => get(call, id(&name, "token").map_err(ConsulError::with_index)?).await,
     }
 }
 
@@ -143,12 +143,12 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let accessor = match path {
         None if wanted.accessor.is_empty() => draw(),
         None => id(&wanted.accessor, "token").map_err(|failure| {
-            Failure::internal(format!("Failed acl token lookup by accessor: {}", failure.text))
+            ConsulError::internal(format!("Failed acl token lookup by accessor: {}", failure.text))
         })?,
         Some(path) if wanted.accessor.is_empty() || wanted.accessor == path => id(path, "token")?,
         Some(_) => {
             let why = "Bad request: Token Accessor ID in URL and payload do not match";
-            return Err(Failure::bad(why));
+            return Err(ConsulError::bad(why));
         }
     };
     let created = now();
@@ -181,13 +181,13 @@ async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResu
     let original = id(original, "token")?;
     let token = state.acl().token(original).filter(|token| !state.acl().has_expired(token));
     let Some(token) = token else {
-        return Err(Failure::internal(format!("Cannot find token \"{original}\"")));
+        return Err(ConsulError::internal(format!("Cannot find token \"{original}\"")));
     };
     if state.acl().auth_methods().of_token(original).is_some() {
-        return Err(Failure::internal("Cannot clone a token created from an auth method"));
+        return Err(ConsulError::internal("Cannot clone a token created from an auth method"));
     }
     if original == ANONYMOUS {
-        return Err(Failure::internal("Cannot clone the anonymous token"));
+        return Err(ConsulError::internal("Cannot clone the anonymous token"));
     }
     let secret = own_secret("")?;
     let created = now();
@@ -228,7 +228,7 @@ pub(super) async fn bootstrap(call: &ConsulRequest<'_>, body: Body) -> HttpResul
     let token = match call.frontend.cluster.bootstrap(&call.requester, put).await? {
         Outcome::Acl(AclRow::Token(token)) => token,
         Outcome::Refused(refusal) => return Err(refusal.into()),
-        other => return Err(Failure::internal(format!("unexpected outcome {other:?}"))),
+        other => return Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),
     };
     tracing::warn!("ACL bootstrap: created the first management token");
     let state = call.frontend.cluster.snapshot();
@@ -242,7 +242,7 @@ async fn respond(
     known: Option<Arc<str>>,
 ) -> HttpResult {
     let AclRow::Token(token) = change(call, command).await? else {
-        return Err(Failure::internal("unexpected outcome of writing a token"));
+        return Err(ConsulError::internal("unexpected outcome of writing a token"));
     };
     let state = call.frontend.cluster.snapshot();
     let shown = match known {
@@ -254,11 +254,11 @@ async fn respond(
 
 /// Returns the secret that the client chose, or a random one. A chosen secret must be a UUID, like
 /// the random ones.
-fn own_secret(given: &str) -> Result<Arc<str>, Failure> {
+fn own_secret(given: &str) -> Result<Arc<str>, ConsulError> {
     match given {
         "" => Ok(draw().to_string().into()),
         given if given.len() == 36 && uuid::Uuid::try_parse(given).is_ok() => Ok(given.into()),
-        _ => Err(Failure::bad("Bad request: Invalid Token: SecretID is not a valid UUID")),
+        _ => Err(ConsulError::bad("Bad request: Invalid Token: SecretID is not a valid UUID")),
     }
 }
 
@@ -271,7 +271,7 @@ fn wanted(
     call: &ConsulRequest<'_>,
     state: &State,
     mut fields: Fields,
-) -> Result<TokenRequest, Failure> {
+) -> Result<TokenRequest, ConsulError> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
     let accessor = fields.string(&["AccessorID"]).map_err(wrong)?;
     let secret = fields.string(&["SecretID"]).map_err(wrong)?;
@@ -291,7 +291,7 @@ fn wanted(
 impl TokenRequest {
     /// Checks that an update does not change what is fixed when a token is created. Clients may
     /// send back the values that they read, but no TTL, because it would count from now.
-    fn check_immutable(&self, token: &AclToken) -> Result<(), Failure> {
+    fn check_immutable(&self, token: &AclToken) -> Result<(), ConsulError> {
         let id = token.accessor;
         let same = match &*self.secret {
             "" | HIDDEN => true,
@@ -299,24 +299,24 @@ impl TokenRequest {
             secret => remora_identity::digest_of_secret(secret) == token.digest,
         };
         if !same {
-            return Err(Failure::internal("Changing a tokens SecretID is not permitted"));
+            return Err(ConsulError::internal("Changing a tokens SecretID is not permitted"));
         }
         if self.local != token.local {
-            return Err(Failure::internal(format!("cannot toggle local mode of {id}")));
+            return Err(ConsulError::internal(format!("cannot toggle local mode of {id}")));
         }
         let same = self.ends.is_empty() || ends(token) == Some(date(&self.ends)?);
         if self.ttl != 0 || !same {
-            return Err(Failure::internal(format!("Cannot change expiration time of {id}")));
+            return Err(ConsulError::internal(format!("Cannot change expiration time of {id}")));
         }
         Ok(())
     }
 }
 
 /// Parses an RFC 3339 time. Consul prints times with the offset of its time zone.
-fn date(text: &str) -> Result<SystemTime, Failure> {
+fn date(text: &str) -> Result<SystemTime, ConsulError> {
     parse_rfc3339(text).ok_or_else(|| {
         let why = format!("Token decoding failed: parsing time {text:?} as a date");
-        Failure::bad(format!("Bad request: {why}"))
+        ConsulError::bad(format!("Bad request: {why}"))
     })
 }
 
@@ -334,7 +334,7 @@ fn parse_rfc3339(text: &str) -> Option<SystemTime> {
 
 /// Returns the requested TTL, which is given as a duration or as an expiration time. It counts from
 /// `created`, in nanoseconds since 1970.
-fn requested_ttl(ttl: i64, time: &str, created: u64) -> Result<Option<Duration>, Failure> {
+fn requested_ttl(ttl: i64, time: &str, created: u64) -> Result<Option<Duration>, ConsulError> {
     let created = UNIX_EPOCH + Duration::from_nanos(created);
     let ttl = match (ttl, time) {
         (0, "") => return Ok(None),
@@ -342,14 +342,14 @@ fn requested_ttl(ttl: i64, time: &str, created: u64) -> Result<Option<Duration>,
         (ttl, "") => duration::positive(ttl).unwrap_or_default(),
         _ => {
             let why = "Expiration TTL and Expiration Time cannot both be set";
-            return Err(Failure::internal(why));
+            return Err(ConsulError::internal(why));
         }
     };
     let (least, most) = limits::ACL_TTL;
     let bound = |word: &str, bound: Duration| {
         let (bound, was) = (duration::format(bound), duration::format(ttl));
         let why = format!("ExpirationTime cannot be {word} than {bound} in the future (was {was})");
-        Failure::internal(why)
+        ConsulError::internal(why)
     };
     match ttl {
         ttl if ttl < least => Err(bound("less", least)),

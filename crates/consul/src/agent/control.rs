@@ -7,7 +7,7 @@ use remora_lifecycle::ControlRequest;
 use remora_model::Role;
 use remora_state::{CatalogOp, Command};
 
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::{params, response};
 use crate::operator::failed;
@@ -26,7 +26,7 @@ pub async fn reload(call: ConsulRequest<'_>) -> HttpResult {
 async fn ordered(call: &ConsulRequest<'_>, order: ControlRequest) -> HttpResult {
     match call.frontend.agent_control.send(order).await {
         Ok(()) => Ok(response::empty(StatusCode::OK)),
-        Err(why) => Err(Failure::internal(why)),
+        Err(why) => Err(ConsulError::internal(why)),
     }
 }
 
@@ -34,7 +34,7 @@ async fn ordered(call: &ConsulRequest<'_>, order: ControlRequest) -> HttpResult 
 /// servers are admitted and edges connect without this request.
 pub async fn join(call: ConsulRequest<'_>) -> HttpResult {
     let asked = call.name();
-    let error = |text: String| Failure::internal(format!("1 error occurred:\n\t* {text}\n\n"));
+    let error = |text: String| ConsulError::internal(format!("1 error occurred:\n\t* {text}\n\n"));
     let (host, port) = match asked.rsplit_once(':') {
         Some((host, port)) if port.parse::<u16>().is_ok() => (host.to_owned(), port.to_owned()),
         _ => (asked.to_string(), DEFAULT_PEER_PORT.to_string()),
@@ -62,7 +62,7 @@ pub async fn force_leave(call: ConsulRequest<'_>) -> HttpResult {
     let cluster = &call.frontend.cluster;
     let state = cluster.snapshot();
     let Some(member) = state.member_named(&name).cloned() else {
-        return Err(Failure::internal(format!("agent: No node found with name '{name}'")));
+        return Err(ConsulError::internal(format!("agent: No node found with name '{name}'")));
     };
     let node = member.name.folded();
     let known = state.node(node.as_str()).is_some();

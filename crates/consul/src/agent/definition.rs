@@ -14,7 +14,7 @@ use super::check_target::CheckRequest;
 use crate::attributes::Attributes;
 use crate::catalog::register::{port, tagged_address};
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 
 /// The shortest interval of a check.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,8 +22,8 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn undecodable(error: DecodeError) -> Failure {
-    Failure::bad(format!("Request decode failed: {error}"))
+fn undecodable(error: DecodeError) -> ConsulError {
+    ConsulError::bad(format!("Request decode failed: {error}"))
 }
 
 /// The reason why a definition is rejected.
@@ -32,11 +32,11 @@ pub enum DefinitionError {
     #[error(transparent)]
     Unreadable(#[from] DecodeError),
     #[error("{}", .0.text)]
-    Invalid(#[from] Failure),
+    Invalid(#[from] ConsulError),
 }
 
-impl From<DefinitionError> for Failure {
-    fn from(error: DefinitionError) -> Failure {
+impl From<DefinitionError> for ConsulError {
+    fn from(error: DefinitionError) -> ConsulError {
         match error {
             DefinitionError::Unreadable(error) => undecodable(error),
             DefinitionError::Invalid(failure) => failure,
@@ -59,17 +59,17 @@ pub fn service_of(mut fields: Fields) -> DefinitionResult<(ServiceDef, Vec<Check
     let (mut def, weights, checks) = read_service(&mut fields)?;
     fields.finish()?;
     if def.name.is_empty() {
-        return Err(Failure::bad("Missing service name").into());
+        return Err(ConsulError::bad("Missing service name").into());
     }
     if matches!(&*def.address, "0.0.0.0" | "::" | "[::]") {
-        return Err(Failure::bad("Invalid service address").into());
+        return Err(ConsulError::bad("Invalid service address").into());
     }
     if let Some((passing, warning)) = weights {
         def.weights = parse_weights(passing, warning)?;
     }
     check_meta(&def.meta)?;
-    attributes.put(&mut def).map_err(Failure::bad)?;
-    catalog_limits::check_count(checks.len()).map_err(Failure::from)?;
+    attributes.put(&mut def).map_err(ConsulError::bad)?;
+    catalog_limits::check_count(checks.len()).map_err(ConsulError::from)?;
     checks.iter().try_for_each(RawCheck::reconcile)?;
     let mut verified = Vec::new();
     for check in checks {
@@ -115,8 +115,8 @@ fn read_service(
     Ok((def, weights, checks))
 }
 
-fn check_meta(meta: &BTreeMap<String, String>) -> Result<(), Failure> {
-    let bad = |text: String| Err(Failure::bad(format!("Invalid Service Meta: {text}")));
+fn check_meta(meta: &BTreeMap<String, String>) -> Result<(), ConsulError> {
+    let bad = |text: String| Err(ConsulError::bad(format!("Invalid Service Meta: {text}")));
     if meta.len() > limits::META_PAIRS {
         let most = limits::META_PAIRS;
         return bad(format!("Node metadata cannot contain more than {most} key/value pairs"));
@@ -141,18 +141,18 @@ fn check_meta(meta: &BTreeMap<String, String>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn parse_weights(passing: i64, warning: i64) -> Result<Weights, Failure> {
+fn parse_weights(passing: i64, warning: i64) -> Result<Weights, ConsulError> {
     if passing < 1 {
-        return Err(Failure::bad("Invalid Weights: Passing must be greater than 0"));
+        return Err(ConsulError::bad("Invalid Weights: Passing must be greater than 0"));
     }
     match (u16::try_from(passing), u16::try_from(warning)) {
         (Ok(passing), Ok(warning)) => Ok(Weights { passing, warning }),
-        _ => Err(Failure::bad("Invalid Weights: DNS Weight must be between 0 and 65535")),
+        _ => Err(ConsulError::bad("Invalid Weights: DNS Weight must be between 0 and 65535")),
     }
 }
 
 /// Checks that tagged addresses whose names imply an address family belong to it.
-fn check_tagged(def: &ServiceDef) -> Result<(), Failure> {
+fn check_tagged(def: &ServiceDef) -> Result<(), ConsulError> {
     for (name, tagged) in &def.tagged_addresses {
         let ip = tagged.address.parse::<IpAddr>().ok();
         let family = match &**name {
@@ -160,7 +160,7 @@ fn check_tagged(def: &ServiceDef) -> Result<(), Failure> {
             "lan_ipv6" | "wan_ipv6" if !ip.is_some_and(|ip| ip.is_ipv6()) => "ipv6",
             _ => continue,
         };
-        return Err(Failure::internal(format!(
+        return Err(ConsulError::internal(format!(
             "Service tagged address {name:?} must be a valid {family} address"
         )));
     }
@@ -190,7 +190,7 @@ pub fn check(body: &[u8]) -> DefinitionResult<CheckDef> {
 pub fn check_of(fields: Fields) -> DefinitionResult<CheckDef> {
     let check = RawCheck::read(fields)?;
     if check.def.name.is_empty() {
-        return Err(Failure::bad("Missing check name").into());
+        return Err(ConsulError::bad("Missing check name").into());
     }
     let mut def = check.verify("Bad check status")?;
     if def.id.is_empty() {
@@ -200,14 +200,14 @@ pub fn check_of(fields: Fields) -> DefinitionResult<CheckDef> {
 }
 
 /// Decodes the body of `agent/check/update`.
-pub fn update(body: &[u8]) -> Result<(Health, String), Failure> {
+pub fn update(body: &[u8]) -> Result<(Health, String), ConsulError> {
     let mut fields = decode::object(body, "agent.checkUpdate").map_err(undecodable)?;
     let status = fields.string(&["Status"]).map_err(undecodable)?;
     let output = fields.string(&["Output"]).map_err(undecodable)?;
     fields.finish().map_err(undecodable)?;
     match status.parse() {
         Ok(status) => Ok((status, output)),
-        Err(_) => Err(Failure::bad(format!("Invalid check status: '{status}'"))),
+        Err(_) => Err(ConsulError::bad(format!("Invalid check status: '{status}'"))),
     }
 }
 
@@ -259,12 +259,12 @@ impl RawCheck {
 
     /// Validates the check and returns its definition. `bad_status` is the error for an unknown
     /// status.
-    fn verify(self, bad_status: &'static str) -> Result<CheckDef, Failure> {
+    fn verify(self, bad_status: &'static str) -> Result<CheckDef, ConsulError> {
         self.reconcile()?;
-        let invalid = |text: &str| Err(Failure::bad(format!("Invalid check: {text}")));
+        let invalid = |text: &str| Err(ConsulError::bad(format!("Invalid check: {text}")));
         let initial = match &*self.status {
             "" => Health::Critical,
-            status => status.parse().map_err(|_| Failure::bad(bad_status))?,
+            status => status.parse().map_err(|_| ConsulError::bad(bad_status))?,
         };
         let mut def = self.def;
         def.initial = initial;
@@ -290,8 +290,8 @@ impl RawCheck {
     }
 
     /// Returns an error if the fields contradict each other.
-    fn reconcile(&self) -> Result<(), Failure> {
-        let invalid = |text: &str| Err(Failure::bad(format!("Invalid check: {text}")));
+    fn reconcile(&self) -> Result<(), ConsulError> {
+        let invalid = |text: &str| Err(ConsulError::bad(format!("Invalid check: {text}")));
         if self.ttl > 0 && self.interval > 0 {
             return invalid("Interval and TTL cannot both be specified");
         }

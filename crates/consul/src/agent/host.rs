@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use remora_lifecycle::run_blocking;
 
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -18,7 +18,7 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let info =
         run_blocking(move || collect(Path::new("/proc"), Path::new("/etc/os-release"), &path))
             .await;
-    let info = info.map_err(|error| Failure::internal(error.to_string()))?;
+    let info = info.map_err(|error| ConsulError::internal(error.to_string()))?;
     Ok(response::json(&info, call.pretty()))
 }
 

@@ -8,7 +8,7 @@ use remora_registration::RegistrationError;
 use remora_state::CheckRow;
 
 use super::{done, own};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::{params, response};
 
@@ -18,7 +18,7 @@ pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {
     let enable = enable(&call)?;
     let id = call.name();
     if id.is_empty() {
-        return Err(Failure::bad("Missing service ID"));
+        return Err(ConsulError::bad("Missing service ID"));
     }
     let node = call.frontend.cluster.name().folded();
     if own(&call.frontend.cluster.snapshot(), &node, &id).is_none() {
@@ -38,9 +38,10 @@ pub async fn of_node(call: ConsulRequest<'_>) -> HttpResult {
     set(&call, &node, enable, def).await
 }
 
-fn enable(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
-    let text = call.params.get("enable").ok_or_else(|| Failure::bad("Missing value for enable"))?;
-    parse_bool(text).map_err(|_| Failure::bad(format!("Invalid value for enable: {text:?}")))
+fn enable(call: &ConsulRequest<'_>) -> Result<bool, ConsulError> {
+    let text =
+        call.params.get("enable").ok_or_else(|| ConsulError::bad("Missing value for enable"))?;
+    parse_bool(text).map_err(|_| ConsulError::bad(format!("Invalid value for enable: {text:?}")))
 }
 
 fn check(id: &str, subject: &str, call: &ConsulRequest<'_>) -> CheckDef {

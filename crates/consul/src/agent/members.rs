@@ -11,7 +11,7 @@ use remora_model::{Member, NodeId, Role};
 use remora_state::{PRESENCE_CHECK, State};
 
 use crate::filter::{Filter, schema};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::{params, response};
 
@@ -64,7 +64,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     // Consul's own command requests the members of all segments.
     if call.params.get("segment").is_some_and(|segment| !matches!(segment, "" | "_all")) {
         let text = "Network segments are not supported in this version of Consul";
-        return Err(Failure::internal(text));
+        return Err(ConsulError::internal(text));
     }
     let filter = Filter::of(&call.params, schema::MEMBER)?;
     let state = call.frontend.cluster.read(Consistency::Local).await?;

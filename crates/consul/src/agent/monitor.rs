@@ -10,7 +10,7 @@ use http::{Response, StatusCode};
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_telemetry::{LogLine, LogWatch, Verbosity};
 
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -30,10 +30,10 @@ fn verbosity(word: &str) -> Option<Verbosity> {
 pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     let asked = call.params.get("loglevel").unwrap_or_default();
     let wanted = verbosity(asked)
-        .ok_or_else(|| Failure::bad(format!("Bad request: Unknown log level: {asked}")))?;
+        .ok_or_else(|| ConsulError::bad(format!("Bad request: Unknown log level: {asked}")))?;
     let write = if call.params.has("logjson") { LogLine::json } else { LogLine::text };
     let watch = call.frontend.telemetry.logs.watch(wanted).ok_or_else(|| {
-        Failure::new(StatusCode::TOO_MANY_REQUESTS, "Too many clients watch this agent's log")
+        ConsulError::new(StatusCode::TOO_MANY_REQUESTS, "Too many clients watch this agent's log")
     })?;
     let shutdown = call.frontend.shutdown.clone();
     let cluster = call.frontend.cluster.clone();

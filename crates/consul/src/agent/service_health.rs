@@ -14,7 +14,7 @@ use remora_state::{CheckRow, InstanceRow, State};
 
 use super::{is_registered, own};
 use crate::catalog::json::AgentServiceJson;
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::{params, response};
 
@@ -194,7 +194,7 @@ pub async fn by_id(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
     let id = call.name();
     if id.is_empty() {
-        return Err(Failure::internal("Bad request: Missing serviceID"));
+        return Err(ConsulError::internal("Bad request: Missing serviceID"));
     }
     let state = call.frontend.cluster.read(Consistency::Local).await?;
     let Some(row) = own(&state, &call.node(), &id) else {
@@ -211,7 +211,7 @@ pub async fn by_name(call: ConsulRequest<'_>) -> HttpResult {
     params::no_namespace(&call.params)?;
     let name = call.name();
     if name.is_empty() {
-        return Err(Failure::internal("Bad request: Missing service Name"));
+        return Err(ConsulError::internal("Bad request: Missing service Name"));
     }
     let state = call.frontend.cluster.read(Consistency::Local).await?;
     let node = call.node();

@@ -17,7 +17,7 @@ use remora_telemetry::Metrics;
 use super::cache_entry::WaiterGuard;
 use super::cached_body::CachedBody;
 use super::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 
 /// The capacity of one shard in bytes.
 const SHARD_CAPACITY: usize = limits::RESPONSE_CACHE / limits::RESPONSE_CACHE_SHARDS;
@@ -72,8 +72,8 @@ impl ResponseCache {
     pub fn entry(
         &self,
         key: CacheKey,
-        make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, Failure>,
-    ) -> Result<Arc<CacheEntry>, Failure> {
+        make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, ConsulError>,
+    ) -> Result<Arc<CacheEntry>, ConsulError> {
         if let Some(stored) = self.shard(&key).entries.get(&key) {
             return Ok(stored.entry.clone());
         }
@@ -97,7 +97,11 @@ impl ResponseCache {
     }
 
     /// Returns the response to a query in this state or a newer one.
-    pub fn current(&self, entry: &CacheEntry, state: &State) -> Result<Arc<QueryResult>, Failure> {
+    pub fn current(
+        &self,
+        entry: &CacheEntry,
+        state: &State,
+    ) -> Result<Arc<QueryResult>, ConsulError> {
         let evaluated = self.get_or_evaluate(entry, state)?;
         if let CachedBody::TooLarge(error) = evaluated.content {
             return Err(error.into());
@@ -109,7 +113,7 @@ impl ResponseCache {
         &self,
         entry: &CacheEntry,
         state: &State,
-    ) -> Result<Arc<QueryResult>, Failure> {
+    ) -> Result<Arc<QueryResult>, ConsulError> {
         if let Some(cached) = entry.valid_response(state)? {
             self.0.hits.inc();
             return Ok(cached);
@@ -127,7 +131,7 @@ impl ResponseCache {
         Ok(evaluated)
     }
 
-    pub fn newest(&self, entry: &CacheEntry) -> Result<Arc<QueryResult>, Failure> {
+    pub fn newest(&self, entry: &CacheEntry) -> Result<Arc<QueryResult>, ConsulError> {
         let state = self.0.cluster.snapshot();
         self.current(entry, &state)
     }

@@ -13,7 +13,7 @@ use remora_state::{State, Topic};
 
 use super::cached_query::{CacheKey, CacheableQuery, CachedBody, QueryIndex};
 use crate::http::auth::AclFilter;
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 
 /// The response to a query in one state.
 #[derive(Debug)]
@@ -138,7 +138,7 @@ impl CacheEntry {
     }
 
     /// Checks that the caller may make the query, according to this state.
-    pub fn admit(&self, state: &State) -> Result<(), Failure> {
+    pub fn admit(&self, state: &State) -> Result<(), ConsulError> {
         let hidden = AtomicBool::new(false);
         self.query.admit(&AclFilter::new(state, self.caller(), &hidden)?)
     }
@@ -148,7 +148,7 @@ impl CacheEntry {
     }
 
     /// Returns the cached response if it is valid for this state.
-    pub fn valid_response(&self, state: &State) -> Result<Option<Arc<QueryResult>>, Failure> {
+    pub fn valid_response(&self, state: &State) -> Result<Option<Arc<QueryResult>>, ConsulError> {
         self.used.store(true, Ordering::Relaxed);
         if state.requires_authentication() {
             // A token expires without a change of the state.
@@ -178,7 +178,7 @@ impl CacheEntry {
         &self,
         state: &State,
         digest: impl Fn(&CachedBody) -> u64,
-    ) -> Result<Arc<QueryResult>, Failure> {
+    ) -> Result<Arc<QueryResult>, ConsulError> {
         let hidden = AtomicBool::new(false);
         let mark = self.query.mark(state);
         let content = AclFilter::new(state, self.caller(), &hidden)

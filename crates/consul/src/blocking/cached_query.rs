@@ -9,7 +9,7 @@ use remora_model::Index;
 use super::rights::RightsWatch;
 use super::{Class, End, wait_for_change};
 use crate::ConsulContext;
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::params::Options;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response::{self, QueryMeta};
@@ -32,9 +32,9 @@ pub struct CachedResponse {
 pub async fn of_catalog(
     call: &ConsulRequest<'_>,
     about: &str,
-    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, Failure>,
+    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, ConsulError>,
 ) -> HttpResult {
-    let rowless = || Failure::internal("the catalog query returned no rows");
+    let rowless = || ConsulError::internal("the catalog query returned no rows");
     of_catalog_or(call, about, rowless, make).await
 }
 
@@ -42,15 +42,15 @@ pub async fn of_catalog(
 pub async fn of_catalog_or(
     call: &ConsulRequest<'_>,
     about: &str,
-    missing: impl FnOnce() -> Failure,
-    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, Failure>,
+    missing: impl FnOnce() -> ConsulError,
+    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, ConsulError>,
 ) -> HttpResult {
     let cached = async {
         let options = call.options()?;
         let key = call.key(about);
         read(call, Class::Catalog, &options, key, make).await
     };
-    let cached = cached.await.map_err(Failure::with_index)?;
+    let cached = cached.await.map_err(ConsulError::with_index)?;
     let mut response = response::content(&cached.evaluated.content).ok_or_else(missing)?;
     response::add_freshness(response.headers_mut(), &cached.freshness);
     if cached.cache_hit {
@@ -65,8 +65,8 @@ pub async fn read(
     class: Class,
     options: &Options,
     key: CacheKey,
-    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, Failure>,
-) -> Result<CachedResponse, Failure> {
+    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, ConsulError>,
+) -> Result<CachedResponse, ConsulError> {
     let frontend = call.frontend;
     let entry = frontend.cache.entry(key, make)?;
     let mut cache_hit = call.params.has("cached") && entry.is_cache_hit();
@@ -102,7 +102,7 @@ pub async fn wait(
     seen: ResponseVersion,
     asked: Index,
     end: End,
-) -> Result<(), Failure> {
+) -> Result<(), ConsulError> {
     let Ok(_permit) = frontend.limits.waiters.try_acquire() else { return Err(too_many()) };
     let Some(seen) = catch_up(frontend, entry, seen, asked, end).await? else { return Ok(()) };
     // Subscribes before reading again, so that no change in between is missed.
@@ -146,7 +146,7 @@ async fn catch_up(
     seen: ResponseVersion,
     asked: Index,
     end: End,
-) -> Result<Option<ResponseVersion>, Failure> {
+) -> Result<Option<ResponseVersion>, ConsulError> {
     // An index of 0 is sent as 1.
     if seen.mark.index.max(1) >= asked {
         return Ok(Some(seen));
@@ -163,8 +163,8 @@ async fn catch_up(
     }
 }
 
-pub fn too_many() -> Failure {
-    Failure::new(
+pub fn too_many() -> ConsulError {
+    ConsulError::new(
         StatusCode::TOO_MANY_REQUESTS,
         "Too many blocking queries are waiting on this agent",
     )

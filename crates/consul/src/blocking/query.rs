@@ -5,7 +5,7 @@ use remora_state::{State, Topic};
 
 use super::cached_query::CachedBody;
 use crate::http::auth::AclFilter;
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 
 /// The index of a response. Clients wait for an index above it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,10 +29,10 @@ pub trait CacheableQuery: Send + Sync {
     }
 
     /// Returns an error if the caller may not even wait for the response.
-    fn admit(&self, _: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, _: &AclFilter<'_>) -> Result<(), ConsulError> {
         Ok(())
     }
 
     /// Encodes the rows that the caller may see. [`Self::admit`] has succeeded before.
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure>;
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError>;
 }

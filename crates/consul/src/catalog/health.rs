@@ -12,7 +12,7 @@ use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex
 use crate::filter::rows::{Check, Instance};
 use crate::filter::{Filter, schema};
 use crate::http::auth::AclFilter;
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::params;
 use crate::http::request::{ConsulRequest, HttpResult};
 
@@ -45,11 +45,11 @@ impl CacheableQuery for ServiceHealthQuery {
         QueryIndex { index: state.service_health_index(name), found: state.has_service(name) }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         Ok(acl_filter.state.require_service(&self.wanted.name)?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let datacenter = &*self.wanted.datacenter;
         let mut instances: Vec<_> = self.wanted.chosen(acl_filter).collect();
         instances.retain(|view| !self.passing || view.health() == Health::Passing);
@@ -61,11 +61,11 @@ impl CacheableQuery for ServiceHealthQuery {
 }
 
 /// Parses a boolean in Go's spellings. The parameter without a value is true.
-fn passing(call: &ConsulRequest<'_>) -> Result<bool, Failure> {
+fn passing(call: &ConsulRequest<'_>) -> Result<bool, ConsulError> {
     match call.params.get("passing") {
         None => Ok(false),
         Some("") => Ok(true),
-        Some(text) => parse_bool(text).map_err(|_| Failure::bad("Invalid value for ?passing")),
+        Some(text) => parse_bool(text).map_err(|_| ConsulError::bad("Invalid value for ?passing")),
     }
 }
 
@@ -86,7 +86,7 @@ struct CheckSelector {
 }
 
 impl CheckSelector {
-    fn of(call: &ConsulRequest<'_>) -> Result<CheckSelector, Failure> {
+    fn of(call: &ConsulRequest<'_>) -> Result<CheckSelector, ConsulError> {
         Ok(CheckSelector {
             filter: Filter::of(&call.params, schema::CHECK)?,
             meta: params::node_meta(&call.params),
@@ -99,7 +99,7 @@ impl CheckSelector {
         &self,
         acl_filter: &'a AclFilter<'_>,
         checks: impl Iterator<Item = &'a Arc<CheckRow>>,
-    ) -> Result<CachedBody, Failure> {
+    ) -> Result<CachedBody, ConsulError> {
         let state = acl_filter.state;
         let rows: Vec<CheckJson<'_>> = self.filter.apply(|filter| {
             let kept = |row: &&Arc<CheckRow>| {
@@ -137,11 +137,11 @@ impl CacheableQuery for ServiceChecksQuery {
         [state.service_checks_index(name), state.service_catalog_index(name)]
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         Ok(acl_filter.state.require_service(&self.wanted.name)?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let mut rows: Vec<CheckJson<'_>> = Vec::new();
         self.which.filter.apply(|filter| {
             for instance in self.wanted.chosen(acl_filter) {
@@ -181,11 +181,11 @@ impl CacheableQuery for NodeChecksQuery {
         }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         self.which.content(acl_filter, acl_filter.state.checks_on_node(&self.node))
     }
 }
@@ -227,11 +227,11 @@ impl CacheableQuery for StateChecksQuery {
         [state.checks_index(), state.nodes_index()]
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), Failure> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, Failure> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let of_node = |row: &CheckRow| {
             let node = acl_filter.state.node(row.node.as_str());
             self.which.meta.is_empty()

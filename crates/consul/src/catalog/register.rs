@@ -15,21 +15,21 @@ use remora_state::{CatalogOp, NodeDef, State};
 use crate::agent::check_target::CheckRequest;
 use crate::attributes::{Attributes, RawLocality};
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 
 /// Decoding errors have Go's text. Consul explains only one unknown field: `Namespace`.
-fn undecodable(error: DecodeError) -> Failure {
+fn undecodable(error: DecodeError) -> ConsulError {
     let why = if error.text == "json: unknown field \"Namespace\"" {
         " - Namespaces are a Consul Enterprise feature"
     } else {
         ""
     };
-    Failure::bad(format!("Request decode failed: {error}{why}"))
+    ConsulError::bad(format!("Request decode failed: {error}{why}"))
 }
 
-impl From<LimitError> for Failure {
-    fn from(error: LimitError) -> Failure {
-        Failure::bad(error.to_string())
+impl From<LimitError> for ConsulError {
+    fn from(error: LimitError) -> ConsulError {
+        ConsulError::bad(error.to_string())
     }
 }
 
@@ -39,7 +39,11 @@ pub fn check_node_limits(def: &NodeDef) -> Result<(), LimitError> {
 
 /// Returns the operations that register a node, its instance and its checks, as one change. `state`
 /// tells which agent runs the node, because the registration must keep that.
-pub fn register(body: &[u8], datacenter: &str, state: &State) -> Result<Vec<CatalogOp>, Failure> {
+pub fn register(
+    body: &[u8],
+    datacenter: &str,
+    state: &State,
+) -> Result<Vec<CatalogOp>, ConsulError> {
     let entry = Entry::decode(body).map_err(undecodable)?;
     entry.check(datacenter)?;
     let node = Folded::new(&entry.node.name);
@@ -125,45 +129,45 @@ impl Entry {
         Ok(entry)
     }
 
-    fn check(&self, datacenter: &str) -> Result<(), Failure> {
+    fn check(&self, datacenter: &str) -> Result<(), ConsulError> {
         if !self.datacenter.is_empty() && self.datacenter != datacenter {
-            return Err(Failure::internal("No path to datacenter"));
+            return Err(ConsulError::internal("No path to datacenter"));
         }
         if self.node.name.is_empty() {
-            return Err(Failure::internal("Must provide node"));
+            return Err(ConsulError::internal("Must provide node"));
         }
         if self.node.address.is_empty() && !self.skip_node_update {
-            return Err(Failure::internal("Must provide address if SkipNodeUpdate is not set"));
+            return Err(ConsulError::internal("Must provide address if SkipNodeUpdate is not set"));
         }
         if let Some(flaw) = node_id_error(&self.node.uuid) {
-            return Err(Failure::internal(flaw));
+            return Err(ConsulError::internal(flaw));
         }
         check_node_limits(&self.node)?;
         if let Some(service) = &self.service {
             catalog_limits::check_service(service)?;
             if service.name.is_empty() {
-                return Err(Failure::internal(if self.service_id {
+                return Err(ConsulError::internal(if self.service_id {
                     "Must provide service name (Service.Service) when service ID is provided"
                 } else {
                     "Must provide service name (Service.Service)"
                 }));
             }
             if matches!(&*service.address, "0.0.0.0" | "::" | "[::]") {
-                return Err(Failure::internal("Invalid service address"));
+                return Err(ConsulError::internal("Invalid service address"));
             }
         }
         let (count, most) = (self.checks.len(), limits::CATALOG_CHECKS);
         if count > most {
             let text = format!("Registration contains too many checks ({count} > {most})");
-            return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+            return Err(ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
         }
         for check in &self.checks {
             catalog_limits::check_health_check(&check.def)?;
             if check.def.id.is_empty() {
-                return Err(Failure::internal("Must provide check name or CheckID"));
+                return Err(ConsulError::internal("Must provide check name or CheckID"));
             }
             if !check.node.is_empty() && Folded::new(&check.node) != Folded::new(&self.node.name) {
-                return Err(Failure::internal(format!(
+                return Err(ConsulError::internal(format!(
                     "Node '{}' for check '{}' doesn't match register request node '{}'",
                     check.node, check.def.id, self.node.name
                 )));
@@ -267,7 +271,7 @@ fn definition_of(def: &mut CheckDef, mut fields: Fields) -> Result<(), DecodeErr
 
 /// Decodes a deregistration, which removes one item: the instance if it is given, else the check,
 /// else the whole node.
-pub fn deregister(body: &[u8], datacenter: &str) -> Result<CatalogOp, Failure> {
+pub fn deregister(body: &[u8], datacenter: &str) -> Result<CatalogOp, ConsulError> {
     let mut fields =
         decode::object_of_type(body, "", "structs.DeregisterRequest").map_err(undecodable)?;
     let mut text = |names: &[&str]| fields.string(names).map_err(undecodable);
@@ -277,10 +281,10 @@ pub fn deregister(body: &[u8], datacenter: &str) -> Result<CatalogOp, Failure> {
     fields.skip(&["WriteRequest"]);
     fields.finish().map_err(undecodable)?;
     if !asked.is_empty() && asked != datacenter {
-        return Err(Failure::internal("No path to datacenter"));
+        return Err(ConsulError::internal("No path to datacenter"));
     }
     if node.is_empty() {
-        return Err(Failure::internal("Must provide node"));
+        return Err(ConsulError::internal("Must provide node"));
     }
     let node = Folded::new(&node);
     Ok(match (service.is_empty(), check.is_empty()) {

@@ -18,7 +18,7 @@ use remora_net::http::{AuditEntry, token};
 use remora_registration::RegistrationError;
 use remora_state::{CatalogOp, CheckKey, CheckRow, InstanceRow, Key, KeyRow, SessionRow, State};
 
-use super::error::{Failure, UNKNOWN_TOKEN};
+use super::error::{ConsulError, UNKNOWN_TOKEN};
 use super::params::Params;
 use super::request::ConsulRequest;
 use crate::placement::key_ranges;
@@ -44,7 +44,7 @@ pub async fn authenticate(
     permission: RoutePermission,
     params: &Params<'_>,
     parts: &Parts,
-) -> Result<RequestAuth, Failure> {
+) -> Result<RequestAuth, ConsulError> {
     if permission == RoutePermission::Open {
         return Ok(RequestAuth {
             requester: AuthenticatedCaller::nobody(),
@@ -89,7 +89,7 @@ pub fn note_default(frontend: &ConsulContext, response: &mut Response<Body>) {
 
 /// Extends the error for an unknown token if ACLs are not bootstrapped yet. Clients look for this
 /// text.
-pub fn explained(frontend: &ConsulContext, failure: Failure) -> Failure {
+pub fn explained(frontend: &ConsulContext, failure: ConsulError) -> ConsulError {
     if failure.status != StatusCode::FORBIDDEN || failure.text != UNKNOWN_TOKEN {
         return failure;
     }
@@ -101,13 +101,13 @@ pub fn explained(frontend: &ConsulContext, failure: Failure) -> Failure {
         "ACL system must be bootstrapped before making any requests that require authorization: {}",
         failure.text
     );
-    Failure { text: why.into(), ..failure }
+    ConsulError { text: why.into(), ..failure }
 }
 
 impl ConsulRequest<'_> {
     /// Checks that the caller may use the endpoint at all. Permissions that depend on the body or
     /// on the rows are checked where those are read.
-    pub async fn admit(&self, permission: RoutePermission) -> Result<(), Failure> {
+    pub async fn admit(&self, permission: RoutePermission) -> Result<(), ConsulError> {
         if permission == RoutePermission::Open {
             return Ok(());
         }
@@ -142,10 +142,10 @@ impl ConsulRequest<'_> {
             }
             RoutePermission::Requires(Resource::Keyring, level, NameSource::Path) => {
                 let denied = |denied| match denied {
-                    Denied::Token => Failure::from(denied),
+                    Denied::Token => ConsulError::from(denied),
                     _ => {
                         AuditEntry::record(AuditEntry::deny);
-                        Failure::internal("Reading keyring denied by ACLs")
+                        ConsulError::internal("Reading keyring denied by ACLs")
                     }
                 };
                 authorizer
@@ -173,13 +173,13 @@ impl ConsulRequest<'_> {
     }
 
     /// Returns the caller's permissions in this state.
-    pub fn authorizer<'a>(&'a self, state: &'a State) -> Result<Authorizer<'a>, Failure> {
+    pub fn authorizer<'a>(&'a self, state: &'a State) -> Result<Authorizer<'a>, ConsulError> {
         Ok(state.authorizer_or_anonymous(&self.requester.caller)?)
     }
 
     /// Returns a filter for the rows that the caller may see. It records whether any row was
     /// hidden.
-    pub fn acl_filter<'a>(&'a self, state: &'a State) -> Result<AclFilter<'a>, Failure> {
+    pub fn acl_filter<'a>(&'a self, state: &'a State) -> Result<AclFilter<'a>, ConsulError> {
         AclFilter::new(state, &self.requester.caller, &self.hidden)
     }
 
@@ -189,20 +189,20 @@ impl ConsulRequest<'_> {
     }
 
     /// Checks that the caller may have this agent make these changes to its part of the catalog.
-    pub fn may_change(&self, ops: &[CatalogOp]) -> Result<(), Failure> {
+    pub fn may_change(&self, ops: &[CatalogOp]) -> Result<(), ConsulError> {
         AuditEntry::record(|entry| entry.add_catalog_ops(ops));
         let state = self.frontend.cluster.snapshot();
         Ok(state.permits_catalog(&self.authorizer(&state)?, ops)?)
     }
 
     /// Checks that the caller may have this agent run a check, or enter maintenance mode.
-    pub fn may_check(&self, def: &CheckDef) -> Result<(), Failure> {
+    pub fn may_check(&self, def: &CheckDef) -> Result<(), ConsulError> {
         self.may_change(&[self.put_check(def)])
     }
 
     /// Checks that the caller may have this agent run an instance with these checks, including
     /// checks that currently belong to another service.
-    pub fn may_run(&self, def: &ServiceDef, checks: &[CheckDef]) -> Result<(), Failure> {
+    pub fn may_run(&self, def: &ServiceDef, checks: &[CheckDef]) -> Result<(), ConsulError> {
         let (node, source) = (self.node(), Source::Api);
         let mut ops = vec![CatalogOp::PutInstance { node, def: def.clone(), source }];
         ops.extend(checks.iter().map(|check| self.put_check(check)));
@@ -217,7 +217,7 @@ impl ConsulRequest<'_> {
 
     /// Checks that the caller may report the status of a check of this agent. A check that the
     /// catalog does not have is unknown, except to callers that may do everything.
-    pub fn may_report(&self, id: &str) -> Result<(), Failure> {
+    pub fn may_report(&self, id: &str) -> Result<(), ConsulError> {
         let state = self.frontend.cluster.snapshot();
         let authorizer = self.authorizer(&state)?;
         let key = CheckKey::new(&self.node(), id);
@@ -230,7 +230,7 @@ impl ConsulRequest<'_> {
 
     /// Checks that the caller may remove an instance of this agent. For an unknown id, no
     /// permission is required.
-    pub fn may_remove(&self, id: &str) -> Result<(), Failure> {
+    pub fn may_remove(&self, id: &str) -> Result<(), ConsulError> {
         let node = self.node();
         match self.frontend.cluster.snapshot().instance(&node, id) {
             None => Ok(()),
@@ -256,17 +256,17 @@ impl<'a> AclFilter<'a> {
         state: &'a State,
         caller: &'a Caller,
         hidden: &'a AtomicBool,
-    ) -> Result<AclFilter<'a>, Failure> {
+    ) -> Result<AclFilter<'a>, ConsulError> {
         Ok(AclFilter { state, authorizer: state.authorizer_or_anonymous(caller)?, hidden })
     }
 
-    pub fn may(&self, need: RequiredPermission<'_>) -> Result<(), Failure> {
+    pub fn may(&self, need: RequiredPermission<'_>) -> Result<(), ConsulError> {
         Ok(self.authorizer.may(need)?)
     }
 
     /// Checks that a user may read the whole range. Callers with ACL rules may list any range: they
     /// get only the keys that they may read.
-    pub fn may_list(&self, range: &KeyRange) -> Result<(), Failure> {
+    pub fn may_list(&self, range: &KeyRange) -> Result<(), ConsulError> {
         match self.authorizer.uses_acl_rules() {
             true => Ok(()),
             false => self.may(RequiredPermission::Read(range)),

@@ -17,7 +17,7 @@ use super::response;
 /// An error response: a status and a plain text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{status}: {text}")]
-pub struct Failure {
+pub struct ConsulError {
     pub status: StatusCode,
     pub text: Cow<'static, str>,
     /// True if the response has index headers. Failed reads of the catalog have them, too.
@@ -26,24 +26,24 @@ pub struct Failure {
     pub not_held: bool,
 }
 
-impl Failure {
-    pub fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> Failure {
-        Failure { status, text: text.into(), with_index: false, not_held: false }
+impl ConsulError {
+    pub fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> ConsulError {
+        ConsulError { status, text: text.into(), with_index: false, not_held: false }
     }
 
-    pub fn bad(text: impl Into<Cow<'static, str>>) -> Failure {
-        Failure::new(StatusCode::BAD_REQUEST, text)
+    pub fn bad(text: impl Into<Cow<'static, str>>) -> ConsulError {
+        ConsulError::new(StatusCode::BAD_REQUEST, text)
     }
 
-    pub fn internal(text: impl Into<Cow<'static, str>>) -> Failure {
-        Failure::new(StatusCode::INTERNAL_SERVER_ERROR, text)
+    pub fn internal(text: impl Into<Cow<'static, str>>) -> ConsulError {
+        ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, text)
     }
 
     /// Converts an error about a body. `option` is the option in Consul's manual that limits its
     /// size.
-    pub fn of_body(error: BodyError, option: &str) -> Failure {
+    pub fn of_body(error: BodyError, option: &str) -> ConsulError {
         match error {
-            BodyError::TooLarge { len, max } => Failure::new(
+            BodyError::TooLarge { len, max } => ConsulError::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 format!(
                     "Request body({len} bytes) too large, max size: {max} bytes. \
@@ -55,14 +55,14 @@ impl Failure {
     }
 
     /// Adds index headers to a failed read of the catalog.
-    pub fn with_index(mut self) -> Failure {
+    pub fn with_index(mut self) -> ConsulError {
         self.with_index = self.status == StatusCode::INTERNAL_SERVER_ERROR;
         self
     }
 
     /// Adds index headers to a blocking read that was denied, or whose permission could not be
     /// checked.
-    pub fn of_denied_read(mut self) -> Failure {
+    pub fn of_denied_read(mut self) -> ConsulError {
         let marked = [StatusCode::FORBIDDEN, StatusCode::INTERNAL_SERVER_ERROR];
         self.with_index |= marked.contains(&self.status);
         self
@@ -95,97 +95,103 @@ pub const NO_LEADER: &str = "No cluster leader";
 /// look for that.
 const NOT_SYNCED: &str = "No cluster leader: this agent has not synced with the cluster yet";
 
-impl From<NotHeld> for Failure {
-    fn from(why: NotHeld) -> Failure {
-        Failure { not_held: true, ..Failure::internal(why.to_string()) }
+impl From<NotHeld> for ConsulError {
+    fn from(why: NotHeld) -> ConsulError {
+        ConsulError { not_held: true, ..ConsulError::internal(why.to_string()) }
     }
 }
 
-impl From<ForwardError> for Failure {
-    fn from(error: ForwardError) -> Failure {
+impl From<ForwardError> for ConsulError {
+    fn from(error: ForwardError) -> ConsulError {
         match error {
-            ForwardError::Unreachable => Failure::internal(NO_LEADER),
-            ForwardError::Lost => Failure::internal("rpc error making call: EOF"),
-            ForwardError::Busy => Failure::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
+            ForwardError::Unreachable => ConsulError::internal(NO_LEADER),
+            ForwardError::Lost => ConsulError::internal("rpc error making call: EOF"),
+            ForwardError::Busy => {
+                ConsulError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
+            }
         }
     }
 }
 
-impl From<ReadError> for Failure {
-    fn from(error: ReadError) -> Failure {
+impl From<ReadError> for ConsulError {
+    fn from(error: ReadError) -> ConsulError {
         match error {
-            ReadError::NoLeader | ReadError::NoQuorum => Failure::internal(NO_LEADER),
-            ReadError::NotSynced => Failure::internal(NOT_SYNCED),
-            ReadError::Stopped(_) | ReadError::Outdated(_) => Failure::internal(error.to_string()),
+            ReadError::NoLeader | ReadError::NoQuorum => ConsulError::internal(NO_LEADER),
+            ReadError::NotSynced => ConsulError::internal(NOT_SYNCED),
+            ReadError::Stopped(_) | ReadError::Outdated(_) => {
+                ConsulError::internal(error.to_string())
+            }
         }
     }
 }
 
-impl From<ProposeError> for Failure {
-    fn from(error: ProposeError) -> Failure {
+impl From<ProposeError> for ConsulError {
+    fn from(error: ProposeError) -> ConsulError {
         match error {
-            ProposeError::NoLeader | ProposeError::NoQuorum => Failure::internal(NO_LEADER),
-            ProposeError::NotSynced => Failure::internal(NOT_SYNCED),
-            ProposeError::Busy(_) => Failure::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
+            ProposeError::NoLeader | ProposeError::NoQuorum => ConsulError::internal(NO_LEADER),
+            ProposeError::NotSynced => ConsulError::internal(NOT_SYNCED),
+            ProposeError::Busy(_) => {
+                ConsulError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
+            }
             ProposeError::TooLarge { .. } => {
-                Failure::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
+                ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
             }
             ProposeError::Unknown(_)
             | ProposeError::Stopped(_)
             | ProposeError::NoSpace
-            | ProposeError::Outdated(_) => Failure::internal(error.to_string()),
+            | ProposeError::Outdated(_) => ConsulError::internal(error.to_string()),
         }
     }
 }
 
-impl From<CommandRejected> for Failure {
-    fn from(refusal: CommandRejected) -> Failure {
+impl From<CommandRejected> for ConsulError {
+    fn from(refusal: CommandRejected) -> ConsulError {
         match refusal {
-            CommandRejected::EmptyKey => Failure::bad("Missing key name"),
-            CommandRejected::KeyTooLong { .. } => Failure::bad(refusal.to_string()),
+            CommandRejected::EmptyKey => ConsulError::bad("Missing key name"),
+            CommandRejected::KeyTooLong { .. } => ConsulError::bad(refusal.to_string()),
             CommandRejected::NoInstanceForCheck { id, check, .. } => {
-                Failure::internal(format!("Unknown service ID '{id}' for check ID '{check}'"))
+                ConsulError::internal(format!("Unknown service ID '{id}' for check ID '{check}'"))
             }
             CommandRejected::SessionNotFound(id) => {
-                Failure::internal(format!("invalid session \"{id}\""))
+                ConsulError::internal(format!("invalid session \"{id}\""))
             }
             CommandRejected::NoCheck { id, .. } => {
-                Failure::internal(format!("Missing check '{id}' registration"))
+                ConsulError::internal(format!("Missing check '{id}' registration"))
             }
             CommandRejected::CheckIsCritical { id, .. } => {
-                Failure::internal(format!("Check '{id}' is in critical state"))
+                ConsulError::internal(format!("Check '{id}' is in critical state"))
             }
             CommandRejected::Denied(denied) => denied.into(),
             CommandRejected::ServiceNotAllowed { .. } => {
-                Failure::new(StatusCode::FORBIDDEN, refusal.to_string())
+                ConsulError::new(StatusCode::FORBIDDEN, refusal.to_string())
             }
             CommandRejected::Acl(error @ AclError::Bootstrapped(_)) => {
-                Failure::new(StatusCode::FORBIDDEN, error.to_string())
+                ConsulError::new(StatusCode::FORBIDDEN, error.to_string())
             }
             CommandRejected::Acl(AclError::Disabled) => {
-                Failure::new(StatusCode::UNAUTHORIZED, AclError::Disabled.to_string())
+                ConsulError::new(StatusCode::UNAUTHORIZED, AclError::Disabled.to_string())
             }
-            other => Failure::internal(other.to_string()),
+            other => ConsulError::internal(other.to_string()),
         }
     }
 }
 
 /// Also records the denial in the audit log: in a stream, no status code shows it.
-impl From<Denied> for Failure {
-    fn from(denied: Denied) -> Failure {
+impl From<Denied> for ConsulError {
+    fn from(denied: Denied) -> ConsulError {
         AuditEntry::record(AuditEntry::deny);
         let text: Cow<'static, str> = match denied {
             Denied::Nobody | Denied::Permission => "Permission denied".into(),
             Denied::Token => UNKNOWN_TOKEN.into(),
             Denied::MissingPermission(lack) => format!("Permission denied: {lack}").into(),
         };
-        Failure::new(StatusCode::FORBIDDEN, text)
+        ConsulError::new(StatusCode::FORBIDDEN, text)
     }
 }
 
-impl From<RegistrationError> for Failure {
-    fn from(error: RegistrationError) -> Failure {
-        let missing = |text: String| Failure::new(StatusCode::NOT_FOUND, text);
+impl From<RegistrationError> for ConsulError {
+    fn from(error: RegistrationError) -> ConsulError {
+        let missing = |text: String| ConsulError::new(StatusCode::NOT_FOUND, text);
         match error {
             RegistrationError::UnknownService(id) | RegistrationError::AlreadyDeregistered(id) => {
                 missing(format!(
@@ -197,34 +203,36 @@ impl From<RegistrationError> for Failure {
                 "Unknown check ID {id:?}. Ensure that the check ID is passed, not the check name."
             )),
             RegistrationError::NotTtl(id) => {
-                Failure::internal(format!("CheckID {id:?} does not have associated TTL"))
+                ConsulError::internal(format!("CheckID {id:?} does not have associated TTL"))
             }
             RegistrationError::Cluster(error) => error.into(),
             RegistrationError::Refused(refusal) => refusal.into(),
-            RegistrationError::NoPrograms(_) => Failure::internal(
+            RegistrationError::NoPrograms(_) => ConsulError::internal(
                 "Scripts are disabled on this agent from remote calls; to enable, configure \
                  'enable_script_checks' to true",
             ),
             RegistrationError::Reserved(_)
             | RegistrationError::Limit { .. }
-            | RegistrationError::Invalid { .. } => Failure::bad(error.to_string()),
+            | RegistrationError::Invalid { .. } => ConsulError::bad(error.to_string()),
             RegistrationError::Probes(_)
             | RegistrationError::Disk(_)
-            | RegistrationError::Stopped => Failure::internal(error.to_string()),
+            | RegistrationError::Stopped => ConsulError::internal(error.to_string()),
         }
     }
 }
 
-impl From<BodyError> for Failure {
-    fn from(error: BodyError) -> Failure {
+impl From<BodyError> for ConsulError {
+    fn from(error: BodyError) -> ConsulError {
         match error {
-            BodyError::TooLarge { len, max } => Failure::new(
+            BodyError::TooLarge { len, max } => ConsulError::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 format!("Request body({len} bytes) too large, max size: {max} bytes."),
             ),
-            BodyError::Slow(_) => Failure::new(StatusCode::REQUEST_TIMEOUT, error.to_string()),
-            BodyError::Busy(_) => Failure::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
-            BodyError::Broken(_) => Failure::bad(error.to_string()),
+            BodyError::Slow(_) => ConsulError::new(StatusCode::REQUEST_TIMEOUT, error.to_string()),
+            BodyError::Busy(_) => {
+                ConsulError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
+            }
+            BodyError::Broken(_) => ConsulError::bad(error.to_string()),
         }
     }
 }

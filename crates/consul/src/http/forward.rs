@@ -11,7 +11,7 @@ use remora_forward::{Forwarder, Lifetime};
 use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
-use super::error::Failure;
+use super::error::ConsulError;
 use super::params::{self, Mode, Options};
 use super::request::{ConsulRequest, HttpResult, serve_locally};
 use crate::placement::{Placement, key_ranges, placement};
@@ -94,7 +94,7 @@ impl ForwardedRequest {
     }
 
     /// Sends the request to a server. A GET has no body.
-    pub async fn send(&self, body: Body) -> Result<Response<Body>, Failure> {
+    pub async fn send(&self, body: Body) -> Result<Response<Body>, ConsulError> {
         let response = if self.method == Method::GET {
             self.forwarder.read(|| self.build(Body::empty()), self.lifetime()).await
         } else {

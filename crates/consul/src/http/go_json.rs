@@ -6,7 +6,7 @@ use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter, Serializer};
 use remora_go::json::Escaping;
 use remora_net::http::{BodyWriter, encode_body_within, max_response_size};
 
-use super::error::Failure;
+use super::error::ConsulError;
 
 /// The JSON is larger than a response may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -18,9 +18,9 @@ pub struct TooLarge {
     max: usize,
 }
 
-impl From<TooLarge> for Failure {
-    fn from(error: TooLarge) -> Failure {
-        Failure::internal(error.to_string())
+impl From<TooLarge> for ConsulError {
+    fn from(error: TooLarge) -> ConsulError {
+        ConsulError::internal(error.to_string())
     }
 }
 

@@ -7,7 +7,7 @@ use remora_go::{duration, strconv};
 use remora_model::limits;
 use remora_net::http::url::{self, BadEscape};
 
-use super::error::Failure;
+use super::error::ConsulError;
 
 /// Name and value of every parameter in order. Invalid UTF-8 is replaced.
 #[derive(Debug, Clone, Default)]
@@ -55,9 +55,11 @@ impl<'a> Params<'a> {
 
     /// Parses a number of 64 bits. The error has Go's text. Returns `None` if the parameter is
     /// missing.
-    pub fn number(&self, name: &str) -> Result<Option<u64>, Failure> {
+    pub fn number(&self, name: &str) -> Result<Option<u64>, ConsulError> {
         let Some(text) = self.get(name) else { return Ok(None) };
-        strconv::parse_uint(text).map(Some).map_err(|error| Failure::internal(error.to_string()))
+        strconv::parse_uint(text)
+            .map(Some)
+            .map_err(|error| ConsulError::internal(error.to_string()))
     }
 }
 
@@ -95,13 +97,13 @@ impl Options {
         params: &Params<'_>,
         cache_control: Option<&str>,
         datacenter: &str,
-    ) -> Result<Options, Failure> {
+    ) -> Result<Options, ConsulError> {
         // Repeated parameters such as `tag` are compared with every row.
         let count = params.0.len();
         if count > limits::QUERY_PARAMETERS {
             let max = limits::QUERY_PARAMETERS;
             let why = format!("Request has {count} query parameters, at most {max} are allowed");
-            return Err(Failure::bad(why));
+            return Err(ConsulError::bad(why));
         }
         let (mode, max_stale) = consistency(params)?;
         check_cache_control(cache_control)?;
@@ -112,27 +114,27 @@ impl Options {
 
     /// Parses the options of reads that use only this agent's data. They have no datacenter and no
     /// consistency mode.
-    pub fn of_agent(params: &Params<'_>) -> Result<Options, Failure> {
+    pub fn of_agent(params: &Params<'_>) -> Result<Options, ConsulError> {
         let (index, wait) = waiting(params)?;
         Ok(Options { mode: Mode::Default, max_stale: None, index, wait })
     }
 }
 
-pub fn consistency(params: &Params<'_>) -> Result<(Mode, Option<Duration>), Failure> {
+pub fn consistency(params: &Params<'_>) -> Result<(Mode, Option<Duration>), ConsulError> {
     let max_stale = match params.get("max_stale").filter(|text| !text.is_empty()) {
         None => None,
         Some(text) => match duration::parse(text) {
             Ok(nanoseconds) => Some(duration::positive(nanoseconds).unwrap_or_default()),
-            Err(_) => return Err(Failure::bad(format!("Invalid max_stale value {text:?}"))),
+            Err(_) => return Err(ConsulError::bad(format!("Invalid max_stale value {text:?}"))),
         },
     };
     let stale = params.has("stale") || max_stale.is_some();
     match (stale, params.has("consistent")) {
         (true, true) => {
-            Err(Failure::bad("Cannot specify ?stale with ?consistent, conflicting semantics."))
+            Err(ConsulError::bad("Cannot specify ?stale with ?consistent, conflicting semantics."))
         }
         (false, true) if params.has("cached") => {
-            Err(Failure::bad("Cannot specify ?cached with ?consistent, conflicting semantics."))
+            Err(ConsulError::bad("Cannot specify ?cached with ?consistent, conflicting semantics."))
         }
         (false, true) => Ok((Mode::Consistent, None)),
         (true, false) => Ok((Mode::Stale, max_stale)),
@@ -141,20 +143,20 @@ pub fn consistency(params: &Params<'_>) -> Result<(Mode, Option<Duration>), Fail
 }
 
 /// Rejects any datacenter other than the cluster's own.
-pub fn same_datacenter(params: &Params<'_>, own: &str) -> Result<(), Failure> {
+pub fn same_datacenter(params: &Params<'_>, own: &str) -> Result<(), ConsulError> {
     let asked = |name| params.get(name).filter(|asked| !asked.is_empty());
     match asked("datacenter").or_else(|| asked("dc")) {
-        Some(asked) if asked != own => Err(Failure::internal("No path to datacenter")),
+        Some(asked) if asked != own => Err(ConsulError::internal("No path to datacenter")),
         _ => Ok(()),
     }
 }
 
 /// Rejects namespaces, which the free edition of Consul does not have. Remora has that edition's
 /// API.
-pub fn no_namespace(params: &Params<'_>) -> Result<(), Failure> {
+pub fn no_namespace(params: &Params<'_>) -> Result<(), ConsulError> {
     match params.get("ns") {
         None | Some("") => Ok(()),
-        Some(_) => Err(Failure::bad(
+        Some(_) => Err(ConsulError::bad(
             "Bad request: Invalid query parameter: \"ns\" - Namespaces are a Consul Enterprise \
              feature",
         )),
@@ -163,34 +165,34 @@ pub fn no_namespace(params: &Params<'_>) -> Result<(), Failure> {
 
 /// Validates the header. A valid one has no effect, because responses are made from the state in
 /// memory.
-fn check_cache_control(header: Option<&str>) -> Result<(), Failure> {
+fn check_cache_control(header: Option<&str>) -> Result<(), ConsulError> {
     let directives = header.into_iter().flat_map(|header| header.split(','));
     for directive in directives {
         if let Some((name, value)) = directive.trim().split_once('=')
             && matches!(name.trim(), "max-age" | "stale-if-error")
             && value.trim().parse::<u64>().is_err()
         {
-            return Err(Failure::bad("Invalid Cache-Control header."));
+            return Err(ConsulError::bad("Invalid Cache-Control header."));
         }
     }
     Ok(())
 }
 
-fn waiting(params: &Params<'_>) -> Result<(u64, Duration), Failure> {
+fn waiting(params: &Params<'_>) -> Result<(u64, Duration), ConsulError> {
     let wait = match params.get("wait").filter(|text| !text.is_empty()) {
         None => WAIT_DEFAULT,
         Some(text) => match duration::parse(text).ok().or_else(|| seconds(text)) {
             Some(nanoseconds) => duration::positive(nanoseconds).unwrap_or(WAIT_DEFAULT),
-            None => return Err(Failure::bad("Invalid wait time")),
+            None => return Err(ConsulError::bad("Invalid wait time")),
         },
     };
     let wait = wait.min(limits::WAIT_MAX);
     let index = match params.get("index").filter(|text| !text.is_empty()) {
         None => 0,
         Some(text) if text.bytes().all(|b| b.is_ascii_digit()) => {
-            text.parse().map_err(|_| Failure::bad("Invalid index"))?
+            text.parse().map_err(|_| ConsulError::bad("Invalid index"))?
         }
-        Some(_) => return Err(Failure::bad("Invalid index")),
+        Some(_) => return Err(ConsulError::bad("Invalid index")),
     };
     Ok((index, wait))
 }

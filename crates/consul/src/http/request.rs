@@ -21,7 +21,7 @@ use remora_net::http::{AuditEntry, BodyError, collect, url};
 use remora_state::{Command, Outcome};
 use remora_telemetry::set_route;
 
-use super::error::{Failure, plain};
+use super::error::{ConsulError, plain};
 use super::params::{self, Options, Params};
 use super::{auth, forward, gzip, response};
 use crate::agent::{self, maintenance, members};
@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The result of a handler.
-pub type HttpResult = Result<Response<Body>, Failure>;
+pub type HttpResult = Result<Response<Body>, ConsulError>;
 
 /// A request whose endpoint has been found.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ pub struct ConsulRequest<'a> {
 }
 
 impl ConsulRequest<'_> {
-    pub fn options(&self) -> Result<Options, Failure> {
+    pub fn options(&self) -> Result<Options, ConsulError> {
         let datacenter = &self.frontend.config.datacenter;
         let options = Options::parse(&self.params, self.cache_control(), datacenter)?;
         params::no_namespace(&self.params)?;
@@ -81,8 +81,8 @@ impl ConsulRequest<'_> {
     }
 
     /// Returns the name in the path, or an error with the text `missing` if there is none.
-    pub fn required(&self, missing: &'static str) -> Result<Cow<'_, str>, Failure> {
-        if self.rest.is_empty() { Err(Failure::bad(missing)) } else { Ok(self.name()) }
+    pub fn required(&self, missing: &'static str) -> Result<Cow<'_, str>, ConsulError> {
+        if self.rest.is_empty() { Err(ConsulError::bad(missing)) } else { Ok(self.name()) }
     }
 
     /// Returns the cache key of the request. `about` is what the path resolves to, apart from its
@@ -96,17 +96,17 @@ impl ConsulRequest<'_> {
         &self,
         state: &remora_state::State,
         need: RequiredPermission<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ConsulError> {
         Ok(state.authorize(&self.requester.caller, need)?)
     }
 
     /// Adds the index headers that the errors of a blocking endpoint have.
-    pub fn failed_read(&self, failure: Failure) -> Failure {
+    pub fn failed_read(&self, failure: ConsulError) -> ConsulError {
         failed_read(self.route, self.method, failure)
     }
 
     /// Proposes a command on behalf of the caller.
-    pub async fn propose(&self, command: Command) -> Result<Outcome, Failure> {
+    pub async fn propose(&self, command: Command) -> Result<Outcome, ConsulError> {
         if let Some(edge) = self.from_edge {
             self.frontend.cluster.snapshot().check_service_limit(edge, &command)?;
         }
@@ -172,7 +172,7 @@ async fn enter(
 ) -> HttpResult {
     if is_blocked(&frontend.config.blocked, parts.uri.path()) {
         let text = "Endpoint is blocked by agent configuration";
-        return Err(Failure::new(StatusCode::FORBIDDEN, text));
+        return Err(ConsulError::new(StatusCode::FORBIDDEN, text));
     }
     if parts.method == Method::OPTIONS {
         let mut response = match route.endpoint {
@@ -186,7 +186,7 @@ async fn enter(
     let methods = route.methods_for(&rest);
     if !methods.allows(&parts.method) {
         let text = format!("method {} not allowed", parts.method);
-        let mut response = Failure::new(StatusCode::METHOD_NOT_ALLOWED, text).into_response();
+        let mut response = ConsulError::new(StatusCode::METHOD_NOT_ALLOWED, text).into_response();
         let allow = methods.allow();
         let allow = match route.endpoint {
             Endpoint::Query => allow.trim_start_matches("OPTIONS,"),
@@ -195,7 +195,7 @@ async fn enter(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(allow));
         return Ok(response);
     }
-    let params = Params::parse(parts.uri.query()).map_err(|_| Failure::internal(""))?;
+    let params = Params::parse(parts.uri.query()).map_err(|_| ConsulError::internal(""))?;
     let method = &parts.method;
     let cached = params.has("cached") && route.is_cached(&rest);
     let request_auth = auth::authenticate(frontend, route.permission(method), &params, parts)
@@ -217,7 +217,7 @@ async fn enter(
     };
     AuditEntry::record(|entry| call.audit_keys(entry));
     if call.from_edge.is_some() && placement(&call) == Placement::Local {
-        return Err(Failure::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
+        return Err(ConsulError::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
     }
     let mut response = if frontend.cluster.may_forward() {
         forward::serve(call, body).boxed().await?
@@ -231,7 +231,7 @@ async fn enter(
     Ok(response)
 }
 
-fn failed_read(route: &Route, method: &Method, failure: Failure) -> Failure {
+fn failed_read(route: &Route, method: &Method, failure: ConsulError) -> ConsulError {
     let may_block = method == Method::GET && route.supports_blocking();
     if may_block { failure.of_denied_read() } else { failure }
 }

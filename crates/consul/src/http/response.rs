@@ -7,7 +7,7 @@ use http::header::{CONTENT_TYPE, VARY};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde::Serialize;
 
-use super::error::Failure;
+use super::error::ConsulError;
 use super::go_json;
 use crate::blocking::cached_query::CachedBody;
 
@@ -39,7 +39,7 @@ pub struct QueryMeta {
 pub fn json<T: Serialize>(value: &T, pretty: bool) -> Response<Body> {
     match go_json::to_vec(value, pretty) {
         Ok(body) => json_body(Body::from(body)),
-        Err(error) => Failure::from(error).into_response(),
+        Err(error) => ConsulError::from(error).into_response(),
     }
 }
 
@@ -64,7 +64,7 @@ pub fn content(content: &CachedBody) -> Option<Response<Body>> {
         CachedBody::Nothing { .. } => return None,
         CachedBody::Whole { body, omitted } => (json_body(Body::from(body.clone())), *omitted),
         CachedBody::Raw(value) => (raw(value.clone()), 0),
-        CachedBody::TooLarge(error) => (Failure::from(*error).into_response(), 0),
+        CachedBody::TooLarge(error) => (ConsulError::from(*error).into_response(), 0),
     };
     add_omitted(response.headers_mut(), omitted);
     Some(response)

@@ -16,7 +16,7 @@ use remora_state::{Autopilot, Command, Outcome, State};
 
 use super::{id, servers};
 use crate::http::decode::{self, DecodeError};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult, whole};
 use crate::http::response;
 
@@ -58,7 +58,7 @@ pub(super) fn configuration(call: &ConsulRequest<'_>) -> HttpResult {
 
 /// Replaces all settings. A field that is missing becomes 0.
 pub(super) async fn configure(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
-    let bad = |why: String| Failure::bad(format!("Bad request: {why}"));
+    let bad = |why: String| ConsulError::bad(format!("Bad request: {why}"));
     let body = whole(body, limits::HTTP_BODY).await?;
     let undecodable = |error: DecodeError| bad(format!("Error parsing autopilot config: {error}"));
     let settings = read(&body).map_err(undecodable)?;
@@ -75,7 +75,7 @@ pub(super) async fn configure(call: &ConsulRequest<'_>, body: Body) -> HttpResul
     };
     match call.propose(Command::Autopilot { settings, cas }).await? {
         Outcome::Kv(taken) => Ok(response::json(&taken, call.pretty())),
-        _ => Err(Failure::internal("unexpected outcome")),
+        _ => Err(ConsulError::internal("unexpected outcome")),
     }
 }
 

@@ -10,11 +10,11 @@ use remora_go::strconv;
 use remora_model::limits;
 
 use crate::http::decode::{self, DecodeError};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult, whole};
 
 pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
-    let bad = |why: String| Failure::bad(format!("Bad request: {why}"));
+    let bad = |why: String| ConsulError::bad(format!("Bad request: {why}"));
     if let Some(factor) = call.params.get("relay-factor").filter(|factor| !factor.is_empty()) {
         match strconv::atoi(factor) {
             Ok(0..=5) => {}
@@ -42,14 +42,14 @@ pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             let why = "No keyring to modify (encryption not enabled)";
             Err(failed(node.as_str(), datacenter, why, false))
         }
-        Err(error) => Err(Failure::internal(format!(
+        Err(error) => Err(ConsulError::internal(format!(
             "2 errors occurred:\n\t* WAN error: {error}\n\t* {datacenter} (LAN) error: {error}\n\n"
         ))),
     }
 }
 
 /// Returns the error text of a Consul agent with a LAN and a WAN pool, neither of them encrypted.
-fn failed(node: &str, datacenter: &str, why: &str, local: bool) -> Failure {
+fn failed(node: &str, datacenter: &str, why: &str, local: bool) -> ConsulError {
     let mut text = format!("{} errors occurred:\n", if local { 2 } else { 4 });
     if !local {
         _ = write!(
@@ -61,5 +61,5 @@ fn failed(node: &str, datacenter: &str, why: &str, local: bool) -> Failure {
         text,
         "\t* {datacenter} (LAN) error: 1/1 nodes reported failure\n\t* {node}: {why}\n\n"
     );
-    Failure::internal(text)
+    ConsulError::internal(text)
 }

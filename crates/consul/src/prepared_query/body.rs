@@ -6,7 +6,7 @@ use remora_state::{QueryDef, QueryTarget, QueryTemplate};
 
 use crate::acl::HIDDEN;
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 
 /// A decoded query that has not been validated yet.
 pub struct RawQuery {
@@ -17,17 +17,17 @@ pub struct RawQuery {
     template: String,
 }
 
-pub fn read(body: &[u8]) -> Result<RawQuery, Failure> {
+pub fn read(body: &[u8]) -> Result<RawQuery, ConsulError> {
     decode::object(body, "structs.PreparedQuery")
         .and_then(fields)
-        .map_err(|error| Failure::bad(format!("Request decode failed: {error}")))
+        .map_err(|error| ConsulError::bad(format!("Request decode failed: {error}")))
 }
 
 impl RawQuery {
     /// Validates the query and returns its definition. `level` is the cluster's feature level.
-    pub fn check(self, level: u32) -> Result<QueryDef, Failure> {
+    pub fn check(self, level: u32) -> Result<QueryDef, ConsulError> {
         let RawQuery { mut def, session, template, .. } = self;
-        let invalid = |why: String| Failure::internal(format!("Invalid prepared query: {why}"));
+        let invalid = |why: String| ConsulError::internal(format!("Invalid prepared query: {why}"));
         if session.is_empty() && def.name.is_empty() && def.token.is_empty() && template.is_empty()
         {
             return Err(invalid("Must be bound to a session".to_owned()));
@@ -71,7 +71,7 @@ impl RawQuery {
             let max = limits::QUERY_ITEMS;
             let why =
                 format!("Service has {count} list and map entries, at most {max} are allowed");
-            return Err(Failure::bad(why));
+            return Err(ConsulError::bad(why));
         }
         match def.template_error(level) {
             Some(flaw) => Err(template_failure(&flaw)),
@@ -80,15 +80,17 @@ impl RawQuery {
     }
 }
 
-fn template_failure(why: &str) -> Failure {
-    Failure::internal(format!("failed compiling template: {why}"))
+fn template_failure(why: &str) -> ConsulError {
+    ConsulError::internal(format!("failed compiling template: {why}"))
 }
 
-fn session_of(text: &str) -> Result<Option<SessionId>, Failure> {
+fn session_of(text: &str) -> Result<Option<SessionId>, ConsulError> {
     match QueryId::parse(text) {
         Some(QueryId(number)) => Ok(Some(SessionId(number))),
         None if text.is_empty() => Ok(None),
-        None => Err(Failure::internal("invalid session: index error: UUID must be 36 characters")),
+        None => {
+            Err(ConsulError::internal("invalid session: index error: UUID must be 36 characters"))
+        }
     }
 }
 

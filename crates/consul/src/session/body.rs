@@ -10,7 +10,7 @@ use remora_model::{SessionId, limits};
 use remora_state::{Behavior, PRESENCE_CHECK, ServiceCheck, SessionDef};
 
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 
 const LOCK_DELAY: i64 = 15_000_000_000;
 /// A lock-delay below this number of nanoseconds is in seconds, whatever its unit.
@@ -20,19 +20,20 @@ const TYPE: &str = "struct { LockDelay interface {}; *structs.Alias }";
 
 /// Decodes a session, which has no id yet. The defaults are this agent's node, its presence check,
 /// a lock-delay of 15 s, and no TTL. Unknown fields are ignored, as in Consul.
-pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef, Failure> {
+pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef, ConsulError> {
     // Only this endpoint accepts an empty body as an empty object.
     let body = if body.is_empty() { b"{}" } else { body };
-    let undecodable = |error: DecodeError| Failure::bad(format!("Request decode failed: {error}"));
+    let undecodable =
+        |error: DecodeError| ConsulError::bad(format!("Request decode failed: {error}"));
     let mut fields = decode::object_of_type(body, "", TYPE).map_err(undecodable)?;
     let RawSession { mut def, behavior } = read(&mut fields, node).map_err(undecodable)?;
     if def.node.is_empty() {
-        return Err(Failure::internal("Must provide Node"));
+        return Err(ConsulError::internal("Must provide Node"));
     }
     def.behavior = match behavior.as_str() {
         "" | "release" => Behavior::Release,
         "delete" => Behavior::Delete,
-        other => return Err(Failure::internal(format!("Invalid Behavior setting '{other}'"))),
+        other => return Err(ConsulError::internal(format!("Invalid Behavior setting '{other}'"))),
     };
     def.ttl = ttl(&def.ttl_text, ttl_min)?;
     Ok(def)
@@ -105,17 +106,17 @@ fn lock_delay(given: Option<Value>) -> Result<i64, DecodeError> {
 }
 
 /// Returns `None` if the session does not expire.
-fn ttl(text: &str, least: Duration) -> Result<Option<Duration>, Failure> {
+fn ttl(text: &str, least: Duration) -> Result<Option<Duration>, ConsulError> {
     if text.is_empty() {
         return Ok(None);
     }
     let nanoseconds = duration::parse(text)
-        .map_err(|why| Failure::internal(format!("Session TTL '{text}' invalid: {why}")))?;
+        .map_err(|why| ConsulError::internal(format!("Session TTL '{text}' invalid: {why}")))?;
     let most = limits::SESSION_TTL.1;
     match duration::positive(nanoseconds) {
         None if nanoseconds == 0 => Ok(None),
         Some(ttl) if (least..=most).contains(&ttl) => Ok(Some(ttl)),
-        _ => Err(Failure::internal(format!(
+        _ => Err(ConsulError::internal(format!(
             "Invalid Session TTL '{nanoseconds}', must be between [{}={}]",
             duration::format(least),
             duration::format(most)

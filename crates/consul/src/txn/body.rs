@@ -10,7 +10,7 @@ use remora_state::{CheckKey, CheckPut, ConsulTxnOp, InstanceKey, KeyOp, KeyPut, 
 use crate::attributes::RawLocality;
 use crate::catalog::register;
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::session;
 
 /// A decoded operation, or the reason why it is invalid.
@@ -51,8 +51,8 @@ impl DecodedOp {
 
 /// Decodes at most `most` operations, with values of at most `value_limit` bytes. Objects without
 /// an operation are skipped. If an object has several, the first kind counts.
-pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<DecodedOp>, Failure> {
-    let unread = |error: DecodeError| Failure::bad(format!("Failed to parse body: {error}"));
+pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<DecodedOp>, ConsulError> {
+    let unread = |error: DecodeError| ConsulError::bad(format!("Failed to parse body: {error}"));
     let mut wanted = Vec::new();
     let objects = decode::objects(body, "api.TxnOp", "api.TxnOps").map_err(unread)?;
     let count = objects.len();
@@ -62,7 +62,7 @@ pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<Decode
     }
     if count > most {
         let text = format!("Transaction contains too many operations ({count} > {most})");
-        return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+        return Err(ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
     let long = wanted.iter().find_map(|wanted| {
         let len = put_of(wanted)?.value.len();
@@ -70,7 +70,7 @@ pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<Decode
     });
     match long {
         None => Ok(wanted),
-        Some((key, len)) => Err(Failure::new(
+        Some((key, len)) => Err(ConsulError::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             format!("Value for key {key:?} is too large ({len} > {value_limit} bytes)"),
         )),

@@ -20,7 +20,7 @@ use super::subscription::Subscription;
 use crate::ConsulContext;
 use crate::blocking::cached_query::{CachedBody, QueryResult};
 use crate::blocking::rights::RightsWatch;
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::go_json;
 
 /// A comment line, which clients ignore.
@@ -127,7 +127,7 @@ impl EventStream {
     }
 
     /// Evaluates subscriptions until there is an event to send or the round ends.
-    fn evaluate_next(&mut self) -> Result<(), Failure> {
+    fn evaluate_next(&mut self) -> Result<(), ConsulError> {
         while let Some(round) = &mut self.round {
             let Some(subscription) = self.subscriptions.get_mut(round.next) else {
                 self.sent = round.position;
@@ -181,7 +181,7 @@ impl EventStream {
     }
 
     /// Waits for a change, the end of the stream, or the time of the next heartbeat.
-    async fn wait(&mut self) -> Result<(), Failure> {
+    async fn wait(&mut self) -> Result<(), ConsulError> {
         let ends = async {
             match self.until {
                 Some(until) => sleep_until(until).await,
@@ -216,7 +216,7 @@ impl EventStream {
 
 /// Returns the last event of a stream that the client may no longer read. It has no id, so a client
 /// that regains the permission resumes where it was.
-fn refused_event(failure: &Failure) -> Bytes {
+fn refused_event(failure: &ConsulError) -> Bytes {
     let data = json!({ "Status": failure.status.as_u16(), "Text": failure.text });
     format!("event: refused\ndata: {data}\n\n").into()
 }

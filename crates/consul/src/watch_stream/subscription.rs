@@ -14,7 +14,7 @@ use crate::blocking::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryR
 use crate::catalog::health;
 use crate::catalog::service_query::ServiceSelector;
 use crate::filter::Filter;
-use crate::http::error::Failure;
+use crate::http::error::ConsulError;
 use crate::http::params::Params;
 use crate::http::request::ConsulRequest;
 use crate::kv::{Keys, OneKey};
@@ -86,25 +86,25 @@ pub fn key_ranges(params: &Params<'_>) -> Vec<KeyRange> {
 }
 
 /// Returns the subscriptions that a request names.
-pub fn all(call: &ConsulRequest<'_>) -> Result<Vec<Subscription>, Failure> {
+pub fn all(call: &ConsulRequest<'_>) -> Result<Vec<Subscription>, ConsulError> {
     let mut subscriptions: Vec<Subscription> = Vec::new();
     for (kind, name) in requested(&call.params) {
         if name.is_empty() && kind != SubscriptionKind::Prefix {
-            return Err(Failure::bad(format!("Missing {} name", kind.word())));
+            return Err(ConsulError::bad(format!("Missing {} name", kind.word())));
         }
         if subscriptions.iter().any(|known| known.kind == kind && known.name == name) {
             continue;
         }
         if subscriptions.len() == limits::STREAM_SUBJECTS {
             let most = limits::STREAM_SUBJECTS;
-            return Err(Failure::bad(format!(
+            return Err(ConsulError::bad(format!(
                 "A stream can watch at most {most} services, keys and prefixes"
             )));
         }
         subscriptions.push(subscribe(call, kind, name)?);
     }
     match subscriptions.is_empty() {
-        true => Err(Failure::bad("Missing what to watch: ?service=, ?key= or ?prefix=")),
+        true => Err(ConsulError::bad("Missing what to watch: ?service=, ?key= or ?prefix=")),
         false => Ok(subscriptions),
     }
 }
@@ -113,7 +113,7 @@ fn subscribe(
     call: &ConsulRequest<'_>,
     kind: SubscriptionKind,
     name: &str,
-) -> Result<Subscription, Failure> {
+) -> Result<Subscription, ConsulError> {
     let entry = call.frontend.cache.entry(key(kind, name, &call.requester.caller), || {
         Ok(query(call, kind, name.to_owned()))
     })?;
