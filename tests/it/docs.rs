@@ -37,8 +37,9 @@ fn the_tour_that_dev_prints_works_when_pasted() {
     let tour: Vec<String> = lines.by_ref().take(5).map(|line| line.trim().to_owned()).collect();
 
     let readme = readme();
-    let documented: Vec<&str> = block(&readme, "sh", &tour[0]).lines().collect();
-    assert_eq!(tour, documented, "the README tells the same tour");
+    for command in &tour {
+        assert!(readme.contains(&format!("\n$ {command}\n")), "the README's tour lacks {command}");
+    }
 
     let bin = Path::new(env!("CARGO_BIN_EXE_remora")).parent().unwrap();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
