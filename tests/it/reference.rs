@@ -399,7 +399,8 @@ fn filled(path: &str) -> String {
 fn possible_paths() -> BTreeSet<String> {
     let own = "/(?:v1/|admin/|livez|readyz|metrics|status|version|health)[a-z0-9/{}-]*";
     let text = Regex::new(&format!("\"({own}|[a-z]+(?:/[a-z-]+)+|watch)\"")).unwrap();
-    let mut dirs = vec![root().join("src")];
+    let sources = ["src", "crates/consul/src", "crates/etcd/src"];
+    let mut dirs = Vec::from(sources.map(|dir| root().join(dir)));
     let mut found = BTreeSet::new();
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).unwrap() {
