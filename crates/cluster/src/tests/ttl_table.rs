@@ -113,6 +113,17 @@ async fn a_pause_of_the_leader_moves_everything_by_the_gap() {
 }
 
 #[tokio::test]
+async fn a_lease_that_was_granted_during_a_pause_gets_no_more_than_its_ttl() {
+    let cluster = world().await;
+    let mut deadlines = TtlTable::begin(&cluster.snapshot(), secs(0));
+    let later = LeaseId(8);
+    done(&cluster, Command::LeaseGrant { id: later, ttl: TTL }).await;
+    deadlines.sync(&cluster.snapshot(), secs(3600));
+    deadlines.advance_clock(secs(3601));
+    assert_eq!(deadlines.answer(Heartbeat::LeaseLeft(later), secs(3601)), TtlVerdict::For(TTL));
+}
+
+#[tokio::test]
 async fn a_slow_log_moves_no_deadline_but_a_pause_meanwhile_does() {
     let cluster = world().await;
     let mut now = secs(0);

@@ -294,12 +294,15 @@ impl TtlTable {
 
     /// Advances the table's clock. The caller must do so every [`TICK`], whatever else it waits
     /// for: a later call indicates a pause. All deadlines then move by the length of the pause,
-    /// because no heartbeat could be handled.
+    /// because no heartbeat could be handled. None moves beyond its full TTL: it may have been set
+    /// during the pause, and a follower's clock can stand still for a whole term.
     pub fn advance_clock(&mut self, now: Moment) {
         let late = now.saturating_sub(self.last_tick).saturating_sub(TICK);
         self.last_tick = now;
         if late > PAUSE {
-            self.table.values_mut().for_each(|deadline| deadline.at += late);
+            for deadline in self.table.values_mut() {
+                deadline.at = (deadline.at + late).min(now + deadline.entry.ttl);
+            }
         }
     }
 
