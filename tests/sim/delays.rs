@@ -19,14 +19,15 @@ impl Delays {
     /// Hosts at one switch, with fast disks.
     pub const FAST: Delays = Delays { latency: Duration::ZERO, sync: SimDisk::QUICK };
 
-    /// Draws the delays of a run. Half of the runs are fast. The others have hosts on different
-    /// continents, or worn or shared disks.
-    pub fn draw() -> Delays {
+    /// Draws the delays of a run. Odd seeds are fast. The others have hosts on different
+    /// continents, or worn or shared disks. Any 20 consecutive seeds combine each kind with each
+    /// opening.
+    pub fn draw(seed: u64) -> Delays {
         let latency = Duration::from_millis(Rng.random_range(5..=150));
         let sync = Duration::from_millis(Rng.random_range(20..=1000));
-        match Rng.random_range(0..4) {
-            0 => Delays { latency, ..Delays::FAST },
-            1 => Delays { sync, ..Delays::FAST },
+        match seed % 4 {
+            2 => Delays { latency, ..Delays::FAST },
+            0 => Delays { sync, ..Delays::FAST },
             _ => Delays::FAST,
         }
     }

@@ -69,7 +69,7 @@ pub struct World {
 /// Runs one seed on this thread.
 pub fn run(seed: u64) -> Report {
     let mut world = World::begin(seed);
-    world.set_delays(Delays::draw());
+    world.set_delays(Delays::draw(seed));
     if let Err(why) = world.run_phases(seed) {
         world.watchdog.violations.push(why);
     }
@@ -272,7 +272,9 @@ impl World {
             self.until("another leader", |world| world.watchdog.elections > 1)?;
             self.recover()?;
         }
-        for _ in 0..5 {
+        // A slow run may never write enough for a snapshot, and is not required to.
+        let attempts = if self.delays.is_fast() { 5 } else { 2 };
+        for _ in 0..attempts {
             if self.installed() > 0 {
                 break;
             }
