@@ -161,15 +161,28 @@ impl Edge {
         }
     }
 
-    /// Opens a stream from the upstream, or from a server if this agent has policies. Returns
-    /// `None` if there is no upstream.
+    /// Opens a stream from the upstream, or from a server if this agent has policies. Like other
+    /// requests, waits up to `limits::LEADER_TIMEOUT` for a connection. Returns `None` if there is
+    /// no upstream.
     pub async fn open_upstream(
         &self,
         channel: RpcChannel,
         request: Bytes,
     ) -> Option<io::Result<StreamReceiver>> {
-        let addr = if self.has_policies() { self.server_addr() } else { self.upstream_addr() };
-        Some(self.pool.open_stream(addr?, channel, request).await)
+        let deadline = Instant::now() + limits::LEADER_TIMEOUT;
+        let mut pauses = retry::pauses();
+        loop {
+            let addr = if self.has_policies() { self.server_addr() } else { self.upstream_addr() };
+            match self.pool.open_stream(addr?, channel, request.clone()).await {
+                Err(error)
+                    if error.kind() != io::ErrorKind::PermissionDenied
+                        && Instant::now() < deadline =>
+                {
+                    sleep(pauses.next_delay()).await;
+                }
+                opened => return Some(opened),
+            }
+        }
     }
 
     /// Returns the members that do not answer, as the upstream sees it. If the upstream does not

@@ -108,3 +108,23 @@ async fn a_server_verifies_the_token_and_does_not_trust_the_edge() {
         agent.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_waits_for_a_connection_to_the_server() {
+    let (world, network) = World::with_test_network();
+    let server = Agent::start(world.server("s1", &[])).await;
+    server.put("k", "v").await;
+    let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
+    edge.synced().await;
+    let nobody = AuthenticatedCaller::nobody();
+
+    network.block("e1", "s1");
+    let mut hash = Box::pin(edge.cluster.key_hash(&nobody, 0));
+    // A blocked connection fails without waiting, so the first attempt ends in this poll.
+    assert!(futures::poll!(&mut hash).is_pending());
+    network.open("e1", "s1");
+    assert_eq!(hash.await.unwrap(), server.cluster.key_hash(&nobody, 0).await.unwrap());
+    for agent in [edge, server] {
+        agent.stop().await;
+    }
+}
