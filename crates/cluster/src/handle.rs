@@ -151,7 +151,7 @@ impl Cluster {
     }
 
     fn is_synced(&self) -> bool {
-        self.backend_slot.backend().is_some_and(|backend| backend.is_synced())
+        self.backend_slot.with_backend(|backend| backend.is_synced()).unwrap_or(false)
     }
 
     /// Reads past revisions. An agent without a history asks a server, for up to
@@ -236,10 +236,8 @@ impl Cluster {
 
     /// Returns the id and the term for response headers. Cheaper than `cluster_status`.
     pub fn header_info(&self) -> HeaderInfo {
-        match self.backend_slot.backend() {
-            Some(backend) => backend.header_info(),
-            None => HeaderInfo { id: NodeId(0), term: 0 },
-        }
+        let header_info = self.backend_slot.with_backend(|backend| backend.header_info());
+        header_info.unwrap_or(HeaderInfo { id: NodeId(0), term: 0 })
     }
 
     /// Returns this agent's current status in the cluster.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use arc_swap::ArcSwap;
 use tokio::time::Instant;
 
 use remora_model::{NodeId, Role};
@@ -25,9 +25,9 @@ pub enum Phase {
 }
 
 /// The phase of this agent. The startup publishes it, and the handle and the dispatcher of other
-/// agents' requests read it.
+/// agents' requests read it. Every request does so several times, so a read takes no lock.
 pub struct BackendSlot {
-    phase: RwLock<Phase>,
+    phase: ArcSwap<Phase>,
     /// The role that this agent reports while it joins.
     expected_role: Role,
     since: Instant,
@@ -36,30 +36,37 @@ pub struct BackendSlot {
 impl BackendSlot {
     pub fn new(config: &Config) -> BackendSlot {
         BackendSlot {
-            phase: RwLock::new(Phase::Joining),
+            phase: ArcSwap::from_pointee(Phase::Joining),
             expected_role: if config.may_serve() { Role::Server } else { config.follower_role() },
             since: Instant::now(),
         }
     }
 
     pub fn publish(&self, phase: Phase) {
-        *self.phase.write() = phase;
+        self.phase.store(Arc::new(phase));
     }
 
     pub fn phase(&self) -> Phase {
-        self.phase.read().clone()
+        Phase::clone(&self.phase.load())
     }
 
     pub fn is_waiting_for_voters(&self) -> bool {
-        matches!(*self.phase.read(), Phase::WaitingForVoters(_))
+        matches!(**self.phase.load(), Phase::WaitingForVoters(_))
+    }
+
+    /// Calls `inspect` with the backend if this agent serves clients. Unlike `backend`, this does
+    /// not write to a reference count that all threads share.
+    pub fn with_backend<T>(&self, inspect: impl FnOnce(&Backend) -> T) -> Option<T> {
+        let phase = self.phase.load();
+        match &**phase {
+            Phase::Serving(backend) => Some(inspect(backend)),
+            Phase::Joining | Phase::WaitingForVoters(_) => None,
+        }
     }
 
     /// Returns the backend if this agent serves clients.
     pub fn backend(&self) -> Option<Backend> {
-        match self.phase() {
-            Phase::Serving(backend) => Some(backend),
-            Phase::Joining | Phase::WaitingForVoters(_) => None,
-        }
+        self.with_backend(Backend::clone)
     }
 
     /// Returns the server if this agent is one, and serves clients.
@@ -72,11 +79,12 @@ impl BackendSlot {
 
     /// Returns the edge if this agent has joined as an edge or a relay.
     pub fn edge(&self) -> Option<Arc<Edge>> {
-        self.backend()?.edge().cloned()
+        self.with_backend(|backend| backend.edge().cloned())?
     }
 
     pub fn cluster_status(&self) -> ClusterStatus {
-        match self.phase() {
+        let phase = self.phase.load();
+        match &**phase {
             Phase::Serving(backend) => backend.cluster_status(),
             Phase::WaitingForVoters(server) => ClusterStatus {
                 leader: None,
