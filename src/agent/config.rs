@@ -1,4 +1,4 @@
-//! Reads `remora.yaml`, checks it whole, and turns it into each module's own `Config`.
+//! Reads `remora.yaml`, checks it whole, and turns it into each crate's own `Config`.
 //!
 //! Loading binds no socket and starts no task. It returns a valid config, or an error that names
 //! the file, the line and the key.

@@ -1,4 +1,4 @@
-//! Starts the cluster module: bootstraps, joins, or resumes after a restart.
+//! Starts the backend: bootstraps, joins, or resumes after a restart.
 
 mod bootstrap_wait;
 mod follower;
@@ -44,7 +44,7 @@ use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::status::SUBJECT;
 
-/// Starts the cluster module. Returns at once if other agents have to be asked first. Until they
+/// Starts the backend. Returns at once if other agents have to be asked first. Until they
 /// have answered, the handle reports that it has not synced.
 pub async fn start(
     mut config: Config,

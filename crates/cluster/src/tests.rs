@@ -1,4 +1,4 @@
-//! Tests of the cluster module: agents over loopback in one process, in temporary directories.
+//! Tests of whole clusters: agents over loopback in one process, in temporary directories.
 
 mod admin;
 mod authenticator;

@@ -1,6 +1,6 @@
 //! Forwards requests to a server if this agent has policies, and does not hold the requested data.
 //!
-//! This module parses no request. A frontend parses it, states its [`Subject`], and renders the
+//! This crate parses no request. A frontend parses it, states its [`Subject`], and renders the
 //! errors. The server responds as it does to its own clients, with the permissions of the request's
 //! token. The permissions of the server and of the edge add nothing.
 

@@ -1,4 +1,4 @@
-//! Tests of the identity module: time is an argument, files are in temporary directories.
+//! Tests of identities: time is an argument, files are in temporary directories.
 
 mod authority;
 mod files;

@@ -1,6 +1,6 @@
 //! Renders templates, and records what they read.
 //!
-//! Pure: no clock, no I/O, no environment of the process. The module `files` renders again when a
+//! Pure: no clock, no I/O, no environment of the process. The crate `files` renders again when a
 //! dependency changes, and writes the text.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

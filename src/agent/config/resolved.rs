@@ -1,4 +1,4 @@
-//! The result of resolving a config: what each module is started with.
+//! The result of resolving a config: what each crate is started with.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use super::value_types::HttpListen;
 use crate::agent::app::AppSpec;
 use crate::agent::trace_exporter::TracesConfig;
 
-/// The config of every module, validated and consistent with each other.
+/// The config of every crate, validated and consistent with each other.
 #[derive(Debug)]
 pub struct Resolved {
     pub cluster: remora_cluster::Config,

@@ -1,4 +1,4 @@
-//! Configuration of the cluster module: identity, addresses, whom to join, timings.
+//! This agent's cluster configuration: identity, addresses, whom to join, timings.
 
 use std::fmt;
 use std::net::SocketAddr;
