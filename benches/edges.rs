@@ -13,6 +13,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
 use remora_cluster::{Cluster, Config, ConfiguredRole, Environment};
 use remora_identity::JoinToken;
 use remora_lifecycle::{Gate, TaskContext};
@@ -21,8 +24,6 @@ use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError}
 use remora_registration::Registration;
 use remora_state::Topic;
 use remora_telemetry::Metrics;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::sleep;
+
 use remora_cluster::{Cluster, Config, ConfiguredRole, KeepAlive, TtlStatus};
 use remora_identity::JoinToken;
 use remora_lifecycle::TaskContext;
 use remora_model::{LeaseId, NodeName};
 use remora_state::Command;
 use remora_telemetry::Metrics;
-use tokio::time::sleep;
 
 const TTL: Duration = Duration::from_secs(10);
 /// Number of concurrent grants.

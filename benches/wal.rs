@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+
 use remora_lifecycle::disk::RealDisk;
 use remora_raft::wal::{Position, Record, Wal};
 

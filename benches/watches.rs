@@ -14,12 +14,13 @@ use http::uri::PathAndQuery;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use remora_etcd_proto as proto;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
+
+use remora_etcd_proto as proto;
 
 use proto::watch_request::RequestUnion;
 use proto::{PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse};

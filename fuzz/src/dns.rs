@@ -7,6 +7,7 @@ use hickory_proto::rr::rdata::{A, CNAME, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+
 use remora_dns::fuzzing::forward_answer;
 use remora_dns::{Channel, Config, Responder, ResponseKind, StateAge, Zone};
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use remora_net::http::fuzzing::rewrite_authorities;
 use tokio::io::AsyncWriteExt;
+
+use remora_net::http::fuzzing::rewrite_authorities;
 
 use super::{SEPARATOR, Target, piece_size, split_parts};
 

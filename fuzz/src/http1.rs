@@ -2,6 +2,7 @@
 //! same end of it as the proxy, or a request could be smuggled.
 
 use httparse::{EMPTY_HEADER, Header, Status};
+
 use remora_proxy::fuzzing::{
     BodyEnd, ForwardedHead, forward_request, forward_response, read_chunks,
 };

@@ -3,10 +3,11 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use remora_net::rpc::fuzzing::echo_frames;
-use remora_state::{Command, SnapshotScope, State};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::{Builder, Runtime};
+
+use remora_net::rpc::fuzzing::echo_frames;
+use remora_state::{Command, SnapshotScope, State};
 
 use super::backup::check_reload;
 use super::sample_state::{self, STATE};

@@ -4,10 +4,11 @@
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::channel::mpsc;
+use serde_json::{Value, json};
+
 use remora_model::limits;
 use remora_testkit::wire::{self, Answer, Call, Protocol, Server};
 use remora_testkit::{Agent, AgentSpec};
-use serde_json::{Value, json};
 
 use crate::etcd::Etcd;
 use crate::normalize::{Normalizer, number};

@@ -18,10 +18,11 @@ mod script;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use remora_etcd_proto as proto;
 use remora_testkit::wire::Server;
 use remora_testkit::{Agent, AgentSpec};
-use serde_json::Value;
 
 use etcd::Etcd;
 use play::play;

@@ -6,9 +6,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::{Value, json};
+
 use remora_identity::JoinToken;
 use remora_testkit::{Agent, AgentSpec, Client, Process, eventually, run};
-use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, eventually};
 use serde_json::Value;
+
+use remora_testkit::{Agent, AgentSpec, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
 use remora_identity::JoinToken;
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, tokens};
-use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use serde_json::Value;
+
 use remora_identity::JoinToken;
 use remora_testkit::{Agent, AgentSpec, Client, Cluster, eventually, run};
-use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use regex::Regex;
+
 use remora_model::limits;
 use remora_testkit::{Agent, AgentSpec, dig, eventually, run};
 

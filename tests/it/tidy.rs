@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use remora_testkit::paths::workspace;
 use toml::Table;
+
+use remora_testkit::paths::workspace;
 
 /// The parts of `crates/cluster`, lowest first.
 const CLUSTER_PARTS: [&str; 9] = [

@@ -11,6 +11,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+use tower::ServiceExt as _;
+
 use remora_access::{AclCommand, DefaultPolicy, READ_ONLY};
 use remora_cluster::{Cluster, Config, ConfiguredRole, Environment};
 use remora_forward::Forwarder;
@@ -21,10 +26,6 @@ use remora_net::http::HttpMetrics;
 use remora_replica::Watch;
 use remora_state::{Command, KeyRow, Outcome, TokenDef, TokenPut, Topic};
 use remora_telemetry::{Logs, Metrics};
-use serde_json::Value;
-use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
-use tower::ServiceExt as _;
 
 use super::network::Pipes;
 use super::views::expect_equal;

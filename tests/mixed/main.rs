@@ -16,8 +16,9 @@ mod views;
 
 use std::thread::JoinHandle;
 
-use remora_lifecycle::rng;
 use tokio::runtime::Builder;
+
+use remora_lifecycle::rng;
 
 use harness::Harness;
 

@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 use tokio::io::duplex;
 use tokio::sync::mpsc;
+
+use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 
 /// Bytes in flight that the receiver has not read yet.
 const WINDOW: usize = 64 << 10;

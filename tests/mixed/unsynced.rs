@@ -1,8 +1,9 @@
 //! An edge that has no state yet, as the clients of both APIs see it.
 
+use tokio::time::Instant;
+
 use remora_lifecycle::rng;
 use remora_model::limits::LEADER_TIMEOUT;
-use tokio::time::Instant;
 
 use super::harness::Harness;
 

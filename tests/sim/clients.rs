@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
+
 use remora_cluster::{Cluster, Consistency, ProposeError};
 use remora_lifecycle::rng::Rng;
 use remora_model::KeyRange;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt;
+
 use remora_lifecycle::rng::Rng;
 use remora_raft::SimDisk;
 

@@ -3,11 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::time::sleep;
+
 use remora_cluster::{Cluster, KeepAlive, TtlStatus};
 use remora_model::LeaseId;
 use remora_state::{Command, Outcome};
 use remora_testkit::history::{History, Lease};
-use tokio::time::sleep;
 
 use super::clock::{Now, micros, now};
 use super::faults::{self, Fault};

@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use tokio::runtime::{Builder, RngSeed, Runtime};
+use tokio::time::{Instant, advance, sleep};
+
 use remora_cluster::{Cluster, ClusterStatus, Config, ConfiguredRole, Environment};
 use remora_identity::{JoinToken, OfflineTokens};
 use remora_lifecycle::{TaskContext, rng};
@@ -10,8 +13,6 @@ use remora_model::{NodeName, Role};
 use remora_raft::{LogSizes, SimDisk};
 use remora_state::Settings;
 use remora_telemetry::Metrics;
-use tokio::runtime::{Builder, RngSeed, Runtime};
-use tokio::time::{Instant, advance, sleep};
 
 use super::clock::{self, Now, Wall, now};
 use super::net::{Net, address};

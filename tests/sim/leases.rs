@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rand::RngExt;
+
 use remora_cluster::{KeepAlive, TtlStatus};
 use remora_lifecycle::rng::Rng;
 use remora_model::{LeaseId, SessionId};

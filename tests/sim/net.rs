@@ -10,9 +10,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+
+use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 
 use super::pipe::{End, Pipe};
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use rand::RngExt;
+
 use remora_cluster::RaftRole;
 use remora_lifecycle::rng::Rng;
 

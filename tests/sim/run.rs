@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rand::RngExt;
+
 use remora_cluster::{Cluster, RaftRole};
 use remora_identity::OfflineTokens;
 use remora_lifecycle::rng;

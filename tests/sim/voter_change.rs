@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tokio::time::sleep;
+
 use remora_model::LeaseId;
 use remora_state::Command;
-use tokio::time::sleep;
 
 use super::faults::{self, Fault};
 use super::run::World;

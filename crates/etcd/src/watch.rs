@@ -24,6 +24,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use remora_access::RequiredPermission;
 use remora_cluster::Cluster;
+use remora_etcd_proto::event::Event;
+use remora_etcd_proto::watch_request::RequestUnion;
+use remora_etcd_proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use remora_lifecycle::Backoff;
 use remora_lifecycle::rng::Rng;
 use remora_model::{KeyRange, Revision};
@@ -32,9 +35,6 @@ use remora_replica::Watch;
 use remora_state::{CommandRejected, EventsQuery, HistoryPage, State, Topic};
 
 use quota::{WatchPermit, WatchQuota};
-use remora_etcd_proto::event::Event;
-use remora_etcd_proto::watch_request::RequestUnion;
-use remora_etcd_proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use watcher::{Next, WatchRejected, Watcher};
 
 use super::auth_interceptor::CallContext;

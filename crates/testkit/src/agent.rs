@@ -6,8 +6,9 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use remora_identity::{JoinToken, OfflineTokens};
 use tempfile::TempDir;
+
+use remora_identity::{JoinToken, OfflineTokens};
 
 use super::client::Client;
 use super::loopback::Loopback;

@@ -1,8 +1,9 @@
 //! Limits of users, ACL tokens, policies and roles.
 
+use serde_json::{Value, json};
+
 use remora_model::limits;
 use remora_testkit::Agent;
-use serde_json::{Value, json};
 
 use super::{Case, Outcome, capped, case, outcome, post, put, run_cases, text};
 

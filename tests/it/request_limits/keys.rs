@@ -3,9 +3,10 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use serde_json::{Value, json};
+
 use remora_model::limits;
 use remora_testkit::Agent;
-use serde_json::{Value, json};
 
 use super::http2::{self, field, grpc};
 use super::{Case, Outcome, capped, case, get, outcome, padded, post, put, run_cases, text};

@@ -7,10 +7,11 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use remora_model::limits;
-use remora_testkit::Agent;
 use serde_json::json;
 use tokio::runtime::Runtime;
+
+use remora_model::limits;
+use remora_testkit::Agent;
 
 use super::access::start_with_acls;
 use super::queries::large_pattern;

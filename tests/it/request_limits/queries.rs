@@ -3,9 +3,10 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
+use serde_json::json;
+
 use remora_model::limits;
 use remora_testkit::Agent;
-use serde_json::json;
 
 use super::{
     Case, Outcome, capped, case, encode, get, outcome, padded, post, put, run_cases, text,

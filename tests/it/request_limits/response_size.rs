@@ -1,8 +1,9 @@
 //! A response that is too large for the agent's memory is refused with an error.
 
+use serde_json::{Value, json};
+
 use remora_model::limits;
 use remora_testkit::Agent;
-use serde_json::{Value, json};
 
 use super::{Outcome, capped, encode, get, outcome, post, put, text};
 

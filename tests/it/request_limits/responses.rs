@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::client::SendRequest;
+use tokio::runtime::Runtime;
+
 use remora_model::limits;
 use remora_testkit::Agent;
-use tokio::runtime::Runtime;
 
 use super::{capped, get, http2, outcome, text};
 
