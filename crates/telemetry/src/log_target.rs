@@ -49,7 +49,7 @@ const RENAMED: &[(&str, &[&str])] = &[
     ("remora::dns", &["remora_dns"]),
     ("remora::etcd", &["remora_etcd"]),
     ("remora::files", &["remora_files"]),
-    ("remora::forward", &["remora_forward"]),
+    ("remora::forward", &["remora_forward", "remora_net::http::tunnel"]),
     ("remora::health", &["remora_health"]),
     ("remora::identity", &["remora_identity"]),
     ("remora::lifecycle", &["remora_lifecycle"]),
