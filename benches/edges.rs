@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -44,12 +45,12 @@ struct MemoryListener(SocketAddr, mpsc::Receiver<Connection>);
 impl PeerNetwork for MemoryNetwork {
     fn listen(&self, _: &str, addr: SocketAddr) -> Result<Box<dyn PeerListener>, BindError> {
         let (queue, accepted) = mpsc::channel(JOINS);
-        self.listeners.lock().unwrap_or_else(PoisonError::into_inner).insert(addr, queue);
+        self.listeners.lock().insert(addr, queue);
         Ok(Box::new(MemoryListener(addr, accepted)))
     }
 
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Connection>> {
-        let listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner);
+        let listeners = self.listeners.lock();
         let Some(queue) = listeners.get(&addr).cloned() else { return self.tcp.connect(addr) };
         let (ours, theirs) = tokio::io::duplex(64 << 10);
         let connect = async move {

@@ -4,7 +4,7 @@
 //! `scripts/bench-watches` starts the server and runs this:
 //! `cargo bench -p remora-benches --bench watches -- AUTHORITY WATCHES WRITES SECONDS`.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use http::uri::PathAndQuery;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use parking_lot::Mutex;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -222,7 +223,7 @@ impl WatchSet {
     fn lags(&self) -> Histogram {
         let mut all = Histogram::default();
         for lags in &self.lags {
-            all.add(&lags.lock().unwrap_or_else(PoisonError::into_inner));
+            all.add(&lags.lock());
         }
         all
     }
@@ -278,7 +279,7 @@ async fn watch(
             .get_mut(usize::try_from(answer.watch_id)?)
             .context("events of an unknown watch")?;
         let now = plan.began.elapsed();
-        let mut lags = lags.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lags = lags.lock();
         for event in answer.events {
             let row = event.kv().context("an event without a key")?;
             ensure!(row.mod_revision > *last, "{} comes after {last}", row.mod_revision);

@@ -1,7 +1,7 @@
 //! Authorization: users and roles, ACL tokens and policies, and the permission that each call
 //! requires.
 //!
-//! This module has no I/O, knows no protocol, and compares no passwords or secrets.
+//! This crate has no I/O, knows no protocol, and compares no passwords or secrets.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod acl;

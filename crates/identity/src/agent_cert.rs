@@ -3,10 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateParams, DistinguishedName};
+use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
 use remora_net::validity;
-use rustls::pki_types::CertificateDer;
 
 use super::IdentityError;
 use super::key::{Key, digest_of};

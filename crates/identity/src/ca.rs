@@ -7,11 +7,11 @@ use rcgen::{
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
     PublicKeyData, SanType, SerialNumber, date_time_ymd,
 };
+use rustls::pki_types::CertificateSigningRequestDer;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use remora_model::{Digest, NodeId, Role, limits};
-use rustls::pki_types::CertificateSigningRequestDer;
 
 use super::join_token::JoinToken;
 use super::key::{Key, random, sha256};

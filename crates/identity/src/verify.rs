@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
 use remora_model::{Digest, limits};
 use remora_net::validity;
-use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::key::digest_of;
 use super::spiffe::Holder;
