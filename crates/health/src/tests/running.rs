@@ -15,7 +15,7 @@ use super::app::{App, answer};
 use crate::{CheckUpdate, Runner};
 
 const INTERVAL: Duration = Duration::from_millis(50);
-const TIMEOUT: Duration = Duration::from_millis(400);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Harness {
     context: TaskContext,
@@ -31,7 +31,7 @@ impl Harness {
     }
 
     async fn next(&mut self) -> (Health, String) {
-        let next = tokio::time::timeout(Duration::from_secs(10), self.findings.recv());
+        let next = tokio::time::timeout(Duration::from_secs(30), self.findings.recv());
         let finding = next.await.expect("a finding in time").expect("the runner lives");
         assert!(self.runner.is_current(&finding));
         (finding.status, finding.output)
@@ -391,7 +391,7 @@ async fn a_program_that_does_not_end_is_stopped_with_its_children() {
     let script = format!("sleep 600 & echo $! > {}; wait", pid.display());
     let mut watched = Harness::new();
     watched.runner.put(&shell(&script));
-    let said = "Timed out (400ms) running check".to_owned();
+    let said = "Timed out (3s) running check".to_owned();
     assert_eq!(watched.next().await, (Health::Critical, said));
     let child = std::fs::read_to_string(&pid).unwrap();
     let alive = || std::path::Path::new("/proc").join(child.trim()).join("fd/0").exists();

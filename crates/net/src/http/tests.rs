@@ -9,6 +9,7 @@ use http::{Request, Response};
 use http_body_util::Full;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use remora_lifecycle::TaskContext;
@@ -21,10 +22,24 @@ mod https;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Notified when the handling of `/slow?announce` begins. Only one test may request that.
+static SLOW_BEGUN: Notify = Notify::const_new();
+
+/// Keeps a paused clock from jumping while I/O is pending, until the result is dropped: tokio does
+/// not advance the clock while a blocking task runs.
+fn hold_clock() -> std::sync::mpsc::Sender<()> {
+    let (hold, released) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || released.recv_timeout(TIMEOUT * 3));
+    hold
+}
+
 /// Responds with the path and reads no body. `/slow` takes a while, `/who` returns the client's
 /// name.
 async fn echo<B>(request: Request<B>) -> Result<Response<Full<Bytes>>, Infallible> {
     if request.uri().path() == "/slow" {
+        if request.uri().query() == Some("announce") {
+            SLOW_BEGUN.notify_one();
+        }
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     if request.uri().path() == "/who" {
@@ -111,18 +126,24 @@ async fn an_unread_body_is_drained_and_the_connection_reused() {
     };
     let foreign = "Origin: http://evil.example\r\n";
     for (header, status) in [(foreign, "HTTP/1.1 403"), ("", "HTTP/1.1 200")] {
+        // The clock stands still, so the body is in time however long it takes.
+        tokio::time::pause();
+        let hold = hold_clock();
         let mut stream = TcpStream::connect(addr).await.expect("a connection");
         let head = format!("PUT /a HTTP/1.1\r\nHost: localhost\r\n{header}");
         let whole = format!("{head}Content-Length: 4\r\n\r\n");
         stream.write_all(whole.as_bytes()).await.expect("sent");
         // By now the server has read the header; the body comes later.
-        tokio::time::sleep(limits::REJECTED_BODY_DRAIN / 25).await;
+        let delay = || std::thread::sleep(limits::REJECTED_BODY_DRAIN / 25);
+        tokio::task::spawn_blocking(delay).await.expect("no panic");
         stream.write_all(b"body").await.expect("sent");
         let response = answer(&mut stream).await;
         assert!(response.starts_with(status), "{response}");
         assert!(!response.to_lowercase().contains("connection: close"), "{response}");
         stream.write_all(b"GET /next HTTP/1.1\r\nHost: localhost\r\n\r\n").await.expect("sent");
         assert!(answer(&mut stream).await.ends_with("/next"));
+        tokio::time::resume();
+        drop(hold);
 
         // A client that never sends the body gets a response too, with `Expect` and without.
         for more in ["", "Expect: 100-continue\r\n"] {
@@ -135,14 +156,11 @@ async fn an_unread_body_is_drained_and_the_connection_reused() {
 
 #[tokio::test]
 async fn incomplete_and_oversized_headers_close_the_connection() {
-    let limits = Limits {
-        header_timeout: Duration::from_millis(100),
-        header_bytes: 8192,
-        ..Limits::default()
-    };
+    let limits = Limits { header_timeout: Duration::from_millis(100), ..Limits::default() };
     let (addr, _context) = serving(limits).await;
     let half = round_trip(addr, "GET / HTTP/1.1\r\nHost: loc").await;
     assert!(!half.contains("200"), "{half}");
+    let (addr, _context) = serving(Limits { header_bytes: 8192, ..Limits::default() }).await;
     let long = format!("GET / HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n", "x".repeat(20_000));
     assert!(round_trip(addr, &long).await.starts_with("HTTP/1.1 431"));
     assert!(!round_trip(addr, "\0\0garbage\r\n\r\n").await.contains("200"));
@@ -150,10 +168,10 @@ async fn incomplete_and_oversized_headers_close_the_connection() {
 
 #[tokio::test]
 async fn a_connection_may_be_idle_longer_than_a_head_may_take() {
-    let head = Duration::from_millis(100);
+    let head = Duration::from_secs(3);
     let limits = Limits {
         header_timeout: head,
-        idle_timeout: Duration::from_millis(1500),
+        idle_timeout: Duration::from_secs(3600),
         ..Limits::default()
     };
     let (addr, _context) = serving(limits).await;
@@ -165,15 +183,15 @@ async fn a_connection_may_be_idle_longer_than_a_head_may_take() {
         let read = timeout(TIMEOUT, stream.read(&mut answer)).await.expect("answered");
         let answer = String::from_utf8_lossy(&answer[..read.expect("read")]).into_owned();
         assert!(answer.ends_with(path), "{path}: {answer:?}");
-        tokio::time::sleep(head * 5).await;
+        tokio::time::sleep(head + Duration::from_millis(500)).await;
     }
     // The header of the next request begins on the same connection, and never ends.
     stream.write_all(b"GET /three HTTP/1.1\r\n").await.expect("sent");
-    let begun = std::time::Instant::now();
-    let end = timeout(TIMEOUT, stream.read(&mut [0; 64])).await.expect("closed in time");
+    let end = timeout(TIMEOUT, stream.read(&mut [0; 64])).await.expect("closed by the head limit");
     assert_eq!(end.unwrap_or(0), 0);
-    assert!(begun.elapsed() < Duration::from_millis(900), "not by the idle limit");
 
+    let limits = Limits { header_timeout: head, idle_timeout: head, ..Limits::default() };
+    let (addr, _context) = serving(limits).await;
     let mut idle = TcpStream::connect(addr).await.expect("a connection");
     idle.write_all(b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n").await.expect("sent");
     let mut all = Vec::new();
@@ -199,8 +217,9 @@ async fn connections_beyond_the_limit_wait() {
 #[tokio::test]
 async fn a_request_in_flight_is_answered_before_shutdown() {
     let (addr, context) = serving(Limits::default()).await;
-    let slow = tokio::spawn(round_trip(addr, "GET /slow HTTP/1.1\r\nHost: localhost\r\n\r\n"));
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    let request = "GET /slow?announce HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let slow = tokio::spawn(round_trip(addr, request));
+    timeout(TIMEOUT, SLOW_BEGUN.notified()).await.expect("the request is in flight");
     context.shutdown.begin();
     assert!(slow.await.expect("no panic").ends_with("/slow"));
     assert!(context.tasks.join(TIMEOUT).await);

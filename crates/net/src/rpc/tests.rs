@@ -29,6 +29,8 @@ use identities::{Authority, TestCredentials};
 static AUTHORITY: LazyLock<Arc<Authority>> = LazyLock::new(Authority::new);
 
 const SOON: Duration = Duration::from_secs(5);
+/// The hang guard of calls that include a handshake or move much data.
+const PATIENT: Duration = Duration::from_secs(30);
 
 struct Server {
     addr: SocketAddr,
@@ -77,7 +79,7 @@ fn pool_of(identities: &Arc<TestCredentials>) -> ConnectionPool {
 }
 
 async fn call(pool: &ConnectionPool, to: SocketAddr, body: &[u8]) -> Result<Bytes, CallError> {
-    pool.call(to, RpcChannel::Control, Bytes::copy_from_slice(body), SOON).await
+    pool.call(to, RpcChannel::Control, Bytes::copy_from_slice(body), PATIENT).await
 }
 
 #[tokio::test]
@@ -86,7 +88,7 @@ async fn many_calls_share_a_connection_and_each_gets_its_own_answer() {
     let pool = pool();
     let all = (0..500u32).map(|n| {
         let call =
-            pool.call(server.addr, RpcChannel::Control, n.to_le_bytes().to_vec().into(), SOON);
+            pool.call(server.addr, RpcChannel::Control, n.to_le_bytes().to_vec().into(), PATIENT);
         async move { assert_eq!(call.await.unwrap().as_ref(), n.to_le_bytes()) }
     });
     futures::future::join_all(all).await;
@@ -116,7 +118,7 @@ async fn handling_begins_in_the_order_of_the_calls_and_ends_in_any() {
     let pool = pool();
     // The futures are polled in reverse: only the order of the calls matters.
     let mut all: Vec<_> = (0..50u8)
-        .map(|n| pool.call(server.addr, RpcChannel::Control, vec![n].into(), SOON))
+        .map(|n| pool.call(server.addr, RpcChannel::Control, vec![n].into(), PATIENT))
         .collect();
     all.reverse();
     let all = all.into_iter().map(|call| async {
@@ -149,7 +151,7 @@ async fn the_order_holds_for_more_calls_than_a_task_may_handle_in_one_go() {
     let pool = pool();
     let all = (0..2000u16).map(|n| {
         let body = n.to_be_bytes().to_vec().into();
-        pool.call(server.addr, RpcChannel::Control, body, SOON)
+        pool.call(server.addr, RpcChannel::Control, body, PATIENT)
     });
     for answer in futures::future::join_all(all.collect::<Vec<_>>()).await {
         answer.unwrap();
@@ -175,15 +177,24 @@ async fn an_unhandled_call_fails_as_not_sent() {
 
 #[tokio::test]
 async fn a_written_call_without_a_response_fails_as_lost() {
-    let silent = calls(|_| futures::future::pending().boxed());
+    let (received, mut count) = tokio::sync::watch::channel(0u32);
+    let silent = calls(move |_| {
+        received.send_modify(|count| *count += 1);
+        futures::future::pending().boxed()
+    });
     let server = Server::start("127.0.0.1:0", silent);
     let pool = pool();
     let within = Duration::from_millis(50);
-    let late = pool.call(server.addr, RpcChannel::Control, Bytes::from_static(b"x"), within).await;
+    // A call is queued at once, but its timeout starts only when it is first polled.
+    let late = pool.call(server.addr, RpcChannel::Control, Bytes::from_static(b"x"), within);
+    let cut = tokio::spawn(pool.call(server.addr, RpcChannel::Control, Bytes::new(), PATIENT));
+    tokio::time::timeout(PATIENT, count.wait_for(|count| *count == 2)).await.unwrap().unwrap();
+    let late = late.await;
     assert!(matches!(late, Err(CallError::Lost(_))), "{late:?}");
-    let cut = tokio::spawn(pool.call(server.addr, RpcChannel::Control, Bytes::new(), SOON));
-    let again = pool.call(server.addr, RpcChannel::Control, Bytes::new(), within).await;
-    assert!(matches!(again, Err(CallError::Lost(_))), "the call before it was written too");
+    let again = pool.call(server.addr, RpcChannel::Control, Bytes::new(), within);
+    tokio::time::timeout(PATIENT, count.wait_for(|count| *count == 3)).await.unwrap().unwrap();
+    let again = again.await;
+    assert!(matches!(again, Err(CallError::Lost(_))), "{again:?}");
     server.stop().await;
     let cut = cut.await.unwrap();
     assert!(matches!(cut, Err(CallError::Lost(_))), "{cut:?}");

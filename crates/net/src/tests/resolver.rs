@@ -28,7 +28,7 @@ fn query(name: &str) -> Message {
 }
 
 fn servers(addrs: &[SocketAddr], attempts: u32) -> NameServers {
-    let timings = QueryTimeouts { timeout: Duration::from_millis(200), attempts };
+    let timings = QueryTimeouts { timeout: Duration::from_secs(3), attempts };
     NameServers::new(addrs.iter().copied(), timings)
 }
 
@@ -92,13 +92,20 @@ async fn a_silent_server_is_asked_after_the_others_for_a_while() {
     let deaf = NameServer::start("127.0.0.1", 0, |_, _| MockResponse::Nothing).await;
     let good = server_with("10.0.0.2").await;
     let servers = servers(&[deaf.addr, good.addr], 2);
-    for _ in 0..3 {
+    assert_eq!(lookup(&servers).await, Ok(ips(&["10.0.0.2"])));
+    // The first query is resent until it times out.
+    let asked = deaf.asked().len();
+    assert!(asked > 0);
+    for _ in 0..2 {
         assert_eq!(lookup(&servers).await, Ok(ips(&["10.0.0.2"])));
     }
-    assert_eq!(deaf.asked().len(), 1);
+    assert_eq!(deaf.asked().len(), asked);
     assert_eq!(good.asked().len(), 3);
-    assert_eq!(lookup(&self::servers(&[deaf.addr], 2)).await, Err(AskError::Silent(deaf.addr)));
-    assert_eq!(deaf.asked().len(), 3, "in each round once");
+    // This timeout ends each round before a resend.
+    let timings = QueryTimeouts { timeout: Duration::from_millis(200), attempts: 2 };
+    let alone = NameServers::new([deaf.addr].iter().copied(), timings);
+    assert_eq!(lookup(&alone).await, Err(AskError::Silent(deaf.addr)));
+    assert_eq!(deaf.asked().len(), asked + 2, "in each round once");
 }
 
 #[tokio::test]

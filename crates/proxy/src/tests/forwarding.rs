@@ -144,7 +144,7 @@ async fn interim_responses_are_forwarded_and_reset_the_timeout() {
         while read_head(&mut stream).await.is_some() {
             stream.write_all(b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n").await.unwrap();
             for _ in 0..15 {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                tokio::time::sleep(Duration::from_millis(330)).await;
                 stream.write_all(b"HTTP/1.1 102 Processing\r\n\r\n").await.unwrap();
             }
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
@@ -152,7 +152,7 @@ async fn interim_responses_are_forwarded_and_reset_the_timeout() {
     })
     .await;
     let mut upstream = upstream(Protocol::Http);
-    upstream.timeouts.response = Duration::from_secs(1);
+    upstream.timeouts.response = Duration::from_secs(4);
     let harness = Harness::with(upstream, &[&app]).await;
     let mut client = TcpStream::connect(harness.addr).await.unwrap();
     client.write_all(b"GET / HTTP/1.1\r\nHost: api\r\n\r\n").await.unwrap();

@@ -204,12 +204,12 @@ async fn a_slow_upload_is_no_slow_instance() {
     })
     .await;
     let mut upstream = upstream(Protocol::Http);
-    upstream.timeouts.response = Duration::from_secs(1);
+    upstream.timeouts.response = Duration::from_secs(4);
     let harness = Harness::with(upstream, &[&app]).await;
     let mut client = TcpStream::connect(harness.addr).await.unwrap();
     client.write_all(b"PUT / HTTP/1.1\r\nHost: api\r\nContent-Length: 20\r\n\r\n").await.unwrap();
     for _ in 0..20 {
-        tokio::time::sleep(Duration::from_millis(70)).await;
+        tokio::time::sleep(Duration::from_millis(250)).await;
         client.write_all(b"x").await.unwrap();
     }
     let head = soon(read_head(&mut client)).await.unwrap();

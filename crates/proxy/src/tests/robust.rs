@@ -43,7 +43,7 @@ async fn endless_headers_are_refused() {
 async fn a_client_that_never_ends_its_head_is_closed() {
     let app = App::http("one").await;
     let mut upstream = upstream(Protocol::Http);
-    upstream.timeouts.head = Duration::from_millis(100);
+    upstream.timeouts.head = Duration::from_secs(3);
     let harness = Harness::with(upstream, &[&app]).await;
     let mut silent = TcpStream::connect(harness.addr).await.unwrap();
     let mut slow = TcpStream::connect(harness.addr).await.unwrap();

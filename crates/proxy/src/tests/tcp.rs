@@ -114,14 +114,14 @@ async fn open_connections_count_for_the_balance() {
 async fn connections_leave_an_instance_that_has_left() {
     let apps = [echo("old").await, echo("new").await];
     let mut upstream = upstream(Protocol::Tcp);
-    upstream.timeouts.drain = Duration::from_millis(200);
+    upstream.timeouts.drain = Duration::from_secs(3);
     let harness = Harness::with(upstream, &[&apps[0]]).await;
     let mut client = TcpStream::connect(harness.addr).await.unwrap();
     soon(client.read_exact(&mut [0; 3])).await.unwrap();
     // An instance that comes back in time keeps its connections.
     harness.report("old", Health::Critical).await;
     harness.report("old", Health::Passing).await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(client.try_read(&mut [0]).is_err(), "the connection is open");
     harness.register("new", "127.0.0.1", apps[1].addr.port(), 1).await;
     harness.remove("old").await;

@@ -163,19 +163,20 @@ async fn both_tls_versions_work_and_no_session_resumption_skips_the_certificate(
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_client_times_out_and_blocks_no_other() {
+    let hold = hold_clock();
     let site = Site::new(false).await;
     let mut silent = Vec::new();
     for _ in 0..50 {
         silent.push(TcpStream::connect(site.addr).await.unwrap());
     }
     assert_eq!(site.who(None).await.unwrap(), "nobody");
-    let begun = tokio::time::Instant::now();
+    drop(hold);
+    tokio::time::sleep(limits::TLS_HANDSHAKE * 3 / 2).await;
+    tokio::time::resume();
     for mut stream in silent {
-        let read = stream.read(&mut [0; 8]).await;
-        assert_eq!(read.unwrap_or(0), 0);
+        let read = timeout(limits::TLS_HANDSHAKE / 2, stream.read(&mut [0; 8])).await;
+        assert_eq!(read.expect("closed by the handshake timeout").unwrap_or(0), 0);
     }
-    let waited = begun.elapsed();
-    assert!(waited <= limits::TLS_HANDSHAKE * 2, "{waited:?}");
 }
 
 #[tokio::test]
