@@ -215,11 +215,11 @@ async fn a_lone_server_bootstraps_serves_and_restarts_with_its_data() {
 async fn a_lease_lives_while_it_is_kept_alive() {
     let world = World::new();
     let agent = Agent::start(world.server("s1", &[])).await;
-    let (id, ttl) = (LeaseId(7), Duration::from_millis(700));
+    let (id, ttl) = (LeaseId(7), Duration::from_secs(4));
     agent.cluster.propose(Command::LeaseGrant { id, ttl }).await.unwrap();
-    for _ in 0..4 {
+    for _ in 0..6 {
         assert_eq!(agent.cluster.keep_alive(KeepAlive::Lease(id)).await, Ok(TtlStatus::For(ttl)));
-        tokio::time::sleep(ttl / 2).await;
+        tokio::time::sleep(ttl / 4).await;
     }
     until("expired", || agent.cluster.snapshot().lease(id).is_none()).await;
     assert_eq!(agent.cluster.keep_alive(KeepAlive::Lease(id)).await, Ok(TtlStatus::Gone));

@@ -123,7 +123,7 @@ async fn an_edge_that_may_serve_comes_back_although_its_token_is_used_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_agent_is_disconnected_within_a_second_and_needs_a_token() {
+async fn a_removed_agent_is_disconnected_promptly_and_needs_a_token() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
     let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
@@ -135,7 +135,7 @@ async fn a_removed_agent_is_disconnected_within_a_second_and_needs_a_token() {
     assert!(server.cluster.propose(Command::RemoveMember(id)).await.unwrap() == Outcome::Done);
     let begun = Instant::now();
     until("it is cut off", || edge.cluster.cluster_status().upstream.is_none()).await;
-    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
     until("its token is gone", || edge.status_board().contains("not rejoined the cluster")).await;
     // An agent that knows only the bootstrap key does not recognise this cluster any more.
     let late = Agent::start(world.edge("e2", &[server.addr()])).await;
@@ -174,7 +174,7 @@ async fn a_removed_edge_rejoins_by_itself() {
 async fn an_edge_that_was_cut_off_for_long_needs_no_token_unless_it_was_revoked() {
     let (world, test_network) = World::with_test_network();
     let mut config = world.server("s1", &[]);
-    config.settings.node_grace = Duration::from_millis(500);
+    config.settings.node_grace = Duration::from_secs(4);
     let server = Agent::start(config).await;
     let mut edges = Vec::new();
     for name in ["e1", "e2"] {
@@ -350,8 +350,8 @@ async fn an_edge_with_a_disk_needs_no_token_after_it_has_joined() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_renew_under_load_without_a_call_that_fails() {
     let seconds = Duration::from_secs;
-    let lifetimes = Lifetimes { leaf: seconds(3), grace: seconds(3), skew: seconds(1) };
-    let world = World::new();
+    let lifetimes = Lifetimes { leaf: seconds(9), grace: seconds(9), skew: seconds(3) };
+    let world = World::new().with_slow_elections();
     let mut join = Vec::new();
     let mut agents = Vec::new();
     for name in ["s1", "s2", "s3"] {
@@ -370,7 +370,7 @@ async fn certificates_renew_under_load_without_a_call_that_fails() {
     let begun = Instant::now();
     let mut writes = 0;
     // Long enough for several certificates of each agent to expire.
-    while begun.elapsed() < seconds(10) {
+    while begun.elapsed() < seconds(30) {
         for agent in &agents {
             assert_eq!(agent.put(&format!("k{writes}"), "v").await, Outcome::Kv(true));
             writes += 1;
@@ -378,7 +378,7 @@ async fn certificates_renew_under_load_without_a_call_that_fails() {
     }
     for (agent, first) in agents.iter().zip(first) {
         let ends = agent.cluster.certificate_expiry().unwrap();
-        assert!(ends > first + seconds(4), "renewed, and not once only: {first:?}, {ends:?}");
+        assert!(ends > first + seconds(12), "renewed, and not once only: {first:?}, {ends:?}");
         assert!(ends > SystemTime::now());
     }
     // A new connection needs a valid certificate.

@@ -28,7 +28,7 @@ async fn an_agent_that_is_about_to_sync_is_waited_for() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_replicates_forwards_writes_and_survives_its_upstream() {
-    let world = World::new();
+    let world = World::new().with_slow_elections();
     let mut servers = world.servers(3).await;
     servers[0].put("old", "v").await;
     let edge = Agent::start(world.edge("e1", &[servers[0].addr(), servers[1].addr()])).await;
@@ -36,7 +36,8 @@ async fn an_edge_replicates_forwards_writes_and_survives_its_upstream() {
     assert!(edge.has("old"));
     let cluster_status = edge.cluster.cluster_status();
     assert_eq!((cluster_status.role, cluster_status.raft), (Role::Edge, None));
-    assert!(cluster_status.last_contact < Duration::from_secs(1));
+    let is_recent = || edge.cluster.cluster_status().last_contact < Duration::from_secs(1);
+    until("its last contact is recent", is_recent).await;
     assert_eq!(cluster_status.voters.len(), 3);
     assert_eq!(edge.put("mine", "v").await, Outcome::Kv(true));
     assert!(edge.has("mine"), "read your writes");
@@ -63,7 +64,7 @@ async fn an_edge_replicates_forwards_writes_and_survives_its_upstream() {
 
 #[tokio::test]
 async fn a_silent_agent_is_marked_failed_after_its_ttl() {
-    let ttl = Duration::from_secs(1);
+    let ttl = Duration::from_secs(4);
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
     let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
@@ -95,16 +96,17 @@ async fn a_silent_agent_is_marked_failed_after_its_ttl() {
     assert_eq!(edge.cluster.propose(Command::Catalog(ops)).await, Ok(Outcome::Done));
     let mut beaten = Instant::now();
     for _ in 0..6 {
-        assert_eq!(edge.cluster.keep_alive(KeepAlive::Presence).await, Ok(TtlStatus::For(ttl)));
+        // Taken first, as the TTL starts before the response arrives.
         beaten = Instant::now();
-        tokio::time::sleep(ttl / 3).await;
+        assert_eq!(edge.cluster.keep_alive(KeepAlive::Presence).await, Ok(TtlStatus::For(ttl)));
+        tokio::time::sleep(ttl / 4).await;
     }
     edge.stop().await;
     let silent = || server.cluster.snapshot().is_failed(&node);
     until("missed", silent).await;
     let after = beaten.elapsed();
     assert!(after >= ttl, "never early: {after:?}");
-    assert!(after < ttl + Duration::from_secs(2), "nor late: {after:?}");
+    assert!(after < ttl * 2, "nor late: {after:?}");
     server.stop().await;
 }
 

@@ -13,12 +13,12 @@ use crate::{KeepAlive, TtlStatus};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_leases_through_two_servers_cost_few_messages_and_no_entries() {
-    let world = World::new();
+    let world = World::new().with_slow_elections();
     let servers = world.servers(3).await;
     until("a leader is known", || servers.iter().any(Agent::leads)).await;
     let (leaders, others): (Vec<&Agent>, Vec<&Agent>) =
         servers.iter().partition(|server| server.leads());
-    let (leader, ttl) = (leaders[0], Duration::from_secs(60));
+    let (leader, ttl) = (leaders[0], Duration::from_secs(600));
     let ids: Vec<LeaseId> = (1..=10_000).map(LeaseId).collect();
     for some in ids.chunks(1000) {
         let grants = some.iter().map(|id| Command::LeaseGrant { id: *id, ttl });

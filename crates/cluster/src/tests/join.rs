@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use remora_model::{LeaseId, NodeId};
 use remora_state::{Command, Outcome};
 
-use super::world::{Agent, World, until};
+use super::world::{Agent, SLOW_ELECTION_MIN, World, until};
 use crate::{Consistency, KeepAlive, RaftRole, TtlStatus};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_vote_a_fourth_stands_by_and_all_serve_writes() {
-    let world = World::new();
+    let world = World::new().with_slow_elections();
     let mut agents = world.servers(3).await;
     let join = [agents[1].addr()];
     agents.push(Agent::start(world.server("s4", &join)).await);
@@ -37,7 +37,7 @@ async fn three_vote_a_fourth_stands_by_and_all_serve_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_leads_when_the_leader_stops_and_nothing_is_lost() {
-    let world = World::new();
+    let world = World::new().with_slow_elections();
     let mut agents = world.servers(3).await;
     for n in 0..20 {
         agents[n % 3].put(&format!("before/{n}"), "v").await;
@@ -53,7 +53,8 @@ async fn another_leads_when_the_leader_stops_and_nothing_is_lost() {
         written += 1;
     }
     println!("{written} writes during a clean stop of the leader, the slowest in {slowest:?}");
-    assert!(slowest < Duration::from_secs(1), "leadership is handed over: {slowest:?}");
+    // Without a transfer, the followers would wait for their election timeout.
+    assert!(slowest < SLOW_ELECTION_MIN, "leadership is handed over: {slowest:?}");
     let config = stopping.await.unwrap();
     let state = agents[0].cluster.read(Consistency::Linearizable).await.unwrap();
     assert_eq!(state.key_count(), 20 + written);

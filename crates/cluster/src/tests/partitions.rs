@@ -6,14 +6,14 @@ use remora_model::{LeaseId, limits};
 use remora_state::{Command, KvCommand, Outcome};
 
 use super::network::TestNetwork;
-use super::world::{Agent, World, until};
+use super::world::{Agent, SLOW_ELECTION_MAX, World, until};
 use crate::{Consistency, KeepAlive, ProposeError, ReadError};
 
 /// Longest time that a request waits for a leader, and some more for a busy machine.
 const BOUND: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(3));
 /// Time within which another server leads, whatever was cut: the old leader's lease, the election
 /// timeout and an election.
-const ELECTED: Duration = Duration::from_secs(25);
+const ELECTED: Duration = Duration::from_secs(60);
 
 fn set(key: &'static str) -> Command {
     let (key, value) = (key.into(), "v".into());
@@ -143,13 +143,14 @@ async fn a_leader_that_can_only_receive_does_not_stall_the_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_lost_link_deposes_no_leader_and_a_second_moves_it() {
     let (world, test_network) = World::with_test_network();
+    let world = world.with_slow_elections();
     let servers = three(&world).await;
     let [old, second, third] = &servers[..] else { panic!("three") };
     let term = old.cluster.cluster_status().term;
     test_network.cut_both_ways(old.name(), second.name());
     // Far longer than the second server's election timeout: the third one would not vote for it.
     let cut = Instant::now();
-    while cut.elapsed() < Duration::from_secs(4) {
+    while cut.elapsed() < SLOW_ELECTION_MAX * 3 {
         assert_eq!(old.cluster.propose(set("on")).await, Ok(Outcome::Kv(true)));
         assert_eq!(third.cluster.propose(set("on")).await, Ok(Outcome::Kv(true)));
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -166,13 +167,15 @@ async fn one_lost_link_deposes_no_leader_and_a_second_moves_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_follower_returns_without_disturbing_the_leader() {
     let (world, test_network) = World::with_test_network();
+    let world = world.with_slow_elections();
     let servers = three(&world).await;
     let [old, second, third] = &servers[..] else { panic!("three") };
     let term = old.cluster.cluster_status().term;
     test_network.cut_both_ways(second.name(), old.name());
     test_network.cut_both_ways(second.name(), third.name());
     writes(old, "meanwhile").await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    // Longer than the leader's lease and the follower's election timeout together.
+    tokio::time::sleep(SLOW_ELECTION_MAX * 3).await;
     test_network.heal();
     until("it has caught up", || second.has("meanwhile")).await;
     until("it knows the leader", || second.cluster.cluster_status().leader.is_some()).await;

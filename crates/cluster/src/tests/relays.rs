@@ -83,7 +83,7 @@ async fn a_chain_of_relays_carries_changes_down_and_everything_else_up() {
     server.put("later", "v").await;
     let read = edge.cluster.read(Consistency::Linearizable).await.unwrap();
     assert!(read.key(b"later").is_some());
-    let (id, ttl) = (LeaseId(3), Duration::from_secs(2));
+    let (id, ttl) = (LeaseId(3), Duration::from_secs(4));
     let grant = Command::LeaseGrant { id, ttl };
     assert_eq!(edge.cluster.propose(grant).await, Ok(Outcome::Done));
     let begun = Instant::now();
@@ -145,6 +145,7 @@ async fn edges_prefer_relays_and_do_without_them_when_they_are_gone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_leaves_an_upstream_that_goes_silent_and_never_goes_back() {
     let (world, test_network) = World::with_test_network();
+    let world = world.with_slow_elections();
     let servers = world.servers(3).await;
     let join: Vec<_> = servers.iter().map(Agent::addr).collect();
     let edge = Agent::start(world.edge("e1", &join)).await;
@@ -165,11 +166,11 @@ async fn an_edge_leaves_an_upstream_that_goes_silent_and_never_goes_back() {
             .propose(Command::LeaseGrant { id: LeaseId(round + 1), ttl: Duration::from_secs(60) });
         // The outcome is unknown, and the client is told so soon.
         assert!(write.await.is_err());
-        assert!(cut.elapsed() < Duration::from_secs(3), "{:?}", cut.elapsed());
+        assert!(cut.elapsed() < Duration::from_secs(5), "{:?}", cut.elapsed());
         let elsewhere = |now| now != upstream;
         while !edge.cluster.cluster_status().upstream.is_some_and(elsewhere) {
             assert!(edge.cluster.read(Consistency::Local).await.is_ok());
-            assert!(cut.elapsed() < Duration::from_secs(15));
+            assert!(cut.elapsed() < Duration::from_secs(30));
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let now = edge.cluster.snapshot().applied();

@@ -18,7 +18,11 @@ use super::network::TestNetwork;
 use crate::{Cluster, Config, ConfiguredRole, Environment, RaftTimings, start};
 
 /// Timeout, far longer than anything should take.
-pub(super) const SOON: Duration = Duration::from_secs(15);
+pub(super) const SOON: Duration = Duration::from_secs(30);
+
+/// Election timeouts of [`World::with_slow_elections`], longer than a busy machine stalls a thread.
+pub(super) const SLOW_ELECTION_MIN: Duration = Duration::from_secs(3);
+pub(super) const SLOW_ELECTION_MAX: Duration = Duration::from_secs(4);
 
 /// Data directories of the agents of one cluster, their join tokens and, on request, a simulated
 /// network.
@@ -26,6 +30,7 @@ pub(super) struct World {
     dir: TempDir,
     pub tokens: OfflineTokens,
     test_network: Option<TestNetwork>,
+    slow_elections: bool,
 }
 
 pub(super) struct Agent {
@@ -47,7 +52,12 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 impl World {
     pub fn new() -> World {
         let (dir, tokens) = (TempDir::new().unwrap(), OfflineTokens::generate().unwrap());
-        World { dir, tokens, test_network: None }
+        World { dir, tokens, test_network: None, slow_elections: false }
+    }
+
+    /// Keeps a stalled thread from causing an election, for tests that expect none.
+    pub fn with_slow_elections(self) -> World {
+        World { slow_elections: true, ..self }
     }
 
     /// Creates a world whose agents use a simulated network with links that can be cut.
@@ -81,6 +91,10 @@ impl World {
             replace_after: Duration::from_secs(60),
             ..RaftTimings::default()
         };
+        if self.slow_elections {
+            config.timings.election_min = SLOW_ELECTION_MIN;
+            config.timings.election_max = SLOW_ELECTION_MAX;
+        }
         config
     }
 

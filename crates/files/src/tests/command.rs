@@ -44,9 +44,9 @@ async fn a_command_and_its_children_die_at_the_limit() {
     let dir = tempfile::tempdir().expect("a directory");
     let pid = dir.path().join("pid");
     let script = format!("sleep 600 & echo $! > {}; echo started; wait", pid.display());
-    let limit = Duration::from_millis(300);
+    let limit = Duration::from_secs(3);
     let error = run(&shell(&script), None, limit).await.expect_err("it is stopped").to_string();
-    assert!(error.contains("was stopped after 0 s: started"), "{error}");
+    assert!(error.contains("was stopped after 3 s: started"), "{error}");
     let child = std::fs::read_to_string(&pid).expect("the child's pid");
     super::until("the child is dead", || {
         let status = std::fs::read_to_string(format!("/proc/{}/stat", child.trim()));
@@ -73,7 +73,7 @@ async fn a_background_child_may_keep_writing_output() {
 #[tokio::test]
 async fn a_child_that_holds_the_output_open_does_not_block_the_command() {
     let started = Instant::now();
-    let said = run(&shell("sleep 5 & echo done"), None, LONG).await.expect("it runs");
+    let said = run(&shell("sleep 15 & echo done"), None, LONG).await.expect("it runs");
     assert_eq!(said, "done");
-    assert!(started.elapsed() < Duration::from_secs(4));
+    assert!(started.elapsed() < Duration::from_secs(14));
 }

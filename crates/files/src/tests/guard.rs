@@ -83,7 +83,7 @@ async fn a_text_that_stays_small_is_written() {
     let world = World::new();
     world.write("out", "a long text");
     let mut template = world.template("short", "out");
-    let wait = Duration::from_millis(300);
+    let wait = Duration::from_secs(3);
     template.guard.shrink = Some(ShrinkLimit { percent: 20, wait });
     world.start(vec![template], vec![]);
     until("it is held", || world.status("out").0 == Level::Warning).await;

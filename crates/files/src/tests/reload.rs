@@ -13,7 +13,7 @@ async fn a_burst_gives_one_more_reload() {
     world.put("k", "0").await;
     let mut template = world.template("{{ key(\"k\") }}", "out");
     template.reload = Some(world.logs_into("log"));
-    let (min, max) = (Duration::from_millis(400), Duration::from_secs(30));
+    let (min, max) = (Duration::from_secs(3), Duration::from_secs(30));
     template.wait = Wait { min, max };
     world.start(vec![template], vec![]);
     world.rendered().await;
@@ -92,12 +92,12 @@ async fn a_reload_that_hangs_is_ended_and_repeated() {
     let mut template = world.template("text", "out");
     let (log, flag) = (world.path("log"), world.path("flag"));
     let script = format!("test -e {} || sleep 600; echo >> {}", flag.display(), log.display());
-    let hangs = ReloadSpec { timeout: Duration::from_millis(300), ..reload(shell(&script)) };
+    let hangs = ReloadSpec { timeout: Duration::from_secs(3), ..reload(shell(&script)) };
     let subject = format!("files/reload/{}", hangs.title());
     template.reload = Some(hangs);
     world.start(vec![template], vec![]);
     until("it is ended", || world.board_at(&subject).0 == Level::Failed).await;
-    assert!(world.board_at(&subject).1.contains(" was stopped after 0 s"));
+    assert!(world.board_at(&subject).1.contains(" was stopped after 3 s"));
     assert_eq!(world.read("out"), "text");
     world.write("flag", "");
     until("it succeeds", || world.lines_of("log") >= 1).await;

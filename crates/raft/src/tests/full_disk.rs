@@ -116,7 +116,7 @@ async fn the_tail_that_is_kept_is_bounded_in_bytes() {
 
 #[test]
 fn leadership_is_not_transferred_if_every_disk_is_full() {
-    let cluster = Cluster::new(3);
+    let cluster = Cluster::with_fixed_leader(3);
     let leader = cluster.leader();
     let term = cluster.status(leader).term;
     (1..=3).for_each(|id| cluster.disk(id).full.store(true, Ordering::SeqCst));
@@ -141,7 +141,7 @@ fn leadership_is_not_transferred_if_every_disk_is_full() {
 
 #[test]
 fn a_follower_without_room_is_given_its_snapshot_once_it_has() {
-    let cluster = Cluster::new(3);
+    let cluster = Cluster::with_fixed_leader(3);
     let leader = cluster.leader();
     let behind = [1, 2, 3].into_iter().find(|id| *id != leader).unwrap();
     cluster.cut(behind);

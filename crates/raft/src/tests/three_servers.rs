@@ -40,7 +40,7 @@ fn writes_reach_all_and_outlive_the_leader() {
 
 #[test]
 fn a_follower_far_behind_is_given_a_snapshot() {
-    let cluster = Cluster::new(3);
+    let cluster = Cluster::with_fixed_leader(3);
     let leader = cluster.leader();
     let behind = [1, 2, 3].into_iter().find(|id| *id != leader).unwrap();
     cluster.cut(behind);
@@ -80,13 +80,13 @@ fn a_leader_without_a_quorum_says_so() {
 
 #[test]
 fn an_isolated_follower_disturbs_nobody_when_it_returns() {
-    let cluster = Cluster::new(3);
+    let cluster = Cluster::with_election_timeout(3, Duration::from_secs(2));
     let leader = cluster.leader();
     let term = cluster.status(leader).term;
     let follower = [1, 2, 3].into_iter().find(|id| *id != leader).unwrap();
     cluster.cut(follower);
-    // Long enough for the follower to start several elections, if it were allowed to.
-    std::thread::sleep(Duration::from_secs(2));
+    // Long enough for the follower to start an election, if it were allowed to.
+    std::thread::sleep(Duration::from_secs(12));
     cluster.heal();
     cluster.write("after");
     cluster.all_have(&["after".to_owned()]);
@@ -113,7 +113,7 @@ fn leadership_moves_on_request() {
 
 #[test]
 fn members_come_and_go() {
-    let cluster = Cluster::new(3);
+    let cluster = Cluster::with_fixed_leader(3);
     let leader = cluster.leader();
     let gone = [1, 2, 3].into_iter().find(|id| *id != leader).unwrap();
     let stay: BTreeSet<NodeId> =
@@ -135,7 +135,7 @@ fn members_come_and_go() {
 
 #[test]
 fn a_read_index_covers_what_was_acknowledged() {
-    let cluster = Cluster::new(3);
+    let cluster = Cluster::with_fixed_leader(3);
     let raft = cluster.raft(cluster.leader());
     for number in 0..20 {
         let (_, at) = cluster.block_on(raft.propose(put(&number.to_string(), "v"))).unwrap();

@@ -1,5 +1,6 @@
 //! Shared helpers: directories, commands, and servers that can be killed.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
@@ -198,6 +199,11 @@ impl Cluster {
         Cluster::of(servers, Some(2 * TIMEOUT))
     }
 
+    /// Like [`Cluster::new`], but a leader may be silent for `silence` before an election.
+    pub fn with_election_timeout(servers: u64, silence: Duration) -> Cluster {
+        Cluster::of(servers, Some(silence))
+    }
+
     fn of(servers: u64, silence: Option<Duration>) -> Cluster {
         let here = Runtime::new().unwrap();
         let dirs = (1..=servers).map(|id| (id, dir())).collect();
@@ -232,6 +238,7 @@ impl Cluster {
         let mut config = Config { mark: known, marker, ..config(id, &self.dirs[&id]) };
         if let Some(silence) = self.silence {
             (config.election_min, config.election_max) = (silence, 2 * silence);
+            config.proposal_timeout = Duration::from_secs(10);
         }
         let port = Arc::new(Port { from: id, switch: self.switch.clone() });
         let (writer, replica) = remora_replica::new(SnapshotScope::Server);
@@ -287,8 +294,13 @@ impl Cluster {
             let all = self.servers.keys().map(|id| (self.status(*id), *id));
             all.filter(|(status, _)| status.leads()).max_by_key(|(status, _)| status.term)
         };
-        self.wait("a server leads", || find().is_some());
-        find().unwrap().1
+        // It may have been deposed by the time of a second look.
+        let found = Cell::new(None);
+        self.wait("a server leads", || {
+            found.set(find().map(|(_, id)| id));
+            found.get().is_some()
+        });
+        found.get().unwrap()
     }
 
     /// Writes through the leader. Retries proposals that were never appended.
