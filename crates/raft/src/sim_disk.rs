@@ -213,21 +213,6 @@ impl SimDisk {
         Ok(content)
     }
 
-    fn apply(&self, dir_changes: Vec<DirChange>) -> io::Result<()> {
-        let mut content = self.change(None)?;
-        for change in &dir_changes {
-            rename(&mut content.names, change);
-        }
-        content.dir_changes.push(dir_changes);
-        content.sweep();
-        Ok(())
-    }
-
-    fn find(&self, path: &Path) -> io::Result<usize> {
-        let found = self.lock().names.get(path).copied();
-        found.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
-    }
-
     fn opened(&self, file: usize) -> Box<dyn DiskFile> {
         let start = self.lock().starts;
         Box::new(Open { disk: self.clone(), file, start })
@@ -235,6 +220,18 @@ impl SimDisk {
 }
 
 impl Content {
+    fn apply(&mut self, dir_changes: Vec<DirChange>) {
+        for change in &dir_changes {
+            rename(&mut self.names, change);
+        }
+        self.dir_changes.push(dir_changes);
+        self.sweep();
+    }
+
+    fn find(&self, path: &Path) -> io::Result<usize> {
+        self.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
     /// Frees files that have no name, neither now nor after a power loss.
     fn sweep(&mut self) {
         if !self.dir_changes.is_empty() {
@@ -245,6 +242,8 @@ impl Content {
     }
 }
 
+// Each operation looks a name up and uses it under one lock, because the log prepares segments on a
+// second thread.
 impl Disk for SimDisk {
     fn create_dir(&self, _: &Path) -> io::Result<()> {
         Ok(())
@@ -258,40 +257,44 @@ impl Disk for SimDisk {
     }
 
     fn read(&self, path: &Path) -> io::Result<Bytes> {
-        let file = self.find(path)?;
-        Ok(self.lock().files[&file].now.clone())
+        let content = self.lock();
+        Ok(content.files[&content.find(path)?].now.clone())
     }
 
     fn len(&self, path: &Path) -> io::Result<u64> {
-        let file = self.find(path)?;
-        Ok(self.lock().files[&file].now.len() as u64)
+        let content = self.lock();
+        Ok(content.files[&content.find(path)?].now.len() as u64)
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let file = {
-            let mut content = self.change(None)?;
-            content.next += 1;
-            let file = content.next;
-            content.files.insert(file, File::default());
-            file
-        };
-        self.apply(vec![DirChange::Link(path.to_owned(), file)])?;
+        // The inode and its name are two changes.
+        drop(self.change(None)?);
+        let mut content = self.change(None)?;
+        content.next += 1;
+        let file = content.next;
+        content.files.insert(file, File::default());
+        content.apply(vec![DirChange::Link(path.to_owned(), file)]);
+        drop(content);
         Ok(self.opened(file))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let file = self.find(path)?;
+        let file = self.lock().find(path)?;
         Ok(self.opened(file))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let file = self.find(from)?;
-        self.apply(vec![DirChange::Unlink(from.to_owned()), DirChange::Link(to.to_owned(), file)])
+        let mut content = self.change(None)?;
+        let link = DirChange::Link(to.to_owned(), content.find(from)?);
+        content.apply(vec![DirChange::Unlink(from.to_owned()), link]);
+        Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.find(path)?;
-        self.apply(vec![DirChange::Unlink(path.to_owned())])
+        let mut content = self.change(None)?;
+        content.find(path)?;
+        content.apply(vec![DirChange::Unlink(path.to_owned())]);
+        Ok(())
     }
 
     fn sync_dir(&self, _: &Path) -> io::Result<()> {
