@@ -7,4 +7,5 @@ compile_error!("Remora runs on Linux only. On other systems, use the container i
 pub mod admin;
 pub mod agent;
 pub mod cli;
+pub mod shell;
 pub mod ui;
