@@ -12,6 +12,7 @@ mod dev;
 mod diagnosis;
 mod drain;
 mod elect;
+mod flags;
 mod handler;
 mod health_entries;
 mod held_lock;

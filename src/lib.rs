@@ -9,3 +9,4 @@ pub mod agent;
 pub mod cli;
 pub mod shell;
 pub mod ui;
+pub mod units;

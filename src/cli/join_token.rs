@@ -22,7 +22,7 @@ pub(super) struct Args {
     #[arg(long, default_value = "edge", value_parser = ["edge", "relay", "server"])]
     role: String,
     /// How long the token is valid, such as 24h [default: 24h for servers, for ever for others]
-    #[arg(long, value_name = "TIME", conflicts_with = "offline")]
+    #[arg(long, value_name = "TIME", value_parser = super::flags::duration_text, conflicts_with = "offline")]
     ttl: Option<String>,
     /// How many agents can join with the token [default: 1 for servers, any number for others]
     #[arg(long, value_name = "N", conflicts_with = "offline")]

@@ -35,18 +35,18 @@ pub(super) struct HoldArgs {
     #[arg(long = "try")]
     at_once: bool,
     /// Give up after this time
-    #[arg(long, value_name = "DURATION", value_parser = parse_time, conflicts_with = "at_once")]
+    #[arg(long, value_name = "TIME", value_parser = super::flags::duration, conflicts_with = "at_once")]
     timeout: Option<Duration>,
     /// Exit code after giving up
     #[arg(long, value_name = "CODE", default_value_t = 1)]
     conflict_exit_code: u8,
     /// How long the command may keep running while the lease cannot be renewed, before it gets
     /// SIGTERM; at least 2s. Another process can get the lock after --ttl and --grace
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = parse_ttl)]
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = parse_ttl)]
     ttl: Duration,
     /// How long the command and its child processes may take to exit after SIGTERM before they are
     /// killed
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = super::flags::duration)]
     pub(super) grace: Duration,
     #[command(flatten)]
     api: ApiArgs,
@@ -55,12 +55,8 @@ pub(super) struct HoldArgs {
     command: Vec<String>,
 }
 
-pub(super) fn parse_time(text: &str) -> std::result::Result<Duration, String> {
-    humantime::parse_duration(text).map_err(|_| "write it like 500ms, 10s or 1h".to_owned())
-}
-
 fn parse_ttl(text: &str) -> std::result::Result<Duration, String> {
-    let ttl = parse_time(text)?;
+    let ttl = super::flags::duration(text).map_err(|error| error.to_string())?;
     if ttl < MIN_TTL { Err("it is less than 2s".to_owned()) } else { Ok(ttl) }
 }
 

@@ -7,7 +7,6 @@ use anyhow::anyhow;
 
 use super::Result;
 use super::api::{Api, ApiArgs};
-use super::lease_lock::parse_time;
 
 /// Interval between polls of an agent that is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -20,7 +19,7 @@ pub(super) struct Args {
         value_name = "TIME",
         num_args = 0..=1,
         default_missing_value = "60s",
-        value_parser = parse_time
+        value_parser = super::flags::duration
     )]
     wait: Option<Duration>,
     #[command(flatten)]

@@ -2,10 +2,10 @@
 
 use remora_lifecycle::Signal;
 
-use super::lease_lock::parse_time;
 use super::{Exit, Result};
 use crate::agent::EnvNames;
 use crate::agent::config::{Argv, ChangeAction, Flags, RunSection, Span, StepSection};
+use crate::units::UnitError;
 
 #[derive(clap::Args)]
 // The agent's flattened `Args` already form a clap group of this name.
@@ -91,8 +91,8 @@ struct EndArgs {
     grace: Option<Span>,
 }
 
-fn parse_span(text: &str) -> std::result::Result<Span, String> {
-    parse_time(text).map(Span)
+fn parse_span(text: &str) -> std::result::Result<Span, UnitError> {
+    super::flags::duration(text).map(Span)
 }
 
 pub(super) fn run(args: Args) -> Result<Exit> {

@@ -57,15 +57,11 @@ struct SettingsArgs {
     #[arg(long, value_name = "N")]
     standbys: Option<u32>,
     /// Bytes that keys and leases may take before writes are rejected
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "SIZE", value_parser = super::flags::size)]
     quota: Option<u64>,
     /// How long the history of keys is kept, such as 90s or 1h
-    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", value_parser = super::flags::seconds)]
     history: Option<u64>,
-}
-
-fn seconds(text: &str) -> std::result::Result<u64, humantime::DurationError> {
-    humantime::parse_duration(text).map(|period| period.as_secs())
 }
 
 #[derive(Deserialize)]

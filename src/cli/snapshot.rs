@@ -17,7 +17,6 @@ use remora_cluster::TrailerStripper;
 use remora_state::{BackupHead, BackupReader};
 
 use super::api::{Api, ApiArgs};
-use super::lease_lock::parse_time;
 use super::output::{self, OutputArgs};
 use super::polling::{catch_up, retry};
 use super::progress::{Progress, Unit};
@@ -54,7 +53,7 @@ enum Command {
         #[arg(long)]
         if_empty: bool,
         /// Wait until the cluster has a quorum, but no longer than this
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        #[arg(long, value_name = "TIME", value_parser = super::flags::duration)]
         wait: Option<Duration>,
         #[command(flatten)]
         api: ApiArgs,

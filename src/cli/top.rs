@@ -24,7 +24,7 @@ use traffic::{Counts, UpstreamTraffic};
 #[derive(clap::Args)]
 pub(super) struct Args {
     /// Refresh interval, over which rates are measured
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "1s")]
+    #[arg(long, value_name = "TIME", value_parser = super::flags::duration, default_value = "1s")]
     interval: Duration,
     #[command(flatten)]
     common: CommonArgs,

@@ -16,7 +16,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "ID", requires = "service", conflicts_with = "readmit")]
     eject: Option<String>,
     /// Duration of the ejection, up to 24h [default: 10m]
-    #[arg(long = "for", value_name = "TIME", requires = "eject")]
+    #[arg(long = "for", value_name = "TIME", value_parser = super::flags::duration_text, requires = "eject")]
     period: Option<String>,
     /// Readmit an ejected instance of the service: send it requests again
     #[arg(long, value_name = "ID", requires = "service")]

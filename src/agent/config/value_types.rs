@@ -12,6 +12,8 @@ use uuid::Uuid;
 use remora_files::Account;
 use remora_model::limits;
 
+use crate::units;
+
 /// Deserializes a value. A key without a value is treated as missing, because the value may just be
 /// commented out.
 pub fn given<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -51,21 +53,14 @@ pub fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error
     from.deserialize_any(Texts)
 }
 
-/// A duration such as `200ms`, `5s` or `1h 30m`. A number without a unit is rejected, because tools
-/// disagree about its meaning. Only `0` needs none.
+/// A duration such as `200ms`, `5s` or `1h 30m`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span(pub Duration);
 
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
-        match humantime::parse_duration(text.trim()) {
-            Ok(duration) => Ok(Span(duration)),
-            Err(_) if text.trim() == "0" => Ok(Span(Duration::ZERO)),
-            Err(error) => Err(de::Error::custom(format!(
-                "{text:?} is no duration ({error}): write it like 200ms, 5s or 1h"
-            ))),
-        }
+        units::parse_duration(&text).map(Span).map_err(de::Error::custom)
     }
 }
 
@@ -110,31 +105,10 @@ fn bytes<N: TryFrom<u64> + PartialOrd + Display>(
     text: &str,
     (min, max): (N, N),
 ) -> Result<N, String> {
-    match size(text.trim()).map(N::try_from) {
-        Some(Ok(size)) if (&min..=&max).contains(&&size) => Ok(size),
-        Some(_) => Err(format!("{text} bytes: allowed are {min} to {max}")),
-        None => Err(format!("{text:?} is no size: write it like 512KiB, 1MiB or 4096")),
-    }
-}
-
-fn size(text: &str) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "kib" | "ki" | "k" => 1 << 10,
-        "mib" | "mi" | "m" => 1 << 20,
-        "gib" | "gi" | "g" => 1 << 30,
-        "kb" => 1000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        _ => return None,
-    };
-    match number.parse::<u64>() {
-        Ok(number) => number.checked_mul(unit),
-        // `1.5GB`: a fraction of a byte is cut off.
-        Err(_) if unit > 1 => Some((number.parse::<f64>().ok()? * unit as f64) as u64),
-        Err(_) => None,
+    let size = units::parse_size(text).map_err(|error| error.to_string())?;
+    match N::try_from(size) {
+        Ok(size) if (&min..=&max).contains(&&size) => Ok(size),
+        _ => Err(format!("{text} is out of range: the size must be {min} to {max} bytes")),
     }
 }
 

@@ -43,7 +43,7 @@ enum Command {
         #[arg(long, value_name = "ID")]
         secret: Option<String>,
         /// How long the token is valid, such as 8h [default: for ever]
-        #[arg(long, value_name = "TIME")]
+        #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::duration_text)]
         expires_ttl: Option<String>,
         #[command(flatten)]
         fields: TokenArgs,

@@ -10,7 +10,6 @@ use remora_model::limits;
 use super::ServerList;
 use super::resize_plan::{Goal, Step, next_step};
 use crate::cli::api::{Api, ApiArgs};
-use crate::cli::lease_lock::parse_time;
 use crate::cli::polling::{catch_up, retry};
 use crate::cli::{CliError, Result, error_message, output};
 
@@ -29,7 +28,7 @@ pub(super) struct Args {
     #[arg(long)]
     prune: bool,
     /// Fail after this time
-    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = crate::cli::flags::duration)]
     timeout: Duration,
     #[command(flatten)]
     api: ApiArgs,
