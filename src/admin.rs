@@ -7,6 +7,7 @@ mod drain;
 mod health;
 mod locks;
 mod probes;
+mod problems;
 mod snapshot;
 mod status;
 mod status_stream;

@@ -20,7 +20,7 @@ use remora_model::Folded;
 use super::credentials::TokenParam;
 use super::{AdminParts, json};
 
-use changes::HealthChanges;
+pub(super) use changes::HealthChanges;
 
 /// State shared by the handlers of the health endpoints.
 struct HealthState {
@@ -36,10 +36,12 @@ pub fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     parts.context.tasks.spawn("health changes", async move {
         stop.or(recording).await;
     });
+    let problems = super::problems::routes(parts, &changes);
     Router::new()
         .route("/status/services", get(list_services))
         .route("/status/changes", get(list_changes))
         .with_state(Arc::new(HealthState { parts: parts.clone(), changes }))
+        .merge(problems)
 }
 
 /// A service with the number of its instances in each status.

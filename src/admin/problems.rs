@@ -1,0 +1,130 @@
+//! `/status/problems`: the diagnosis of what the caller may see. It responds from the agent's own
+//! state, also without a leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Query, State};
+use axum::routing::get;
+use http::{HeaderMap, Response, StatusCode};
+
+use remora_access::Visibility;
+use remora_model::{Folded, Health};
+use remora_state::{CheckRow, NodeRow};
+
+use crate::diagnosis::{self, AgentStatus, Catalog, FailingInstance, Failure, Service};
+
+use super::credentials::TokenParam;
+use super::health::HealthChanges;
+use super::{AdminParts, TEXT, build_response, json, status};
+
+pub(super) fn routes(parts: &Arc<AdminParts>, changes: &HealthChanges) -> Router<Arc<AdminParts>> {
+    Router::new().route("/status/problems", get(show)).with_state((parts.clone(), changes.clone()))
+}
+
+async fn show(
+    State((parts, changes)): State<(Arc<AdminParts>, HealthChanges)>,
+    Query(token_param): Query<TokenParam>,
+    headers: HeaderMap,
+) -> Response<Body> {
+    let credential = token_param.credential(&headers);
+    // Reading the page itself keeps one place that decides what of it a caller may see.
+    let page = status::write_page(&parts, &credential, |page| serde_json::to_vec(page)).await;
+    let status: AgentStatus = match page.and_then(|page| serde_json::from_slice(&page)) {
+        Ok(status) => status,
+        Err(error) => {
+            let text = format!("cannot read this agent's status: {error}\n");
+            return build_response(&parts, StatusCode::INTERNAL_SERVER_ERROR, TEXT, text);
+        }
+    };
+    let caller = parts.caller(&credential).await;
+    let state = parts.cluster.snapshot();
+    let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
+    let catalog = read_catalog(&state, &visibility, &changes);
+    json(&parts, &diagnosis::diagnose(&status, &catalog, SystemTime::now()))
+}
+
+/// Collects what does not pass, in one walk over the nodes and one over the instances.
+fn read_catalog(
+    state: &remora_state::State,
+    visibility: &Visibility,
+    changes: &HealthChanges,
+) -> Catalog {
+    let mut catalog = Catalog { node_changes: node_changes(changes), ..Catalog::default() };
+    for (key, node) in state.nodes() {
+        let checks = state.checks_of(key, "");
+        if !visibility.node(&node.def.name) {
+            catalog.is_filtered = true;
+        } else if !has_left(state, node) && !checks.iter().any(|check| check.def.is_maintenance()) {
+            catalog.nodes.extend(worst_failure(checks).map(|it| (node.def.name.to_string(), it)));
+        }
+    }
+    let changed = changes.of_services();
+    for name in state.service_names() {
+        if !visibility.service(name.as_str()) {
+            catalog.is_filtered = true;
+        } else if let Some(service) = read_service(state, name, visibility) {
+            let changed = changed.get(name).map(ToString::to_string);
+            catalog.services.push(Service { changed, ..service });
+        }
+    }
+    catalog
+}
+
+/// Returns none if every visible instance passes.
+fn read_service(
+    state: &remora_state::State,
+    name: &Folded,
+    visibility: &Visibility,
+) -> Option<Service> {
+    let mut service = Service::default();
+    for view in state.instances(name.as_str()) {
+        if !visibility.node(&view.node.def.name) || has_left(state, view.node) {
+            continue;
+        }
+        if view.health() == Health::Passing {
+            service.passing += 1;
+            continue;
+        }
+        service.name = view.instance.def.name.to_string();
+        if let Some(check) = view.all_checks().find(|check| check.def.is_maintenance()) {
+            service.maintenance += 1;
+            service.maintenance_reason = check.def.notes.to_string();
+            continue;
+        }
+        if view.health() == Health::Warning {
+            service.warning += 1;
+        } else {
+            service.critical += 1;
+        }
+        let node = view.node.def.name.to_string();
+        service.failing.push(FailingInstance { node, own_failure: worst_failure(view.checks) });
+    }
+    (!service.name.is_empty()).then_some(service)
+}
+
+/// The node of an agent that has stopped cleanly is kept for its next start, and has not failed.
+fn has_left(state: &remora_state::State, node: &NodeRow) -> bool {
+    node.def.agent.and_then(|id| state.member(id)).is_some_and(|agent| state.has_left(agent))
+}
+
+fn worst_failure(checks: &[Arc<CheckRow>]) -> Option<Failure> {
+    let failing = checks.iter().filter(|check| check.status != Health::Passing);
+    // A missing heartbeat makes the results of the node's other checks stale.
+    let worst = failing
+        .max_by_key(|check| (check.status, &*check.def.id == remora_state::PRESENCE_CHECK))?;
+    Some(Failure {
+        status: worst.status,
+        check: diagnosis::check_title(&worst.def.id, &worst.def.name).to_owned(),
+        output: worst.output.clone(),
+    })
+}
+
+fn node_changes(changes: &HealthChanges) -> BTreeMap<String, String> {
+    let oldest_first = changes.last().into_iter().rev();
+    let of_nodes = oldest_first.filter(|change| change.service.is_empty());
+    of_nodes.map(|change| (change.node.to_string(), change.at.to_string())).collect()
+}

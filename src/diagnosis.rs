@@ -1,0 +1,91 @@
+//! Diagnoses a cluster from what one agent knows: which problems there are, and which of them cause
+//! the others. It is a pure function behind `/status/problems`, `remora status` and `remora top`.
+
+mod agent;
+mod cluster;
+mod facts;
+mod nodes;
+mod report;
+mod services;
+#[cfg(test)]
+mod tests;
+mod upstreams;
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use crate::units::count;
+
+pub use cluster::Quorum;
+pub use facts::{AgentStatus, Catalog, FailingInstance, Failure, Listener, Service, check_title};
+pub use report::{Kind, Level, Problem, Report, remora_command};
+
+/// Maximum number of names in one sentence. The rest are only counted.
+const MAX_NAMES: usize = 3;
+
+/// Returns the problems, causes first: an outage of the cluster, then failed nodes, then the rest
+/// by level.
+pub fn diagnose(status: &AgentStatus, catalog: &Catalog, now: SystemTime) -> Report {
+    let mut outage = cluster::outage(status);
+    let mut nodes = nodes::find(status, catalog);
+    let mut services = services::find(catalog, &mut nodes);
+    let mut others = upstreams::find(status, &mut nodes, &mut services, now);
+    others.extend(agent::find(status, outage.as_mut(), nodes.has_unreachable(), now));
+    others.extend(cluster::quota(status));
+    others.extend(services.into_problems());
+
+    let node_headline = nodes.headline();
+    let (mut problems, degraded_nodes) = nodes.into_problems();
+    others.extend(degraded_nodes);
+    for group in [&mut problems, &mut others] {
+        group.iter_mut().for_each(Problem::adopt_level_of_effects);
+        group.sort_by_key(Problem::rank);
+    }
+    problems.extend(others);
+
+    let is_complete = status.board.is_some() && !catalog.is_filtered;
+    let headline = match (&outage, problems.first()) {
+        (Some(outage), _) => outage.headline.clone(),
+        (None, Some(first)) => {
+            let lead = node_headline.unwrap_or_else(|| capitalize(&first.title()));
+            format!("{lead}{}", totals(&problems))
+        }
+        (None, None) if is_complete => "No problems".to_owned(),
+        (None, None) => "No visible problems".to_owned(),
+    };
+    let problems = outage.map(|outage| outage.problem).into_iter().chain(problems);
+    Report::new(headline, is_complete, problems.collect())
+}
+
+/// Returns ` (2 critical, 1 warning)`, or nothing for a single problem. A service that is listed
+/// under several nodes counts once.
+fn totals(problems: &[Problem]) -> String {
+    let mut levels = BTreeMap::new();
+    for problem in problems.iter().flat_map(|cause| cause.effects.iter().chain([cause])) {
+        let level = levels.entry((problem.kind, &problem.name)).or_insert(problem.level);
+        *level = problem.level.max(*level);
+    }
+    let critical = levels.values().filter(|level| **level == Level::Critical).count();
+    match (critical, levels.len() - critical) {
+        (1, 0) | (0, 1) => String::new(),
+        (critical, 0) => format!(" ({critical} critical)"),
+        (0, warnings) => format!(" ({})", count(warnings, "warning")),
+        (critical, warnings) => format!(" ({critical} critical, {})", count(warnings, "warning")),
+    }
+}
+
+fn capitalize(text: &str) -> String {
+    let mut characters = text.chars();
+    characters.next().into_iter().flat_map(char::to_uppercase).chain(characters).collect()
+}
+
+/// Joins names for a sentence: `a`, `a and b`, `a, b, c and 4 more`.
+fn list_names(names: &[&str]) -> String {
+    match names.split_last() {
+        _ if names.len() > MAX_NAMES => {
+            format!("{} and {} more", names[..MAX_NAMES].join(", "), names.len() - MAX_NAMES)
+        }
+        Some((last, first)) if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        _ => names.concat(),
+    }
+}

@@ -1,0 +1,111 @@
+//! Problems of the cluster as a whole: why writes fail, or soon will.
+
+use crate::shell;
+use crate::units::{count, human_bytes};
+
+use super::{AgentStatus, Kind, Level, Problem, list_names};
+
+/// Usage of the quota, in percent, above which a warning is reported.
+const QUOTA_WARNING_PERCENT: u64 = 80;
+/// The board's subject under which an agent reports that its node name is taken.
+pub(super) const NAME_CONFLICT: &str = "cluster/name";
+
+/// The voting servers, as this agent sees them.
+#[derive(Debug, Clone, Copy)]
+pub struct Quorum {
+    pub voters: usize,
+    pub alive: usize,
+}
+
+impl Quorum {
+    /// Returns none if the voters are unknown, or ACLs hide one of them.
+    pub fn of(status: &AgentStatus) -> Option<Quorum> {
+        let voters: Vec<_> =
+            status.voters.iter().map(|id| status.member(*id)).collect::<Option<_>>()?;
+        let alive = voters.iter().filter(|voter| voter.alive).count();
+        (!voters.is_empty()).then_some(Quorum { voters: voters.len(), alive })
+    }
+
+    /// Returns how many more voters may fail before writes do. None: the quorum is lost.
+    pub fn failure_tolerance(self) -> Option<usize> {
+        self.alive.checked_sub(self.voters / 2 + 1)
+    }
+}
+
+/// The reason why this agent cannot write.
+pub(super) struct Outage {
+    pub(super) headline: String,
+    pub(super) problem: Problem,
+}
+
+impl Outage {
+    fn new(headline: String, summary: &str, advice: String) -> Outage {
+        let problem = Problem::new(Level::Critical, Kind::Cluster, "cluster", summary.to_owned());
+        Outage { headline, problem: Problem { advice, ..problem } }
+    }
+}
+
+/// Returns whether the agent cannot judge the other members, because the fault may be its own.
+pub(super) fn is_isolated(status: &AgentStatus) -> bool {
+    let follows = matches!(status.role.as_str(), "edge" | "relay");
+    let cannot_write = status.leader.is_none() || lost_quorum(status).is_some();
+    status.id == 0
+        || status.board_problems().any(|entry| entry.subject == NAME_CONFLICT)
+        || (follows && status.source.is_none() && cannot_write)
+}
+
+fn lost_quorum(status: &AgentStatus) -> Option<Quorum> {
+    Quorum::of(status).filter(|quorum| quorum.failure_tolerance().is_none())
+}
+
+pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
+    if let Some(entry) = status.board_problems().find(|entry| entry.subject == NAME_CONFLICT) {
+        let headline = "This agent's node name is in use".to_owned();
+        return Some(Outage::new(headline, &entry.text, String::new()));
+    }
+    if status.id == 0 {
+        let headline = "This agent has not joined its cluster".to_owned();
+        let advice = "Check `cluster.join`, the join token and this agent's log.".to_owned();
+        return Some(Outage::new(headline, "this agent has not joined yet", advice));
+    }
+    if is_isolated(status) {
+        let headline = "This agent cannot reach any server".to_owned();
+        let summary = "no server is reachable, so writes fail and reads may be stale";
+        let advice = "Check the network, and the status on a server.".to_owned();
+        return Some(Outage::new(headline, summary, advice));
+    }
+    if let Some(Quorum { voters, alive }) = lost_quorum(status) {
+        let headline = format!("No quorum: {alive} of {} alive", count(voters, "server"));
+        let voters = status.voters.iter().filter_map(|id| status.member(*id));
+        let dead: Vec<&str> =
+            voters.filter(|voter| !voter.alive).map(|voter| voter.name.as_str()).collect();
+        let advice = format!(
+            "Start {}. If a majority is lost for good, see `remora recover --help`.",
+            list_names(&dead)
+        );
+        return Some(Outage::new(headline, "no quorum, so writes fail", advice));
+    }
+    status.leader.is_none().then(|| {
+        let advice = "If no election succeeds soon, the servers' logs have the reason.".to_owned();
+        Outage::new("No leader".to_owned(), "no leader, so writes fail", advice)
+    })
+}
+
+pub(super) fn quota(status: &AgentStatus) -> Option<Problem> {
+    let percent = status.size.saturating_mul(100).checked_div(status.quota)?;
+    if percent < QUOTA_WARNING_PERCENT {
+        return None;
+    }
+    let usage = format!("{} of {} used", human_bytes(status.size), human_bytes(status.quota));
+    let (level, summary) = if percent < 100 {
+        (Level::Warning, format!("{usage} ({percent}%); writes fail at 100%"))
+    } else {
+        (Level::Critical, format!("{usage}, so writes fail"))
+    };
+    let doubled = format!("{}MiB", status.size.max(status.quota).div_ceil(1 << 20) * 2);
+    Some(Problem {
+        advice: "Delete keys, or raise the quota.".to_owned(),
+        command: shell::command(["remora", "servers", "set", "--quota", &doubled]),
+        ..Problem::new(level, Kind::Quota, "quota", summary)
+    })
+}

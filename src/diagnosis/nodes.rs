@@ -1,0 +1,113 @@
+//! Problems of nodes: agents that are unreachable, and failing checks of any node.
+
+use std::collections::BTreeMap;
+
+use remora_model::Health;
+
+use super::cluster::{self, Quorum};
+use super::facts::Member;
+use super::{AgentStatus, Catalog, Failure, Kind, Level, Problem, list_names, remora_command};
+
+/// The nodes that have a problem, by their names in lower case.
+pub(super) struct Nodes(BTreeMap<String, Node>);
+
+pub(super) struct Node {
+    pub(super) state: NodeState,
+    pub(super) problem: Problem,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NodeState {
+    /// A check warns. The node's instances still get traffic.
+    Degraded,
+    /// A check is critical.
+    Failed,
+    /// Its agent does not respond.
+    Unreachable,
+}
+
+pub(super) fn find(status: &AgentStatus, catalog: &Catalog) -> Nodes {
+    let mut nodes = BTreeMap::new();
+    for (name, failure) in &catalog.nodes {
+        nodes.insert(name.to_lowercase(), failing_node(name, failure));
+    }
+    if !cluster::is_isolated(status) {
+        for member in status.members.iter().filter(|member| !member.alive && !member.left) {
+            let key = member.name.to_lowercase();
+            let output = nodes.remove(&key).map(|node| node.problem.output).unwrap_or_default();
+            let problem = unreachable_member(status, member).with_output(&output);
+            nodes.insert(key, Node { state: NodeState::Unreachable, problem });
+        }
+    }
+    for Node { problem, .. } in nodes.values_mut() {
+        problem.since = catalog.node_changes.get(&problem.name).cloned();
+    }
+    Nodes(nodes)
+}
+
+fn failing_node(name: &str, failure: &Failure) -> Node {
+    let Failure { status, check, output } = failure;
+    let state = if *status == Health::Critical { NodeState::Failed } else { NodeState::Degraded };
+    let summary = format!("check \"{check}\" has the status {}", status.as_str());
+    let problem = Problem::new(Level::Warning, Kind::Node, name, summary).with_output(output);
+    Node { state, problem }
+}
+
+fn unreachable_member(status: &AgentStatus, member: &Member) -> Problem {
+    let quorum = Quorum::of(status).filter(|_| status.voters.contains(&member.id));
+    let tolerance = quorum.map(Quorum::failure_tolerance);
+    let consequence = match tolerance {
+        Some(Some(0)) => "; if one more server fails, writes fail".to_owned(),
+        Some(Some(spare)) => format!("; if {} more servers fail, writes fail", spare + 1),
+        Some(None) | None => String::new(),
+    };
+    let summary = format!("{} is unreachable{consequence}", member.role);
+    let level = if tolerance == Some(None) { Level::Critical } else { Level::Warning };
+    let problem = Problem::new(level, Kind::Node, &member.name, summary);
+    // A removal is a write.
+    if cluster::outage(status).is_some() {
+        return problem;
+    }
+    let removal: &[&str] =
+        if member.role == "server" { &["servers", "remove"] } else { &["revoke"] };
+    Problem {
+        advice: "Start its agent. Remove it only if it is gone for good.".to_owned(),
+        command: remora_command(removal, &member.name),
+        ..problem
+    }
+}
+
+impl Nodes {
+    pub(super) fn get_mut(&mut self, name: &str) -> Option<&mut Node> {
+        self.0.get_mut(&name.to_lowercase())
+    }
+
+    pub(super) fn has_unreachable(&self) -> bool {
+        !self.names(NodeState::Unreachable).is_empty()
+    }
+
+    /// Returns a sentence about the nodes that are down, if there are any.
+    pub(super) fn headline(&self) -> Option<String> {
+        let states = [(NodeState::Unreachable, "unreachable"), (NodeState::Failed, "failing")];
+        states.into_iter().find_map(|(state, word)| match self.names(state).as_slice() {
+            [] => None,
+            [name] => Some(format!("Node {name} is {word}")),
+            names => Some(format!("Nodes {} are {word}", list_names(names))),
+        })
+    }
+
+    /// Returns the problems of the nodes that are down, and those of the degraded nodes.
+    pub(super) fn into_problems(self) -> (Vec<Problem>, Vec<Problem>) {
+        let mut down = Vec::new();
+        let mut degraded = Vec::new();
+        for Node { state, problem } in self.0.into_values() {
+            if state == NodeState::Degraded { &mut degraded } else { &mut down }.push(problem);
+        }
+        (down, degraded)
+    }
+
+    fn names(&self, state: NodeState) -> Vec<&str> {
+        let nodes = self.0.values().filter(|node| node.state == state);
+        nodes.map(|node| node.problem.name.as_str()).collect()
+    }
+}

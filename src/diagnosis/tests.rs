@@ -1,0 +1,190 @@
+//! Tests of the diagnosis, on a cluster of the servers n1 to n3 and the edge n4.
+
+use serde_json::{Value, json};
+
+use remora_model::Health;
+
+use super::*;
+
+fn status(dead: &[u64], overrides: Value) -> AgentStatus {
+    let member = |id: u64| {
+        let role = if id < 4 { "server" } else { "edge" };
+        json!({ "id": id, "name": format!("n{id}"), "role": role, "alive": !dead.contains(&id) })
+    };
+    let members: Vec<Value> = (1..=4).map(member).collect();
+    let mut page = json!({ "node": "n1", "id": 1, "role": "server", "leader": 1, "board": [],
+                           "voters": [1, 2, 3], "members": members, "size": 10, "quota": 100 });
+    for (field, value) in overrides.as_object().expect("an object") {
+        page[field] = value.clone();
+    }
+    serde_json::from_value(page).expect("a status")
+}
+
+fn failure(status: Health, output: &str) -> Failure {
+    Failure { status, check: "probe".to_owned(), output: output.to_owned() }
+}
+
+/// A service with critical instances on nodes, each with the output of its own check if that fails.
+fn service(name: &str, passing: usize, critical: &[(&str, Option<&str>)]) -> Service {
+    let instance = |(node, output): &(&str, Option<&str>)| FailingInstance {
+        node: (*node).to_owned(),
+        own_failure: output.map(|output| failure(Health::Critical, output)),
+    };
+    let failing: Vec<_> = critical.iter().map(instance).collect();
+    Service {
+        name: name.to_owned(),
+        passing,
+        critical: failing.len(),
+        failing,
+        ..Service::default()
+    }
+}
+
+fn catalog(failed_nodes: &[&str], services: Vec<Service>) -> Catalog {
+    let node = |name: &&str| ((*name).to_owned(), failure(Health::Critical, "down"));
+    Catalog { nodes: failed_nodes.iter().map(node).collect(), services, ..Catalog::default() }
+}
+
+fn entry(subject: &str, level: &str) -> Value {
+    json!({ "subject": subject, "level": level, "text": "text" })
+}
+
+fn run(status: &AgentStatus, catalog: &Catalog) -> Report {
+    diagnose(status, catalog, SystemTime::UNIX_EPOCH)
+}
+
+/// Returns a line for each problem, with effects indented.
+fn outline(report: &Report) -> Vec<String> {
+    let line = |indent: &str, problem: &Problem| {
+        format!("{indent}{} {} [{}]", problem.level.as_str(), problem.title(), problem.output)
+    };
+    let mut lines = Vec::new();
+    for cause in &report.problems {
+        lines.push(line("", cause));
+        lines.extend(cause.effects.iter().map(|effect| line("  ", effect)));
+    }
+    lines
+}
+
+#[test]
+fn a_healthy_cluster_has_no_problems_unless_some_may_be_hidden() {
+    let board = [entry("http/insecure/0.0.0.0:8500", "warning"), entry("files/a", "ok")];
+    let healthy = status(&[], json!({ "board": board }));
+    let report = run(&healthy, &catalog(&[], vec![service("web", 2, &[])]));
+    assert_eq!((report.verdict, report.complete), (Level::Passing, true));
+    assert_eq!(report.headline, "No problems");
+
+    let without_agent = run(&status(&[], json!({ "board": null })), &Catalog::default());
+    let filtered = run(&healthy, &Catalog { is_filtered: true, ..Catalog::default() });
+    for report in [without_agent, filtered] {
+        assert_eq!((report.headline.as_str(), report.complete), ("No visible problems", false));
+    }
+}
+
+#[test]
+fn a_dead_node_of_any_kind_comes_first_with_what_it_took_down() {
+    for (node, dead, summary) in [
+        ("n3", &[3][..], "server is unreachable; if one more server fails, writes fail"),
+        ("n4", &[4], "edge is unreachable"),
+        ("external", &[], "check \"probe\" has the status critical"),
+    ] {
+        let status = status(dead, json!({ "board": [entry("proxy/v1.DB", "warning")] }));
+        let services = vec![
+            service("api", 0, &[("n1", Some("refused"))]),
+            service("cache", 1, &[(node, None)]),
+            service("consul", 2, &[(node, None)]),
+            service("db", 0, &[(node, None), (node, Some("timeout"))]),
+        ];
+        let report = run(&status, &catalog(&[node], services));
+        assert_eq!(
+            outline(&report),
+            [
+                format!("critical node {node}: {summary} [down]").as_str(),
+                "  critical service db: no healthy instance [down]",
+                "  critical upstream v1.DB: text []",
+                "  warning service cache: 1 of 2 instances critical [down]",
+                "critical service api: no healthy instance [refused]",
+            ]
+        );
+        assert!(report.headline.starts_with(&format!("Node {node} is ")), "{}", report.headline);
+        assert!(report.headline.ends_with(" (4 critical, 1 warning)"), "{}", report.headline);
+    }
+}
+
+#[test]
+fn a_node_does_not_hide_a_failure_that_it_does_not_explain() {
+    let web = service("web", 0, &[("n4", None), ("n2", Some("refused"))]);
+    let mut catalog = catalog(&["n4"], vec![web]);
+    catalog.nodes.insert("n2".to_owned(), failure(Health::Warning, "disk"));
+    assert_eq!(
+        outline(&run(&status(&[4], json!({})), &catalog)),
+        [
+            "critical node n4: edge is unreachable [down]",
+            "  critical service web: no healthy instance [down]",
+            "critical service web: no healthy instance [refused]",
+            "warning node n2: check \"probe\" has the status warning [disk]",
+        ]
+    );
+}
+
+#[test]
+fn an_outage_is_the_headline() {
+    let conflict = json!({ "board": [entry("cluster/name", "failed")] });
+    for (dead, overrides, headline, nodes) in [
+        (&[2, 3][..], json!({ "leader": null }), "No quorum: 1 of 3 servers alive", 2),
+        (&[2, 3], json!({}), "No quorum: 1 of 3 servers alive", 2),
+        (&[], json!({ "leader": null }), "No leader", 0),
+        (&[], json!({ "leader": null, "members": [] }), "No leader", 0),
+        (&[1, 2, 3], json!({ "role": "edge" }), "This agent cannot reach any server", 0),
+        (&[1, 2, 3], json!({ "id": 0 }), "This agent has not joined its cluster", 0),
+        (&[1, 2, 3], conflict, "This agent's node name is in use", 0),
+    ] {
+        let failing = catalog(&[], vec![service("db", 0, &[("n1", Some("refused"))])]);
+        let report = run(&status(dead, overrides), &failing);
+        assert_eq!((report.headline.as_str(), report.problems[0].kind), (headline, Kind::Cluster));
+        assert_eq!(report.problems.len(), nodes + 2, "{:?}", outline(&report));
+        assert_eq!(report.problems[0].advice.contains("recover"), nodes > 0, "{headline}");
+    }
+}
+
+#[test]
+fn ejections_files_certificates_and_the_quota_are_reported() {
+    let row = |listen, id, state| {
+        json!({ "service": "web", "listen": listen, "node": "n2", "id": id, "state": state,
+                "reason": "refused" })
+    };
+    let overrides = json!({
+        "size": 100,
+        "upstreams": [row(":1", "a", "ok"), row(":1", "b", "ok"), row(":2", "b", "ejected")],
+        "board": [entry("files//insecure/a", "failed"), entry("http/tls/end", "warning")],
+    });
+    assert_eq!(
+        outline(&run(&status(&[], overrides), &Catalog::default())),
+        [
+            "critical quota: 100 B of 100 B used, so writes fail []",
+            "critical file /insecure/a: text []",
+            "warning agent http/tls/end: text []",
+            "warning upstream web: 1 of 2 instances ejected [b on n2: refused]",
+        ]
+    );
+}
+
+#[test]
+fn a_report_is_bounded_and_counts_what_it_omits() {
+    let output = "x".repeat(4096);
+    let services = (0..2000).map(|n| {
+        let node = if n < 1000 { "n4" } else { "n1" };
+        service(&format!("web-{n}"), 0, &[(node, Some(&output))])
+    });
+    let report = run(&status(&[4], json!({})), &catalog(&["n4"], services.collect()));
+    assert_eq!(report.headline, "Node n4 is unreachable (2001 critical)");
+    assert_eq!((report.problems.len(), report.omitted), (100, 901));
+    assert_eq!((report.problems[0].effects.len(), report.problems[0].omitted), (20, 980));
+    assert_eq!(report.problems[1].output.len(), 500);
+}
+
+#[test]
+fn a_name_in_a_command_is_one_operand() {
+    assert_eq!(remora_command(&["checks"], "a;echo hi"), "remora checks 'a;echo hi'");
+    assert_eq!(remora_command(&["checks"], "--json"), "remora checks -- --json");
+}

@@ -1,0 +1,102 @@
+//! Problems of this agent's upstreams: no instance to send to, or ejected instances.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use crate::units::count;
+
+use super::facts::{BoardEntry, UpstreamInstance};
+use super::nodes::{NodeState, Nodes};
+use super::services::Services;
+use super::{AgentStatus, Kind, Level, Problem, remora_command};
+
+/// The prefix of the board's subjects for upstreams.
+pub(super) const SUBJECT_PREFIX: &str = "proxy/";
+
+/// Returns the problems that no node or service explains, and adds the others to their causes.
+pub(super) fn find(
+    status: &AgentStatus,
+    nodes: &mut Nodes,
+    services: &mut Services,
+    now: SystemTime,
+) -> Vec<Problem> {
+    let mut upstreams: BTreeMap<&str, Vec<&UpstreamInstance>> = BTreeMap::new();
+    for instance in &status.upstreams {
+        upstreams.entry(&instance.service).or_default().push(instance);
+    }
+    let mut problems = Vec::new();
+    for entry in status.board_problems() {
+        let Some(label) = entry.subject.strip_prefix(SUBJECT_PREFIX) else { continue };
+        let rows = upstreams.get(label).map(Vec::as_slice).unwrap_or_default();
+        let problem = without_instances(label, entry, rows, now);
+        problems.extend(attribute_to_service(problem, nodes, services));
+    }
+    for (label, instances) in upstreams {
+        problems.extend(with_ejections(label, &instances, nodes));
+    }
+    problems
+}
+
+fn without_instances(
+    label: &str,
+    entry: &BoardEntry,
+    rows: &[&UpstreamInstance],
+    now: SystemTime,
+) -> Problem {
+    let fails_calls = rows.iter().any(|row| row.recent_unserved > 0);
+    let level =
+        if fails_calls || entry.level == "failed" { Level::Critical } else { Level::Warning };
+    Problem {
+        command: remora_command(&["upstreams"], label),
+        since: entry.since(now),
+        ..Problem::new(level, Kind::Upstream, label, entry.text.clone())
+    }
+}
+
+/// Lists the problem where that of its service is listed. Returns it if the service has none.
+fn attribute_to_service(
+    mut problem: Problem,
+    nodes: &mut Nodes,
+    services: &mut Services,
+) -> Option<Problem> {
+    let Some(causes) = services.behind_upstream(&problem.name) else { return Some(problem) };
+    problem.level = problem.level.max(causes.level);
+    for name in &causes.nodes {
+        if let Some(node) = nodes.get_mut(name) {
+            node.problem.effects.push(problem.clone());
+        }
+    }
+    if let Some(service) = &mut causes.own {
+        service.effects.push(problem);
+    }
+    None
+}
+
+/// Returns a problem if instances are ejected, unless they all are on one node that is down.
+fn with_ejections(label: &str, rows: &[&UpstreamInstance], nodes: &mut Nodes) -> Option<Problem> {
+    // Several listeners may balance over the same instances.
+    let mut instances = BTreeMap::new();
+    for row in rows.iter().filter(|row| row.state != "none") {
+        let known = instances.entry((&row.node, &row.id)).or_insert(*row);
+        if row.state == "ejected" {
+            *known = *row;
+        }
+    }
+    let ejected: Vec<_> = instances.values().filter(|row| row.state == "ejected").collect();
+    let first = ejected.first()?;
+    let level = if ejected.len() == instances.len() { Level::Critical } else { Level::Warning };
+    let summary = format!("{} of {} ejected", ejected.len(), count(instances.len(), "instance"));
+    let problem = Problem {
+        command: remora_command(&["upstreams"], label),
+        ..Problem::new(level, Kind::Upstream, label, summary)
+    };
+    let problem = problem.with_output(&format!("{} on {}: {}", first.id, first.node, first.reason));
+    let is_one_node = ejected.iter().all(|row| row.node == first.node);
+    match nodes.get_mut(&first.node) {
+        Some(node) if is_one_node && node.state != NodeState::Degraded => {
+            node.problem.effects.push(problem);
+            None
+        }
+        _ => Some(problem),
+    }
+}
