@@ -11,6 +11,7 @@ mod problems;
 mod snapshot;
 mod status;
 mod status_stream;
+mod traffic;
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
 //! Endpoints through which operators inspect and control this agent's other frontends:
-//! `/status/files`, `/status/checks`, `/status/dns/` and `/admin/agent/`.
+//! `/status/files`, `/status/checks`, `/status/traffic`, `/status/dns/` and `/admin/agent/`.
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -19,10 +19,12 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use remora_access::{Level, RequiredPermission, Resource, Visibility};
+use remora_dns::QueryTotals;
+use remora_proxy::Traffic;
 
 use super::cluster::{ApiError, parse, respond};
 use super::credentials::TokenParam;
-use super::{AdminParts, json};
+use super::{AdminParts, json, traffic};
 
 /// Default duration of an ejection.
 const DEFAULT_EJECTION: Duration = Duration::from_secs(600);
@@ -50,6 +52,10 @@ pub trait Frontends: Send + Sync {
     fn upstreams(&self) -> Value;
     /// Returns the balancer's totals of each upstream.
     fn upstream_totals(&self) -> Value;
+    /// Returns the service, the listener and the traffic of each upstream since the previous call.
+    fn take_upstream_traffic(&self) -> Vec<(String, String, Traffic)>;
+    /// Returns the DNS queries since the agent's start.
+    fn dns_totals(&self) -> QueryTotals;
     /// Takes an instance out of the upstreams of this agent.
     fn eject(&self, instance: &InstanceName, period: Duration) -> Result<(), String>;
     /// Ends the ejection of an instance.
@@ -73,6 +79,7 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     Router::new()
         .route("/status/files", get(files))
         .route("/status/checks", get(checks))
+        .route("/status/traffic", traffic::route(parts))
         .route("/admin/agent/eject", post(eject))
         .route("/admin/agent/readmit", post(readmit))
         .route("/admin/agent/render", post(render))

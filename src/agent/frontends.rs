@@ -6,9 +6,9 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde_json::Value;
 
-use remora_dns::ServiceAnswers;
+use remora_dns::QueryTotals;
 use remora_files::{Files, Renders};
-use remora_proxy::Proxy;
+use remora_proxy::{Proxy, Traffic};
 use remora_registration::Registration;
 
 use super::app::Listing;
@@ -19,7 +19,7 @@ pub(super) struct Frontends {
     upstreams: Proxy,
     renders: Renders,
     registration: Registration,
-    dns: ServiceAnswers,
+    dns: remora_dns::Handle,
     listing: Listing,
 }
 
@@ -35,7 +35,7 @@ impl Frontends {
             upstreams: upstreams.clone(),
             renders: files.renders(),
             registration: registration.clone(),
-            dns: dns.answers.clone(),
+            dns: dns.clone(),
             listing,
         }
     }
@@ -56,6 +56,14 @@ impl admin::Frontends for Frontends {
 
     fn upstream_totals(&self) -> Value {
         json(self.upstreams.totals())
+    }
+
+    fn take_upstream_traffic(&self) -> Vec<(String, String, Traffic)> {
+        self.upstreams.take_traffic()
+    }
+
+    fn dns_totals(&self) -> QueryTotals {
+        self.dns.totals()
     }
 
     fn eject(&self, instance: &InstanceName, period: Duration) -> Result<(), String> {
@@ -79,7 +87,7 @@ impl admin::Frontends for Frontends {
     }
 
     fn dns(&self, service: &str) -> Vec<String> {
-        self.dns.records(service)
+        self.dns.answers.records(service)
     }
 
     fn drain(&self) -> BoxFuture<'_, Result<bool, String>> {

@@ -30,6 +30,7 @@ const ADMIN: [(&str, &str); 24] = [
     ("GET", "/status"),
     ("GET", "/status/files"),
     ("GET", "/status/checks"),
+    ("GET", "/status/traffic"),
     ("GET", "/status/dns/web"),
     ("POST", "/admin/agent/drain"),
     ("POST", "/admin/agent/eject"),

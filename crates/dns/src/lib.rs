@@ -51,6 +51,7 @@ use metrics::DnsMetrics;
 use staleness::{Freshness, Staleness};
 
 pub use config::{Config, Forward};
+pub use metrics::QueryTotals;
 pub use responder::{Channel, Responder, ResponseKind, StateAge};
 pub use service_answers::ServiceAnswers;
 pub use wire::Rcode;
@@ -81,6 +82,12 @@ pub struct Handle {
     /// In the order of `Config::listen`, the same for UDP and TCP.
     pub addrs: Vec<SocketAddr>,
     pub answers: ServiceAnswers,
+}
+
+impl Handle {
+    pub fn totals(&self) -> QueryTotals {
+        self.answers.0.counts.totals()
+    }
 }
 
 /// State shared by all workers and connections.

@@ -36,6 +36,15 @@ const RCODES: [Rcode; 7] = [
     Rcode::BadVers,
 ];
 
+/// The queries since the agent's start.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct QueryTotals {
+    /// Answered or forwarded.
+    pub queries: u64,
+    /// Answered with SERVFAIL or REFUSED by this agent. The results of forwarding are not counted.
+    pub errors: u64,
+}
+
 /// Metrics of queries, forwarding and connections.
 #[derive(Clone)]
 pub struct DnsMetrics {
@@ -102,6 +111,18 @@ impl DnsMetrics {
             }
             ResponseKind::Silent => {}
         }
+    }
+
+    pub fn totals(&self) -> QueryTotals {
+        let mut totals = QueryTotals { queries: self.forwarded.get(), errors: 0 };
+        for (counter, rcode) in self.found.iter().flat_map(|row| row.iter().zip(RCODES)) {
+            let count = counter.get().map_or(0, |counter| counter.get());
+            totals.queries += count;
+            if matches!(rcode, Rcode::ServFail | Rcode::Refused) {
+                totals.errors += count;
+            }
+        }
+        totals
     }
 
     fn answered(&self, qtype: u16, rcode: Rcode) {

@@ -38,7 +38,7 @@ pub use document::{DocumentError, fetch_document};
 pub use etcd_routes::gateway_call;
 pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
 pub use listener::{HttpListener, UnixSocketListener};
-pub use metrics::HttpMetrics;
+pub use metrics::{HttpMetrics, RequestTotals};
 pub use origin_check::{HostRules, OriginVerdict, TrustedLocalClient};
 pub use response::encoder::{BodyWriter, encode_body, encode_body_within};
 pub use response::{max_response_size, memory_limit};

@@ -49,6 +49,7 @@ mod tcp;
 #[cfg(test)]
 mod tests;
 mod traced;
+mod traffic;
 mod transfer;
 mod tunnel;
 mod udp;
@@ -63,3 +64,4 @@ pub use manual_ejection::EjectionError;
 pub use reload::{BoundUpstreams, ListenerResources, Proxy, bind, start};
 pub use services::DnsZone;
 pub use status::{InstanceStatus, UpstreamTotal};
+pub use traffic::Traffic;

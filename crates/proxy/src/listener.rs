@@ -107,6 +107,7 @@ impl Listener {
         let upstream = self.upstream.load_full();
         if clients.len() >= upstream.config.connections {
             upstream.meter.refused.inc();
+            upstream.meter.limited(upstream.now());
             self.refuse(upstream, client, context);
             return;
         }

@@ -13,6 +13,7 @@ use remora_telemetry::{Labels, Metrics, latencies};
 
 use super::endpoint::address;
 use crate::balance::{RecentRequests, RecentSummary};
+use crate::traffic::{Traffic, UpstreamRequests};
 
 /// The metric families of all upstreams.
 pub(super) struct ProxyMetrics {
@@ -49,13 +50,19 @@ pub(super) struct InstanceMetrics {
 /// outlast the instance.
 pub(super) struct InstanceRequests {
     own: RecentRequests,
-    upstream: Arc<RecentRequests>,
+    upstream: Arc<UpstreamRequests>,
 }
 
 impl InstanceRequests {
     pub(super) fn responded(&self, now: Duration, latency: Duration) {
         self.own.responded(now, latency);
         self.upstream.responded(now, latency);
+    }
+
+    /// Records an attempt without a latency: one that got no response, or a UDP session.
+    pub(super) fn untimed(&self, now: Duration) {
+        self.own.untimed(now);
+        self.upstream.untimed(now);
     }
 
     pub(super) fn failed(&self, now: Duration) {
@@ -93,7 +100,7 @@ pub(super) struct UpstreamMetrics {
     pub refused: Counter,
     unserved: Counter,
     /// Statistics of the last minute, for `status`.
-    recent: Arc<RecentRequests>,
+    recent: Arc<UpstreamRequests>,
     dropped_datagrams: Family<Labels, Counter>,
     active: Gauge,
     pub endpoints: Gauge,
@@ -250,6 +257,16 @@ impl UpstreamMetrics {
     pub(super) fn unserved(&self, now: Duration) {
         self.unserved.inc();
         self.recent.unserved(now);
+    }
+
+    /// Records that a limit of this agent has kept a client from an instance. Such failures have
+    /// metrics of their own, so they count only in the recent statistics.
+    pub(super) fn limited(&self, now: Duration) {
+        self.recent.unserved(now);
+    }
+
+    pub(super) fn take_traffic(&self) -> Traffic {
+        self.recent.take()
     }
 
     /// Returns how many requests and connections for this service got no instance since the agent's

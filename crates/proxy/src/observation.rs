@@ -38,6 +38,7 @@ impl Upstream {
         let now = self.now();
         if outcome == Outcome::Bad {
             target.load.observe_failure(now);
+            target.meter.recent.untimed(now);
         }
         if waited > target.load.latency(now) {
             target.load.observe(now, waited);
@@ -86,6 +87,7 @@ impl Upstream {
         // Another program may listen on the port next.
         *target.versions.lock() = Versions::Unknown;
         target.load.observe_failure(self.now());
+        target.meter.recent.untimed(self.now());
         target.meter.failed(self.now());
         self.eject(target, reason);
     }

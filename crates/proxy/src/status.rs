@@ -62,8 +62,8 @@ pub struct InstanceDetails {
 /// Statistics of the last minute.
 #[derive(Debug, Clone, Serialize)]
 pub struct Recent {
-    /// Responses, or connections over TCP, per second. For an upstream, the rate and the errors
-    /// include what got no instance.
+    /// Requests, TCP connections or UDP sessions per second, failed attempts included. For an
+    /// upstream, the rate and the errors include what got no instance.
     pub rate: f64,
     pub recent_errors: u64,
     /// Half of the responses began within this time. None: there were none.

@@ -173,7 +173,7 @@ impl Upstream {
             tracing::debug!(%service, %instance, %reason, "cannot connect");
             self.meter.connect_failures.inc();
             match kind {
-                ConnectErrorKind::Local => {}
+                ConnectErrorKind::Local => self.meter.limited(self.now()),
                 // The caller offers HTTP/2 next.
                 ConnectErrorKind::NoProtocol if alpn == Alpn::Http1 => {}
                 _ => self.record_unreachable(target, reason),

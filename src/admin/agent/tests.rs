@@ -39,6 +39,14 @@ impl Frontends for Recorder {
         json!([])
     }
 
+    fn take_upstream_traffic(&self) -> Vec<(String, String, remora_proxy::Traffic)> {
+        Vec::new()
+    }
+
+    fn dns_totals(&self) -> remora_dns::QueryTotals {
+        remora_dns::QueryTotals::default()
+    }
+
     fn eject(&self, instance: &InstanceName, period: Duration) -> Result<(), String> {
         self.record(instance, &format!("eject for {period:?}"))
     }

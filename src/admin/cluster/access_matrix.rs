@@ -149,6 +149,7 @@ async fn with_acls_enabled_agent_endpoints_require_agent_permissions() {
     for (method, path, body) in [
         ("GET", "/status/files", ""),
         ("GET", "/status/checks", ""),
+        ("GET", "/status/traffic", ""),
         ("POST", "/admin/agent/eject", web),
         ("POST", "/admin/agent/readmit", web),
         ("POST", "/admin/agent/render", r#"{"file": "/f"}"#),

@@ -16,6 +16,17 @@ type Durations = Family<[(&'static str, &'static str); 1], Histogram, fn() -> Hi
 pub struct HttpMetrics {
     answered: Family<Labels, Counter>,
     durations: Durations,
+    api_requests: Counter,
+    api_errors: Counter,
+}
+
+/// The responses of the HTTP and gRPC APIs since the agent's start. Those of the web UI, probes and
+/// status pages are left out, so that watching an agent does not look like load.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RequestTotals {
+    pub requests: u64,
+    /// Responses with a 5xx status or its equivalent in gRPC.
+    pub errors: u64,
 }
 
 impl HttpMetrics {
@@ -26,7 +37,16 @@ impl HttpMetrics {
                     for a change or a lock";
         let durations = Durations::new_with_constructor(short_times);
         let durations = metrics.register("http_response_seconds", help, durations);
-        HttpMetrics { answered, durations }
+        HttpMetrics {
+            answered,
+            durations,
+            api_requests: Counter::default(),
+            api_errors: Counter::default(),
+        }
+    }
+
+    pub fn totals(&self) -> RequestTotals {
+        RequestTotals { requests: self.api_requests.get(), errors: self.api_errors.get() }
     }
 
     /// Records how long a response took. A request that waits for a change is not to be recorded.
@@ -36,6 +56,12 @@ impl HttpMetrics {
 
     /// Counts a response. `route` is a fixed name such as `kv`, never a path that a client chose.
     pub fn count(&self, route: &'static str, status: http::StatusCode) {
+        if route != "web" {
+            self.api_requests.inc();
+            if status.is_server_error() {
+                self.api_errors.inc();
+            }
+        }
         let status = match status.as_u16() / 100 {
             1 => "1xx",
             2 => "2xx",

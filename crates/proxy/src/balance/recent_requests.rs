@@ -22,6 +22,7 @@ struct HalfMinute {
     number: AtomicU64,
     failed: AtomicU32,
     unserved: AtomicU32,
+    untimed: AtomicU32,
     latencies: [AtomicU32; BUCKETS],
 }
 
@@ -32,6 +33,7 @@ impl Default for HalfMinute {
             number: AtomicU64::new(0),
             failed: AtomicU32::new(0),
             unserved: AtomicU32::new(0),
+            untimed: AtomicU32::new(0),
             latencies,
         }
     }
@@ -58,6 +60,11 @@ impl RecentRequests {
         bucket.map(|count| count.fetch_add(1, Ordering::Relaxed));
     }
 
+    /// Records a request that counts in the rate, but has no latency.
+    pub fn untimed(&self, now: Duration) {
+        self.at(now).untimed.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Records that a request has failed, with or without a response.
     pub fn failed(&self, now: Duration) {
         self.at(now).failed.fetch_add(1, Ordering::Relaxed);
@@ -78,6 +85,7 @@ impl RecentRequests {
         {
             half.failed.store(0, Ordering::Relaxed);
             half.unserved.store(0, Ordering::Relaxed);
+            half.untimed.store(0, Ordering::Relaxed);
             half.latencies.iter().for_each(|count| count.store(0, Ordering::Relaxed));
         }
         half
@@ -87,11 +95,13 @@ impl RecentRequests {
         let current = number(now);
         let mut failed = 0_u64;
         let mut unserved = 0_u64;
+        let mut untimed = 0_u64;
         let mut latencies = [0; BUCKETS];
         for half in &self.0 {
             if half.number.load(Ordering::Relaxed) + 1 >= current {
                 failed += u64::from(half.failed.load(Ordering::Relaxed));
                 unserved += u64::from(half.unserved.load(Ordering::Relaxed));
+                untimed += u64::from(half.untimed.load(Ordering::Relaxed));
                 for (sum, count) in latencies.iter_mut().zip(&half.latencies) {
                     *sum += u64::from(count.load(Ordering::Relaxed));
                 }
@@ -100,7 +110,7 @@ impl RecentRequests {
         let begun = WINDOW * u32::try_from(current.saturating_sub(2)).unwrap_or(u32::MAX);
         let seconds = now.saturating_sub(begun).as_secs_f64().max(1.0);
         RecentSummary {
-            rate: (latencies.iter().sum::<u64>() + unserved) as f64 / seconds,
+            rate: (latencies.iter().sum::<u64>() + unserved + untimed) as f64 / seconds,
             failed: failed + unserved,
             unserved,
             p50: quantile(&latencies, 50),

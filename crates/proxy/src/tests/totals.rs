@@ -53,3 +53,43 @@ async fn an_outage_behind_a_wildcard_listener_is_counted_across_a_reload() {
     assert_eq!(harness.get("/").await.status, 503);
     assert_eq!(unserved(), 3);
 }
+
+/// Asserts that the upstream's only request shows in the rate, the errors and the traffic.
+async fn assert_one_failed_request(harness: &Harness) {
+    let recent = || harness.proxy.totals()[0].recent.clone();
+    eventually("the error is counted", async || recent().recent_errors == 1).await;
+    let upstream = harness.proxy.configured_upstream(0);
+    assert!(upstream.meter.summary(upstream.now()).rate > 0.0);
+    let [(_, _, traffic)] = &harness.proxy.take_traffic()[..] else { panic!("one upstream") };
+    assert_eq!((traffic.requests, traffic.errors, traffic.responses), (1, 1, 0));
+    assert!(harness.proxy.take_traffic().is_empty());
+}
+
+#[tokio::test]
+async fn a_refused_connection_counts_as_a_request_and_an_error() {
+    // A bound socket that does not listen refuses connections, and keeps the port from others.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    for protocol in [Protocol::Http, Protocol::Tcp] {
+        let harness = Harness::of(upstream(protocol)).await;
+        harness.register("one", "127.0.0.1", closed.local_addr().unwrap().port(), 1).await;
+        harness.wait_for_instances(1).await;
+        if protocol == Protocol::Http {
+            assert_eq!(harness.get("/").await.status, 502);
+        } else {
+            // The reset may arrive before `connect` returns.
+            let _client = TcpStream::connect(harness.addr).await;
+        }
+        assert_one_failed_request(&harness).await;
+    }
+}
+
+#[tokio::test]
+async fn a_client_beyond_the_connection_limit_counts_as_a_request_and_an_error() {
+    let app = App::http("one").await;
+    let config = UpstreamConfig { connections: 1, ..upstream(Protocol::Http) };
+    let harness = Harness::with(config, &[&app]).await;
+    let _idle = TcpStream::connect(harness.addr).await.unwrap();
+    assert_eq!(harness.get("/").await.status, 503);
+    assert_one_failed_request(&harness).await;
+}

@@ -224,7 +224,10 @@ impl Session {
 
     fn record_success(&self, state: &mut State) {
         state.trial = None;
-        state.attempts = None;
+        // Only the first success of a session finds attempts, so that it counts once.
+        if state.attempts.take().is_some() {
+            self.target.meter.recent.untimed(self.upstream.now());
+        }
         self.upstream.record_outcome(&self.target, Outcome::Good);
     }
 
