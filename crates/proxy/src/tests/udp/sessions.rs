@@ -72,3 +72,25 @@ async fn a_reload_moves_clients_only_if_it_changes_the_instances() {
     old.send(b"late", session);
     client.expect(b"late").await;
 }
+
+#[tokio::test]
+async fn a_session_counts_as_one_request_whether_it_works_or_fails() {
+    let instance = Peer::new();
+    let harness = start_with(config(), instance.addr()).await;
+    let client = Peer::new();
+    for _ in 0..3 {
+        instance.send(b"pong", client.reach(&harness, &instance).await);
+        client.expect(b"pong").await;
+    }
+    let counts = |harness: &Harness| {
+        let [(_, _, traffic)] = harness.proxy.take_traffic()[..] else { panic!("one upstream") };
+        (traffic.requests, traffic.errors)
+    };
+    assert_eq!(counts(&harness), (1, 0));
+
+    let closed = Port::new();
+    let harness = start_with(config(), closed.addr()).await;
+    client.send(b"ping", harness.addr);
+    wait_for_state(&harness, "one", Some("ejected")).await;
+    assert_eq!(counts(&harness), (1, 1));
+}
