@@ -270,7 +270,7 @@ impl Agent {
         }
         self.core.shutdown.begin();
         if !self.core.tasks.join(CLOSE_TIMEOUT).await {
-            tracing::warn!("the cluster's tasks did not end in {CLOSE_TIMEOUT:?}");
+            tracing::warn!("the cluster's tasks did not stop in {CLOSE_TIMEOUT:?}");
         }
         self.traces.stop().await;
         tracing::info!("stopped");

@@ -57,7 +57,7 @@ pub(super) fn parse_collector_url(text: &str) -> Result<Uri, &'static str> {
         .parse::<Uri>()
         .ok()
         .filter(|url| [Some(&Scheme::HTTP), Some(&Scheme::HTTPS)].contains(&url.scheme()))
-        .ok_or("is no URL of a collector: write it like http://127.0.0.1:4318")?;
+        .ok_or("is not a collector's URL: write it like http://127.0.0.1:4318")?;
     // The log shows the URL.
     if url.authority().is_some_and(|host| host.as_str().contains('@')) {
         return Err("has a password: send one by OTEL_EXPORTER_OTLP_HEADERS in the environment");

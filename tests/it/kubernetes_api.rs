@@ -263,7 +263,7 @@ fn service_accounts_log_in_also_after_the_pods_token_and_the_keys_have_changed()
 #[test]
 fn the_pods_token_needs_the_servers_consent_and_follows_no_redirect() {
     for (is_allowed, expected, paths) in
-        [(false, "needs acl.use_service_account", vec![]), (true, "answers 307", vec![KEYS])]
+        [(false, "needs acl.use_service_account", vec![]), (true, "returned 307", vec![KEYS])]
     {
         let mock = Mock::start();
         let error = log_in(&start_server(&mock, is_allowed), &signing_key(), "default").text();

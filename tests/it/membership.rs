@@ -180,7 +180,11 @@ fn loss_and_return_of_the_quorum_are_reported_once() {
         eventually(&format!("{name} was silent and answers again"), TIMEOUT, || {
             let log = last.log();
             let of = |what| log.lines().any(|line| line.contains(what) && line.contains(name));
-            if of("members are silent") && of("members answer again") { Ok(()) } else { Err(log) }
+            if of("members are unreachable") && of("members are alive again") {
+                Ok(())
+            } else {
+                Err(log)
+            }
         });
     }
 }

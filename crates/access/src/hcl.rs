@@ -120,7 +120,7 @@ impl<'a> Parser<'a> {
                     None => {
                         return self.syntax_error(
                             "comment not terminated",
-                            "a comment does not end: `*/` is missing",
+                            "unterminated comment: `*/` is missing",
                         );
                     }
                 }
@@ -159,7 +159,7 @@ impl<'a> Parser<'a> {
                 None if inner => {
                     return self.syntax_error(
                         "object expected closing RBRACE got: EOF",
-                        "a block does not end: `}` is missing",
+                        "unterminated block: `}` is missing",
                     );
                 }
                 None => return Ok(items),
@@ -257,7 +257,7 @@ impl<'a> Parser<'a> {
                 None => {
                     return self.syntax_error(
                         "list expected closing RBRACK got: EOF",
-                        "a list does not end: `]` is missing",
+                        "unterminated list: `]` is missing",
                     );
                 }
                 Some(_) => values.push(self.value()?),
@@ -273,7 +273,7 @@ impl<'a> Parser<'a> {
             let Some(c) = self.peek().filter(|c| *c != '\n') else {
                 return self.syntax_error(
                     "literal not terminated",
-                    "a text does not end: `\"` is missing",
+                    "unterminated string: `\"` is missing",
                 );
             };
             self.at += c.len_utf8();
@@ -291,7 +291,7 @@ impl<'a> Parser<'a> {
             bytes.extend(c.encode_utf8(&mut [0; 4]).bytes());
         }
         String::from_utf8(bytes)
-            .or_else(|_| self.syntax_error("the escapes of this text are not UTF-8", ""))
+            .or_else(|_| self.syntax_error("the escapes of this string are not UTF-8", ""))
     }
 
     fn has_go_escapes(&self) -> bool {
@@ -318,7 +318,7 @@ impl<'a> Parser<'a> {
     fn escape(&mut self) -> Result<char, SyntaxError> {
         let Some(c) = self.peek() else {
             return self
-                .syntax_error("literal not terminated", "a text does not end: `\"` is missing");
+                .syntax_error("literal not terminated", "unterminated string: `\"` is missing");
         };
         if c == 'U'
             && self.has_go_escapes()
@@ -405,7 +405,10 @@ impl<'a> Parser<'a> {
             length += line.len();
             lines.push(line);
         }
-        self.syntax_error(format!("`{marker}` does not end the text that begins here"), "")
+        self.syntax_error(
+            format!("`{marker}` is missing at the end of the heredoc that begins here"),
+            "",
+        )
     }
 }
 

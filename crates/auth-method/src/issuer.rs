@@ -98,7 +98,7 @@ async fn get_api_server_keys() -> Result<String, String> {
     let api_server = ApiServer::of_this_pod().map_err(|error| error.to_string())?;
     match api_server.get("/openid/v1/jwks", FETCH_TIMEOUT).await {
         Ok((status, keys)) if status.is_success() => Ok(keys),
-        Ok((status, _)) => Err(format!("the API server answers {status}")),
+        Ok((status, _)) => Err(format!("the API server returned {status}")),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -118,11 +118,11 @@ pub(super) fn parse_discovery(text: &str, issuer: &str) -> Result<String, String
     let found: Discovery = serde_json::from_str(text)
         .map_err(|error| format!("is not an OIDC discovery document: {error}"))?;
     if found.issuer != issuer {
-        return Err(format!("names the issuer {} instead of {issuer}", found.issuer));
+        return Err(format!("specifies the issuer {} instead of {issuer}", found.issuer));
     }
     let is_https = |url: &str| Url::parse(url).is_ok_and(|url| url.scheme() == "https");
     if is_https(issuer) && !is_https(&found.jwks_uri) {
-        return Err(format!("names a jwks_uri without TLS: {}", found.jwks_uri));
+        return Err(format!("specifies a jwks_uri without TLS: {}", found.jwks_uri));
     }
     Ok(found.jwks_uri)
 }

@@ -75,8 +75,8 @@ impl<'a> Jwt<'a> {
         let parts = message.split_once('.').filter(|(_, claims)| !claims.contains('.'));
         let (header, claims) = parts.ok_or_else(not_three)?;
         let header = decode_json::<Header>(header).filter(|header| is_supported(&header.alg));
-        let header =
-            header.ok_or(Malformed("its header cannot be read, or names an unknown algorithm"))?;
+        let header = header
+            .ok_or(Malformed("its header cannot be read, or specifies an unknown algorithm"))?;
         if header.crit.is_some() {
             return Err(Malformed("its header has critical extensions (crit)"));
         }

@@ -317,7 +317,7 @@ impl Startup {
         let loss = identity_store?.loss().filter(|_| self.config.token.is_none())?;
         Some(format!(
             "{loss}, and joining again needs a join token: `remora join-token --role server` on a \
-             server prints one, and cluster.token_file names the file it is in"
+             server prints one, and cluster.token_file specifies its file"
         ))
     }
 
@@ -341,7 +341,7 @@ impl Startup {
                 return Ok(JoinAttempt::Promised);
             }
             (BootstrapDecision::Bootstrap | BootstrapDecision::Promise(_), None) => {
-                JoinRejection::NotYet("cluster.join names no other agent".to_owned())
+                JoinRejection::NotYet("cluster.join lists no other agent".to_owned())
             }
             (BootstrapDecision::Join(addr, member), Some(identity_store))
                 if !*rejected_as_server && self.serves(identity_store, &member) =>

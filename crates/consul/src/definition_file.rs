@@ -137,7 +137,7 @@ fn value(
         hcl::Value::Other(word) => match serde_json::from_str(word) {
             Ok(value) => value,
             Err(_) => {
-                let text = format!("{path}: {word} is neither a number nor a text in quotes");
+                let text = format!("{path}: {word} is neither a number nor a quoted string");
                 return Err(DecodeError { text, line: Some(line) });
             }
         },
@@ -246,7 +246,7 @@ mod tests {
             ),
             ("servcie {\n name = \"web\"\n}", 1, "servcie: unknown key: write `service`"),
             ("service {\n  name = web\n}", 2, "service.name: web is neither"),
-            ("service {\n  name = \"web\"\n", 3, "a block does not end"),
+            ("service {\n  name = \"web\"\n", 3, "unterminated block"),
             ("service {\n name = \"a\"\n meta = 5\n}", 3, "service.meta: must be a block"),
         ] {
             let error = definitions(text).unwrap_err();

@@ -270,9 +270,10 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let flags = call.params.number("flags")?.unwrap_or_default();
     let cas = cas(&call)?;
     let limit = call.frontend.config.kv_value_limit;
+    let advice = " Remora's setting is limits.value.";
     let value = whole(body, limit)
         .await
-        .map_err(|error| ConsulError::of_body(error, "kv_max_value_size"))?;
+        .map_err(|error| ConsulError::of_body(error, "kv_max_value_size", advice))?;
     let command = match (call.params.get("acquire"), call.params.get("release")) {
         (Some(session), _) => {
             let session = parse_session(session)?.map_err(ConsulError::internal)?;

@@ -26,8 +26,9 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let options = call.options()?;
     let config = &call.frontend.config;
     let limit = config.txn_body_limit.max(config.kv_value_limit);
-    let body =
-        whole(body, limit).await.map_err(|error| ConsulError::of_body(error, "txn_max_req_len"))?;
+    let body = whole(body, limit)
+        .await
+        .map_err(|error| ConsulError::of_body(error, "txn_max_req_len", ""))?;
     let wanted = body::decode(&body, config.txn_ops, config.kv_value_limit)?;
     AuditEntry::record(|entry| {
         wanted.iter().flat_map(|wanted| &wanted.op).for_each(|op| entry.add_consul_op(op));

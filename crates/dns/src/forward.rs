@@ -172,7 +172,7 @@ impl Forwarder {
             Upstreams::Host(host) => host.settings().servers.ask(&query).await,
         };
         let answer = answer.inspect_err(|error| {
-            tracing::debug!(name = %key.name, %error, "dns: no upstream server answered");
+            tracing::debug!(name = %key.name, %error, "dns: no upstream server responded");
         })?;
         self.cache.put(key, &answer, Instant::now());
         Ok(answer)

@@ -32,7 +32,7 @@ impl Default for GrpcMetrics {
 impl GrpcMetrics {
     pub(super) fn new(metrics: &Metrics) -> GrpcMetrics {
         let handled = GrpcMetrics::default();
-        let help = "Calls that have ended, over gRPC and through the gateway";
+        let help = "Completed calls, over gRPC and through the gateway";
         metrics.register_unprefixed("grpc_server_handled", help, handled.ended.clone());
         handled
     }

@@ -233,7 +233,7 @@ impl Drop for WaiterGuard {
         let ctx = self.ctx.clone();
         let gone = async move {
             if let Err(error) = propose(&ctx, leave).await {
-                tracing::debug!(%error, "cannot delete the key of a lock request: it ends with its lease");
+                tracing::debug!(%error, "cannot delete a waiter's key: it expires with its lease");
             }
         };
         self.ctx.frontend.context.tasks.spawn("leave a queue", gone);

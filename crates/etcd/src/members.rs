@@ -171,7 +171,7 @@ pub(super) async fn update(
     };
     if request.peer_ur_ls.is_empty() || !request.peer_ur_ls.iter().all(known) {
         return Err(failed_precondition(
-            "etcdserver: not capable: a server says itself where it is reached: set \
+            "etcdserver: not capable: a server advertises its own address: set \
              `cluster.advertise` in its config and start it again",
         ));
     }

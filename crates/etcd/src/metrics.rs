@@ -36,8 +36,8 @@ impl EtcdMetrics {
         };
         EtcdMetrics {
             ranges: count("etcd_mvcc_range", "Ranges that this agent has read for clients"),
-            puts: count("etcd_mvcc_put", "Puts that this agent's clients have asked for"),
-            deletes: count("etcd_mvcc_delete", "Deletions that this agent's clients asked for"),
+            puts: count("etcd_mvcc_put", "Put requests from this agent's clients"),
+            deletes: count("etcd_mvcc_delete", "Delete requests from this agent's clients"),
             txns: count("etcd_mvcc_txn", "Client transactions with several operations"),
             granted: count("etcd_debugging_lease_granted", "Leases granted through this agent"),
             revoked: count("etcd_debugging_lease_revoked", "Leases revoked through this agent"),

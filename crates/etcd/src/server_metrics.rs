@@ -34,7 +34,7 @@ fn readings(cluster: &Cluster) -> Vec<Reading> {
         ),
         gauge(
             "etcd_server_is_leader",
-            "1 while this server leads",
+            "1 while this server is the leader",
             i64::from(cluster_status.raft == Some(RaftRole::Leader)),
         ),
         gauge(

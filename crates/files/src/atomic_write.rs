@@ -109,7 +109,7 @@ pub(super) fn stage(
         return Ok(None);
     }
     let directory = directory_of(&destination);
-    fs::create_dir_all(directory).map_err(WriteError::io("make the directory", directory))?;
+    fs::create_dir_all(directory).map_err(WriteError::io("create the directory", directory))?;
     let method = WriteMethod::Renamed;
     let mut staged =
         StagedFile { path: None, to_remove: None, text: Vec::new(), destination, required, method };
@@ -157,7 +157,7 @@ impl StagedFile {
             };
             self.to_remove = Some(stand_in.clone());
             stand_in::make(&stand_in, &self.destination)
-                .map_err(WriteError::io("make the directory", &stand_in))?;
+                .map_err(WriteError::io("create the directory", &stand_in))?;
             path = stand_in::path(&stand_in, &self.destination);
             opened = open(&path);
         }

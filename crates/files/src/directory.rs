@@ -45,7 +45,7 @@ pub(super) struct UpdateResult {
 impl Directory {
     /// Creates the directory if needed, reads its manifest, and removes temporary files of a crash.
     pub(super) fn open(root: &Path, scratch_dir: Option<PathBuf>) -> Result<Directory, WriteError> {
-        fs::create_dir_all(root).map_err(WriteError::io("make the directory", root))?;
+        fs::create_dir_all(root).map_err(WriteError::io("create the directory", root))?;
         let owned = manifest::load(root)?;
         atomic_write::sweep_tree(root);
         Ok(Directory { root: root.to_owned(), scratch_dir, owned })

@@ -16,7 +16,7 @@ pub enum Error {
     Template(#[from] remora_render::Error),
     #[error("{}: two entries of templates or files write it", path.display())]
     SharedDestination { path: PathBuf },
-    #[error("{key}: {} names no file", path.display())]
+    #[error("{key}: {} is not a file name", path.display())]
     NoFile { key: &'static str, path: PathBuf },
 }
 

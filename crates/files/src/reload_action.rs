@@ -42,7 +42,7 @@ fn send(signal: Signal, pid_file: &Path) -> Result<String, CommandError> {
     match signal.send(pid) {
         Ok(()) => Ok(format!("{signal} sent to process {pid}")),
         Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => {
-            not_running("names a process that has ended")
+            not_running("refers to a process that has exited")
         }
         Err(error) => Err(failed(error)),
     }

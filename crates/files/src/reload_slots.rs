@@ -134,7 +134,7 @@ impl Slot {
 
     /// Returns how many places are ahead of this one.
     fn ahead(&self, slots: &Slots, prefix: &Key, state: &State) -> Result<usize, String> {
-        let own = state.key(&self.key).ok_or("the place in the queue is lost")?.create;
+        let own = state.key(&self.key).ok_or("the queue position is lost")?.create;
         // Other keys below the prefix may belong to a lock with a longer name.
         let is_place = |key: &Key, lease| {
             lease_of_lock_key(key) == Some(lease) && lock_key(slots.lock.as_bytes(), lease) == *key
@@ -146,7 +146,7 @@ impl Slot {
     async fn renew(&self) -> Result<(), String> {
         match self.cluster.keep_alive(KeepAlive::Lease(self.lease)).await {
             Ok(TtlStatus::For(_)) => Ok(()),
-            Ok(TtlStatus::Gone) => Err("the lease of the place in the queue has ended".to_owned()),
+            Ok(TtlStatus::Gone) => Err("the lease of the queue position has expired".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }

@@ -47,7 +47,7 @@ pub enum CertificateRejected {
     InGrace(VerifiedCertificate),
     #[error("the certificate has expired, and too long ago to be renewed: are the clocks right?")]
     Expired,
-    #[error("the certificate names no member of a cluster")]
+    #[error("the certificate does not identify a cluster member")]
     NoName,
     #[error("the certificate is of another cluster ({theirs:032x}, not {ours:032x})")]
     WrongCluster { theirs: u128, ours: u128 },

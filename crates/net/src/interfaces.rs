@@ -14,7 +14,7 @@ const ROUTE_PROBE_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 /// Why this machine's own address cannot be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum RouteError {
-    #[error("this machine has no default route that would tell its address: {0}")]
+    #[error("this machine has no default route to derive its address from: {0}")]
     NoRoute(io::Error),
     #[error("cannot list the network interfaces: {0}")]
     List(io::Error),

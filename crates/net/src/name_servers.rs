@@ -44,13 +44,13 @@ pub struct QueryTimeouts {
 /// No server had an answer. Contains the error of the last server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
-    #[error("there is no name server to ask")]
+    #[error("no name server is configured")]
     NoServer,
-    #[error("the name server {0} does not answer")]
+    #[error("the name server {0} does not respond")]
     Silent(SocketAddr),
     #[error("the name server {0} cannot be reached: {1}")]
     Unreachable(SocketAddr, String),
-    #[error("the name server {0} answers {1}")]
+    #[error("the name server {0} returned {1}")]
     Failed(SocketAddr, String),
 }
 

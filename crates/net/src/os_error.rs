@@ -84,11 +84,11 @@ fn tls_text(error: &rustls::Error) -> String {
             format!("the certificate has expired at {}", date(not_after))
         }
         C::NotValidYetContext { not_before, .. } => {
-            format!("the certificate begins at {}", date(not_before))
+            format!("the certificate is not valid before {}", date(not_before))
         }
         C::NotValidForNameContext { expected, presented } if presented.is_empty() => {
             let expected = expected.to_str();
-            format!("the certificate names no host (subjectAltName), {expected} was asked for")
+            format!("the certificate has no host name (subjectAltName), expected {expected}")
         }
         C::NotValidForNameContext { expected, presented } => {
             let shown = presented.join(", ");

@@ -57,10 +57,10 @@ impl OpenError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Never appended. `leader` is `None` if no leader is known.
-    #[error("this server does not lead")]
+    #[error("this server is not the leader")]
     NotLeader { leader: Option<NodeId> },
     /// Never appended: this server leads, but no quorum answers it.
-    #[error("no quorum answers this leader")]
+    #[error("this leader cannot reach a quorum")]
     NoQuorum,
     /// Never appended: too many proposals are in flight.
     #[error("too many proposals in flight, at most {0} are allowed")]
@@ -82,7 +82,7 @@ pub enum ProposeError {
 /// Why there is no read index.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadIndexError {
-    #[error("this server does not lead")]
+    #[error("this server is not the leader")]
     NotLeader { leader: Option<NodeId> },
     /// This server considers itself the leader, but no quorum confirmed that in time.
     #[error("no quorum confirms the leader")]
@@ -105,10 +105,10 @@ pub enum TakeSnapshotError {
 /// Why a membership change failed, or why its outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    #[error("this server does not lead")]
+    #[error("this server is not the leader")]
     NotLeader { leader: Option<NodeId> },
     /// Nothing was changed: another change is still in progress.
-    #[error("another change of the servers is under way")]
+    #[error("another membership change is in progress")]
     Busy,
     /// Rejected: the requested members are not valid.
     #[error("{0}")]

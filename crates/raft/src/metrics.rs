@@ -30,7 +30,11 @@ impl RaftMetrics {
     pub(super) fn new(metrics: &Metrics) -> RaftMetrics {
         RaftMetrics {
             term: metrics.register("raft_term", "Raft's current term", Gauge::default()),
-            leads: metrics.register("raft_leader", "1 while this server leads", Gauge::default()),
+            leads: metrics.register(
+                "raft_leader",
+                "1 while this server is the leader",
+                Gauge::default(),
+            ),
             applied: metrics.register(
                 "raft_applied_index",
                 "Index of the last applied log entry",

@@ -180,7 +180,7 @@ impl Registration {
         match tokio::time::timeout(WITHDRAW_DEADLINE, tries).await {
             Ok(done) => done,
             Err(_) => {
-                let late = format!("no answer within {WITHDRAW_DEADLINE:?}");
+                let late = format!("no response within {WITHDRAW_DEADLINE:?}");
                 Err(ProposeError::Unknown(late).into())
             }
         }

@@ -53,7 +53,7 @@ pub(super) async fn beat(
                 backoff.next_delay()
             }
             Err(_) => {
-                let text = format!("no answer within {interval:.1?}");
+                let text = format!("no response within {interval:.1?}");
                 heartbeat.missed.inc();
                 context.status_board.set(SUBJECT, Level::Warning, text);
                 backoff.next_delay()

@@ -129,7 +129,7 @@ fn host_ip(session: &Session, interface: Option<&str>) -> Result<String, Error> 
     let found = all.iter().filter(is_wanted).min_by_key(|address| address.ip.is_ipv6());
     found.map(|address| address.ip.to_string()).ok_or_else(|| match interface {
         Some(interface) => fail(format!("the interface {interface:?} has no address")),
-        None => fail("there is no default route: name an interface, as in host_ip(\"eth0\")"),
+        None => fail("there is no default route: specify an interface, as in host_ip(\"eth0\")"),
     })
 }
 

@@ -540,9 +540,9 @@ pub enum CommandRejected {
         .token.as_str(), .asked.as_str()
     )]
     TokenRole { token: Role, asked: Role },
-    #[error("the join token {0} has expired: `remora join-token` makes another")]
+    #[error("the join token {0} has expired: `remora join-token` creates a new one")]
     TokenExpired(TokenId),
-    #[error("the join token {0} has been used up: `remora join-token` makes another")]
+    #[error("the join token {0} has been used up: `remora join-token` creates a new one")]
     TokenUsedUp(TokenId),
     #[error("nothing was restored: {0}")]
     Restore(String),
@@ -566,7 +566,7 @@ pub enum CommandRejected {
     EventTooLarge { len: usize, max: usize },
     #[error(transparent)]
     Acl(#[from] AclError),
-    #[error("the answer to a transaction has at most {0} bytes, this one would have more")]
+    #[error("the response to a transaction has at most {0} bytes, this one would have more")]
     AnswerTooLarge(u64),
     #[error("the name {name} is in use by another agent, which is alive at {addr}")]
     NameHeld { name: NodeName, addr: IpAddr },

@@ -68,7 +68,7 @@ impl Listing {
             match self.registration.drain().await {
                 Ok(()) => self.cluster.reached_all().await,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot take the app out of service before it ends");
+                    tracing::warn!(%error, "cannot take the app out of service before it stops");
                     false
                 }
             }

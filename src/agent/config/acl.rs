@@ -88,7 +88,7 @@ fn token(key: &'static str, path: &Path) -> Result<String, ConfigError> {
     let text = read(&TokenSource { key, path, what: "token" })?;
     match bare(&text) {
         token if token.len() > limits::ACCESS_TOKEN || token.contains(char::is_whitespace) => {
-            Err(ConfigError::setting(key, format!("{}: that is no token", path.display())))
+            Err(ConfigError::setting(key, format!("{}: that is not a token", path.display())))
         }
         token => Ok(token.to_owned()),
     }
@@ -127,7 +127,7 @@ mod tests {
             ("b0d5-1\n", Ok("b0d5-1")),
             ("\"b0d5-1\"\r\n", Ok("b0d5-1")),
             (" \n", Err("acl.token_file: ")),
-            ("two words", Err("that is no token")),
+            ("two words", Err("that is not a token")),
         ] {
             std::fs::write(&path, text).unwrap();
             let read = token("acl.token_file", &path).map_err(|error| error.to_string());

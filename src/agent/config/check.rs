@@ -175,7 +175,7 @@ impl RawCheck {
             if !matches!(scheme.as_deref(), Some("http" | "https"))
                 || http::Uri::try_from(url.as_str()).is_err()
             {
-                return Err(format!("http: {url:?} is no http:// or https:// URL"));
+                return Err(format!("http: {url:?} is not an http:// or https:// URL"));
             }
             return Ok(Target::Http(HttpTarget {
                 method: self.method.clone().unwrap_or_else(|| "GET".to_owned()),
@@ -214,7 +214,7 @@ fn host_port(key: &str, address: &str) -> Result<String, String> {
     let is_name = port.starts_with(|c: char| c.is_ascii_alphabetic())
         && port.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     if !is_name && port.parse::<u16>().is_err() {
-        return Err(format!("{key}: {address:?} is no host:port"));
+        return Err(format!("{key}: {address:?} is not host:port"));
     }
     Ok(address.to_owned())
 }

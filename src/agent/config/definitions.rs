@@ -99,7 +99,7 @@ fn attach(services: &mut [Service], file: &Path, check: CheckDef) -> Result<(), 
     };
     let Some(id) = &check.service_id else {
         let why =
-            "names no service, so it is a node check: `remora register -f` registers such checks";
+            "specifies no service, so it is a node check: `remora register -f` registers those";
         return Err(wrong(why.to_owned()));
     };
     let Some(service) = services.iter_mut().find(|service| service.def.id == *id) else {

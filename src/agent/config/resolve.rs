@@ -189,7 +189,7 @@ fn join_names(join: &[String]) -> Result<(), ConfigError> {
         let (host, port) = target.rsplit_once(':').unwrap_or_default();
         if host.is_empty() || port.parse::<u16>().is_err() {
             let key = format!("cluster.join[{i}]");
-            return Err(ConfigError::setting(key, format!("{target:?} is no host:port")));
+            return Err(ConfigError::setting(key, format!("{target:?} is not host:port")));
         }
     }
     Ok(())
@@ -252,7 +252,7 @@ fn check_role(role: ConfiguredRole, keeps_data: bool, join: &[String]) -> Result
         return Err(ConfigError::setting(
             "cluster.join",
             "an agent without a data_dir is an edge and needs a server to join; \
-             with a data_dir it founds a cluster",
+             with a data_dir it bootstraps a cluster",
         ));
     }
     if matches!(role, ConfiguredRole::Edge | ConfiguredRole::Relay) && join.is_empty() {
@@ -342,7 +342,7 @@ fn expect(section: &ClusterSection, join: &[String]) -> Result<u32, ConfigError>
         return Err(ConfigError::setting("cluster.expect", message));
     }
     if expect > 1 && join.is_empty() {
-        let message = format!("{expect} servers are expected, but cluster.join names none of them");
+        let message = format!("{expect} servers are expected, but cluster.join lists none of them");
         return Err(ConfigError::setting("cluster.expect", message));
     }
     Ok(expect)
@@ -427,7 +427,7 @@ fn http(section: &HttpSection, upstreams: &[UpstreamSection]) -> Result<HttpConf
         return Err(ConfigError::setting("http.tls", message));
     }
     if section.tls.as_ref().is_some_and(|tls| tls.client_crl.is_some() && tls.client_ca.is_none()) {
-        let message = "needs http.tls.client_ca: without it no client shows a certificate";
+        let message = "needs http.tls.client_ca: without it no client presents a certificate";
         return Err(ConfigError::setting("http.tls.client_crl", message));
     }
     let tls = section.tls.clone().map(|tls| TlsFiles {

@@ -133,7 +133,7 @@ pub(super) fn app(
     let once = section.once.unwrap_or_default();
     let command = section.command.map(|command| command.0).unwrap_or_default();
     if command.is_empty() && !once && section.watch.is_empty() {
-        let why = "names no command: write it as run.command, or after `remora run --`";
+        let why = "specifies no command: set it as run.command, or after `remora run --`";
         return Err(ConfigError::setting("run", why));
     }
     if !command.is_empty() && once {
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn errors_name_the_key() {
         for (yaml, expected) in [
-            ("run: { grace: 3s }\n", "run: names no command"),
+            ("run: { grace: 3s }\n", "run: specifies no command"),
             ("run: { command: [a], once: true }\n", "run.once: "),
             ("run: { command: [a], on_change: reload }\n", "run.on_change: \"reload\" is none of"),
             ("run: { command: [a], wait_for: 'db:x' }\n", "run.wait_for[0]: \"db:x\" is neither"),

@@ -123,7 +123,7 @@ fn address(address: &str) -> Result<&str, String> {
 fn meta(meta: &BTreeMap<String, String>) -> Result<(), String> {
     let named = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if let Some(key) = meta.keys().find(|key| key.is_empty() || !key.chars().all(named)) {
-        return Err(format!("meta: {key:?} is no key: use letters, digits, '-' or '_'"));
+        return Err(format!("meta: {key:?} is not a valid key: use letters, digits, '-' or '_'"));
     }
     Ok(())
 }

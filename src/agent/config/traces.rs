@@ -82,8 +82,8 @@ mod tests {
     #[test]
     fn errors_name_their_key() {
         for (traces, expected) in [
-            ("endpoint: 'otel:4318'", "traces.endpoint: \"otel:4318\" is no URL of a collector"),
-            ("endpoint: 'grpc://otel:4317'", "traces.endpoint: \"grpc://otel:4317\" is no URL"),
+            ("endpoint: 'otel:4318'", "traces.endpoint: \"otel:4318\" is not a collector's URL"),
+            ("endpoint: 'grpc://otel:4317'", "traces.endpoint: \"grpc://otel:4317\" is not a"),
             ("endpoint: 'http://u:secret@otel:4318'", "traces.endpoint: has a password"),
             ("endpoint: 'http://a', sample_ratio: 10", "traces.sample_ratio: 10: from 0 to 1"),
             ("endpoint: 'http://a', sample_ratio: .nan", "traces.sample_ratio: NaN: from 0 to 1"),

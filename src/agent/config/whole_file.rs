@@ -16,7 +16,7 @@ pub(super) fn template_of(
     let contents = match (section.prefix, section.key, section.format) {
         (Some(prefix), None, format) => {
             let format = format.or_else(|| Format::of(&file)).ok_or_else(|| {
-                let message = "is missing, and the name of the file doesn't tell it: write json, \
+                let message = "is missing, and the file name does not imply it: write json, \
                                yaml, toml, env or properties";
                 ConfigError::setting(format!("{key}.format"), message)
             })?;

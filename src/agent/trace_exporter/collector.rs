@@ -58,7 +58,7 @@ impl Collector {
                 self.count_rejected(response.body());
                 None
             }
-            Ok(response) => Some(format!("it answers {}", response.status())),
+            Ok(response) => Some(format!("it returned {}", response.status())),
             Err(error) => Some(reason(&**error)),
         };
         let was_down = self.is_down.swap(problem.is_some(), Ordering::Relaxed);

@@ -101,7 +101,7 @@ fn the_environment_alone_turns_tracing_on() {
         ("~ENDPOINT=http://a:4317 ~PROTOCOL=grpc", None, "OTLP_PROTOCOL"),
         ("~ENDPOINT=http://a TRACES_EXPORTER=console", None, "OTEL_TRACES_EXPORTER"),
         ("~ENDPOINT=http://a SDK_DISABLED=true", None, "OTEL_SDK_DISABLED"),
-        ("~ENDPOINT=a:4318", None, "OTEL_EXPORTER_OTLP_ENDPOINT is no URL"),
+        ("~ENDPOINT=a:4318", None, "OTEL_EXPORTER_OTLP_ENDPOINT is not a collector's URL"),
         ("~ENDPOINT=http://u:secret@a", None, "OTEL_EXPORTER_OTLP_ENDPOINT has a password"),
     ] {
         let (settings, warnings) = settings::resolve(&config(None, None), variables(words));

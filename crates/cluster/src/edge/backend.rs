@@ -407,7 +407,7 @@ impl LeaderClient for Edge {
         tokio::select! {
             answer = answer => answer.unwrap_or_else(ProposeAttempt::from),
             () = lost => ProposeAttempt::Failed(ProposeError::Unknown(format!(
-                "the upstream was lost before {addr} answered"
+                "the replication source was lost before {addr} responded"
             ))),
         }
     }

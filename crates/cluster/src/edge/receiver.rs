@@ -57,7 +57,7 @@ impl Upstream {
 enum SessionError {
     #[error("it closed the stream")]
     Closed,
-    #[error("silent for {0:?}")]
+    #[error("no data received for {0:.1?}")]
     Silent(Duration),
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -68,7 +68,7 @@ enum SessionError {
     Unsuitable(String),
     #[error("it is the leader, and others are less busy")]
     Leader,
-    #[error("it has not heard from a leader for {0:?}")]
+    #[error("it has had no contact with a leader for {0:.1?}")]
     Leaderless(Duration),
 }
 
@@ -148,7 +148,7 @@ impl ReplicationReceiver {
                 Some(addr) => self.session(addr, &mut keys, &mut backoff).await,
                 None => format!("none of {} can be reached", self.join.join(", ")),
             };
-            tracing::debug!(upstream = ?next, why, "replication connection ended");
+            tracing::debug!(upstream = ?next, why, "replication connection closed");
             if !std::mem::take(&mut self.leaving) {
                 self.mark_lost(why).await;
             }

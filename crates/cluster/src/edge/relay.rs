@@ -89,7 +89,7 @@ impl Relay {
             | PeerRequest::Renew { .. }
             | PeerRequest::CompareToken(_)
             | PeerRequest::FollowKeys { .. } => {
-                PeerResponse::Denied(Denial::other("only servers answer this request"))
+                PeerResponse::Denied(Denial::other("only servers handle this request"))
             }
         }
     }

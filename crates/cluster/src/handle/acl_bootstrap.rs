@@ -31,7 +31,7 @@ impl Cluster {
         if let (Outcome::Acl(_), Some(dir)) = (&outcome, self.directory()) {
             tracing::warn!("ACL bootstrap: created a management token from the reset file");
             if let Ok(Err(error)) = run_blocking(move || dir.forget_reset()).await {
-                tracing::error!(%error, "cannot delete the ACL reset file: delete it by hand");
+                tracing::error!(%error, "cannot delete the ACL reset file: delete it manually");
             }
         }
         Ok(outcome)

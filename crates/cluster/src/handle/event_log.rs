@@ -195,18 +195,18 @@ impl Event {
             }
             Event::Lost(Outage::Leaderless) => tracing::warn!("{NO_LEADER}"),
             Event::Lost(Outage::Isolated) => tracing::warn!("{NO_SERVER}"),
-            Event::Silent(members, why) => tracing::warn!(members, why, "members are silent"),
+            Event::Silent(members, why) => tracing::warn!(members, why, "members are unreachable"),
             Event::Stopped(members) => tracing::info!(members, "members have stopped"),
-            Event::Back(members) => tracing::info!(members, "members answer again"),
+            Event::Back(members) => tracing::info!(members, "members are alive again"),
             Event::Removed(members) => tracing::info!(members, "members were removed"),
         }
     }
 }
 
-const NO_QUORUM: &str = "no quorum: writes fail until most voters answer";
+const NO_QUORUM: &str = "no quorum: writes fail until a majority of voters is alive";
 const NO_LEADER: &str = "no leader: writes fail until the servers have elected one";
 const NO_HEARTBEAT: &str = "no heartbeat";
-const NO_SERVER: &str = "no server answers: reads may be stale, writes fail";
+const NO_SERVER: &str = "no server is reachable: reads may be stale, writes fail";
 
 /// Spawns the tasks that track the servers' stability and log events of the cluster.
 pub fn watch(cluster: &Cluster, context: &TaskContext) {
@@ -296,7 +296,7 @@ fn silence(state: &State, member: &Member) -> Silence {
 fn show(view: &ClusterView, status_board: &StatusBoard) {
     match (&view.leader, view.outage) {
         (None, Outage::QuorumLost { answer, voters }) => {
-            let text = format!("{answer} of {voters} voters answer: {NO_QUORUM}");
+            let text = format!("{answer} of {voters} voters alive: {NO_QUORUM}");
             status_board.set(LEADER, Level::Failed, text);
         }
         _ => status_board.clear(LEADER),
@@ -306,7 +306,11 @@ fn show(view: &ClusterView, status_board: &StatusBoard) {
     if silent.is_empty() {
         status_board.clear(MEMBERS);
     } else {
-        status_board.set(MEMBERS, Level::Warning, format!("silent servers: {}", list(&silent)));
+        status_board.set(
+            MEMBERS,
+            Level::Warning,
+            format!("unreachable servers: {}", list(&silent)),
+        );
     }
 }
 

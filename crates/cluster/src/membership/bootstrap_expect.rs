@@ -103,7 +103,7 @@ pub fn advice(candidate: bool, may_bootstrap: bool, met: &[Discovered]) -> Optio
              start one with an empty cluster.join",
         ),
         (false, false) => Some(
-            "this agent joins once a server answers there: is one running, and does a firewall \
+            "this agent joins once a server is reachable: is one running, and does a firewall \
              let this machine through?",
         ),
     }
@@ -137,7 +137,7 @@ fn choose(
     let expect = me.expect as usize;
     if names.len() >= 2 * expect {
         return BootstrapDecision::Wait(format!(
-            "{} agents would found a cluster, which could become two: cluster.expect is {expect}, \
+            "{} agents would bootstrap a cluster, which could split: cluster.expect is {expect}, \
              and must be more than half of them",
             names.len(),
         ));

@@ -114,7 +114,7 @@ impl AgentCredentials {
         let known = agent_credentials.load_from_disk()?;
         if !known && !config.join.is_empty() && agent_credentials.token.is_none() {
             let why = "an agent that joins others needs a join token: `remora join-token` on a \
-                       member prints one, and cluster.token_file names the file it is in";
+                       member prints one, and cluster.token_file specifies its file";
             return Err(ClusterError::Config { key: "cluster.token_file", why: why.to_owned() });
         }
         if !known && config.expect > 1 && !agent_credentials.may_bootstrap()? {
@@ -495,9 +495,9 @@ fn explained(rejection: &CertificateRejected, trust: &Trust, now: SystemTime) ->
     match (rejection, trust) {
         (CertificateRejected::UnknownAuthority, Trust::Token(_)) => format!(
             "{rejection}: this agent's join token is of another cluster; `remora join-token` at a \
-             server there makes one that fits"
+             server of this cluster creates a valid one"
         ),
-        (CertificateRejected::NoName, _) => format!("{rejection}: is an agent of Remora there?"),
+        (CertificateRejected::NoName, _) => format!("{rejection}: is that a Remora agent?"),
         (CertificateRejected::NotYetValid | CertificateRejected::Expired, _) => {
             format!("{rejection} (here it is {})", humantime::format_rfc3339_seconds(now))
         }

@@ -27,7 +27,7 @@ pub async fn wait_for_quorum(
     while !has_quorum(pool, others).await {
         let why = format!(
             "{damage}; this server rejoins as a new member once the others have a leader. Where \
-             they are gone for good, begin in an empty data_dir, from a backup"
+             they are gone permanently, restore a backup into an empty data_dir"
         );
         if repeats.is_new(&why) {
             tracing::error!(%damage, "the other servers have no leader: keeping the damaged log");

@@ -181,7 +181,7 @@ impl Config {
             return Err(ClusterError::Config { key: "cluster.expect", why });
         }
         if self.expect > 1 && self.join.is_empty() {
-            let why = format!("{} servers are expected, but cluster.join names none", self.expect);
+            let why = format!("{} servers are expected, but cluster.join lists none", self.expect);
             return Err(ClusterError::Config { key: "cluster.expect", why });
         }
         if self.role == ConfiguredRole::Server && self.data_dir.is_none() {

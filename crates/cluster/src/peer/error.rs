@@ -60,7 +60,7 @@ pub enum ProposeError {
     #[error("this agent has not synced with the cluster yet")]
     NotSynced,
     /// Too many proposals are in flight. Nothing was appended.
-    #[error("too many proposals under way: {0}")]
+    #[error("too many proposals in flight: {0}")]
     Busy(String),
     /// The command exceeds the limit of the log. Nothing was appended.
     #[error("the command has {len} bytes, at most {max} are allowed")]

@@ -20,13 +20,13 @@ use super::messages::{BadFrame, ReplicationFrame, ReplicationRequest, UpstreamSt
 pub enum StreamError {
     #[error(transparent)]
     Garbled(#[from] BadFrame),
-    #[error("the upstream's snapshot cannot be read: {0}")]
+    #[error("the source's snapshot cannot be read: {0}")]
     Snapshot(#[from] remora_state::SnapshotError),
-    #[error("the upstream jumped from entry {from} to {to}")]
+    #[error("the source jumped from entry {from} to {to}")]
     Gap { from: u64, to: u64 },
-    #[error("the upstream is at entry {0}, behind this agent")]
+    #[error("the source is at entry {0}, behind this agent")]
     Behind(u64),
-    #[error("the upstream rejected this agent: {0}")]
+    #[error("the source rejected this agent: {0}")]
     Declined(String),
     /// This agent's checksum differs from that of the servers.
     #[error("this agent's state differs from that of the servers")]

@@ -138,7 +138,7 @@ impl<'a> Downstream<'a> {
         match (self.source.upstream_state)() {
             None => Some("this agent has not joined a cluster".to_owned()),
             Some(UpstreamState { open: false, .. }) => {
-                Some("this relay has lost its own upstream".to_owned())
+                Some("this relay has lost its own source".to_owned())
             }
             Some(UpstreamState { status, .. }) => too_deep(request.relay, &status.path),
         }

@@ -98,7 +98,7 @@ pub(super) fn before_changes(changes: &Bytes) -> [u8; 9] {
 
 /// A frame that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the upstream sent garbage: {0}")]
+#[error("the source sent invalid data: {0}")]
 pub struct BadFrame(pub &'static str);
 
 impl ReplicationFrame {

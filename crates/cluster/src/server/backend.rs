@@ -344,7 +344,7 @@ impl Server {
         tokio::select! {
             answer = answer => answer.unwrap_or_else(ProposeAttempt::from),
             () = deposed => ProposeAttempt::Failed(ProposeError::Unknown(format!(
-                "server {leader} lost the leadership before it answered"
+                "server {leader} lost the leadership before it responded"
             ))),
         }
     }

@@ -163,7 +163,7 @@ impl JoinServer {
 
 /// The response to an invalid proof. Unknown tokens get it too, so that guessing reveals nothing.
 const WRONG: &str = "wrong token: it was retired, or is another cluster's; `remora join-token` at a \
-                     server makes another";
+                     server creates a new one";
 
 /// Returns the public key of a join token. The token may be newer than this server's state, which
 /// is then brought up to date first.
@@ -262,12 +262,12 @@ async fn replace_dead_server(server: &Server, admission: &Admission) -> Result<(
         Some(false) => {}
         Some(true) => {
             report_rival(server, admission).await;
-            let taken = format!("name taken: server {old}, called {name}, answers");
+            let taken = format!("name taken: server {old}, called {name}, is alive");
             return Err(JoinRefusal::Denied(Denial::NameConflict(taken)));
         }
         None => return Err(JoinRefusal::NotYet(ProposeError::NoLeader)),
     }
-    tracing::warn!(%old, %name, "replacing the server of the same name: it does not answer");
+    tracing::warn!(%old, %name, "replacing the server of the same name: it is unreachable");
     let retired = retry::propose(server, &Command::RemoveMember(old)).await;
     retired.map(|_| ()).map_err(JoinRefusal::NotYet)
 }

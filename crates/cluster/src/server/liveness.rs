@@ -151,7 +151,7 @@ pub async fn call(server: &Server, id: NodeId) -> (NodeId, Option<String>) {
     };
     let missed = match hello(&server.pool, addr, &server.peer_info()).await {
         Ok(other) if other.id == id => None,
-        Ok(_) => Some(format!("another agent answers at {addr}")),
+        Ok(_) => Some(format!("another agent is listening at {addr}")),
         Err(error) => Some(error.to_string()),
     };
     (id, missed)

@@ -193,8 +193,8 @@ async fn complete_voter_change(server: &Server) -> Option<MutexGuard<'_, ()>> {
 
 const LOST: &str = "this server's log has lost acknowledged entries: the agent stops, and joins \
                     again as a new server when it is started";
-const ENDED: &str = "this server's log cannot be written any more: the agent stops, and goes on \
-                     with what is on disk when it is started";
+const ENDED: &str = "this server's log cannot be written any more: the agent stops, and resumes \
+                     from what is on disk when it is started";
 
 const REMOVED: &str = "this server was removed from its cluster: the agent stops, and joins with \
                          its token as a new server when it is started";

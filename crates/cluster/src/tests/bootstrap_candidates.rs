@@ -376,7 +376,7 @@ fn advice_fits_what_an_agent_may_become() {
         assert!(response.contains("set cluster.expect") && response.contains("empty cluster.join"));
         let response = advice(false, false, &met).unwrap();
         assert!(
-            response.contains("once a server answers") && !response.contains("cluster."),
+            response.contains("a server is reachable") && !response.contains("cluster."),
             "{response}"
         );
         assert_eq!(advice(true, true, &met), None, "its decision says what is missing");

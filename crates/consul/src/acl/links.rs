@@ -24,7 +24,7 @@ pub(super) fn take(
         fields.objects(&["TemplatedPolicies"], "structs.ACLTemplatedPolicy").map_err(wrong)?;
     if !templated.is_empty() {
         return Err(ConsulError::bad(
-            "Bad request: TemplatedPolicies are not supported: say it with ServiceIdentities, \
+            "Bad request: TemplatedPolicies are not supported: use ServiceIdentities, \
              NodeIdentities or Policies",
         ));
     }

@@ -250,7 +250,7 @@ impl Fields {
                 "int" | "uint64" => "a whole number",
                 "bool" => "true or false",
                 "time.Duration" => "a duration like 10s",
-                "[]string" => "a list of texts",
+                "[]string" => "a list of strings",
                 _ => "a block of its own",
             };
             let path = format!("{}{}", self.path, self.taken);

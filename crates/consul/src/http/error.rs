@@ -40,14 +40,14 @@ impl ConsulError {
     }
 
     /// Converts an error about a body. `option` is the option in Consul's manual that limits its
-    /// size.
-    pub fn of_body(error: BodyError, option: &str) -> ConsulError {
+    /// size. `advice` follows Consul's text, which clients search for.
+    pub fn of_body(error: BodyError, option: &str, advice: &str) -> ConsulError {
         match error {
             BodyError::TooLarge { len, max } => ConsulError::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 format!(
                     "Request body({len} bytes) too large, max size: {max} bytes. \
-                     See https://www.consul.io/docs/agent/options.html#{option}."
+                     See https://www.consul.io/docs/agent/options.html#{option}.{advice}"
                 ),
             ),
             other => other.into(),

@@ -144,7 +144,8 @@ async fn values_have_a_limit_that_is_exact() {
     let over = api.put("/v1/kv/size", vec![b'x'; most + 1]).await;
     assert_eq!(over.status, 413);
     let text = "Request body(524289 bytes) too large, max size: 524288 bytes. \
-        See https://www.consul.io/docs/agent/options.html#kv_max_value_size.";
+        See https://www.consul.io/docs/agent/options.html#kv_max_value_size. \
+        Remora's setting is limits.value.";
     assert_eq!(over.body, text);
 }
 

@@ -22,7 +22,7 @@ pub enum DocumentError {
     Fetch(#[from] FetchError),
     #[error("{url} has more than {max} bytes")]
     TooLarge { url: String, max: usize },
-    #[error("{url} answers {status}")]
+    #[error("{url} returned {status}")]
     Status { url: String, status: StatusCode },
 }
 

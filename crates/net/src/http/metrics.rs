@@ -31,7 +31,7 @@ pub struct RequestTotals {
 
 impl HttpMetrics {
     pub fn new(metrics: &Metrics) -> HttpMetrics {
-        let help = "HTTP requests answered, by class of route and class of status";
+        let help = "HTTP requests handled, by class of route and class of status";
         let answered = metrics.register("http_requests", help, Family::default());
         let help = "Time until a response begins, by class of route, without requests that wait \
                     for a change or a lock";

@@ -110,7 +110,7 @@ pub async fn serve<S, B>(
     drop(listener);
     let all = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(limits.drain, all).await.is_err() {
-        tracing::warn!(left = connections.len(), "HTTP requests still under way were cut off");
+        tracing::warn!(left = connections.len(), "HTTP requests still in flight were aborted");
     }
     connections.shutdown().await;
 }
@@ -209,7 +209,7 @@ async fn handle_connection<S, B>(
     };
     // Clients cause resets, timeouts and invalid data, so operators need no warning.
     if let Err(error) = ended {
-        tracing::debug!(%error, "an HTTP connection ended early");
+        tracing::debug!(%error, "an HTTP connection closed early");
     }
 }
 

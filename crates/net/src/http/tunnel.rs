@@ -94,7 +94,7 @@ where
     ) -> Result<Response<Incoming>, Option<Box<Request<B>>>> {
         request_report(request.headers_mut());
         let mut response = self.0.try_send_request(request).await.map_err(|mut error| {
-            tracing::debug!(error = %error.error(), "the server has not answered a request");
+            tracing::debug!(error = %error.error(), "the server has not responded to a request");
             error.take_message().map(Box::new)
         })?;
         take_report(response.headers_mut());

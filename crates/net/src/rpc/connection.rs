@@ -142,7 +142,7 @@ async fn exchange_calls(open: OpenConnection, first: Call, queue: &mut mpsc::Rec
         Ok(()) => format!("the agent at {addr} closed the connection"),
         Err(error) => format!("the connection to the agent at {addr} broke: {error}"),
     };
-    tracing::debug!(%addr, why, "a connection between agents has ended");
+    tracing::debug!(%addr, why, "a connection between agents was closed");
     for (_, pending_call) in std::mem::take(&mut *pending.lock()) {
         let _ = pending_call.reply.send(Err(CallError::Lost(why.clone())));
     }

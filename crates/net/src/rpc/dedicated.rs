@@ -77,7 +77,7 @@ impl DedicatedConnection {
             }
         };
         timeout(within, answered).await.unwrap_or_else(|_| {
-            Err(CallError::Lost(format!("the agent at {addr} did not answer within {within:?}")))
+            Err(CallError::Lost(format!("the agent at {addr} did not respond within {within:?}")))
         })
     }
 }

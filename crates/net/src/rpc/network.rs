@@ -62,7 +62,7 @@ impl PeerNetwork for Tcp {
             // A silent name server is remembered, so that the next attempt asks another one first.
             let within = limits::RESOLVE;
             let late = |_| {
-                let why = format!("no answer within {within:?}");
+                let why = format!("no response within {within:?}");
                 Err(ResolveError { name: name.clone(), why })
             };
             let mut found = timeout(within, resolve(&name)).await.unwrap_or_else(late)?;

@@ -135,7 +135,7 @@ impl ConnectionPool {
                     "the agent at {to} could not be reached within {within:?}"
                 ))),
                 Err(_) => Err(CallError::Lost(format!(
-                    "the agent at {to} did not answer within {within:?}"
+                    "the agent at {to} did not respond within {within:?}"
                 ))),
             }
         }
@@ -155,7 +155,7 @@ impl ConnectionPool {
             return Err(CallError::NotSent("this agent is stopping".to_owned()));
         }
         let connection = self.connection(to, channel);
-        let busy = |_| CallError::NotSent(format!("too many calls to {to} are under way"));
+        let busy = |_| CallError::NotSent(format!("too many calls to {to} are in flight"));
         let permit = connection.permits.clone().try_acquire_owned().map_err(busy)?;
         let (reply, answer) = oneshot::channel();
         let stage = Arc::new(CallState::default());

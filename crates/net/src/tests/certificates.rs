@@ -165,7 +165,7 @@ async fn dates_and_purposes_of_an_authoritys_certificate_are_checked() {
     let agreed = files.agree("old", "old", "localhost", VERSIONS[1]).await;
     assert_eq!(error_text(&agreed[0]), "the certificate has expired at 2021-01-01T00:00:00Z");
     let agreed = files.agree("early", "early", "localhost", VERSIONS[1]).await;
-    assert!(error_text(&agreed[0]).starts_with("the certificate begins at"), "{agreed:?}");
+    assert!(error_text(&agreed[0]).contains("is not valid before"), "{agreed:?}");
     let agreed = files.agree("serving", "serving", "localhost", VERSIONS[1]).await;
     assert!(error_text(&agreed[1]).contains("extendedKeyUsage"), "{agreed:?}");
 }

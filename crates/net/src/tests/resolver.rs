@@ -210,7 +210,7 @@ async fn a_short_name_is_looked_for_below_each_domain_of_the_search_list() {
     assert_eq!(host.addresses("a.b").await, Ok(ips(&["10.0.0.3"])));
     assert_eq!(host.addresses("db.").await, Err("no such host".to_owned()));
     let broken = host.addresses("broken").await.unwrap_err();
-    assert!(broken.ends_with("answers SERVFAIL"), "{broken}");
+    assert!(broken.ends_with("returned SERVFAIL"), "{broken}");
     assert_eq!(host.addresses("half").await, Ok(ips(&["10.0.0.4"])));
 }
 

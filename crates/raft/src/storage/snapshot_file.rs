@@ -141,7 +141,7 @@ fn read_head(reader: &mut impl Read) -> io::Result<u32> {
 }
 
 fn read_meta(reader: &mut impl Read) -> io::Result<SnapshotMeta> {
-    let short = |_| SnapshotError::Garbled("it ends too early".to_owned());
+    let short = |_| SnapshotError::Garbled("it is truncated".to_owned());
     let mut len = [0; 4];
     reader.read_exact(&mut len).map_err(short)?;
     let len = u32::from_le_bytes(len);

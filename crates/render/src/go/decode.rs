@@ -88,7 +88,7 @@ impl<'de, const IS_JSON: bool> Visitor<'de> for Reader<IS_JSON> {
             entries.next_entry()?
         {
             let key = Key::of(&key).ok_or_else(|| {
-                serde::de::Error::custom("the key of a map must be a text, number or boolean")
+                serde::de::Error::custom("the key of a map must be a string, number or boolean")
             })?;
             map.insert(key, value);
         }

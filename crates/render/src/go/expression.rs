@@ -164,7 +164,7 @@ impl<'t> Machine<'t> {
                 let is_it = |item: &Value| item.as_text() == tag;
                 Some(match tag {
                     Some(_) => Ok(Value::Bool(list.items.iter().any(is_it))),
-                    None => Err("a text is needed".into()),
+                    None => Err("a string is required".into()),
                 })
             }
             _ => None,

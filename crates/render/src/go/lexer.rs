@@ -144,7 +144,7 @@ impl<'a> Lexer<'a> {
 
     fn comment(&mut self) -> Result<bool, SyntaxError> {
         let Some(end) = self.rest().find("*/") else {
-            return self.fail("the comment has no end: `*/` is missing");
+            return self.fail("unterminated comment: `*/` is missing");
         };
         self.skip(end + 2);
         match self.closing() {
@@ -164,7 +164,7 @@ impl<'a> Lexer<'a> {
             }
             let Some(c) = self.rest().chars().next() else {
                 let right = &self.delimiters.right;
-                let what = format!("the action has no end: `{right}` is missing");
+                let what = format!("unterminated action: `{right}` is missing");
                 return Err(SyntaxError { line: opened, what });
             };
             if SPACES.contains(&c) {
@@ -230,7 +230,7 @@ impl<'a> Lexer<'a> {
         let rest = self.rest().get(1..).unwrap_or_default();
         let end = if quote == '`' { rest.find('`') } else { literal::end_of_quoted(rest, '"') };
         let Some(quoted) = end.and_then(|end| self.rest().get(..end + 2)) else {
-            return self.fail(format!("the string has no end: `{quote}` is missing"));
+            return self.fail(format!("unterminated string: `{quote}` is missing"));
         };
         let bytes = match literal::string(quoted) {
             Ok(bytes) => bytes,

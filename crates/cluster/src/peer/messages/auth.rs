@@ -107,7 +107,7 @@ impl LoggedIn {
 pub enum JwtLoginError {
     #[error("there is no such auth method")]
     NoMethod,
-    #[error("no binding rule fits")]
+    #[error("no binding rule matches")]
     Denied,
     /// The JWT or the result of the binding rules is invalid, or the token could not be created.
     #[error("{0}")]

@@ -41,17 +41,21 @@ pub enum AdminError {
 }
 
 impl AdminError {
-    /// Returns the error of an agent that is not a server, which names the servers that it knows.
+    /// Returns the error of an agent that is not a server, which lists the servers that are alive.
     pub(crate) fn not_server(state: &State) -> AdminError {
-        let known: Vec<String> = state.servers().map(place).collect();
+        // A new cluster has no heartbeats yet.
+        let any_alive = state.servers().any(|server| state.is_alive(server));
+        let alive = state.servers().filter(|server| !any_alive || state.is_alive(server));
+        let known: Vec<String> = alive.map(place).collect();
         let ask = if known.is_empty() { "a server".to_owned() } else { known.join(", ") };
         AdminError::NotServer(ask)
     }
 }
 
+/// Includes the host, because the URL may be a loopback address that works only there.
 fn place(server: &Arc<Member>) -> String {
     match server.client_urls.first() {
-        Some(url) => format!("{} ({url})", server.name),
+        Some(url) => format!("{} ({url} on {})", server.name, server.peer_addr.ip()),
         None => format!("{} (on {})", server.name, server.peer_addr.ip()),
     }
 }
@@ -64,7 +68,7 @@ impl From<CommandRejected> for AdminError {
 
 pub const NO_OTHER_VOTER: &str = "there is no other voter to transfer leadership to";
 const NO_TRANSFEREE: &str =
-    "no other server has answered the leader yet, so none can take over the leadership";
+    "no other server has responded to the leader yet, so none can take over the leadership";
 
 /// Sends a request to the leader. Retries until a timeout while there is no leader, or while the
 /// leader changes or is not ready.
@@ -154,7 +158,7 @@ impl Server {
             Some(to) if status.voters.contains(&to) => to,
             Some(to) => {
                 return AdminResponse::Refused(format!(
-                    "server {to} does not vote, so it cannot lead"
+                    "server {to} does not vote, so it cannot become the leader"
                 ));
             }
             None if status.voters.len() > 1 => {

@@ -129,7 +129,7 @@ pub async fn run(
             }
             ChecksumVerdict::Split => {
                 let text = "the servers' states differ, and no majority of them is equal: compare \
-                            backups of each by hand";
+                            a backup of each";
                 tracing::error!(at = at.index, "{text}");
                 status_board.set(SUBJECT, Level::Failed, text);
             }

@@ -51,7 +51,7 @@ impl LeaderTasks {
     pub fn new(raft: RaftHandle, replica: Replica, metrics: &Metrics) -> LeaderTasks {
         let batches = metrics.register(
             "cluster_confirmations",
-            "Batches of heartbeats and read-index requests answered as the leader",
+            "Batches of heartbeats and read-index requests handled as the leader",
             Counter::default(),
         );
         // Signals of replayed entries are discarded. The table below starts from the state.

@@ -40,8 +40,8 @@ pub enum RemovalError {
     )]
     LastVoter(NodeId),
     #[error(
-        "without server {id}, {left} would vote and only {answer} of them answer now: \
-         the cluster would stand still; bring them back, or remove those that are gone first"
+        "without server {id}, {left} would vote and only {answer} of them are alive: \
+         the cluster would lose its quorum; restart the others, or remove the failed ones first"
     )]
     NoQuorum { id: NodeId, left: usize, answer: usize },
 }

@@ -57,7 +57,7 @@ impl fmt::Display for VoterChange {
                 write!(f, "remove server {id} from Raft: it is not a member")
             }
             VoterChange::RemoveMember(id) => {
-                write!(f, "remove server {id}: it was silent for too long")
+                write!(f, "remove server {id}: it was unreachable for too long")
             }
         }
     }

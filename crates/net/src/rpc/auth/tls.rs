@@ -284,12 +284,12 @@ pub fn describe_tls_error(error: io::Error) -> io::Error {
             );
         }
         Some(Error::AlertReceived(alert)) => {
-            format!("the peer aborted the TLS handshake ({alert:?}): is an agent of Remora there?")
+            format!("the peer aborted the TLS handshake ({alert:?}): is that a Remora agent?")
         }
         Some(Error::General(why)) => why.clone(),
         Some(other) => other.to_string(),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "the peer closed the connection: is an agent of Remora there?".to_owned()
+            "the peer closed the connection: is that a Remora agent?".to_owned()
         }
         None => return error,
     };

@@ -288,7 +288,7 @@ fn begin(
     spare_size: usize,
 ) -> Result<Current, WalError> {
     let spare = if size == spare_size { spares.take() } else { spares.take_new(size) };
-    let spare = spare.map_err(WalError::grow("make the next segment in", dir))?;
+    let spare = spare.map_err(WalError::grow("create the next segment in", dir))?;
     let file = disk.open(&spare).map_err(WalError::io("open", &spare))?;
     let begun = file.write_at(&header.encode(), 0).and_then(|()| file.sync());
     begun.map_err(WalError::grow("begin", &spare)).inspect_err(|_| {

@@ -91,7 +91,7 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     };
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if name.is_empty() || !name.chars().all(is_word) {
-        return Err(format!("{text:?} does not name a service: use \"tag.name|status\"").into());
+        return Err(format!("{text:?} does not specify a service: use \"tag.name|status\"").into());
     }
     let session = m.session;
     session.read(Dependency::Service(Folded::new(name)))?;

@@ -33,7 +33,7 @@ pub(super) static TABLES: &[&[Function]] = &[
 ];
 
 const RANDOM: &str = "its result is random, so the file would change with each rendering";
-const KEYS: &str = "templates make no keys and certificates";
+const KEYS: &str = "templates cannot generate keys or certificates";
 
 static MISSING: &[Function] = &[
     missing("randAlphaNum", RANDOM),
