@@ -5,6 +5,8 @@ mod cluster;
 mod credentials;
 mod drain;
 mod health;
+mod key_access;
+mod keys;
 mod locks;
 mod probes;
 mod problems;
@@ -100,6 +102,7 @@ pub fn router(parts: AdminParts) -> Router {
         .merge(cluster::routes(&parts))
         .route_layer(map_request(reject_forwarded))
         // The routes from here on depend on keys, so edges with policies forward them.
+        .route("/status/keys", get(keys::list))
         .route("/status/locks", get(locks::list))
         .with_state(parts)
 }

@@ -182,6 +182,8 @@ async fn locks_list_holder_and_waiters() {
     assert!(fence.as_u64() > Some(1), "{locks}");
     let expected = json!([{
         "name": "jobs/nightly", "fence": fence, "holder": "worker 7", "lease": "7", "waiting": 1,
+        "key64": "am9icy9uaWdodGx5Lzc=", "ttl": 60,
+        "release": {"keys": 1, "deletes_keys": true, "lock_delay": 0.0},
     }]);
     assert_eq!(locks, expected);
 }

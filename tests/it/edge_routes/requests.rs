@@ -74,6 +74,7 @@ pub fn consul(session: &str) -> Vec<Sample> {
             samples.extend(targets.map(|target| sample(method, target, body)));
         }
     }
+    samples.push(sample("GET", "/status/keys?search=o", ""));
     samples.push(sample("GET", "/status/locks", ""));
     samples
 }

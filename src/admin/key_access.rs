@@ -1,0 +1,68 @@
+//! What the routes about keys share: who asks, and which agent can answer.
+
+use axum::body::Body;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response, StatusCode};
+
+use remora_access::{Authorizer, Caller, RequiredPermission};
+use remora_cluster::Credential;
+use remora_forward::{Lifetime, Subject};
+use remora_model::KeyRange;
+use remora_state::Key;
+
+use super::credentials::TokenParam;
+use super::{AdminParts, TEXT, build_response};
+
+/// How a request about keys proceeds.
+pub enum Admission {
+    /// This agent holds all keys, and answers the caller itself.
+    Local(Caller),
+    /// The response of a server, or an error.
+    Answered(Response<Body>),
+}
+
+/// Authenticates a request, or forwards it if this agent is an edge with policies. As in `/v1/kv`,
+/// a request without a token has the agent's default token.
+pub async fn admit(
+    parts: &AdminParts,
+    token_param: &TokenParam,
+    mut head: Parts,
+    lifetime: Lifetime,
+) -> Admission {
+    let mut credential = token_param.credential(&head.headers);
+    if credential == Credential::Nothing
+        && let Some(token) = parts.forwarder.default_token(&head.extensions)
+        && let Ok(header) = HeaderValue::from_str(&token)
+    {
+        head.headers.insert("x-consul-token", header);
+        credential = Credential::Token(token);
+    }
+    let unavailable = |why: String| {
+        Admission::Answered(build_response(parts, StatusCode::SERVICE_UNAVAILABLE, TEXT, why))
+    };
+    match parts.forwarder.is_needed(&Subject::Keys).await {
+        Ok(false) => Admission::Local(parts.caller(&credential).await),
+        Ok(true) => {
+            let request = || Request::from_parts(head.clone(), Body::empty());
+            match parts.forwarder.read(request, lifetime).await {
+                Ok(response) => Admission::Answered(response),
+                Err(error) => unavailable(error.to_string()),
+            }
+        }
+        Err(error) => unavailable(error.to_string()),
+    }
+}
+
+/// Returns whether the caller may read a key, by its ACL rules or its roles.
+pub fn may_read(authorizer: &Authorizer<'_>, key: &Key) -> bool {
+    // A denial by ACL rules formats a message, which a scan would do for every hidden key.
+    if authorizer.uses_acl_rules() {
+        return authorizer.sees_key(key);
+    }
+    authorizer.may(RequiredPermission::Read(&KeyRange::one(key.clone()))).is_ok()
+}
+
+/// Returns whether the caller may write a key.
+pub fn may_write(authorizer: &Authorizer<'_>, key: &Key) -> bool {
+    authorizer.may(RequiredPermission::Write(&KeyRange::one(key.clone()))).is_ok()
+}

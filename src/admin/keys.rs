@@ -1,0 +1,275 @@
+//! `/status/keys`: one page of a folder or of a search, or the metadata of one key.
+//!
+//! The route never returns a value. Values are read through Consul's and etcd's APIs alone.
+
+mod listing;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Query, State};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::request::Parts;
+use http::{Response, StatusCode};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use remora_access::{Authorizer, Caller, Denied, RequiredPermission};
+use remora_forward::Lifetime;
+use remora_lifecycle::run_blocking;
+use remora_model::{KeyRange, Revision};
+use remora_net::http::url;
+use remora_state::{Key, KeyRow, Topic};
+
+use super::credentials::TokenParam;
+use super::key_access::{self, Admission, may_read, may_write};
+use super::{AdminParts, TEXT, build_response, json};
+use listing::{Entry, Selection};
+
+/// Maximum time for which a request with `wait` is held.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+
+/// Limits the scans that run at once, so that they cannot take all cores. Other requests queue.
+static SCANS: Semaphore = Semaphore::const_new(2);
+
+#[derive(Deserialize)]
+pub struct WaitParam {
+    /// The `marker` of an earlier response. The request is held while it is still current.
+    wait: Option<Revision>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum KeysError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    #[error("the keys could not be listed: {0}")]
+    Interrupted(#[from] std::io::Error),
+}
+
+/// The keys that a request is about.
+#[derive(Clone)]
+enum Target {
+    Key(Key),
+    Prefix(Key),
+}
+
+#[derive(Serialize)]
+struct Page {
+    /// Changes when a key of the target is written or deleted, but not with writes elsewhere.
+    marker: Revision,
+    /// False if the caller may not read all of the target, so that keys may be hidden. It follows
+    /// from the permissions alone, and does not reveal whether such keys exist.
+    complete: bool,
+    /// True if the caller may write all of the target.
+    writable: bool,
+    /// True if the caller may write the prefix itself as a key, or a readable key below it.
+    partly_writable: bool,
+    /// The number of readable keys at any depth, and the size of their values in bytes.
+    keys: usize,
+    size: usize,
+    /// The number of entries on all pages.
+    total: usize,
+    offset: usize,
+    entries: Vec<EntryJson>,
+}
+
+#[derive(Serialize)]
+struct EntryJson {
+    /// The whole name. Bytes that are not UTF-8 are replaced; `key64` has the exact name.
+    key: String,
+    key64: String,
+    folder: bool,
+    keys: usize,
+    size: usize,
+    revision: Revision,
+    #[serde(flatten)]
+    details: Option<KeyDetails>,
+}
+
+/// What only a key has. Numbers of 64 bits are decimal strings, which JavaScript does not round.
+#[derive(Serialize)]
+struct KeyDetails {
+    created: Revision,
+    version: i64,
+    flags: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<String>,
+}
+
+/// Responds with the keys that the caller may read.
+pub async fn list(
+    State(parts): State<Arc<AdminParts>>,
+    Query(token_param): Query<TokenParam>,
+    Query(WaitParam { wait }): Query<WaitParam>,
+    Query(selection): Query<Selection>,
+    head: Parts,
+) -> Response<Body> {
+    let target = Target::parse(head.uri.query().unwrap_or_default());
+    let lifetime = if wait.is_some() { Lifetime::Long } else { Lifetime::Short };
+    let caller = match key_access::admit(&parts, &token_param, head, lifetime).await {
+        Admission::Local(caller) => caller,
+        Admission::Answered(response) => return response,
+    };
+    let page = async {
+        let target = target?;
+        selection.validate().map_err(KeysError::Invalid)?;
+        if let Some(marker) = wait {
+            parts.cluster.snapshot().authorizer(&caller)?;
+            wait_for_change(&parts, &target, marker).await?;
+        }
+        let state = parts.cluster.snapshot();
+        scan(move || read_page(&state, &caller, &target, &selection)).await?
+    };
+    match page.await {
+        Ok(page) => json(&parts, &page),
+        Err(error) => {
+            let status = match error {
+                KeysError::Invalid(_) => StatusCode::BAD_REQUEST,
+                KeysError::Denied(_) => StatusCode::FORBIDDEN,
+                KeysError::Interrupted(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            };
+            build_response(&parts, status, TEXT, error.to_string())
+        }
+    }
+}
+
+/// Runs work that may visit every key, off the threads of the runtime.
+async fn scan<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, KeysError> {
+    // The work owns the permit, because it continues if the client disconnects.
+    let permit = SCANS.acquire().await;
+    let result = run_blocking(move || {
+        let _permit = permit;
+        work()
+    });
+    Ok(result.await?)
+}
+
+/// Returns when the target's marker is not `known`, after `MAX_WAIT`, or when the agent stops.
+async fn wait_for_change(
+    parts: &AdminParts,
+    target: &Target,
+    known: Revision,
+) -> Result<(), KeysError> {
+    let mut watch = parts.cluster.watch([target.topic()]);
+    let state = parts.cluster.snapshot();
+    let target = target.clone();
+    if scan(move || target.marker(&state)).await? == known {
+        parts.context.shutdown.or(timeout(MAX_WAIT, watch.changed())).await;
+    }
+    Ok(())
+}
+
+impl Target {
+    /// Reads `key` or `prefix` from a query string. They are bytes, which `Query` cannot decode.
+    fn parse(query: &str) -> Result<Target, KeysError> {
+        let param = |name: &str| {
+            let encoded = query.split('&').find_map(|pair| pair.strip_prefix(name))?;
+            let decoded = url::decode(encoded, true).map(|bytes| Key::from(bytes.into_owned()));
+            Some(decoded.map_err(|_| KeysError::Invalid(format!("invalid escape after {name}"))))
+        };
+        match (param("key=").transpose()?, param("prefix=").transpose()?) {
+            (Some(_), Some(_)) => Err(KeysError::Invalid("specify key or prefix, not both".into())),
+            (Some(key), None) => Ok(Target::Key(key)),
+            (None, prefix) => Ok(Target::Prefix(prefix.unwrap_or_default())),
+        }
+    }
+
+    fn name(&self) -> &Key {
+        match self {
+            Target::Key(name) | Target::Prefix(name) => name,
+        }
+    }
+
+    fn range(&self) -> KeyRange {
+        match self {
+            Target::Key(key) => KeyRange::one(key.clone()),
+            Target::Prefix(prefix) => KeyRange::prefix(prefix),
+        }
+    }
+
+    fn topic(&self) -> Topic {
+        match self {
+            Target::Key(key) => Topic::Key(key.clone()),
+            Target::Prefix(prefix) => Topic::Prefix(prefix.clone()),
+        }
+    }
+
+    fn marker(&self, state: &remora_state::State) -> Revision {
+        match self {
+            Target::Key(key) => state.key_changed(key),
+            Target::Prefix(prefix) => state.prefix_changed(prefix),
+        }
+    }
+}
+
+fn read_page(
+    state: &remora_state::State,
+    caller: &Caller,
+    target: &Target,
+    selection: &Selection,
+) -> Result<Page, KeysError> {
+    let authorizer: Authorizer<'_> = state.authorizer(caller)?;
+    let range = target.range();
+    let access = authorizer.may(RequiredPermission::Read(&range));
+    let complete = access.is_ok();
+    if matches!(target, Target::Key(_)) {
+        access?;
+    }
+    let readable =
+        || state.keys_in(&range).filter(|(key, _)| complete || may_read(&authorizer, key));
+    let listing =
+        listing::list(readable().map(|(key, row)| (key, &**row)), target.name(), selection);
+    let writable = authorizer.may(RequiredPermission::Write(&range)).is_ok();
+    let partly_writable = writable
+        || may_write(&authorizer, target.name())
+        || readable().any(|(key, _)| may_write(&authorizer, key));
+    Ok(Page {
+        marker: target.marker(state),
+        complete,
+        writable,
+        partly_writable,
+        keys: listing.keys,
+        size: listing.size,
+        total: listing.total,
+        offset: listing.offset,
+        entries: listing.entries.iter().map(EntryJson::new).collect(),
+    })
+}
+
+impl EntryJson {
+    fn new(entry: &Entry<'_>) -> EntryJson {
+        EntryJson {
+            key: String::from_utf8_lossy(entry.name).into_owned(),
+            key64: STANDARD.encode(entry.name),
+            folder: entry.row.is_none(),
+            keys: entry.keys,
+            size: entry.size,
+            revision: entry.revision,
+            details: entry.row.map(KeyDetails::new),
+        }
+    }
+}
+
+impl KeyDetails {
+    fn new(row: &KeyRow) -> KeyDetails {
+        KeyDetails {
+            created: row.create,
+            version: row.version,
+            flags: row.flags.to_string(),
+            lease: (!row.lease.is_none()).then(|| row.lease.0.to_string()),
+            session: row.holder().map(|session| session.to_string()),
+        }
+    }
+}
