@@ -1,6 +1,7 @@
 //! The agent's own endpoints: `/livez`, `/readyz`, `/metrics`, `/status`, and `/admin/`.
 
 mod agent;
+mod caller;
 mod cluster;
 mod credentials;
 mod drain;
@@ -95,6 +96,7 @@ pub fn router(parts: AdminParts) -> Router {
         .route("/readyz/{check}", ready)
         .route("/metrics", any(metrics))
         .route("/status", get(status::show))
+        .route("/status/caller", get(caller::describe).post(caller::check))
         .route("/status/stream", get(status_stream::stream))
         .route("/admin/agent/drain", post(drain::drain))
         .merge(agent::routes(&parts))

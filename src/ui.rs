@@ -41,19 +41,40 @@ macro_rules! assets {
     };
 }
 
-static ASSETS: [Asset; 12] = assets! {
+static ASSETS: &[Asset] = &assets! {
+    // The frame
     "index.html" HTML
     "style.css" STYLE
     "app.js" SCRIPT
     "api.js" SCRIPT
+    "dialog.js" SCRIPT
     "dom.js" SCRIPT
+    "format.js" SCRIPT
+    "permissions.js" SCRIPT
+    "route.js" SCRIPT
+    "shell.js" SCRIPT
+    "table.js" SCRIPT
+    "token.js" SCRIPT
+    "widgets.js" SCRIPT
+    // Overview and upstreams
+    "traffic.css" STYLE
     "overview.js" SCRIPT
-    "services.js" SCRIPT
-    "keys.js" SCRIPT
     "upstreams.js" SCRIPT
-    "files.js" SCRIPT
+    // Services and nodes
+    "catalog.css" STYLE
+    "services.js" SCRIPT
+    "service.js" SCRIPT
     "nodes.js" SCRIPT
+    "node.js" SCRIPT
+    // Keys and locks
+    "keys.css" STYLE
+    "keys.js" SCRIPT
+    "locks.js" SCRIPT
+    // Access, files and log
     "access.js" SCRIPT
+    "access-dialogs.js" SCRIPT
+    "files.js" SCRIPT
+    "log.js" SCRIPT
 };
 
 /// The files as gzip, in their order. They are compressed when a browser first asks for one.
@@ -124,6 +145,15 @@ mod tests {
     #[test]
     fn the_whole_page_is_small() {
         let size: usize = COMPRESSED.iter().map(Bytes::len).sum();
-        assert!(size < 30 * 1024, "{size} bytes");
+        assert!(size < 70_000, "{size} bytes");
+    }
+
+    #[test]
+    fn every_file_is_served() {
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/ui/assets");
+        for file in std::fs::read_dir(directory).unwrap() {
+            let name = file.unwrap().file_name();
+            assert!(ASSETS.iter().any(|asset| name == asset.name), "{name:?}");
+        }
     }
 }

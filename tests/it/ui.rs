@@ -9,12 +9,12 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
 }
 
-/// Runs a test of `page.py` with the addresses of agents.
-fn play(test: &str, agents: &[&Agent]) {
+/// Runs a test of `ui/SCRIPT.py` with the addresses of agents.
+fn play(script: &str, test: &str, agents: &[&Agent]) {
     let axe = root().join("target/python/axe_playwright_python/axe.min.js");
     assert!(axe.is_file(), "{}: scripts/test installs it", axe.display());
     let output = kill_at_exit(&mut Command::new("python3"))
-        .arg(root().join("tests/it/ui/page.py"))
+        .arg(root().join(format!("tests/it/ui/{script}.py")))
         .arg(test)
         .args(agents.iter().map(|agent| agent.spec.loopback.http()))
         .env("AXE", axe)
@@ -52,17 +52,22 @@ fn server_with_sample_data(name: &str) -> Agent {
 
 #[test]
 fn every_page_is_accessible_in_both_themes_and_on_a_phone() {
-    play("accessible", &[&server_with_sample_data("axe")]);
+    play("frame", "accessible", &[&server_with_sample_data("axe")]);
 }
 
 #[test]
-fn an_operator_sees_problems_and_fixes_them() {
-    play("mend", &[&server_with_sample_data("mend")]);
+fn files_and_log_show_this_agent_and_control_it() {
+    play("frame", "files_and_log", &[&server_with_sample_data("files")]);
 }
 
 #[test]
-fn import_writes_values_and_flags_unchanged_or_nothing() {
-    play("import_keys", &[&Agent::start(AgentSpec::server("import"))]);
+fn tables_keep_their_state_in_the_url_and_commands_are_quoted() {
+    play("frame", "tables_and_commands", &[&Agent::start(AgentSpec::server("tables"))]);
+}
+
+#[test]
+fn not_permitted_never_looks_empty_and_tokens_are_managed() {
+    play("frame", "access", &[&server_with_sample_data("access")]);
 }
 
 #[test]
@@ -70,7 +75,7 @@ fn a_sidecar_without_its_cluster_says_how_old_its_view_is() {
     let server = server_with_sample_data("lost");
     let edge = Agent::start(AgentSpec::edge("sidecar", vec![server.spec.loopback.peer()]));
     server.pause();
-    play("cut_off", &[&edge]);
+    play("frame", "cut_off", &[&edge]);
     server.resume();
 }
 

@@ -252,6 +252,24 @@ impl Authorizer<'_> {
         }
     }
 
+    /// Returns whether no list of the resource hides anything from the caller.
+    pub fn sees_all(&self, resource: Resource) -> bool {
+        match &self.0 {
+            _ if resource == Resource::Key => {
+                self.may(RequiredPermission::Read(&KeyRange::prefix(&bytes::Bytes::new()))).is_ok()
+            }
+            CallerState::Token(grants) => grants.allows_all(resource, Level::Read),
+            CallerState::Unauthenticated { anonymous_rules: Some(grants), .. }
+            | CallerState::User { anonymous_rules: Some(grants), .. }
+                if Area::of(resource, Level::Read) == Area::Catalog =>
+            {
+                grants.allows_all(resource, Level::Read)
+            }
+            // Without rules, the name makes no difference.
+            _ => self.sees(resource, ""),
+        }
+    }
+
     /// Returns whether a key belongs in the caller's result. A token sees the keys that it may
     /// read. A user may read the whole range, or the request was denied before.
     pub fn sees_key(&self, key: &[u8]) -> bool {

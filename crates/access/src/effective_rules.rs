@@ -46,9 +46,15 @@ impl EffectiveRules {
     /// that can contain no key is treated as its first key.
     pub fn allows_range(&self, range: &KeyRange, level: Level) -> bool {
         let allows = |key: &[u8]| self.allows(Resource::Key, key, level);
-        let edges = || self.rules.iter().flat_map(|rules| rules.key_edges());
+        let edges = || self.rules.iter().flat_map(|rules| rules.edges(Resource::Key));
         let one = range.end.is_empty() || range.is_empty();
         allows(&range.key) && (one || edges().filter(|key| range.contains(key)).all(|k| allows(&k)))
+    }
+
+    /// Returns whether every name of the resource is allowed, including names that do not exist.
+    pub fn allows_all(&self, resource: Resource, level: Level) -> bool {
+        let mut edges = self.rules.iter().flat_map(|rules| rules.edges(resource));
+        self.allows(resource, b"", level) && edges.all(|name| self.allows(resource, &name, level))
     }
 
     /// Returns whether these are the rules of requests without a token.
@@ -101,6 +107,25 @@ mod tests {
         assert!(
             effective_rules(Rules::default(), true).allows_range(&range("\0", "\0"), Level::Write)
         );
+    }
+
+    #[test]
+    fn all_names_are_allowed_unless_a_rule_or_the_default_excludes_one() {
+        let every = || Rules::default().with_prefix(Resource::Service, "", Level::Read);
+        let table = [
+            (Rules::default(), true, true),
+            (Rules::default(), false, false),
+            (every(), false, true),
+            (every().with(Resource::Node, "db", Level::Deny), false, true),
+            (every().with(Resource::Service, "db", Level::Deny), false, false),
+            (every().with_prefix(Resource::Service, "db", Level::Deny), true, false),
+            (Rules::default().with(Resource::Service, "", Level::Read), false, false),
+            (Rules::default().with_prefix(Resource::Service, "web", Level::Read), false, false),
+        ];
+        for (rules, default_allow, expected) in table {
+            let grants = effective_rules(rules, default_allow);
+            assert_eq!(grants.allows_all(Resource::Service, Level::Read), expected, "{grants:?}");
+        }
     }
 
     #[test]

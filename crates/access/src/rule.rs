@@ -193,10 +193,10 @@ impl Rules {
         self.0.get(&resource).is_some_and(|named| named.prefix.contains_key(&[][..]))
     }
 
-    /// Returns the keys at which the applicable rule can change, in no order. All keys between two
-    /// neighbours of them are treated like the lower one.
-    pub fn key_edges(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
-        let named = self.0.get(&Resource::Key).into_iter();
+    /// Returns the names at which the applicable rule can change, in no order. All names between
+    /// two neighbours of them are treated like the lower one.
+    pub fn edges(&self, resource: Resource) -> impl Iterator<Item = Vec<u8>> + '_ {
+        let named = self.0.get(&resource).into_iter();
         named.flat_map(|named| {
             let exact =
                 named.exact.keys().flat_map(|key| [key.clone(), [key, &b"\0"[..]].concat()]);

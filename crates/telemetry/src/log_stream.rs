@@ -1,5 +1,6 @@
-//! Streams log lines to watchers.
+//! Streams log lines to watchers, and keeps the most recent ones.
 
+use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
@@ -17,6 +18,11 @@ use remora_model::limits;
 
 use super::logging::QUIET;
 use super::output::dropped_output;
+
+/// Number of recent lines that are kept for new subscribers.
+pub const RECENT_LOG_LINES: usize = 200;
+/// Verbosity of the recent lines. More would cost time on every request while nobody watches.
+const RECENT_VERBOSITY: Verbosity = Verbosity::Info;
 
 /// The level of a log line; more verbose is greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,6 +95,8 @@ impl LogLine {
 }
 
 type Handle = reload::Handle<EnvFilter, Registry>;
+/// Locked while a line is sent, so that a new subscriber gets each line exactly once.
+type Recent = Arc<Mutex<VecDeque<Arc<LogLine>>>>;
 
 /// The log of this process, for subscribers.
 #[derive(Debug, Clone)]
@@ -99,6 +107,7 @@ pub struct Logs {
 #[derive(Debug)]
 struct Shared {
     lines: broadcast::Sender<Arc<LogLine>>,
+    recent: Recent,
     filter: Handle,
     /// The verbosity of each subscriber.
     verbosities: Mutex<Vec<Verbosity>>,
@@ -114,11 +123,21 @@ impl Logs {
 
     /// Subscribes to new lines. Returns none if there are too many subscribers.
     pub fn watch(&self, verbosity: Verbosity) -> Option<LogWatch> {
+        let mut watch = self.watch_with_recent(verbosity)?;
+        watch.backlog = VecDeque::new();
+        Some(watch)
+    }
+
+    /// Like [`Logs::watch`], but starts with the recent lines.
+    pub fn watch_with_recent(&self, verbosity: Verbosity) -> Option<LogWatch> {
         let Some(shared) = self.shared.clone() else {
             let (_, lines) = broadcast::channel(1);
-            return Some(LogWatch { verbosity, lines, shared: None });
+            return Some(LogWatch { verbosity, backlog: VecDeque::new(), lines, shared: None });
         };
+        let recent = shared.recent.lock();
         let lines = shared.lines.subscribe();
+        let backlog = recent.iter().filter(|line| line.verbosity <= verbosity).cloned().collect();
+        drop(recent);
         let mut verbosities = shared.verbosities();
         if verbosities.len() >= limits::MONITORS {
             return None;
@@ -126,7 +145,7 @@ impl Logs {
         verbosities.push(verbosity);
         shared.set(&verbosities);
         drop(verbosities);
-        Some(LogWatch { verbosity, lines, shared: Some(shared) })
+        Some(LogWatch { verbosity, backlog, lines, shared: Some(shared) })
     }
 }
 
@@ -137,19 +156,21 @@ impl Shared {
 
     /// Sets the filter to the greatest verbosity that a subscriber wants.
     fn set(&self, verbosities: &[Verbosity]) {
-        let filter = match verbosities.iter().max() {
-            None => EnvFilter::new("off"),
-            Some(most) => EnvFilter::new(format!("{QUIET},{}", most.word())),
-        };
         // Fails only once the tracing subscriber is gone, and no more lines are written.
-        let _ = self.filter.reload(filter);
+        let _ = self.filter.reload(filter(verbosities));
     }
+}
+
+fn filter(verbosities: &[Verbosity]) -> EnvFilter {
+    let max = verbosities.iter().copied().fold(RECENT_VERBOSITY, Verbosity::max);
+    EnvFilter::new(format!("{QUIET},{}", max.word()))
 }
 
 /// A subscription to the log. Lines that it does not read in time are dropped, and counted.
 #[derive(Debug)]
 pub struct LogWatch {
     verbosity: Verbosity,
+    backlog: VecDeque<Arc<LogLine>>,
     lines: broadcast::Receiver<Arc<LogLine>>,
     shared: Option<Arc<Shared>>,
 }
@@ -168,6 +189,9 @@ impl Drop for LogWatch {
 impl LogWatch {
     /// Returns the next line; none once the log has ended.
     pub async fn next(&mut self) -> Option<Arc<LogLine>> {
+        if let Some(line) = self.backlog.pop_front() {
+            return Some(line);
+        }
         loop {
             match self.lines.recv().await {
                 Ok(line) if line.verbosity <= self.verbosity => return Some(line),
@@ -190,16 +214,22 @@ impl LogWatch {
 /// The layer that sends events to the subscribers.
 pub(super) struct Tap {
     lines: broadcast::Sender<Arc<LogLine>>,
+    recent: Recent,
     dropped: Counter,
 }
 
 /// Returns the layer, and the log that it writes to.
 pub(super) fn tap() -> (impl Layer<Registry> + Send + Sync + 'static, Logs) {
     let (lines, _) = broadcast::channel(limits::MONITOR_LINES);
-    let off = EnvFilter::new("off");
-    let (filter, handle) = reload::Layer::new(off);
-    let shared = Shared { lines: lines.clone(), filter: handle, verbosities: Mutex::default() };
-    let tap = Tap { lines, dropped: dropped_output("monitor") };
+    let (filter, handle) = reload::Layer::new(filter(&[]));
+    let recent = Recent::default();
+    let shared = Shared {
+        lines: lines.clone(),
+        recent: recent.clone(),
+        filter: handle,
+        verbosities: Mutex::default(),
+    };
+    let tap = Tap { lines, recent, dropped: dropped_output("monitor") };
     (tap.with_filter(filter), Logs { shared: Some(Arc::new(shared)) })
 }
 
@@ -217,14 +247,22 @@ impl<S: Subscriber> Layer<S> for Tap {
         if self.lines.len() >= limits::MONITOR_LINES {
             self.dropped.inc();
         }
-        // There may be no subscribers left.
-        let _ = self.lines.send(Arc::new(LogLine {
+        let line = Arc::new(LogLine {
             verbosity: Verbosity::of(*meta.level()),
             at: SystemTime::now(),
             module: module(meta),
             message: recorded.message,
             fields: recorded.fields,
-        }));
+        });
+        let mut recent = self.recent.lock();
+        if line.verbosity <= RECENT_VERBOSITY {
+            if recent.len() == RECENT_LOG_LINES {
+                recent.pop_front();
+            }
+            recent.push_back(line.clone());
+        }
+        // There may be no subscribers.
+        let _ = self.lines.send(line);
     }
 }
 
@@ -310,6 +348,28 @@ mod tests {
         assert_eq!(others.len() + 1, limits::MONITORS);
         drop(others);
         assert!(logs.watch(Verbosity::Info).is_some());
+    }
+
+    #[tokio::test]
+    async fn a_subscriber_can_start_with_a_bounded_number_of_recent_lines() {
+        let (layer, logs) = tap();
+        let _set = tracing::subscriber::set_default(Registry::default().with(layer));
+        let _debug_watch = logs.watch(Verbosity::Debug).unwrap();
+        for n in 0..RECENT_LOG_LINES + 1 {
+            tracing::info!("{n}");
+            tracing::debug!("not kept");
+        }
+        tracing::warn!("old");
+        let mut all = logs.watch_with_recent(Verbosity::Debug).unwrap();
+        let mut warnings = logs.watch_with_recent(Verbosity::Warn).unwrap();
+        tracing::warn!("new");
+        for n in 2..RECENT_LOG_LINES + 1 {
+            assert_eq!(all.next().await.unwrap().message, n.to_string());
+        }
+        for watch in [&mut all, &mut warnings] {
+            assert_eq!(watch.next().await.unwrap().message, "old");
+            assert_eq!(watch.next().await.unwrap().message, "new");
+        }
     }
 
     #[tokio::test]

@@ -1,132 +1,151 @@
-// Locks, who may do what, and the log of this agent.
+// ACL tokens, policies and roles.
 
-import { curl, json, lines, live, remora, request, status } from "./api.js";
-import { draw } from "./app.js";
-import { action, command, h, plural, state } from "./dom.js";
+import { isOwnToken, newTokenDialog, revokeDialog, tokenName } from "./access-dialogs.js";
+import { live, status } from "./api.js";
+import { action } from "./dialog.js";
+import { h } from "./dom.js";
+import { caller, denied, noLeader } from "./permissions.js";
+import { href } from "./route.js";
+import { remora } from "./shell.js";
+import { table } from "./table.js";
+import {
+  badge, banner, card, command, empty, facts, link, loaded, mono, muted, output, padded, pageHeader, relativeTime,
+} from "./widgets.js";
 
-export function locks() {
-  const { data, error } = live("/status/locks", `${status.index} ${status.revision}`);
-  const row = ({ name, fence, holder, node, session, lease, waiting }) => {
-    const call = session ? ["PUT", `/v1/session/destroy/${session}`] : ["POST", "/v3/lease/revoke", { ID: lease }];
-    const facts = [`held by ${holder || session || `lease ${lease}`}`, node && `on ${node}`, `fencing token ${fence}`,
-      waiting > 0 && `${waiting} waiting`];
-    return h("li", { key: name },
-      h("span", { class: "row" }, h("span", { class: "what" }, h("b", null, name), " ", h("span", null, facts.filter(Boolean).join(" · ")))),
-      action("Release", () => ({
-        title: `Release ${name}`,
-        text: `The holder loses its ${session ? "session with all locks of it" : "lease with all keys of it"}. Make sure that it has stopped its work.`,
-        danger: true,
-        verb: "Release",
-        line: () => curl(...call),
-        run: async () => void (await request(...call)),
-      }), "danger"));
-  };
-  return [
-    h("h1", null, data ? plural(data.length, "lock") : "Locks"),
-    !data && h("p", { class: "quiet" }, error?.message ?? "Reading the locks…"),
-    h("ul", { class: "rows" }, data?.map(row) ?? []),
-    data?.length === 0 && h("p", { class: "quiet" }, "Nobody holds a lock."),
-  ];
+const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
+const MANAGEMENT = "00000000-0000-0000-0000-000000000001";
+/** Lists of thousands of tokens are not requested for each write to the cluster. */
+const REFRESH_MS = 3000;
+
+/** Reads from this agent's own state, which works without a leader. */
+const read = (path) => live(`/v1/acl/${path}?stale`, status.index, { every: REFRESH_MS });
+
+/** Returns the labels of what a token or a role grants, each with its URL if it has a page. */
+const grants = (holder) => [
+  ...(holder.Policies ?? []).map(({ ID, Name }) => [Name, href("access", ID)]),
+  ...(holder.Roles ?? []).map(({ Name }) => [`role: ${Name}`]),
+  ...(holder.ServiceIdentities ?? []).map(({ ServiceName }) => [`service: ${ServiceName}`]),
+  ...(holder.NodeIdentities ?? []).map(({ NodeName }) => [`node: ${NodeName}`]),
+];
+const grantLabels = (holder) => grants(holder).map(([label]) => label);
+const grantColumn = {
+  title: "Rights",
+  cell: (holder) => h("span", { class: "tags" },
+    grants(holder).map(([label, url]) => h(url ? "a" : "span", { class: "tag", href: url }, label)),
+    grants(holder).length === 0 && muted("none")),
+};
+const descriptionColumn = { title: "Description", kind: "wide", cell: ({ Description }) => Description };
+const hasPolicy = (holder, id) => holder.Policies?.some(({ ID }) => ID === id);
+const writeBlocker = () => denied("acl") ?? noLeader();
+
+function revokeButton(token, tokens) {
+  const isLastManager = () =>
+    hasPolicy(token, MANAGEMENT) && tokens.filter((other) => hasPolicy(other, MANAGEMENT)).length === 1;
+  const disabled = token.AccessorID === ANONYMOUS ? "The anonymous token is built in" : writeBlocker();
+  return action("Revoke", () => revokeDialog(token, isLastManager()), { danger: true, disabled });
 }
 
-const names = (list) => (list ?? []).map(({ Name, ServiceName, NodeName }) => Name ?? ServiceName ?? NodeName).join(", ");
-
-function token(one) {
-  const rights = [names(one.Policies), names(one.Roles), names(one.ServiceIdentities), names(one.NodeIdentities)].filter(Boolean);
-  const path = `/v1/acl/token/${one.AccessorID}`;
-  return h("li", { key: one.AccessorID },
-    h("span", { class: "row" }, h("span", { class: "what" }, h("b", null, one.Description || one.AccessorID), " ",
-      h("span", null, [rights.join(", ") || "no rights", one.ExpirationTime && `until ${one.ExpirationTime}`, one.AccessorID].filter(Boolean).join(" · ")))),
-    action("Revoke", () => ({
-      title: `Revoke ${one.Description || one.AccessorID}`,
-      text: "Requests with this token are rejected from now on.",
-      danger: true,
-      verb: "Revoke",
-      line: () => curl("DELETE", path),
-      run: async () => void (await request("DELETE", path)),
-    }), "danger"));
-}
-
-export function access() {
-  const tokens = live("/v1/acl/tokens", status.index);
-  const policies = live("/v1/acl/policies", status.index);
-  if (tokens.error?.status === 401) {
-    return [h("h1", null, "Access"), h("p", null, state("warning", "Everyone may do everything"), " who reaches a listener of this cluster. ACL tokens change that:"),
-      command(remora("acl", "enable"))];
-  }
-  if (!tokens.data) return [h("h1", null, "Access"), h("p", { class: "quiet" }, tokens.error?.message ?? "Reading the tokens…")];
-  const known = (policies.data ?? []).map(({ Name }) => Name);
-  const request_ = ({ description, policy }) => ["PUT", "/v1/acl/token", { Description: description, Policies: [{ Name: policy }] }];
-  return [
-    h("h1", null, plural(tokens.data.length, "token")),
-    h("ul", { class: "rows" }, tokens.data.map(token)),
-    h("p", { class: "buttons" }, action("New token", () => ({
-      title: "New token",
-      text: "Its secret is shown only once.",
-      fields: [{ name: "description", label: "What it is for" }, { name: "policy", label: "Policy", options: known }],
-      verb: "Create",
-      line: (values) => curl(...request_(values)),
-      run: async (values) => command((await json(...request_(values))).SecretID),
-    }))),
-    h("h2", null, "Policies"),
-    h("ul", { class: "rows" }, (policies.data ?? []).map(({ ID, Name, Description }) =>
-      h("li", { key: ID }, h("span", { class: "row" }, h("span", { class: "what" }, h("b", null, Name), " ", h("span", null, Description)))))),
-  ];
-}
-
-const KEPT = 1000;
-let level = "info";
-let reading = null;
-let text = [];
-let failure = "";
-
-/** Reads the log while its page is open. */
-async function read() {
-  const own = new AbortController();
-  reading = own;
-  failure = "";
-  try {
-    for await (const line of lines(`/v1/agent/monitor?loglevel=${level}`, own.signal)) {
-      if (!location.hash.startsWith("#/log")) break;
-      text = [...text, line].slice(-KEPT);
-      draw();
-    }
-  } catch (error) {
-    if (!own.signal.aborted) failure = error.message;
-  }
-  own.abort();
-  draw();
-  // The agent has stopped, or refuses: another try follows, unless the page was left.
-  setTimeout(() => {
-    if (reading !== own) return;
-    reading = null;
-    draw();
-  }, 3000);
-}
-
-addEventListener("hashchange", () => {
-  if (!location.hash.startsWith("#/log")) {
-    reading?.abort();
-    reading = null;
-    text = [];
-  }
+const tokenTable = (rows, tokens) => table({
+  noun: "token",
+  rows,
+  key: ({ AccessorID }) => AccessorID,
+  sort: "token",
+  search: (token) => [token.Description, token.AccessorID, ...grantLabels(token)],
+  empty: "No token has this policy directly.",
+  columns: [
+    {
+      title: "Token",
+      kind: "wide",
+      sort: tokenName,
+      cell: (token) => [
+        h("b", null, token.Description), " ", isOwnToken(token) && badge("neutral", "in use here"),
+        h("div", null, muted(mono(token.AccessorID))),
+      ],
+    },
+    grantColumn,
+    { title: "Created", sort: (token) => token.CreateIndex, cell: (token) => relativeTime(token.CreateTime) },
+    {
+      title: "Expires",
+      kind: "nowrap",
+      sort: ({ ExpirationTime: time }) => (time ? Date.parse(time) : Infinity),
+      cell: ({ ExpirationTime: time }) => (time ? relativeTime(time) : muted("no expiry")),
+    },
+    { cell: (token) => revokeButton(token, tokens) },
+  ],
 });
 
-export function log() {
-  if (!reading) read();
-  const choose = (event) => {
-    level = event.target.value;
-    reading?.abort();
-    text = [];
-    read();
-  };
+const policyTable = (rows) => table({
+  id: "policies",
+  noun: "policy",
+  nouns: "policies",
+  rows,
+  key: ({ ID }) => ID,
+  sort: "policy",
+  search: ({ Name, Description }) => [Name, Description],
+  columns: [
+    { title: "Policy", sort: ({ Name }) => Name, cell: ({ ID, Name }) => link(href("access", ID), Name) },
+    descriptionColumn,
+  ],
+});
+
+const roleTable = (rows) => table({
+  id: "roles",
+  noun: "role",
+  rows,
+  key: ({ ID }) => ID,
+  sort: "role",
+  search: (role) => [role.Name, role.Description, ...grantLabels(role)],
+  empty: "There are no roles.",
+  columns: [
+    { title: "Role", sort: ({ Name }) => Name, cell: ({ Name }) => h("b", null, Name) },
+    descriptionColumn,
+    grantColumn,
+  ],
+});
+
+function policyPage(id) {
+  const crumbs = [[href("access"), "Access"]];
+  const policies = read("policies").data;
+  if (policies && !policies.some(({ ID }) => ID === id)) {
+    return [pageHeader({ title: "Policy", crumbs }), card({}, empty("This policy does not exist."))];
+  }
+  const entry = read(`policy/${encodeURIComponent(id)}`);
   return [
-    h("h1", null, `Log of ${status.node}`),
-    h("label", { class: "filter" }, "Level", h("select", { onchange: choose },
-      ["error", "warn", "info", "debug", "trace"].map((one) => h("option", { selected: one === level }, one)))),
-    failure && h("p", { class: "error", role: "alert" }, failure),
-    // The newest line comes first, so that it needs no scrolling.
-    h("pre", { tabindex: 0, class: "log", "aria-label": "Log, newest line first" }, text.length ? [...text].reverse().join("\n") : "Waiting for the next line…"),
-    command(curl("GET", `/v1/agent/monitor?loglevel=${level}`)),
+    pageHeader({ title: entry.data?.Name ?? "Policy", crumbs, lead: entry.data?.Description }),
+    loaded(entry, ({ Rules, Datacenters }) => [
+      card({ title: "Rules" },
+        Rules.trim() ? padded(output(Rules.trim(), "Rules")) : empty("This policy has no rules."),
+        facts([["Datacenters", Datacenters?.join(", ") || "all"], ["ID", mono(id)]])),
+      card({ title: "Tokens" }, loaded(read("tokens"), (tokens) =>
+        tokenTable(tokens.filter((token) => hasPolicy(token, id)), tokens))),
+    ]),
+  ];
+}
+
+const withoutAcls = (hasUsers) => [
+  banner("warning", hasUsers
+    ? "ACLs are disabled. etcd users protect the keys, but every client can change the catalog."
+    : "ACLs are disabled: every client that reaches an agent can read and change everything."),
+  card({ title: "Enable ACLs" }, padded(
+    h("p", null, "On a server, enable ACLs and create the first token. From then on, clients need tokens."),
+    command(remora("acl enable")),
+    command(remora("acl bootstrap")))),
+];
+
+/** @type {(route: import("./route.js").Route) => import("./dom.js").Content} */
+export function access({ subject }) {
+  const { acls, users } = caller().data;
+  if (!acls) return [pageHeader({ title: "Access" }), withoutAcls(users)];
+  const reason = denied("acl", "", "read");
+  if (reason) return [pageHeader({ title: "Access" }), card({}, empty(reason))];
+  if (subject) return policyPage(subject);
+  return [
+    pageHeader({
+      title: "Access",
+      actions: action("New token", newTokenDialog, { primary: true, disabled: writeBlocker() }),
+    }),
+    card({ title: "Tokens" }, loaded(read("tokens"), (tokens) => tokenTable(tokens, tokens))),
+    card({ title: "Policies" }, loaded(read("policies"), policyTable)),
+    card({ title: "Roles" }, loaded(read("roles"), roleTable)),
   ];
 }

@@ -1,148 +1,199 @@
-// Requests to this agent, and what the page knows of it.
+// Requests to this agent, and the latest responses.
+
+import { draw } from "./dom.js";
+
+const UNREACHABLE = "The agent is unreachable";
+const RETRY_MS = 3000;
+const CACHE_MS = 60000;
+const STREAM_TIMEOUT_MS = 10000;
 
 /** The fields of `/status`, kept up to date by one stream. */
 export const status = {};
-/** When the agent was last heard, and why it is not. */
-export const link = { heard: 0, error: "" };
+/** When the last status arrived, and why the next one does not. */
+export const connection = { updated: 0, error: "" };
 
 let token = sessionStorage.getItem("token") ?? "";
-let listener = () => {};
 let stream = new AbortController();
-const known = new Map();
+let generation = 0;
+const cache = new Map();
 
+/** @returns {boolean} */
 export const hasToken = () => token !== "";
 
-/** Keeps the token for this tab alone, and reads everything anew. */
+/** @param {string} secret Is kept for this tab alone. Pages drop their own state on `tokenchange`. */
 export function setToken(secret) {
   token = secret;
   if (secret) sessionStorage.setItem("token", secret);
   else sessionStorage.removeItem("token");
-  known.clear();
+  cache.clear();
+  connection.updated = 0;
   stream.abort();
+  dispatchEvent(new Event("tokenchange"));
+  draw();
 }
 
-/** Where a path takes the token: etcd's API does not know Consul's header. */
-const tokenHeader = (path) => (path.startsWith("/v3/") ? "Grpc-Metadata-Token" : "X-Consul-Token");
+/** @type {(path: string) => string} etcd's API does not know Consul's header. */
+export const tokenHeader = (path) => (path.startsWith("/v3/") ? "Grpc-Metadata-Token" : "X-Consul-Token");
 
-export async function request(method, path, body, signal) {
-  const headers = token ? { [tokenHeader(path)]: token } : {};
-  const isEncoded = body == null || typeof body === "string" || body instanceof Uint8Array;
-  const response = await fetch(path, { method, headers, body: isEncoded ? body : JSON.stringify(body), signal, cache: "no-store" });
-  if (response.ok) return response;
-  const error = new Error((await response.text()).trim() || `HTTP status ${response.status}`);
-  throw Object.assign(error, { status: response.status });
-}
-
-export const json = async (...call) => (await request(...call)).json();
-
-/** The command line that sends the same request. */
-export function curl(method, path, body) {
-  const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
-  const text = typeof body === "string" ? body : JSON.stringify(body);
-  return ["curl", method === "GET" ? "" : `-X ${method}`,
-    token && `-H "${tokenHeader(path)}: $REMORA_TOKEN"`, body != null && `-d ${quoted(text)}`,
-    quoted(location.origin + path)].filter(Boolean).join(" ");
-}
-
-/** A command of `remora` for this agent. Arguments are quoted where a shell needs it. */
-export function remora(...args) {
-  const bare = /^[\w@%+=:,./-]+$/;
-  const word = (arg) => (bare.test(arg) ? arg : `'${String(arg).replaceAll("'", "'\\''")}'`);
-  const { protocol, host } = location;
-  const usual = ["localhost:8500", "127.0.0.1:8500"].includes(host);
-  const address = protocol === "https:" ? `https://${host}` : host;
-  return ["remora", ...args.map(word), ...(usual ? [] : ["--http-addr", address])].join(" ");
+function errorMessage(text, code) {
+  try {
+    const { message, Errors } = JSON.parse(text);
+    return message ?? Errors.map(({ What }) => What).join("; ");
+  } catch {
+    return text.trim() || `The agent rejected the request without a reason (${code})`;
+  }
 }
 
 /**
- * What a path returned last: `data`, or `error`. Reads it again when `version` has changed, and
- * the page is drawn once the answer is there.
+ * Sends a request. An error has the `status` of the response, if there was one.
+ * @param {string} method
+ * @param {string} path
+ * @param {*} [body] Text and bytes are sent unchanged, anything else as JSON.
+ * @param {{signal?: AbortSignal, secret?: string}} [options]
+ * @returns {Promise<Response>}
  */
-export function live(path, version, read = (response) => response.json()) {
-  const entry = known.get(path) ?? {};
-  known.set(path, entry);
+export async function request(method, path, body, { signal, secret = token } = {}) {
+  const isRaw = body == null || typeof body === "string" || body instanceof Uint8Array;
+  const response = await fetch(path, {
+    method,
+    headers: secret ? { [tokenHeader(path)]: secret } : {},
+    body: isRaw ? body : JSON.stringify(body),
+    cache: "no-store",
+    signal,
+  }).catch((cause) => {
+    const effect = method === "GET" ? "" : ": the request may or may not have taken effect";
+    throw new Error(UNREACHABLE + effect, { cause });
+  });
+  if (response.ok) return response;
+  const error = new Error(errorMessage(await response.text(), response.status));
+  throw Object.assign(error, { status: response.status });
+}
+
+/** @type {(...args: Parameters<typeof request>) => Promise<any>} */
+export const json = async (...args) => (await request(...args)).json();
+
+/**
+ * @typedef {Object} Entry
+ * @property {*} [data] Undefined until the first response, and after the agent has refused.
+ * @property {Error} [error]
+ * @property {boolean} stale True while `data` belongs to an earlier path of the same slot.
+ */
+
+/**
+ * Returns the latest response for a path. Requests it again when `version` changes and after each
+ * action, and draws the page when it arrives.
+ * @param {string} path
+ * @param {*} version
+ * @param {Object} [options]
+ * @param {number} [options.every] Minimum milliseconds between requests for new versions.
+ * @param {string} [options.slot] Paths of one slot replace each other without a blank page between.
+ * @param {(path: string) => Promise<*>} [options.load] Replaces the GET request for JSON.
+ * @returns {Entry}
+ */
+export function live(path, version, { every = 0, slot = path, load = (url) => json("GET", url) } = {}) {
+  const entry = cache.get(slot) ?? {};
+  cache.set(slot, entry);
   entry.used = Date.now();
-  const due = entry.version !== version || (entry.error && entry.used - entry.asked > 3000);
-  if (due && !entry.busy) {
-    entry.busy = true;
-    entry.asked = entry.used;
-    request("GET", path).then(read).then(
-      (data) => Object.assign(entry, { data, error: undefined }),
-      // What the agent refuses to show now must not look fresh. Its silence is shown elsewhere.
-      (error) => Object.assign(entry, { error, data: error.status ? undefined : entry.data }),
-    ).finally(() => {
-      Object.assign(entry, { version, busy: false });
-      listener();
+  entry.stale = entry.path !== path;
+  const age = entry.used - entry.requested;
+  const isDue = entry.stale || entry.generation !== generation
+    || (entry.version !== version && age >= every) || (entry.error && age > RETRY_MS);
+  if (isDue && !entry.busy) {
+    const loaded = { path, version, generation, busy: false };
+    Object.assign(entry, { busy: true, requested: entry.used });
+    load(path).then(
+      (data) => ({ data, error: undefined }),
+      // Data survives an outage, which the header reports, but not a refusal.
+      (error) => ({ error, data: error.status || entry.stale ? undefined : entry.data }),
+    ).then((result) => {
+      Object.assign(entry, loaded, result);
+      draw();
     });
   }
   return entry;
 }
 
-/** Forgets what no page has used for a minute. */
-function forget() {
-  for (const [path, entry] of known) if (Date.now() - entry.used > 60000) known.delete(path);
+/** Requests everything on the page again. */
+export function refresh() {
+  generation += 1;
+  draw();
 }
 
-/** Yields the lines of a response that does not end. */
-export async function* lines(path, signal, timeout) {
-  const response = await request("GET", path, null, signal);
+/**
+ * Yields the lines of a streamed response, in batches as they arrive.
+ * @type {(path: string, signal: AbortSignal) => AsyncGenerator<string[]>}
+ */
+export async function* lines(path, signal) {
+  const response = await request("GET", path, null, { signal });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (;;) {
-    let timer;
-    const silence = new Promise((_, reject) => {
-      if (timeout) timer = setTimeout(() => reject(new Error("The agent does not answer")), timeout);
+    const { done, value } = await reader.read().catch((cause) => {
+      throw new Error(UNREACHABLE, { cause });
     });
-    const { done, value } = await Promise.race([reader.read(), silence]).finally(() => clearTimeout(timer));
     if (done) return;
-    const parts = (rest + value).split("\n");
-    rest = parts.pop();
-    yield* parts;
+    const batch = (rest + value).split("\n");
+    rest = batch.pop();
+    yield batch;
   }
 }
 
-/** Takes fields of the status over; all of them if the answer is `whole`. */
-function take(fields, whole) {
-  if (whole) for (const name of Object.keys(status)) delete status[name];
+function update(fields, isComplete) {
+  if (isComplete) Object.keys(status).forEach((name) => delete status[name]);
   Object.assign(status, fields);
-  Object.assign(link, { heard: Date.now(), error: "" });
-  forget();
-  listener();
+  Object.assign(connection, { updated: Date.now(), error: "" });
+  for (const [slot, entry] of cache) {
+    if (Date.now() - entry.used > CACHE_MS) cache.delete(slot);
+  }
+  draw();
 }
 
-/** Waits, but no longer than until the signal comes. */
 const pause = (milliseconds, signal) =>
   new Promise((resolve) => {
     setTimeout(resolve, milliseconds);
     signal.addEventListener("abort", resolve);
   });
 
-/** Follows the agent's status for ever. Calls `changed` after each line and each failure. */
-export async function follow(changed) {
-  listener = changed;
+async function readStatus(controller) {
+  const { signal } = controller;
+  // A browser opens six connections to a host. Hidden tabs leave them to the others.
+  if (document.hidden) {
+    update(await json("GET", "/status", null, { signal }), true);
+    return pause(STREAM_TIMEOUT_MS, signal);
+  }
+  const expire = () => {
+    connection.error = UNREACHABLE;
+    controller.abort();
+  };
+  let timer = setTimeout(expire, STREAM_TIMEOUT_MS);
+  let isFirst = true;
+  try {
+    for await (const batch of lines("/status/stream", signal)) {
+      clearTimeout(timer);
+      timer = setTimeout(expire, STREAM_TIMEOUT_MS);
+      for (const line of batch) {
+        update(JSON.parse(line), isFirst);
+        isFirst = false;
+      }
+    }
+  } finally {
+    clearTimeout(timer);
+  }
+  throw new Error("The agent has stopped");
+}
+
+/** Follows the agent's status for as long as the page is open. */
+export async function follow() {
   document.addEventListener("visibilitychange", () => stream.abort());
   for (;;) {
     stream = new AbortController();
-    const { signal } = stream;
     try {
-      // A browser opens six connections to a host. Tabs that nobody sees leave them to the others.
-      while (document.hidden && !signal.aborted) {
-        take(await json("GET", "/status", null, signal), true);
-        await pause(10000, signal);
-      }
-      let whole = true;
-      for await (const line of lines("/status/stream", signal, 10000)) {
-        take(JSON.parse(line), whole);
-        whole = false;
-      }
-      link.error = "The agent has stopped";
+      await readStatus(stream);
     } catch (error) {
-      if (signal.aborted) continue;
-      link.error = error.status ? error.message : "The agent does not answer";
+      if (stream.signal.aborted) continue;
+      connection.error = error.message;
+      draw();
+      await pause(1000, stream.signal);
     }
-    // Closes a connection that is silent.
-    stream.abort();
-    changed();
-    await new Promise((resolve) => setTimeout(resolve, 1000));
   }
 }

@@ -1,113 +1,140 @@
-// The frame of the page: navigation, the state of the view, and which page is shown.
+// The frame around the pages: navigation, the age of the data, and the credential.
 
-import { follow, hasToken, link, setToken, status } from "./api.js";
-import { ask, duration, h, patch, state } from "./dom.js";
-import { access, locks, log } from "./access.js";
+import { access } from "./access.js";
+import { connection, follow, hasToken, live, status } from "./api.js";
+import { action } from "./dialog.js";
+import { draw, h, onDraw, patch, svg } from "./dom.js";
 import { files } from "./files.js";
+import { duration } from "./format.js";
 import { keys } from "./keys.js";
+import { locks } from "./locks.js";
+import { log } from "./log.js";
+import { node } from "./node.js";
 import { nodes } from "./nodes.js";
-import { overview, problems } from "./overview.js";
-import { service, services } from "./services.js";
+import { overview } from "./overview.js";
+import { caller } from "./permissions.js";
+import { href, route } from "./route.js";
+import { service } from "./service.js";
+import { services } from "./services.js";
+import { tokenDialog } from "./token.js";
 import { upstreams } from "./upstreams.js";
+import { badge, banner, empty, link, loaded, muted, pageHeader } from "./widgets.js";
 
-const PAGES = {
-  "": ["Needs a look", overview],
-  services: ["Services", services],
-  keys: ["Keys", keys],
-  upstreams: ["Upstreams", upstreams],
-  files: ["Files", files],
-  nodes: ["Nodes", nodes],
-  locks: ["Locks", locks],
-  access: ["Access", access],
-  log: ["Log", log],
+/** The tabs by group: path, title, page, and the outline of an icon. */
+const GROUPS = {
+  Cluster: [
+    ["", "Overview", overview, "M1 8h3l2-5 4 10 2-5h3"],
+    ["services", "Services", services, "M8 1.5l6 3v7l-6 3-6-3v-7zM2 4.5l6 3 6-3M8 7.5v7"],
+    ["nodes", "Nodes", nodes, "M2 2h12v5H2zM2 9h12v5H2zM4.5 4.5h1M4.5 11.5h1"],
+    ["keys", "Keys", keys, "M2 11a3 3 0 1 0 6 0 3 3 0 1 0-6 0M7 9l7-7M11.5 4.5l2 2"],
+    ["locks", "Locks", locks, "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2"],
+    ["access", "Access", access, "M8 1.5l5.5 2V8c0 3-2.5 5.5-5.5 6.5C5 13.5 2.5 11 2.5 8V3.5z"],
+  ],
+  "This agent": [
+    ["upstreams", "Upstreams", upstreams, "M1 8h5l4-5h5M6 8h9M6 8l4 5h5"],
+    ["files", "Files", files, "M3 1.5h6l4 4v9H3zM9 1.5v4h4"],
+    ["log", "Log", log, "M2 3h12M2 6.5h8M2 10h12M2 13.5h6"],
+  ],
 };
-/** Pages without a tab of their own, with the tab that they belong to. */
-const INNER = { service: ["services", service] };
+const TABS = Object.values(GROUPS).flat();
+const PAGES = new Map([
+  ...TABS.map(([path, title, view]) => [path, { tab: path, title, view }]),
+  ["service", { tab: "services", title: "Service", view: service }],
+  ["node", { tab: "nodes", title: "Node", view: node }],
+]);
+const NOT_FOUND = {
+  title: "Not found",
+  view: () => [pageHeader({ title: "No such page" }), empty(link(href(""), "Go to the overview"))],
+};
+const FAVICONS = {
+  critical: "<path fill='%23c4342b' d='M2 2h12v12H2z'/>",
+  warning: "<path fill='%23b87400' d='M8 1l7 13H1z'/>",
+  passing: "<circle fill='%23217a52' cx='8' cy='8' r='6'/>",
+};
 
-/** The page and what it is about: `#/service/web` is `["service", "web"]`. */
-function place() {
-  const path = location.hash.replace(/^#\/?/, "");
-  const end = path.indexOf("/");
-  const [page, about] = end < 0 ? [path, ""] : [path.slice(0, end), path.slice(end + 1)];
-  try {
-    return [page, decodeURIComponent(about)];
-  } catch {
-    return [page, about];
+const icon = (outline) =>
+  svg("svg", { class: "icon", viewBox: "0 0 16 16", "aria-hidden": "true" }, svg("path", { d: outline }));
+
+/** Returns a level and a label for the header, and a sentence if the data cannot be trusted. */
+function freshness() {
+  const sinceUpdate = Date.now() - connection.updated;
+  const age = (status.last_contact_ms ?? 0) + (sinceUpdate > 3000 && !document.hidden ? sinceUpdate : 0);
+  const stale = `The data on this page is ${duration(age / 1000)} old.`;
+  if (connection.error) {
+    return ["critical", "Disconnected", `${connection.error}. ${connection.updated ? stale : ""}`];
   }
+  if (!connection.updated) return ["neutral", "Connecting"];
+  if (!status.synced) return ["warning", "Not synced", "This agent has not received the cluster's state yet."];
+  if (age < 5000) return ["passing", "Live"];
+  return ["warning", "Stale", `This agent has no contact with a leader. ${stale}`];
 }
 
-/** How old the view is: the time since the agent spoke, and since it heard of the cluster. */
-function age() {
-  const silent = Date.now() - link.heard;
-  const behind = (status.last_contact_ms ?? 0) + (silent > 3000 ? silent : 0);
-  if (link.error) return state("critical", `${link.error}: this view is ${duration(silent / 1000)} old`);
-  if (!status.synced) return state("warning", "This agent has not received the cluster's state yet");
-  if (behind < 5000) return state("passing", "Live");
-  return state("warning", `Out of touch with the cluster: this view is ${duration(behind / 1000)} old`);
+function navigation(current, diagnosis) {
+  const count = diagnosis ? diagnosis.problems.length + diagnosis.omitted : 0;
+  const tab = ([path, title, , outline]) =>
+    h("a", { href: href(path), "aria-current": path === current && "page" }, icon(outline), title,
+      path === "" && count > 0 && h("b", { class: diagnosis.verdict, title: "Problems" }, count));
+  return h("nav", { "aria-label": "Pages" },
+    Object.entries(GROUPS).map(([name, tabs]) => [h("span", null, name), tabs.map(tab)]));
 }
 
-const askToken = () =>
-  ask({
-    title: "ACL token",
-    text: "The token goes with every request of this tab. It is forgotten when the tab is closed.",
-    fields: [{ name: "secret", label: "Secret of the token; empty for none", type: "password" }],
-    verb: "Use it",
-    line: () => "export REMORA_TOKEN=…",
-    run: ({ secret }) => setToken(secret.trim()),
+function content(page, current) {
+  if (!connection.updated) return !connection.error && loaded({});
+  return loaded(caller(), ({ valid }) => {
+    if (!valid && hasToken()) {
+      return banner("critical", "The token is invalid or has expired. Press Token to enter another one.");
+    }
+    try {
+      return page.view(current);
+    } catch (error) {
+      // The frame stays usable, and the error still reaches the console.
+      reportError(error);
+      return banner("critical", `This page cannot be shown: ${error.message}`);
+    }
   });
+}
 
-function frame() {
-  const [name, about] = place();
-  const [tab, view] = INNER[name] ?? [name in PAGES ? name : "", (PAGES[name] ?? PAGES[""])[1]];
-  const found = problems();
-  const link_ = ([path, [title]]) =>
-    h("a", { href: `#/${path}`, "aria-current": path === tab && "page" }, title,
-      path === "" && found.length > 0 && h("b", null, ` ${found.length}`));
-  const content = link.heard ? view(about) : h("p", { class: "quiet" }, link.error || "Asking the agent…");
-  return h("div", { id: "app" },
+function identity() {
+  const { open, valid, name } = caller().data ?? { open: true };
+  if (open) return null;
+  if (!hasToken()) return muted(name || "anonymous");
+  return valid ? muted(name) : badge("critical", "Invalid token");
+}
+
+function render() {
+  const current = route();
+  const page = PAGES.get(current.page) ?? NOT_FOUND;
+  const [level, label, warning] = freshness();
+  const diagnosis = live("/status/problems", connection.updated, { every: 2000 }).data;
+  patch(document.getElementById("app"), h("div", { id: "app" },
     h("header", null,
-      h("a", { class: "brand", href: "#/" }, "remora"),
-      h("span", { class: "who" }, status.node && `${status.node} · ${status.datacenter}`),
-      h("span", { class: "age" }, link.heard > 0 && age()),
-      h("button", { type: "button", onclick: askToken }, hasToken() ? "Token set" : "Token")),
-    h("nav", { "aria-label": "Pages" }, Object.entries(PAGES).map(link_)),
-    h("main", { id: "main", tabindex: -1, key: `${name}/${about}` }, content));
-}
-
-/** The tab's icon: a disc while all is well, else a square. */
-function icon(worst) {
-  const shape = {
-    critical: "<path fill='%23c4342b' d='M2 2h12v12H2z'/>",
-    warning: "<path fill='%23b87400' d='M8 1l7 13H1z'/>",
-  }[worst] ?? "<circle fill='%23217a52' cx='8' cy='8' r='6'/>";
+      h("a", { class: "brand", href: href("") }, icon("M1 8c3-4 8-4 11 0l3-3v6l-3-3C9 12 4 12 1 8z"), "Remora"),
+      h("span", { class: "agent" }, status.node && [
+        link(href("node", status.node), status.node), muted(`${status.role} in ${status.datacenter}`),
+      ]),
+      badge(level, label),
+      h("span", { class: "identity" }, identity()),
+      action("Token", tokenDialog)),
+    navigation(page.tab, diagnosis),
+    h("main", { id: "main", tabindex: -1, key: `${current.page}/${current.rawSubject}` },
+      h("div", { class: "freshness", key: "freshness" }, banner(level, warning)),
+      content(page, current))));
+  document.title = [current.subject || page.title, status.node, "Remora"].filter(Boolean).join(" · ");
+  const shape = FAVICONS[connection.error ? "critical" : diagnosis?.verdict] ?? FAVICONS.passing;
   const url = `data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16'>${shape}</svg>`;
-  const element = document.getElementById("icon");
-  if (element.getAttribute("href") !== url) element.href = url;
-}
-
-let drawing = false;
-/** Draws the page once for all changes of the moment. */
-export function draw() {
-  if (drawing) return;
-  drawing = true;
-  queueMicrotask(() => {
-    drawing = false;
-    patch(document.getElementById("app"), frame());
-    const found = problems();
-    document.title = `${found.length ? `(${found.length}) ` : ""}${status.node ?? ""} · Remora`;
-    icon(link.error ? "critical" : found[0]?.level);
-  });
+  const favicon = document.getElementById("icon");
+  if (favicon.getAttribute("href") !== url) favicon.href = url;
 }
 
 addEventListener("hashchange", () => {
-  draw();
-  // Screen readers go on with the new page.
-  queueMicrotask(() => {
-    document.getElementById("main").focus({ preventScroll: true });
-    scrollTo(0, 0);
-  });
+  document.getElementById("dialog").close();
+  render();
+  // Screen readers continue with the new page.
+  document.getElementById("main").focus({ preventScroll: true });
+  scrollTo(0, 0);
 });
-// The age of the view grows while nothing is heard.
+onDraw(render);
+// The age of the data grows while nothing arrives.
 setInterval(draw, 1000);
 draw();
-follow(draw);
+follow();

@@ -1,63 +1,127 @@
 // The files that this agent writes, and the programs that it reloads.
 
-import { curl, live, request, status } from "./api.js";
-import { newKey } from "./keys.js";
-import { action, duration, h, plural, since, state } from "./dom.js";
+import { live, request, status } from "./api.js";
+import { action } from "./dialog.js";
+import { h } from "./dom.js";
+import { duration } from "./format.js";
+import { denied } from "./permissions.js";
+import { href } from "./route.js";
+import { curl, remora } from "./shell.js";
+import { table } from "./table.js";
+import { badge, card, empty, link, mono, muted, pageHeader, relativeTime } from "./widgets.js";
 
-const WORDS = { ok: ["passing", "written"], warning: ["warning", "waiting"], failed: ["critical", "failed"] };
-const ORDER = ["failed", "warning", "ok"];
+const STATES = {
+  failed: { rank: 0, level: "critical", label: "failed" },
+  warning: { rank: 1, level: "warning", label: "waiting" },
+  ok: { rank: 2, level: "passing", label: "up to date" },
+};
+const FILE = "files/";
+const RELOAD = "files/reload/";
+const MAX_INPUTS = 6;
 
-/** The keys that a file waits for. */
-function missing(text) {
-  if (!/^waiting for the keys? "/.test(text)) return [];
-  return [...text.matchAll(/"((?:[^"\\]|\\.)*)"/g)].map(([, key]) => key.replace(/\\(["\\])/g, "$1"));
+/**
+ * What each file of this agent was rendered from.
+ * @returns {{file: string, keys: string[], prefixes: string[], services: string[]}[]}
+ */
+export function renders() {
+  if (!status.board) return [];
+  return live("/status/files", Math.floor(Date.now() / 3000)).data ?? [];
 }
 
-/** What the files of this agent were made of, read every few seconds. */
-export const renders = () => live("/status/files", Math.floor(Date.now() / 3000)).data ?? [];
-
-const renderNow = (file) => ({
+const renderDialog = (file) => ({
   title: `Render ${file}`,
-  text: "The agent renders it without waiting for a change, and writes it if its text differs.",
+  text: "The agent renders the template now. If the result differs from the file, it writes the file "
+    + "and runs its reload.",
   verb: "Render",
   line: () => curl("POST", "/admin/agent/render", { file }),
-  run: async () => void (await request("POST", "/admin/agent/render", { file })),
+  async run() {
+    await request("POST", "/admin/agent/render", { file });
+    return `Rendering ${file}`;
+  },
 });
 
-function row({ subject, level, text, for_s }) {
-  const [how, word] = WORDS[level];
-  const name = subject.slice("files/".length);
-  const reload = name.startsWith("reload/");
-  const render = renders().find(({ file }) => file === name);
-  const reads = render ? [...render.keys, ...render.prefixes.map((prefix) => `${prefix}*`), ...render.services] : [];
-  return h("li", { key: subject },
-    h("span", { class: "row" },
-      state(how, reload && level === "ok" ? "reloaded" : word),
-      h("span", { class: "what" }, h("b", null, reload ? name.slice("reload/".length) : name), " ", h("span", null, text,
-        level === "ok" && render?.rendered && [" · rendered ", since(render.rendered), " ago"],
-        reads.length > 0 && ` · reads ${reads.slice(0, 8).join(", ")}${reads.length > 8 ? ` and ${reads.length - 8} more` : ""}`)),
-      h("span", { class: "when" }, duration(for_s))),
-    missing(text).map((key) => newKey(`Write ${key}`, key)),
-    render && action("Render now", () => renderNow(name)));
+const reloadDialog = () => ({
+  title: `Reload the config of ${status.node}`,
+  text: "The agent reads its config file and templates again, and applies the changes: services, checks, "
+    + "upstreams and files. If the config is invalid, nothing changes.",
+  verb: "Reload",
+  line: () => remora("reload"),
+  async run() {
+    await request("PUT", "/v1/agent/reload");
+    return "The config was reloaded";
+  },
+});
+
+function inputs({ keys = [], prefixes = [], services = [] }) {
+  const links = [
+    ...keys.map((key) => link(href("keys", key), key)),
+    ...prefixes.map((prefix) => link(href("keys", prefix.replace(/[^/]*$/, "")), `${prefix}*`)),
+    ...services.map((name) => link(href("service", name), name)),
+  ];
+  return [
+    links.slice(0, MAX_INPUTS).map((item) => h("div", null, item)),
+    links.length > MAX_INPUTS && muted(`and ${links.length - MAX_INPUTS} more`),
+  ];
 }
 
+const stateColumn = {
+  title: "Status",
+  sort: ({ level }) => STATES[level].rank,
+  cell: ({ level }) => badge(STATES[level].level, STATES[level].label),
+};
+const nameColumn = (title) => ({ title, kind: "wide", sort: ({ name }) => name, cell: ({ name }) => mono(name) });
+const detailColumn = {
+  title: "Details",
+  kind: "wide",
+  cell: ({ level, text, for_s: seconds }) => level !== "ok" && [text, muted(` (for ${duration(seconds)})`)],
+};
+
+function fileTable(entries, disabled) {
+  const byName = new Map(renders().map((render) => [render.file, render]));
+  return table({
+    noun: "file",
+    rows: entries.map((entry) => ({ ...byName.get(entry.name), ...entry })),
+    key: ({ name }) => name,
+    sort: "status",
+    search: ({ name, text, keys = [], services = [] }) => [name, text, ...keys, ...services],
+    empty: "The config of this agent has no templates and no files.",
+    columns: [
+      nameColumn("File"),
+      stateColumn,
+      detailColumn,
+      { title: "Reads", cell: inputs },
+      {
+        title: "Rendered",
+        sort: ({ rendered }) => rendered ?? "",
+        cell: ({ rendered }) => rendered && relativeTime(rendered),
+      },
+      { cell: ({ file }) => file && action("Render now", () => renderDialog(file), { disabled }) },
+    ],
+  });
+}
+
+/** @returns {import("./dom.js").Content} */
 export function files() {
-  if (!status.board) return [h("h1", null, "Files"), h("p", { class: "quiet" }, "The token may not read this agent (agent:read).")];
-  const all = status.board.filter(({ subject }) => subject.startsWith("files/"));
-  all.sort((a, b) => ORDER.indexOf(a.level) - ORDER.indexOf(b.level));
-  const [reloads, written] = [true, false].map((is) => all.filter(({ subject }) => subject.startsWith("files/reload/") === is));
-  const waiting = written.filter(({ level }) => level !== "ok").length;
+  const disabled = denied("agent", status.node);
+  const header = pageHeader({
+    title: "Files",
+    lead: `What ${status.node} writes from keys and services.`,
+    actions: action("Reload config", reloadDialog, { disabled }),
+  });
+  if (!status.board) return [header, card({}, empty(denied("agent", status.node, "read")))];
+  const below = (prefix) => status.board.filter(({ subject }) => subject.startsWith(prefix))
+    .map((entry) => ({ ...entry, name: entry.subject.slice(prefix.length) }));
+  const reloads = below(RELOAD);
   return [
-    h("h1", null, plural(written.length, "file"), " ", waiting > 0 && h("small", null, state("warning", `${waiting} not up to date`))),
-    h("ul", { class: "rows" }, written.map(row)),
-    written.length === 0 && h("p", { class: "quiet" }, "The config file of this agent names no templates and no files."),
-    reloads.length > 0 && [h("h2", null, "Reloads"), h("ul", { class: "rows" }, reloads.map(row))],
-    h("p", { class: "buttons" }, action("Read config and templates again", () => ({
-      title: "Read config and templates again",
-      text: "The agent reads its config file and the sources of its templates, and writes what has changed.",
-      verb: "Read again",
-      line: () => curl("PUT", "/v1/agent/reload"),
-      run: async () => void (await request("PUT", "/v1/agent/reload")),
-    }))),
+    header,
+    card({ key: "files" }, fileTable(below(FILE).filter(({ subject }) => !subject.startsWith(RELOAD)), disabled)),
+    reloads.length > 0 && card({ title: "Reload commands" }, table({
+      id: "reloads",
+      noun: "reload",
+      rows: reloads,
+      key: ({ name }) => name,
+      sort: "status",
+      columns: [nameColumn("Reload"), stateColumn, detailColumn],
+    })),
   ];
 }

@@ -32,7 +32,10 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     let wanted = verbosity(asked)
         .ok_or_else(|| ConsulError::bad(format!("Bad request: Unknown log level: {asked}")))?;
     let write = if call.params.has("logjson") { LogLine::json } else { LogLine::text };
-    let watch = call.frontend.telemetry.logs.watch(wanted).ok_or_else(|| {
+    let logs = &call.frontend.telemetry.logs;
+    let watch =
+        if call.params.has("recent") { logs.watch_with_recent(wanted) } else { logs.watch(wanted) };
+    let watch = watch.ok_or_else(|| {
         ConsulError::new(StatusCode::TOO_MANY_REQUESTS, "Too many clients watch this agent's log")
     })?;
     let shutdown = call.frontend.shutdown.clone();

@@ -1,0 +1,120 @@
+//! `/status/caller`: who the caller is and what it may do, so that a client can tell "not
+//! permitted" from "empty". It depends on rules alone, and reveals nothing about what exists.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Query, State};
+use bytes::Bytes;
+use http::{HeaderMap, Response};
+use serde::{Deserialize, Serialize};
+
+use remora_access::{Authorizer, Caller, Denied, Level, RequiredPermission, Resource};
+use remora_model::KeyRange;
+
+use super::AdminParts;
+use super::cluster::{ApiError, parse, respond};
+use super::credentials::TokenParam;
+
+/// Maximum number of permissions in one request.
+const MAX_CHECKS: usize = 500;
+/// The resources whose lists are filtered by permissions.
+const LISTED: [Resource; 4] = [Resource::Service, Resource::Node, Resource::Key, Resource::Session];
+
+#[derive(Serialize)]
+struct Description {
+    /// True if neither ACLs nor users are enabled, so that every request is allowed.
+    open: bool,
+    acls: bool,
+    users: bool,
+    /// False if the credential is unknown or has expired.
+    valid: bool,
+    /// The user's name, or the token's description.
+    name: Option<String>,
+    accessor: Option<String>,
+    /// For each resource, whether the caller may read all of it.
+    reads_all: BTreeMap<&'static str, bool>,
+}
+
+pub async fn describe(
+    State(parts): State<Arc<AdminParts>>,
+    Query(token_param): Query<TokenParam>,
+    headers: HeaderMap,
+) -> Response<Body> {
+    let requester = parts.cluster.authenticate(&token_param.credential(&headers)).await;
+    let state = parts.cluster.snapshot();
+    let description = requester.map(|requester| description(&state, &requester.caller));
+    respond(&parts, description.map_err(ApiError::from))
+}
+
+fn description(state: &remora_state::State, caller: &Caller) -> Description {
+    let authorizer = state.authorizer_or_anonymous(caller).ok();
+    let accessor = authorizer.as_ref().and_then(Authorizer::token);
+    let token = accessor.and_then(|accessor| state.acl().token(accessor));
+    let reads_all = |resource: Resource| authorizer.as_ref().is_some_and(|a| a.sees_all(resource));
+    Description {
+        open: !state.requires_authentication(),
+        acls: state.acl().enabled(),
+        users: state.accounts().enabled(),
+        valid: !matches!(state.authorizer(caller), Err(Denied::Token)),
+        name: match caller {
+            Caller::User { name, .. } => Some(name.to_string()),
+            _ => token.map(|token| token.description.clone()),
+        },
+        accessor: accessor.map(|accessor| accessor.to_string()),
+        reads_all: LISTED.map(|resource| (resource.name(), reads_all(resource))).into(),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Permission {
+    /// A resource of ACL rules, `key_prefix` or `management`.
+    resource: String,
+    #[serde(default)]
+    name: String,
+    level: String,
+}
+
+/// Responds with one boolean for each permission in the body.
+pub async fn check(
+    State(parts): State<Arc<AdminParts>>,
+    Query(token_param): Query<TokenParam>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response<Body> {
+    let results = async {
+        let permissions: Vec<Permission> = parse(&body)?;
+        if permissions.len() > MAX_CHECKS {
+            return Err(ApiError::Request(format!("the body: at most {MAX_CHECKS} permissions")));
+        }
+        let requester = parts.cluster.authenticate(&token_param.credential(&headers)).await?;
+        let state = parts.cluster.snapshot();
+        let authorizer = state.authorizer_or_anonymous(&requester.caller)?;
+        let results = permissions.iter().map(|permission| is_allowed(&authorizer, permission));
+        results.collect::<Result<Vec<bool>, ApiError>>()
+    };
+    respond(&parts, results.await)
+}
+
+fn is_allowed(authorizer: &Authorizer<'_>, permission: &Permission) -> Result<bool, ApiError> {
+    let Permission { resource, name, level } = permission;
+    let level = match level.as_str() {
+        "read" => Level::Read,
+        "write" => Level::Write,
+        _ => return Err(ApiError::Request(format!("level: {level:?} is neither read nor write"))),
+    };
+    let prefix = KeyRange::prefix(&Bytes::from(name.clone()));
+    let required = match resource.as_str() {
+        "management" => RequiredPermission::Root,
+        "key_prefix" if level == Level::Write => RequiredPermission::Write(&prefix),
+        "key_prefix" => RequiredPermission::Read(&prefix),
+        _ => {
+            let known = Resource::ALL.into_iter().find(|known| known.name() == resource);
+            let unknown = || ApiError::Request(format!("resource: {resource:?} is unknown"));
+            RequiredPermission::Rule(known.ok_or_else(unknown)?, name, level)
+        }
+    };
+    Ok(authorizer.may(required).is_ok())
+}

@@ -1,0 +1,3 @@
+import { pageHeader } from "./widgets.js";
+
+export const node = () => pageHeader({ title: "node" });
