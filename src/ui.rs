@@ -58,7 +58,9 @@ static ASSETS: &[Asset] = &assets! {
     "widgets.js" SCRIPT
     // Overview and upstreams
     "traffic.css" STYLE
+    "charts.js" SCRIPT
     "overview.js" SCRIPT
+    "upstream-map.js" SCRIPT
     "upstreams.js" SCRIPT
     // Services and nodes
     "catalog.css" STYLE

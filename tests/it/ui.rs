@@ -1,5 +1,7 @@
 //! The web UI in a headless Chromium: its contents, its actions, and axe's accessibility rules.
 
+mod traffic;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

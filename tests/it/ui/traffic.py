@@ -1,0 +1,188 @@
+"""Browser tests of the overview and the upstreams."""
+
+import contextlib
+import socket
+import urllib.error
+
+from harness import (HOSTILE, accessibility_violations, api, column, confirm, disabled_because,
+                     eventually, fill, get, js, lacks, main, press, shows, text, visit)
+
+CALLS = 4
+SERVICE_QUERY = b"\0\1\0\0\0\1\0\0\0\0\0\0\x08refusing\7service\6remora\0\0\1\0\1"
+
+
+def call(host, port, protocol):
+    """Makes one call that is expected to fail."""
+    if protocol == "http":
+        with contextlib.suppress(urllib.error.HTTPError):
+            api(f"{host}:{port}", "GET", "/")
+    elif protocol == "tcp":
+        with contextlib.suppress(ConnectionResetError), socket.create_connection((host, port)) as client:
+            client.recv(1)
+    else:
+        with socket.socket(type=socket.SOCK_DGRAM) as client:
+            client.sendto(b"ping", (host, port))
+
+
+def totals(counts):
+    return sum(counts["requests"]), sum(counts["errors"])
+
+
+def click(browser, selector):
+    browser.until(f"document.querySelector({js(selector)})")
+    browser.run(f"document.querySelector({js(selector)}).click()")
+
+
+def has_column(browser, title, expected):
+    eventually(lambda: column(browser, title) == expected)
+
+
+def outage(browser, address):
+    host = address.split(":")[0]
+    eventually(lambda: [row["state"] for row in get(address, "/status")["upstreams"]].count("ok") == 3)
+    for port, protocol in enumerate(["http", "tcp", "udp"] * 2, 9000):
+        for _ in range(CALLS):
+            call(host, port, protocol)
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.sendto(SERVICE_QUERY, (host, 8600))
+        client.recv(512)
+    api(address, "GET", "/v1/catalog/services")
+
+    def recorded():
+        history = get(address, "/status/traffic")
+        is_complete = totals(history["all_upstreams"]) == (6 * CALLS, 6 * CALLS)
+        return is_complete and sum(history["dns"]["requests"]) and sum(history["api"]["requests"]) and history
+
+    history = eventually(recorded)
+    assert [totals(upstream) for upstream in history["upstreams"]] == [(CALLS, CALLS)] * 6, history
+    assert totals(history["dns"]) == (1, 0), history
+    # The polling of this test is not API traffic.
+    assert totals(history["api"]) == (1, 0), history
+
+    visit(browser, address, "upstreams")
+    has_column(browser, "Errors", [str(CALLS)] * 6)
+    assert "0/s" not in column(browser, "Rate"), column(browser, "Rate")
+    browser.until("""document.querySelectorAll('[aria-label^="Errors in"][aria-label*="up to"]').length === 6""")
+    shows(browser, "No healthy instance", within=".map")
+    press(browser, "absent", row=":9001")
+    shows(browser, f"Listens at {host}:9001", f"{CALLS} requests got no instance")
+
+    # The chart has the calls from before the page was opened. Keys and pointer reach their values.
+    visit(browser, address)
+    counts = history["all_upstreams"]["errors"]
+    expected = f"Errors {max(counts) / history['interval_s']:g}/s"
+    chart = ".charts > :last-child"
+    browser.until(f"document.querySelector('{chart} .plot')")
+
+    def step_back():
+        browser.run(f"""document.querySelector('{chart} .plot')
+            .dispatchEvent(new KeyboardEvent('keydown', {{ key: 'ArrowLeft' }}))""")
+        return expected in text(browser, f"{chart} .legend")
+
+    point(browser, chart, 1)
+    eventually(lambda: expected in text(browser, f"{chart} .legend") or step_back())
+    browser.call("Input.dispatchMouseEvent", type="mouseMoved", x=0, y=0)
+    browser.until("!document.querySelector('.crosshair')")
+
+
+def point(browser, chart, share):
+    """Moves the pointer to a share of a chart's width. Every chart then shows that interval."""
+    box = browser.run(f"document.querySelector('{chart} .plot > svg').getBoundingClientRect().toJSON()")
+    browser.call("Input.dispatchMouseEvent", type="mouseMoved",
+                 x=box["x"] + share * box["width"] - 1, y=box["y"] + 10)
+    browser.until("document.querySelectorAll('.crosshair').length === 3")
+
+
+def register(address, node, service, instance, check=None):
+    """Registers an instance that this agent's own HTTP listener plays."""
+    host, port = address.split(":")
+    definition = {"Service": service, "ID": instance, "Port": int(port), "Tags": ["blue"]}
+    body = {"Node": node, "Address": host, "Service": definition}
+    api(address, "PUT", "/v1/catalog/register", body | ({"Check": check} if check else {}))
+
+
+def controls(browser, address):
+    visit(browser, address)
+    shows(browser, "No problems", within="h1")
+    shows(browser, "1 of 1 server alive", "If this one server fails, writes fail", within=".tiles")
+    for instance in ["pair-1", HOSTILE]:
+        register(address, "rack-1", "pair", instance)
+    for number in range(30):
+        register(address, "rack-1", "many", f"many-{number}")
+    register(address, "rack-2", "many", "many-down", {"Name": "disk", "Status": "critical", "Output": HOSTILE})
+    problems_and_changes(browser, address)
+    map_and_tables(browser, address)
+    ejection(browser, address)
+
+
+def problems_and_changes(browser, address):
+    shows(browser, "rack-2", HOSTILE, within=".problem")
+    shows(browser, "many", within=".problem .effects")
+    for label, path in [("Services", "services"), ("Nodes", "nodes")]:
+        page = get(address, f"/status/catalog/{path}")
+        expected = f"{page['statuses']['passing']} of {page['total']} passing"
+        browser.until(f"""[...document.querySelectorAll('.tile')].some(({{ innerText }}) =>
+            innerText.startsWith({js(label)}) && innerText.includes({js(expected)}))""")
+
+    changes = eventually(lambda: len(found := get(address, "/status/changes")) >= 33 and found)
+    press(browser, f"Show all {len(changes)}")
+    browser.until(f"document.querySelectorAll('.changes li').length === {len(changes)}")
+    press(browser, "Show fewer")
+    browser.until("document.querySelectorAll('.changes li').length === 8")
+    assert not (violations := accessibility_violations(browser)), violations
+
+    for selector, target in [(".problem a", "node/rack-2"), (".effects a[href*=service]", "service/many"),
+                             (".tile:nth-child(2)", "services"), (".tile:nth-child(3)", "nodes")]:
+        visit(browser, address)
+        click(browser, selector)
+        browser.until(f"location.hash === {js('#/' + target)}")
+
+
+def map_and_tables(browser, address):
+    visit(browser, address, "upstreams")
+    has_column(browser, "Service", ["pair", "blue.many"])
+    press(browser, "Service", "thead")
+    has_column(browser, "Service", ["blue.many", "pair"])
+    fill(browser, "main [type=search]", ":9000")
+    has_column(browser, "Service", ["pair"])
+    fill(browser, "main select", "critical")
+    press(browser, "Clear filters")
+    has_column(browser, "Instances", ["30", "2"])
+
+    # Of many instances the map names the worst, and a box for the rest opens their table.
+    shows(browser, "many-down", "critical", "28 more", within=".map")
+    click(browser, ".map a[href*='instances.state=passing']")
+    has_column(browser, "State", ["passing"] * 30)
+    click(browser, ".map a.critical")
+    has_column(browser, "Instance", ["many-down"])
+    shows(browser, HOSTILE, within="tbody")
+    assert not (violations := accessibility_violations(browser)), violations
+
+
+def ejection(browser, address):
+    def states():
+        rows = get(address, "/status")["upstreams"]
+        return {row["id"]: row["state"] for row in rows if row["service"] == "pair"}
+
+    visit(browser, address, "upstreams/pair")
+    press(browser, "Eject", row=HOSTILE)
+    fill(browser, "dialog [name=for]", "2 days")
+    press(browser, "Eject", "dialog[open]")
+    shows(browser, "from 1s to 24h", within="dialog [role=alert]")
+    assert states() == {"pair-1": "ok", HOSTILE: "ok"}
+    fill(browser, "dialog [name=for]", "3h")
+    shows(browser, "remora upstreams pair --eject '<img", "--for 3h", within="dialog")
+    confirm(browser, "Eject")
+    assert states() == {"pair-1": "ok", HOSTILE: "ejected"}
+    shows(browser, "ends in 3 h")
+    disabled_because(browser, "Eject", "last instance", row="pair-1")
+
+    visit(browser, address)
+    click(browser, ".problem a[href='#/upstreams/pair']")
+    press(browser, "Readmit", row=HOSTILE)
+    confirm(browser, "Readmit")
+    assert states() == {"pair-1": "ok", HOSTILE: "ok"}
+    lacks(browser, "ejected", within=".map")
+
+
+main(globals())

@@ -1,0 +1,34 @@
+//! The overview and the upstreams in a browser. The checks are in `traffic.py`.
+
+use remora_testkit::{Agent, AgentSpec};
+
+use super::play;
+
+#[test]
+fn an_outage_shows_its_requests_and_errors_whatever_the_protocol() {
+    let spec = AgentSpec::server("outage");
+    let ip = spec.loopback.0;
+    let agent = Agent::start(spec.with(&format!(
+        "services: [{{ name: refusing, address: {ip}, port: 1 }}]\n\
+         upstreams:\n\
+         - {{ service: absent, listen: \"{ip}:9000\", protocol: http }}\n\
+         - {{ service: absent, listen: \"{ip}:9001\", protocol: tcp }}\n\
+         - {{ service: absent, listen: \"{ip}:9002\", protocol: udp }}\n\
+         - {{ service: refusing, listen: \"{ip}:9003\", protocol: http }}\n\
+         - {{ service: refusing, listen: \"{ip}:9004\", protocol: tcp }}\n\
+         - {{ service: refusing, listen: \"{ip}:9005\", protocol: udp }}"
+    )));
+    play("traffic", "outage", &[&agent]);
+}
+
+#[test]
+fn problems_stand_under_their_cause_and_instances_are_ejected_and_readmitted() {
+    let spec = AgentSpec::server("controls");
+    let ip = spec.loopback.0;
+    let server = Agent::start(spec.with(&format!(
+        "upstreams:\n\
+         - {{ service: pair, listen: \"{ip}:9000\", protocol: http }}\n\
+         - {{ service: many, tag: blue, listen: \"{ip}:9001\" }}"
+    )));
+    play("traffic", "controls", &[&server]);
+}
