@@ -1,185 +1,187 @@
-"""What an operator does on the page. usage: page.py TEST ADDRESS..."""
+"""The frame of the web UI, its tables and commands, and the pages Access, Files and Log."""
 
-import base64
-import json
-import os
-import sys
-import urllib.request
+import subprocess
+import urllib.error
 
-from browser import Browser
+from harness import (HOSTILE, accessibility_violations, api, column, confirm, disabled_because, eventually,
+                     fill, get, js, lacks, main, press, shows, text, use_token, visit)
 
 PAGES = ["", "services", "service/web", "service/billing", "keys", "keys/config%2Fcolor", "upstreams",
-         "files", "nodes", "locks", "access", "log"]
-HOSTILE = "<img src=x onerror=document.title='broken'>"
-
-
-def api(address, method, path, body=None):
-    data = None if body is None else body.encode()
-    request = urllib.request.Request(f"http://{address}{path}", data, method=method)
-    with urllib.request.urlopen(request, timeout=30) as answer:
-        return answer.read().decode()
-
-
-def text(value):
-    return json.dumps(value)
-
-
-def shows(browser, *words):
-    """Waits until the page has all of these words."""
-    for word in words:
-        browser.until(f"document.querySelector('main')?.innerText.includes({text(word)})")
-
-
-def press(browser, label, within="main"):
-    """Clicks the first button of that name."""
-    button = f"[...document.querySelectorAll({text(within + ' button')})]" \
-             f".find((button) => button.innerText === {text(label)})"
-    browser.until(button)
-    browser.run(f"{button}.click()")
+         "files", "nodes", "node/axe", "locks", "access", "log", "no-such-page"]
+AWKWARD = ["a b", "a;echo hi;b", "it's", "$(echo hi)", "`echo hi`", "-x", "a\nb", "\x1b[201~'\\", "~", "=a", "*",
+           "", "bl\u00e5", "\u202eb", "a!b"]
 
 
 def accessible(browser, address):
-    with open(os.environ["AXE"], encoding="utf-8") as file:
-        axe = file.read()
-    api(address, "PUT", "/v1/session/create", '{"Name": "backup"}')
-    browser.open(f"http://{address}/ui/")
-    shows(browser, "billing")
-    browser.run(axe + "; true")
+    session = api(address, "PUT", "/v1/session/create", {"Name": "backup"}).split('"')[3]
+    api(address, "PUT", f"/v1/kv/locks/backup?acquire={session}", "")
     found = []
     for page in PAGES:
-        browser.run(f"location.hash = {text('#/' + page)}")
-        browser.until("document.querySelector('main h1') && !/Reading/.test(document.body.innerText)")
-        for width, dark in [(1100, False), (360, True)]:
-            browser.resize(width, 800)
-            browser.theme(dark)
-            if browser.run("document.documentElement.scrollWidth > innerWidth"):
-                found.append(f"{page} is wider than {width} px")
-            rules = browser.run("""axe.run().then(({ violations }) => violations.map(
-                ({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).join(" ")}`))""")
-            found += [f"{page} at {width} px: {rule}" for rule in rules]
+        visit(browser, address, page)
+        found += [f"{page} {violation}" for violation in accessibility_violations(browser)]
     assert not found, "\n".join(found)
+    browser.resize(360, 800)
+    hidden = browser.run("""[...document.querySelectorAll("nav a")]
+        .filter((tab) => tab.getBoundingClientRect().right > 360).map((tab) => tab.innerText)""")
+    assert not hidden, hidden
 
 
-def mend(browser, address):
-    browser.open(f"http://{address}/ui/")
-    shows(browser, "billing", "no healthy instance", 'waiting for the key "db/password"')
-    first = browser.run("document.querySelector('main .rows').innerText")
-    assert first.startswith("failed"), first
+def files_and_log(browser, address):
+    visit(browser, address, "files")
+    shows(browser, "waiting", 'waiting for the key "db/password"')
+    api(address, "PUT", "/v1/kv/db/password", "secret")
+    shows(browser, "up to date")
 
-    # A service that appears later is there without a reload, and its name is text.
-    browser.run("location.hash = '#/services'")
-    api(address, "PUT", "/v1/agent/service/register", text({"ID": "x", "Name": HOSTILE}))
+    rendered = eventually(lambda: get(address, "/status/files")[0]["rendered"])
+    path = get(address, "/status/files")[0]["file"]
+    with open(path, "w", encoding="utf-8") as file:
+        file.write("changed by hand")
+    press(browser, "Render now")
+    confirm(browser, "Render")
+
+    def is_restored():
+        with open(path, encoding="utf-8") as file:
+            return file.read() == "secret"
+
+    eventually(is_restored)
+    assert get(address, "/status/files")[0]["rendered"] >= rendered
+    press(browser, "Reload config")
+    confirm(browser, "Reload")
+
+    # These lines were written before the page was opened.
+    visit(browser, address, "log")
+    shows(browser, "listening", "reload", within=".log")
+    fill(browser, "input[type=search]", "LISTENING")
+    lacks(browser, "reload", ".log")
+    fill(browser, "input[type=search]", "")
+    press(browser, "Pause")
+    paused = text(browser, ".log")
+    api(address, "PUT", "/v1/agent/service/register", {"Name": "after-the-pause"})
+    api(address, "PUT", "/v1/agent/reload")
+    press(browser, "Resume")
+    eventually(lambda: text(browser, ".log") != paused)
+    fill(browser, "main select", "error")
+    lacks(browser, "INFO", ".log")
+    assert browser.run("location.hash") == "#/log?level=error"
+
+
+def tables_and_commands(browser, address):
+    names = [f"svc-{n}" for n in range(1, 121)]
+    for name in names:
+        api(address, "PUT", "/v1/catalog/register",
+            {"Node": "far", "Address": "127.0.0.1", "Service": {"Service": name}})
+    api(address, "PUT", "/v1/agent/service/register", {"ID": "x", "Name": HOSTILE})
+    visit(browser, address, "services?q=img")
     shows(browser, HOSTILE)
 
-    browser.run("location.hash = '#/service/web'")
-    press(browser, "Maintenance")
-    shown = browser.run("document.querySelector('dialog code').innerText")
-    assert shown.startswith("curl -X PUT") and "/v1/agent/service/maintenance/web" in shown, shown
-    press(browser, "Start maintenance", "dialog")
-    shows(browser, "maintenance")
-    checks = api(address, "GET", "/v1/health/checks/web")
-    assert "_service_maintenance:web" in checks, checks
-    press(browser, "End maintenance")
-    press(browser, "End maintenance", "dialog")
-    shows(browser, "1 passing")
+    def lists(expected):
+        eventually(lambda: [cell.split()[0] for cell in column(browser, "Service")] == expected)
 
-    # What is typed replaces only what was seen.
-    browser.run("location.hash = '#/keys/config%2Fcolor'")
-    browser.until("document.querySelector('textarea')?.value === 'blue'")
-    browser.run("document.querySelector('textarea').select()")
-    browser.call("Input.insertText", text="green")
-    api(address, "PUT", "/v1/kv/config/color", "red")
-    shows(browser, "was written meanwhile")
-    press(browser, "Save")
-    press(browser, "Write", "dialog")
-    browser.until("document.querySelector('dialog .error').innerText.includes('nothing was changed')")
-    press(browser, "Cancel", "dialog")
-    press(browser, "Discard")
-    browser.until("document.querySelector('textarea').value === 'red'")
-    browser.run("document.querySelector('textarea').select()")
-    browser.call("Input.insertText", text="green")
-    press(browser, "Save")
-    press(browser, "Write", "dialog")
-    browser.until("!document.querySelector('dialog').open")
-    assert api(address, "GET", "/v1/kv/config/color?raw") == "green"
-    press(browser, "Show the history")
-    shows(browser, "- red\n+ green", "- blue\n+ red")
+    fill(browser, "input[type=search]", "SVC")
+    press(browser, "Service", "thead")
+    lists(names[:50])
+    press(browser, "Next")
+    lists(names[50:100])
+    press(browser, "Last")
+    shows(browser, "101–120 of 120")
+    browser.call("Page.reload")
+    lists(names[100:])
+    press(browser, "Previous")
+    lists(names[50:100])
+    press(browser, "First")
+    lists(names[:50])
+    press(browser, "Service", "thead")
+    lists(names[::-1][:50])
+    fill(browser, "input[type=search]", "nothing")
+    shows(browser, "No service matches")
+    press(browser, "Clear filters")
+    assert "q=" not in browser.run("location.hash")
+    visit(browser, address, "services?q=svc&sort=service&page=99")
+    lists(names[100:])
 
-    # What is ejected by hand says until when, and comes back.
-    browser.run("location.hash = '#/upstreams'")
-    press(browser, "Eject")
-    shown = browser.run("document.querySelector('dialog code').innerText")
-    assert shown.startswith("remora upstreams pair --eject pair-1 --for 10m"), shown
-    press(browser, "Eject", "dialog")
-    shows(browser, "an operator has ejected it", "until ")
-    press(browser, "Readmit")
-    press(browser, "Readmit", "dialog")
-    browser.until("!/ejected/.test(document.querySelector('main').innerText)")
+    lines = browser.run(f"""import("./shell.js").then(({{ remora }}) =>
+        {js(AWKWARD)}.map((word) => remora("get", [word], {{ id: word + "." }})))""")
+    for word, line in zip(AWKWARD, lines, strict=True):
+        assert line.isprintable(), line
+        script = "remora() { printf '%s\\0' \"$@\"; }; " + line
+        words = subprocess.check_output(["bash", "-c", script]).decode().split("\0")[:-1]
+        if word.startswith("-"):
+            assert words == ["get", f"--id={word}.", "--http-addr", address, "--", word], line
+        else:
+            assert words == ["get", word, "--id", word + ".", "--http-addr", address], line
 
-    # The key that a file waits for is written where the file is seen.
-    browser.run("location.hash = '#/files'")
-    press(browser, "Write db/password")
-    browser.run("document.querySelector('dialog [name=value]').focus()")
-    browser.call("Input.insertText", text="secret")
+    visit(browser, address, "log")
+    browser.run("navigator.clipboard.writeText = async (text) => { window.copied = text; }")
+    press(browser, "Copy")
+    browser.until("window.copied === document.querySelector('.command code').innerText")
+
+
+def access(browser, address):
+    visit(browser, address, "access")
+    shows(browser, "ACLs are disabled")
+    api(address, "POST", "/admin/acl", {"enabled": True, "default_policy": "deny"})
+    root = api(address, "PUT", "/v1/acl/bootstrap").split('"SecretID":"')[1].split('"')[0]
+    rules = f'service "web" {{ policy = "read" }}\nnode_prefix "" {{ policy = "read" }}\n# {HOSTILE}'
+    api(address, "PUT", "/v1/acl/policy", {"Name": "web-reader", "Rules": rules}, root)
+
+    for page in ["access", "", "services", "service/web", "nodes", "node/access", "keys", "keys/config%2Fcolor",
+                 "locks", "upstreams", "files", "log"]:
+        visit(browser, address, page)
+        browser.until("/not permitted/i.test(document.querySelector('main').innerText)")
+
+    press(browser, "Token", "header")
+    fill(browser, "dialog [name=secret]", "wrong")
+    press(browser, "Use it", "dialog")
+    shows(browser, "invalid or has expired", within="dialog")
+    confirm(browser, "Cancel")
+    use_token(browser, root)
+
+    visit(browser, address, "access")
+    disabled_because(browser, "Revoke", "built in", row="Anonymous")
+    assert not accessibility_violations(browser)
+    press(browser, "New token")
+    browser.until("document.querySelector('dialog[open] [name=grant]')?.matches(':invalid')")
+    fill(browser, "dialog [name=description]", "dashboard")
+    fill(browser, "dialog [name=grant]", "web-reader")
     press(browser, "Create", "dialog")
-    shows(browser, "written")
-    assert api(address, "GET", "/v1/kv/db/password?raw") == "secret"
-    shows(browser, "reads db/password")
-    press(browser, "Render now")
-    press(browser, "Render", "dialog")
-    shows(browser, "rendered")
-    browser.run("location.hash = '#/keys/db%2Fpassword'")
-    shows(browser, "Read on mend by")
+    shows(browser, "Copy the secret now", within="dialog")
+    secret = text(browser, "dialog code")
+    confirm(browser, "Close")
+    token = get(address, "/v1/acl/token/self", secret)
+    assert [policy["Name"] for policy in token["Policies"]] == ["web-reader"], token
+    assert token["ExpirationTime"], token
+    press(browser, "web-reader")
+    shows(browser, rules, "dashboard")
 
-    browser.run("location.hash = '#/service/web'")
-    shows(browser, "next in", ".node.dc1.remora.")
+    use_token(browser, secret)
+    shows(browser, "dashboard", within="header")
+    visit(browser, address, "services")
+    shows(browser, "web", "Not permitted to see every service")
+    assert "billing" not in text(browser)
+    visit(browser, address, "files")
+    disabled_because(browser, "Reload config", "agent:write")
 
-    assert browser.run("document.title").endswith("· Remora")
+    use_token(browser, root)
+    visit(browser, address, "access")
+    press(browser, "Revoke", row="dashboard")
+    confirm(browser, "Revoke")
+    try:
+        get(address, "/v1/acl/token/self", secret)
+    except urllib.error.HTTPError as error:
+        assert error.code == 403, error
+    else:
+        raise AssertionError("the token still works")
 
-
-def import_keys(browser, address):
-    def choose(entries):
-        browser.open(f"http://{address}/ui/#/keys")
-        press(browser, "Import")
-        browser.run(f"""{{ const files = new DataTransfer();
-            files.items.add(new File([{text(json.dumps(entries))}], "keys.json"));
-            document.querySelector("dialog input").files = files.files; }}""")
-        press(browser, "Import", "dialog")
-
-    def stored():
-        rows = json.loads(api(address, "GET", "/v1/kv/in/?recurse"))
-        return [{"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""} for row in rows]
-
-    values = {"binary": bytes(range(256)), "empty": b"", "lines ?#%": b"a\r\nb\n", "text": "bl\u00e5".encode()}
-    entries = [{"key": f"in/{name}", "flags": 2**64 - 1 - index, "value": base64.b64encode(value).decode()}
-               for index, (name, value) in enumerate(values.items())]
-    choose(entries)
-    browser.until("/4 keys imported/.test(document.querySelector('dialog').innerText)")
-    assert stored() == entries, stored()
-
-    for invalid in ({"value": "not base64!"}, {"Value": "eA=="}, {"flags": -1}, {"key": "in/../x"}):
-        browser.run("document.querySelector('dialog').close()")
-        choose([{"key": "in/text", "value": "eA=="}, {"key": "in/other", **invalid}])
-        browser.until("/Nothing was imported. Entry 2/.test(document.querySelector('dialog').innerText)")
-        assert stored() == entries, invalid
+    press(browser, "Revoke", row="in use here")
+    shows(browser, "loses its access", "No other token has", within="dialog")
+    confirm(browser, "Revoke")
+    shows(browser, "The token is invalid or has expired")
 
 
 def cut_off(browser, address):
-    browser.open(f"http://{address}/ui/")
-    browser.until("/this view is \\d+ s old/.test(document.querySelector('header')?.innerText)")
-    browser.run("location.hash = '#/services'")
+    visit(browser, address, "services")
+    browser.until("/The data on this page is \\d+ s old/.test(document.querySelector('main').innerText)")
     shows(browser, "billing", "web")
 
 
-def main():
-    test, *addresses = sys.argv[1:]
-    browser = Browser()
-    try:
-        globals()[test](browser, *addresses)
-        assert not browser.errors, browser.errors
-    finally:
-        browser.close()
-    print("done")
-
-
-main()
+main(globals())
