@@ -71,6 +71,14 @@ static ASSETS: &[Asset] = &assets! {
     // Keys and locks
     "keys.css" STYLE
     "keys.js" SCRIPT
+    "key.js" SCRIPT
+    "key-actions.js" SCRIPT
+    "key-bytes.js" SCRIPT
+    "key-file.js" SCRIPT
+    "key-history.js" SCRIPT
+    "key-store.js" SCRIPT
+    "key-text.js" SCRIPT
+    "key-transfer.js" SCRIPT
     "locks.js" SCRIPT
     // Access, files and log
     "access.js" SCRIPT

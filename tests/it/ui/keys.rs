@@ -1,0 +1,42 @@
+//! The web UI's pages of keys and locks.
+
+use remora_testkit::{Agent, AgentSpec};
+
+fn play(test: &str) {
+    super::play("keys", test, &[&Agent::start(AgentSpec::server("keys"))]);
+}
+
+#[test]
+fn folders_are_searched_paged_watched_and_deleted_exactly() {
+    play("folders");
+}
+
+#[test]
+fn a_key_of_any_name_is_opened_edited_and_deleted() {
+    play("names");
+}
+
+#[test]
+fn an_edit_changes_only_what_the_user_changed() {
+    play("values");
+}
+
+#[test]
+fn export_and_import_keep_every_byte() {
+    play("transfer");
+}
+
+#[test]
+fn releasing_a_lock_does_what_the_dialog_says() {
+    play("locks");
+}
+
+#[test]
+fn hidden_keys_and_denied_actions_state_the_reason() {
+    play("permissions");
+}
+
+#[test]
+fn an_etcd_user_sees_the_keys_of_its_roles() {
+    play("etcd_users");
+}
