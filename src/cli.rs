@@ -6,16 +6,20 @@ mod api;
 mod check_config;
 mod checks;
 mod completion;
+mod consul_syntax;
 mod data_dir_owner;
 mod deregister;
 mod dev;
 mod diagnosis;
 mod drain;
 mod elect;
+mod examples;
 mod flags;
+mod force_leave;
 mod handler;
 mod health_entries;
 mod held_lock;
+mod help;
 mod input;
 mod join_token;
 mod kubernetes;
@@ -23,6 +27,7 @@ mod kv;
 mod lease;
 mod lease_lock;
 mod leave;
+mod local_catalog;
 mod lock;
 mod lock_attempt;
 mod lock_watchdog;
@@ -51,11 +56,12 @@ mod target;
 mod terminal;
 mod top;
 mod upstreams;
+mod version;
 mod watch;
 
 use std::process::{ExitCode, ExitStatus};
 
-use clap::{Parser, Subcommand};
+use clap::{FromArgMatches as _, Parser, Subcommand};
 
 use remora_lifecycle::process;
 use remora_telemetry::{flush_outputs, print_error};
@@ -95,68 +101,72 @@ enum Command {
     Dev(dev::Args),
     /// Start an agent
     Agent(agent::Args),
-    /// Run a command beside an agent: start it once its files are written, stop both in order
+    /// Run an app with an agent: start it once its files are rendered
     Run(run::Args),
-    /// Exit with 0 once the agent is ready, for health checks and scripts
+    /// Exit with 0 if the agent is ready, for probes and scripts
     Ready(ready::Args),
-    /// Take the agent's instances out of service until it stops, for example in a preStop hook
+    /// Take the agent's instances out of service until it stops
     Drain(drain::Args),
-    /// Make the agent leave its cluster and exit, for example after a job
+    /// Make the agent leave the cluster and shut down
     Leave(leave::Args),
     /// List the agents of the cluster
     Members(members::Args),
-    /// Show the cluster's health, and the agent's cluster, listeners and problems
+    /// Show the health of the cluster and this agent, with problems
     Status(status::Args),
     /// Watch the services, upstreams and servers live, worst first
     Top(top::Args),
-    /// List the servers, set the number of voters, transfer leadership, remove a server
+    /// List, configure and remove servers; transfer leadership
     Servers(servers::Args),
     /// Create, list and retire join tokens
     JoinToken(join_token::Args),
     /// Enable and disable ACLs, and manage tokens, policies and roles
     Acl(acl::Args),
-    /// Remove an agent from the cluster and reject its certificate from then on
+    /// Remove an agent from the cluster and revoke its certificate
     Revoke(revoke::Args),
+    /// Remove a failed agent
+    ForceLeave(force_leave::Args),
     /// List the services with their health, or the instances of one
     Services(services::Args),
-    /// List the checks that fail, with their output
+    /// List failing health checks with their output
     Checks(checks::Args),
     /// Show the addresses of a service, as DNS would answer
     Lookup(lookup::Args),
-    /// Show the instances behind the agent's upstreams: load, latency, errors, ejections
+    /// Show load, latency, errors and ejections of the upstreams
     Upstreams(upstreams::Args),
-    /// Print the changes of a service, or run a command for each change
+    /// Print the changes of a service, or run a command for each
     Watch(watch::Args),
     /// Register a service with the agent
     Register(register::Args),
     /// Deregister a service of the agent
     Deregister(deregister::Args),
-    /// Enable or disable maintenance mode for the agent's node or one of its instances
+    /// Enable or disable maintenance mode for a node or an instance
     Maint(maint::Args),
     /// Make the agent reload its config file
     Reload(reload::Args),
-    /// Print the agent's log as it is written
+    /// Stream the agent's log
     Monitor(monitor::Args),
     /// Read, write and watch keys
     Kv(kv::Args),
     /// Run a command while holding a lock
     Lock(lock::Args),
-    /// Run a command while being the elected leader
+    /// Run a command as the leader of an election
     Elect(elect::Args),
     /// Save, restore and inspect a backup of the whole cluster
     Snapshot(snapshot::Args),
-    /// Recover from a lost quorum: make one surviving server the only server
+    /// Recover from a lost quorum with one surviving server
     Recover(recover::Args),
     /// Render a template with the keys of the cluster or of a file
     Render(render::Args),
-    /// Translate the settings of consul-template, confd or envconsul into a config
+    /// Convert a config of consul-template, confd or envconsul
     Migrate(migrate::Args),
     /// Prepare a cluster on Kubernetes, from inside a pod
     Kubernetes(kubernetes::Args),
-    /// Check a config file
+    /// Validate a config file
     CheckConfig(check_config::Args),
     /// Print completions for a shell
     Completion(completion::Args),
+    /// Print the version
+    Version(output::OutputArgs),
     /// Write the man pages into a directory
     #[command(hide = true)]
     Man(completion::ManArgs),
@@ -225,19 +235,19 @@ impl Drop for FlushGuard {
     }
 }
 
-/// Parses the command line, runs the command, and turns its result into an exit code.
-pub fn main() -> ExitCode {
-    let _flush = FlushGuard;
-    let done = match Cli::parse().command {
+/// Parses the command line. clap ends the process after printing its help or an error.
+fn parse() -> Result<Command> {
+    let tree = help::command_tree();
+    let line = consul_syntax::translate(&tree, std::env::args_os().collect());
+    let matches = tree.get_matches_from(line.map_err(CliError::usage)?);
+    Ok(Cli::from_arg_matches(&matches).map_err(CliError::usage)?.command)
+}
+
+fn run(command: Command) -> Result<Exit> {
+    let done = match command {
         Command::Dev(args) => dev::run(args),
-        Command::Agent(args) => match agent::run(args) {
-            Ok(exit) => return exit.into(),
-            Err(failure) => Err(failure),
-        },
-        Command::Run(args) => match run::run(args) {
-            Ok(exit) => return exit.into(),
-            Err(failure) => Err(failure),
-        },
+        Command::Agent(args) => return agent::run(args),
+        Command::Run(args) => return run::run(args),
         Command::Ready(args) => ready::run(&args),
         Command::Drain(args) => drain::run(&args),
         Command::Leave(args) => leave::run(&args),
@@ -268,11 +278,19 @@ pub fn main() -> ExitCode {
         Command::Kubernetes(args) => kubernetes::run(&args),
         Command::CheckConfig(args) => check_config::run(&args),
         Command::Completion(args) => completion::run(&args),
+        Command::ForceLeave(args) => force_leave::run(&args),
+        Command::Version(args) => version::run(args),
         Command::Man(args) => completion::write_man_pages(&args),
         Command::Tied(job) => lock_watchdog::run(&job),
     };
-    match done {
-        Ok(()) => Exit::Done.into(),
+    done.map(|()| Exit::Done)
+}
+
+/// Parses the command line, runs the command, and turns its result into an exit code.
+pub fn main() -> ExitCode {
+    let _flush = FlushGuard;
+    match parse().and_then(run) {
+        Ok(exit) => exit.into(),
         Err(failure) => {
             print_error(&format!("remora: {}", error_message(&failure.error)));
             failure.exit.into()

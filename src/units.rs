@@ -16,12 +16,13 @@ pub enum UnitError {
 /// Parses a duration such as `200ms`, `1.5h`, `1h 30m` or `7d`. A number without a unit is
 /// rejected, because tools disagree about its meaning. Only `0` needs none.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
-    match text.trim() {
-        "0" => Ok(Duration::ZERO),
-        trimmed => {
-            humantime::parse_duration(trimmed).map_err(|_| UnitError::Duration(text.to_owned()))
-        }
-    }
+    let trimmed = text.trim();
+    // Go's syntax adds `0` and forms such as `.5h`, which Consul's users write.
+    let go = || u64::try_from(remora_go::duration::parse(trimmed).ok()?).ok();
+    let parsed = humantime::parse_duration(trimmed).ok();
+    parsed
+        .or_else(|| go().map(Duration::from_nanos))
+        .ok_or_else(|| UnitError::Duration(text.to_owned()))
 }
 
 /// Parses a size such as `512KiB`, `1.5GB` or `4096` into bytes.
@@ -110,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_duration_needs_a_unit_unless_it_is_zero() {
-        for (text, millis) in [("0", 0), (" 5s ", 5000), ("1m 30s", 90_000), ("1.5s", 1500)] {
+        for (text, millis) in [("0", 0), (" 5s ", 5000), ("1m 30s", 90_000), (".5s", 500)] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
         for text in ["", "5", "-5s", "5 bananas"] {

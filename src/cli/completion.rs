@@ -4,10 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use clap::{Command, CommandFactory as _};
+use clap::Command;
 use clap_complete::Shell;
 
-use super::{Cli, Result, output};
+use super::{Result, help, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -37,7 +37,7 @@ pub(super) fn write_man_pages(args: &ManArgs) -> Result {
 
 /// Returns the command line without its hidden commands, which `clap_complete` would offer.
 fn public_commands() -> Command {
-    let all = Cli::command();
+    let all = help::command_tree();
     let public = all.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
     let public: Vec<Command> = public.collect();
     Command::new("remora")

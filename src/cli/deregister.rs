@@ -1,30 +1,79 @@
-//! `remora deregister ID`: deregisters a service instance of the agent.
+//! `remora deregister`: deregisters service instances of the agent.
 
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
 use http::StatusCode;
 use serde_json::json;
 
-use super::Result;
-use super::api::escape;
-use super::output::{self, CommonArgs};
+use remora_consul::Definition;
+
+use super::api::{Api, escape};
+use super::output::{self, CommonArgs, printable};
+use super::{CliError, Result, local_catalog, register};
+use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     /// ID of the instance, as `remora services NAME` shows it
-    id: String,
+    #[arg(required_unless_present_any = ["file", "id_flag"])]
+    id: Option<String>,
+    /// Consul's way to specify the ID.
+    #[arg(long = "id", hide = true, value_name = "ID", conflicts_with = "id")]
+    id_flag: Option<String>,
+    /// Deregister the services that this file defines; may be repeated
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["id", "id_flag"])]
+    file: Vec<PathBuf>,
     #[command(flatten)]
     common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
+    let mut ids: Vec<String> = args.id.iter().chain(&args.id_flag).cloned().collect();
+    for file in &args.file {
+        ids.extend(service_ids(file)?);
+    }
     let api = args.common.api.open()?;
-    let path = format!("/v1/agent/service/deregister/{}", escape(&args.id));
-    let reply = api.put(&path, Vec::new())?;
+    for id in &ids {
+        let report = deregister(&api, id)?;
+        if args.common.output.json {
+            output::print_json(&json!({ "deregistered": id }))?;
+        } else {
+            output::print(&report)?;
+        }
+    }
+    Ok(())
+}
+
+fn service_ids(file: &Path) -> Result<Vec<String>> {
+    let id = |definition| match definition {
+        Definition::Service(def, _) => Some(def.id.to_string()),
+        Definition::Check(_) => None,
+    };
+    let ids: Vec<String> = register::read_definitions(file)?.into_iter().filter_map(id).collect();
+    if ids.is_empty() {
+        return Err(CliError::usage(anyhow!("{}: defines no service", file.display())));
+    }
+    Ok(ids)
+}
+
+/// Deregisters an instance, and returns the report.
+fn deregister(api: &Api, id: &str) -> Result<String> {
+    let instances = local_catalog::instances(api);
+    let checks = local_catalog::checks(api).unwrap_or_default();
+    let reply = api.put(&format!("/v1/agent/service/deregister/{}", escape(id)), Vec::new())?;
+    if reply.status == StatusCode::NOT_FOUND {
+        let advice = "`remora services NAME` lists the IDs and their nodes";
+        return Err(anyhow!("not deregistered: the agent has no instance {id:?}; {advice}").into());
+    }
     let hint =
         "in a preStop hook, use `remora drain`: it needs no token at an agent with --sidecar";
     let hint = (reply.status == StatusCode::FORBIDDEN).then(|| hint.to_owned());
     reply.success().map_err(|error| error.with_hint(hint))?;
-    if args.common.output.json {
-        return output::print_json(&json!({ "deregistered": args.id }));
-    }
-    output::print(&format!("deregistered {}", output::printable(&args.id)))
+    let detail = match checks.values().filter(|check| check["ServiceID"] == id).count() {
+        _ if instances.is_some_and(|local| !local.contains_key(id)) => " on another node".into(),
+        0 => String::new(),
+        checks => format!(" and its {}", count(checks, "check")),
+    };
+    Ok(format!("deregistered {}{detail}", printable(id)))
 }

@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Result;
 use super::output::{self, CommonArgs};
+use super::{Result, local_catalog};
+use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -24,9 +25,8 @@ pub(super) fn run(args: &Args) -> Result {
         return output::print_json(&drained);
     }
     // An unreachable server is no failure of this hook: the catalog has the change.
-    output::print(if drained.confirmed {
-        "drained: all agents know"
-    } else {
-        "drained, but not every agent has confirmed it"
-    })
+    let agents = if drained.confirmed { "all agents have" } else { "not every agent has" };
+    let instances = local_catalog::instances(&api)
+        .map_or_else(|| "the agent".to_owned(), |instances| count(instances.len(), "instance"));
+    output::print(&format!("drained {instances}: {agents} confirmed it"))
 }

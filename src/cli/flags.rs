@@ -1,7 +1,5 @@
 //! Parsers for the flags that take a size or a duration. They accept what the config file accepts.
 
-use std::time::Duration;
-
 use crate::units::UnitError;
 pub(super) use crate::units::{parse_duration as duration, parse_size as size};
 
@@ -13,12 +11,5 @@ pub(super) fn seconds(text: &str) -> Result<u64, UnitError> {
 /// Parses a duration that is sent to the agent as text, and spells it so that every route reads it:
 /// Consul's routes take Go's syntax, which has neither days nor spaces.
 pub(super) fn duration_text(text: &str) -> Result<String, UnitError> {
-    duration(text).map(go_duration)
-}
-
-fn go_duration(duration: Duration) -> String {
-    match duration.subsec_nanos() {
-        0 => format!("{}s", duration.as_secs()),
-        nanos => format!("{}s{nanos}ns", duration.as_secs()),
-    }
+    duration(text).map(remora_go::duration::format)
 }

@@ -1,6 +1,8 @@
 //! `remora kv`: reads and writes keys.
 
+mod delete;
 pub(super) mod export_import;
+mod get;
 mod watch;
 
 use anyhow::{Context as _, anyhow};
@@ -17,6 +19,7 @@ use super::api::{Api, escape, escape_path, fits_in_url};
 use super::input::read_value;
 use super::output::{self, CommonArgs, OutputArgs};
 use super::{CliError, Result};
+use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -27,39 +30,14 @@ pub(super) struct Args {
 #[derive(clap::Subcommand)]
 enum Command {
     /// Print the value of a key, byte for byte
-    Get {
-        /// Name of the key
-        key: String,
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Get(get::Args),
     /// Write a key
-    Put {
-        /// Name of the key
-        key: String,
-        /// Value; `-` reads it from standard input, `@FILE` from a file
-        #[arg(allow_hyphen_values = true)]
-        value: String,
-        /// Write only if the key is at this revision; 0: only if the key does not exist
-        #[arg(long, value_name = "N")]
-        cas: Option<u64>,
-        #[command(flatten)]
-        common: CommonArgs,
-    },
-    /// Delete a key
-    Del {
-        /// Name of the key
-        key: String,
-        /// Delete only if the key is at this revision
-        #[arg(long, value_name = "N", conflicts_with = "recurse")]
-        cas: Option<u64>,
-        /// Delete every key that starts with KEY
-        #[arg(long)]
-        recurse: bool,
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Put(PutArgs),
+    /// Delete a key, or all keys with a prefix
+    #[command(visible_alias = "delete")]
+    Del(delete::Args),
     /// List the keys and folders directly below a folder
+    #[command(visible_alias = "list")]
     Ls {
         /// Folder, such as `app/`; without one the top level
         #[arg(default_value = "", hide_default_value = true)]
@@ -83,6 +61,27 @@ enum Command {
     Import(export_import::ImportArgs),
 }
 
+#[derive(clap::Args)]
+struct PutArgs {
+    /// Name of the key
+    key: String,
+    /// Value; `-` reads it from standard input, `@FILE` from a file. A key that ends in `/` needs
+    /// none
+    #[arg(allow_hyphen_values = true)]
+    value: Option<String>,
+    /// Write only if the key is at this revision; 0: only if the key does not exist
+    #[arg(long, value_name = "N")]
+    cas: Option<u64>,
+    /// Number to store with the key, for the app's own use
+    #[arg(long, value_name = "N")]
+    flags: Option<u64>,
+    /// Decode the value from base64
+    #[arg(long)]
+    base64: bool,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
 /// A key as the API lists it.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -95,34 +94,17 @@ struct Row {
 
 pub(super) fn run(args: &Args) -> Result {
     match &args.command {
-        Command::Get { key, common } => get(&common.api.open()?, key, common.output),
-        Command::Put { key, value, cas, common } => {
-            // Reads one byte more than any agent accepts, so that the agent reports its own limit.
-            let value = read_value(value, limits::CONFIGURABLE_MAX + 1)?;
-            put(&common.api.open()?, key, value, *cas, common.output)
+        Command::Get(args) => get::run(args),
+        Command::Put(args) => put(args),
+        Command::Del(args) => delete::run(args),
+        Command::Ls { folder, common } => {
+            print_names(&common.api.open()?, &as_folder(folder), "/", common.output)
         }
-        Command::Del { key, cas, recurse, common } => {
-            del(&common.api.open()?, key, *cas, *recurse, common.output)
-        }
-        Command::Ls { folder, common } => ls(&common.api.open()?, folder, common.output),
         Command::Tree { folder, common } => tree(&common.api.open()?, folder, common.output),
         Command::Watch(args) => watch::run(args),
         Command::Export(args) => export_import::export(args),
         Command::Import(args) => export_import::import(args),
     }
-}
-
-fn get(api: &Api, key: &str, form: OutputArgs) -> Result {
-    let raw = if form.json { "" } else { "?raw" };
-    let reply = api.get(&format!("{}{raw}", path(key)?))?;
-    if reply.status == StatusCode::NOT_FOUND {
-        return Err(anyhow!("there is no key {key:?}").into());
-    }
-    let reply = reply.success()?;
-    if form.json {
-        return output::print_json(&reply.json::<Value>()?);
-    }
-    output::print_bytes(&reply.body)
 }
 
 /// Resolves a key with a leading or doubled slash. etcd's clients store such keys literally, while
@@ -163,52 +145,57 @@ fn without_extra_slashes(key: &str) -> Option<String> {
     Some(String::from_utf8_lossy(cleaned.strip_prefix(b"/")?).into_owned())
 }
 
-fn put(api: &Api, key: &str, value: Vec<u8>, cas: Option<u64>, form: OutputArgs) -> Result {
-    let key = &*resolve_key(api, key)?;
-    let query = cas.map(|revision| format!("?cas={revision}")).unwrap_or_default();
-    let reply = api.put(&format!("{}{query}", path(key)?), value)?;
+/// Returns the value to write. A missing one is an error, so that an unset shell variable does not
+/// empty a key.
+fn value_of(args: &PutArgs) -> Result<Vec<u8>> {
+    let value = match &args.value {
+        // Reads one byte more than any agent accepts, so that the agent reports its own limit.
+        Some(value) => read_value(value, limits::CONFIGURABLE_MAX + 1)?,
+        None if args.key.ends_with('/') => Vec::new(),
+        None => return Err(CliError::usage(anyhow!("specify a value, or '' for an empty one"))),
+    };
+    if !args.base64 {
+        return Ok(value);
+    }
+    let encoded: Vec<u8> = value.into_iter().filter(|byte| !byte.is_ascii_whitespace()).collect();
+    STANDARD.decode(encoded).map_err(|_| CliError::usage(anyhow!("the value is not base64")))
+}
+
+fn put(args: &PutArgs) -> Result {
+    let value = value_of(args)?;
+    let api = args.common.api.open()?;
+    let key = &*resolve_key(&api, &args.key)?;
+    let params = [("cas", args.cas), ("flags", args.flags)];
+    let params = params.iter().filter_map(|(name, value)| Some(format!("{name}={}", (*value)?)));
+    let query = params.collect::<Vec<_>>().join("&");
+    let mark = if query.is_empty() { "" } else { "?" };
+    let reply = api.put(&format!("{}{mark}{query}", path(key)?), value)?;
     let too_large = reply.status == StatusCode::PAYLOAD_TOO_LARGE;
     let reply = reply.success();
     let reply = if too_large { reply.map_err(add_limit_hint) } else { reply }?;
-    report_write(reply.json()?, key, cas, "written", form)
+    report_write(reply.json()?, key, args.cas, args.common.output)
 }
 
 fn add_limit_hint(failure: CliError) -> CliError {
     failure.error.context("`limits.value` in the agent's config limits the size of a value").into()
 }
 
-fn del(api: &Api, key: &str, cas: Option<u64>, recurse: bool, form: OutputArgs) -> Result {
-    let key = &*if recurse { resolve_prefix(api, key)? } else { resolve_key(api, key)? };
-    let (url_path, query) = match cas {
-        Some(revision) => (path(key)?, format!("?cas={revision}")),
-        None if recurse => (prefix_path(key)?, "?recurse".to_owned()),
-        None => (path(key)?, String::new()),
-    };
-    let reply = api.delete(&format!("{url_path}{query}"))?.success()?;
-    report_write(reply.json()?, key, cas, "deleted", form)
-}
-
-/// Prints the result of a write or delete. A failed check-and-set is an error.
-fn report_write(
-    succeeded: bool,
-    key: &str,
-    cas: Option<u64>,
-    verb: &str,
-    form: OutputArgs,
-) -> Result {
+/// Prints the result of a write. A failed check-and-set is an error.
+fn report_write(succeeded: bool, key: &str, cas: Option<u64>, form: OutputArgs) -> Result {
     match (succeeded, cas) {
         (true, _) if form.json => output::print_json(&succeeded),
-        (true, _) => output::print(&format!("{verb} {}", output::printable(key))),
+        (true, _) => output::print(&format!("written {}", output::printable(key))),
         (false, Some(revision)) => {
-            Err(anyhow!("not {verb}: {key:?} is not at revision {revision}").into())
+            Err(anyhow!("not written: {key:?} is not at revision {revision}").into())
         }
-        (false, None) => Err(anyhow!("not {verb}: the agent refused {key:?}").into()),
+        (false, None) => Err(anyhow!("not written: the agent refused {key:?}").into()),
     }
 }
 
-fn ls(api: &Api, folder: &str, form: OutputArgs) -> Result {
-    let url_path = prefix_path(&as_folder(folder))?;
-    let reply = api.get(&format!("{url_path}?keys&separator={}", escape("/")))?;
+/// Prints the names of the keys with a prefix, each up to the next separator.
+fn print_names(api: &Api, prefix: &str, separator: &str, form: OutputArgs) -> Result {
+    let reply =
+        api.get(&format!("{}?keys&separator={}", prefix_path(prefix)?, escape(separator)))?;
     let omitted = reply.omitted;
     warn_omitted(omitted);
     let visibility = reply.visibility;
@@ -216,7 +203,7 @@ fn ls(api: &Api, folder: &str, form: OutputArgs) -> Result {
         StatusCode::NOT_FOUND => Vec::new(),
         _ => reply.success()?.json()?,
     };
-    api.check_keys_visible(visibility, folder, keys.is_empty() && omitted == 0)?;
+    api.check_keys_visible(visibility, prefix, keys.is_empty() && omitted == 0)?;
     if form.json {
         return output::print_json(&keys);
     }
@@ -245,7 +232,10 @@ fn tree(api: &Api, folder: &str, form: OutputArgs) -> Result {
 /// Warns of keys that Consul's JSON cannot represent because they are not UTF-8.
 fn warn_omitted(omitted: u64) {
     if omitted > 0 {
-        eprintln!("not listed: {omitted} keys that are not text; `remora kv export` has them");
+        eprintln!(
+            "not listed: {} with a binary name; see `remora kv export`",
+            count(omitted, "key")
+        );
     }
 }
 
@@ -267,7 +257,7 @@ fn format_value(value: Vec<u8>) -> String {
             format!("{}… ({} bytes)", output::printable(&beginning), text.len())
         }
         Ok(text) => output::printable(&text),
-        Err(error) => format!("({} bytes that are not text)", error.as_bytes().len()),
+        Err(error) => format!("(binary, {})", count(error.as_bytes().len(), "byte")),
     }
 }
 
@@ -378,7 +368,7 @@ mod tests {
             cell
         };
         assert_eq!(row(b"plain"), "plain");
-        assert_eq!(row(&[255, 254]), "(2 bytes that are not text)");
+        assert_eq!(row(&[255, 254]), "(binary, 2 bytes)");
         assert_eq!(row("ä".repeat(61).as_bytes()), format!("{}… (122 bytes)", "ä".repeat(60)));
         let row = Row { key: "k".to_owned(), value: None, modify_index: 7 };
         assert_eq!(table_row(row).unwrap_or_else(|_| panic!("a row"))[2], "");
@@ -387,7 +377,7 @@ mod tests {
     #[test]
     fn a_failed_check_and_set_is_an_error() {
         let form = OutputArgs { json: false };
-        let failed = report_write(false, "a", Some(7), "written", form);
+        let failed = report_write(false, "a", Some(7), form);
         assert_eq!(error_of(failed), "not written: \"a\" is not at revision 7");
     }
 }

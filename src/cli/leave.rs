@@ -1,7 +1,8 @@
 //! `remora leave`: makes the agent leave its cluster and exit, e.g. the sidecar of a finished job.
 
-use super::Result;
 use super::api::ApiArgs;
+use super::{Result, local_catalog, output};
+use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -10,5 +11,9 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    args.api.open()?.put("/v1/agent/leave", Vec::new())?.success().map(|_| ())
+    let api = args.api.open()?;
+    let instances = local_catalog::instances(&api)
+        .map_or_else(|| "its instances".to_owned(), |instances| count(instances.len(), "instance"));
+    api.put("/v1/agent/leave", Vec::new())?.success()?;
+    output::print(&format!("the agent is shutting down, and takes {instances} out of service"))
 }

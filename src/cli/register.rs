@@ -1,7 +1,9 @@
-//! `remora register -f FILE`: registers services and checks with the agent.
+//! `remora register`: registers services and checks with the agent.
+
+mod service_flags;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -12,28 +14,46 @@ use remora_model::{
 
 use super::input::read_file;
 use super::output::{self, CommonArgs};
-use super::{CliError, Result};
+use super::{CliError, Result, local_catalog};
 use crate::agent::config;
+use crate::shell;
+use crate::units::count;
+use service_flags::ServiceFlags;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     /// One service in YAML or JSON, as under `services:` in the config. Consul's definitions of
     /// services and checks in HCL or JSON work, too. `-` is standard input
+    #[arg(value_name = "FILE", required_unless_present_any = ["file", "service"])]
+    files: Vec<PathBuf>,
+    /// Same as FILE
     #[arg(short, long, value_name = "FILE")]
-    file: PathBuf,
+    file: Vec<PathBuf>,
+    #[command(flatten)]
+    service: ServiceFlags,
     #[command(flatten)]
     common: CommonArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
-    let bytes = read_file(&args.file, limits::HTTP_BODY)?;
-    let text = config::decode(&args.file, &bytes).map_err(CliError::usage)?;
-    let definitions = config::parse_definitions(&args.file, &text).map_err(CliError::usage)?;
+/// Reads the definitions in a file. A file without any is an error.
+pub(super) fn read_definitions(file: &Path) -> Result<Vec<Definition>> {
+    let bytes = read_file(file, limits::HTTP_BODY)?;
+    let text = config::decode(file, &bytes).map_err(CliError::usage)?;
+    let definitions = config::parse_definitions(file, &text).map_err(CliError::usage)?;
     if definitions.is_empty() {
-        let why = format!("{}: defines no service and no check", args.file.display());
+        let why = format!("{}: defines no service and no check", file.display());
         return Err(CliError::usage(anyhow::Error::msg(why)));
     }
+    Ok(definitions)
+}
+
+pub(super) fn run(args: &Args) -> Result {
+    let mut definitions = Vec::from_iter(args.service.definition()?);
+    for file in args.file.iter().chain(&args.files) {
+        definitions.extend(read_definitions(file)?);
+    }
     let api = args.common.api.open()?;
+    let existing = local_catalog::instances(&api).unwrap_or_default();
     let mut bodies = Vec::new();
     for definition in &definitions {
         let (path, body) = match definition {
@@ -43,7 +63,7 @@ pub(super) fn run(args: &Args) -> Result {
         let path = format!("/v1/agent/{path}/register");
         api.put(&path, body.to_string().into_bytes())?.success()?;
         if !args.common.output.json {
-            output::print(&success_message(definition))?;
+            output::print(&success_message(definition, &existing))?;
         }
         bodies.push(body);
     }
@@ -54,11 +74,15 @@ pub(super) fn run(args: &Args) -> Result {
     }
 }
 
-fn success_message(definition: &Definition) -> String {
+fn success_message(definition: &Definition, existing: &local_catalog::Registered) -> String {
     match definition {
-        Definition::Service(def, _) => {
+        Definition::Service(def, checks) => {
             let id = output::printable(&def.id);
-            format!("registered {id}; remove it with `remora deregister {id}`")
+            let again = if existing.contains_key(&*def.id) { " again" } else { "" };
+            let checks = count(checks.len(), "check");
+            let end_of_flags = if def.id.starts_with('-') { "-- " } else { "" };
+            let undo = format!("remora deregister {end_of_flags}{}", shell::quote(&def.id));
+            format!("registered {id}{again} with {checks}; remove it with `{undo}`")
         }
         Definition::Check(def) => format!("registered the check {}", output::printable(&def.id)),
     }
@@ -174,8 +198,6 @@ fn duration(duration: std::time::Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     fn sent(file: &str, text: &str) -> Value {

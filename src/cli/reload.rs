@@ -4,7 +4,9 @@ use serde::Deserialize;
 
 use super::Result;
 use super::api::ApiArgs;
+use super::local_catalog::{self, Registered};
 use super::output::{self, printable};
+use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -27,11 +29,39 @@ struct Entry {
 
 pub(super) fn run(args: &Args) -> Result {
     let api = args.api.open()?;
+    let before = local_catalog::instances(&api);
     api.put("/v1/agent/reload", Vec::new())?.success()?;
     let status: Status = api.get("/status")?.success()?.json()?;
-    // The status board lists the config keys that need a restart.
-    match status.board.iter().find(|entry| entry.subject == "config") {
-        Some(entry) => output::print(&format!("reloaded, except for {}", printable(&entry.text))),
-        None => output::print("reloaded"),
+    let mut report = "reloaded".to_owned();
+    if let Some((before, after)) = before.zip(local_catalog::instances(&api)) {
+        report = format!("{report}: {}", describe_changes(&before, &after));
+    }
+    // The agent's problems include the config keys that need a restart.
+    if let Some(entry) = status.board.iter().find(|entry| entry.subject == "config") {
+        report = format!("{report}, except for {}", printable(&entry.text));
+    }
+    output::print(&report)
+}
+
+fn describe_changes(before: &Registered, after: &Registered) -> String {
+    let added = after.keys().filter(|id| !before.contains_key(*id)).count();
+    let removed = before.keys().filter(|id| !after.contains_key(*id)).count();
+    let changed = after.iter().filter(|(id, new)| before.get(*id).is_some_and(|old| old != *new));
+    let changed = changed.count();
+    let instances = count(after.len(), "instance");
+    format!("{instances} registered ({added} added, {changed} changed, {removed} removed)")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_counted_by_id() {
+        let parse = |text| serde_json::from_str::<Registered>(text).unwrap();
+        let before = parse(r#"{"same": 1, "changed": 1, "removed": 1, "removed too": 1}"#);
+        let after = parse(r#"{"same": 1, "changed": 2, "added": 1}"#);
+        let expected = "3 instances registered (1 added, 1 changed, 2 removed)";
+        assert_eq!(describe_changes(&before, &after), expected);
     }
 }

@@ -23,7 +23,10 @@ fn a_key_with_a_leading_slash_resolves_to_the_existing_key() {
     run_ok(&server, "remora kv put /app/a 2; remora kv put /app/b 3");
     assert_eq!(run("etcdctl", &[&endpoint, "get", "/app/a"]).unwrap(), "/app/a\n2\n");
     assert_eq!(run("etcdctl", &[&endpoint, "get", "/app/b"]).unwrap(), "/app/b\n3\n");
-    assert_eq!(run_ok(&server, "remora kv del --recurse /app"), "deleted /app\n");
+    assert_eq!(
+        run_ok(&server, "remora kv del --recurse /app"),
+        "deleted 2 keys with the prefix \"/app\"\n"
+    );
     assert_eq!(run_ok(&server, "remora kv export"), "[]\n");
 }
 
@@ -37,7 +40,7 @@ fn an_export_that_windows_saved_is_imported() {
     let wide: Vec<u8> = wide.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(server.path("wide"), wide).unwrap();
     for file in ["marked", "wide"] {
-        assert_eq!(run_ok(&server, &format!("remora kv import {file}")), "imported 1 keys\n");
+        assert_eq!(run_ok(&server, &format!("remora kv import {file}")), "imported 1 key\n");
         assert_eq!(
             run_ok(&server, "remora kv get a/b; remora kv del a/b > /dev/null"),
             "gr\u{fc}n"

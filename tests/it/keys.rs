@@ -72,7 +72,7 @@ fn export_and_import_preserve_every_byte() {
     assert_eq!(keys(&back), keys(&exported));
     let listed = run_kv(&from, &["ls", "app/"], b"");
     let warned = String::from_utf8(listed.stderr).unwrap();
-    assert!(warned.starts_with("not listed: 1 keys that are not text"), "{warned}");
+    assert!(warned.starts_with("not listed: 1 key with a binary name"), "{warned}");
     assert!(entries(&exported).iter().any(|entry| entry["key64"] == "YXBwL/8="), "{exported}");
     assert!(
         entries(&exported).contains(&json!({"key": "app/flags", "flags": 42, "value": "eA=="}))

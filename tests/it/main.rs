@@ -15,6 +15,7 @@ mod child_processes;
 mod clients;
 mod closed;
 mod commands;
+mod consul_commands;
 mod definitions;
 mod discovery;
 mod dns;

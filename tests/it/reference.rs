@@ -64,9 +64,13 @@ fn assert_no_errors(complaints: &[String]) {
 struct Help {
     about: String,
     usage: Vec<String>,
+    examples: Vec<String>,
     /// Names and descriptions below each title.
-    lists: BTreeMap<String, Vec<(String, String)>>,
+    lists: Vec<(String, Vec<Row>)>,
 }
+
+/// The name of a command or an argument, and its description.
+type Row = (String, String);
 
 impl Help {
     fn of(command: &[String]) -> Help {
@@ -89,13 +93,16 @@ impl Help {
                 help.usage.push(usage.to_owned());
             } else if indent == 0 && line.ends_with(':') {
                 title = line.trim_end_matches(':').to_owned();
+                help.lists.push((title.clone(), Vec::new()));
             } else if title.is_empty() {
                 let space = if help.about.is_empty() { "" } else { " " };
                 help.about += &format!("{space}{item}");
             } else if title == "Usage" {
                 help.usage.push(item.to_owned());
+            } else if title == "Examples" {
+                help.examples.push(item.to_owned());
             } else {
-                let list = help.lists.entry(title.clone()).or_default();
+                let (_, list) = help.lists.last_mut().unwrap();
                 let (name, text) = item.split_once("  ").unwrap_or((item, ""));
                 match list.last_mut() {
                     // A line that is indented further than any name continues the description.
@@ -108,7 +115,7 @@ impl Help {
     }
 
     fn list(&self, title: &str) -> &[(String, String)] {
-        self.lists.get(title).map(Vec::as_slice).unwrap_or_default()
+        self.lists.iter().find(|list| list.0 == title).map_or(&[], |list| &list.1)
     }
 }
 
@@ -141,51 +148,90 @@ fn options(rows: &[(String, String)]) -> String {
     table
 }
 
-/// Writes the section of a command and those of its subcommands.
-fn command(path: &[String], common: &[(String, String)], out: &mut String) {
-    let help = Help::of(path);
-    let (name, usage) = (path.join(" "), help.usage.join("\n"));
-    let level = "#".repeat(path.len() + 1);
-    write!(out, "{level} remora {name}\n\n{}.\n\n```text\n{usage}\n```\n\n", help.about).unwrap();
-    let all = help.list("Arguments").iter().chain(help.list("Options"));
-    let (mut more, mut own) = ([""; 2], Vec::new());
-    for row in all.filter(|(name, _)| !name.contains("--help")) {
-        match &*row.0 {
-            "--json" => more[0] = "`--json`",
-            _ if common.contains(row) => more[1] = "the [common options](#common-options)",
-            _ => own.push(row.clone()),
+/// The sections of the commands, and what the page says about them all.
+#[derive(Default)]
+struct Sections {
+    text: String,
+    /// The arguments of each command so far.
+    arguments: Vec<(String, Vec<Row>)>,
+    without_connection: Vec<String>,
+    without_json: Vec<String>,
+}
+
+/// Minimum number of arguments for which a section refers to an earlier one that has the same.
+const MIN_SHARED_ARGUMENTS: usize = 4;
+
+impl Sections {
+    /// Adds the section of a command and those of its subcommands.
+    fn add(&mut self, path: &[String]) {
+        let help = Help::of(path);
+        let name = path.join(" ");
+        let level = "#".repeat(path.len() + 1);
+        write!(self.text, "{level} remora {name}\n\n{}.", help.about).unwrap();
+        let subcommands = help.list("Commands").iter().filter(|(name, _)| name != "help");
+        let subcommands: Vec<&String> = subcommands.map(|(name, _)| name).collect();
+        if help.usage.iter().any(|usage| !usage.ends_with(" <COMMAND>")) {
+            self.add_details(&name, &help, &subcommands);
+        } else {
+            self.text += "\n\n";
+        }
+        for subcommand in subcommands {
+            self.add(&[path, std::slice::from_ref(subcommand)].concat());
         }
     }
-    let more: Vec<&str> = more.into_iter().filter(|more| !more.is_empty()).collect();
-    if !own.is_empty() {
-        writeln!(out, "{}", options(&own)).unwrap();
-    }
-    if !more.is_empty() {
-        let (also, more) = (if own.is_empty() { "" } else { "also " }, more.join(" and "));
-        write!(out, "Takes {also}{more}.\n\n").unwrap();
-    }
-    for (name, _) in help.list("Commands").iter().filter(|(name, _)| name != "help") {
-        command(&[path, std::slice::from_ref(name)].concat(), common, out);
+
+    fn add_details(&mut self, name: &str, help: &Help, subcommands: &[&String]) {
+        let all = help.list("Arguments").iter().chain(help.list("Options"));
+        let mut rows: Vec<Row> = all.filter(|row| row.0 != "-h, --help").cloned().collect();
+        if rows.extract_if(.., |row| row.0 == "--json").count() == 0 {
+            self.without_json.push(format!("`{name}`"));
+        }
+        if help.list("Connection options").is_empty() {
+            self.without_connection.push(format!("`{name}`"));
+        }
+        let shared = self.arguments.iter().find(|(_, earlier)| {
+            earlier.len() >= MIN_SHARED_ARGUMENTS && earlier.iter().all(|row| rows.contains(row))
+        });
+        if let Some((other, earlier)) = shared {
+            let anchor = other.replace(' ', "-");
+            write!(self.text, " Also takes the options of [`{other}`](#remora-{anchor}).").unwrap();
+            rows.retain(|row| !earlier.contains(row));
+        }
+        let is_borrowed = |example: &str| {
+            subcommands.iter().any(|below| example.starts_with(&format!("remora {name} {below}")))
+        };
+        let own = help.examples.iter().filter(|example| !is_borrowed(example));
+        let examples: String = own.map(|example| format!("{example}\n")).collect();
+        write!(self.text, "\n\n```text\n{examples}```\n\n").unwrap();
+        if !rows.is_empty() {
+            writeln!(self.text, "{}", options(&rows)).unwrap();
+        }
+        self.arguments.push((name.to_owned(), rows));
     }
 }
 
 #[test]
 fn the_documented_commands_match_the_program() {
-    let whole = Help::of(&[]);
-    let commands = whole.list("Commands").iter().filter(|(name, _)| name != "help");
-    let mut text = "| command | what it does |\n|---|---|\n".to_owned();
-    for (name, about) in commands.clone() {
-        writeln!(text, "| [`remora {name}`](#remora-{name}) | {about} |").unwrap();
+    let mut text = "| group | commands |\n|---|---|\n".to_owned();
+    let mut sections = Sections::default();
+    for (title, commands) in Help::of(&[]).lists {
+        let Some(group) = title.strip_suffix(" commands") else { continue };
+        let links = commands.iter().map(|(name, _)| format!("[`{name}`](#remora-{name})"));
+        writeln!(text, "| {group} | {} |", links.collect::<Vec<_>>().join(", ")).unwrap();
+        for (name, _) in commands {
+            sections.add(&[name]);
+        }
     }
-    let status = Help::of(&["status".to_owned()]);
-    let is_common = |(name, _): &&(String, String)| !["--json", "-h, --help"].contains(&&**name);
-    let common: Vec<_> = status.list("Options").iter().filter(is_common).cloned().collect();
-    text += "\n## Common options\n\nOf every command that talks to an agent. `--json` prints JSON \
-             instead of a table.\n\n";
-    writeln!(text, "{}", options(&common)).unwrap();
-    for (name, _) in commands {
-        command(std::slice::from_ref(name), &common, &mut text);
-    }
+    let connection = options(Help::of(&["status".to_owned()]).list("Connection options"));
+    write!(
+        text,
+        "\n## Common options\n\nEvery command takes `--json`, except {}.\n\nEvery command takes \
+         the following connection options, except {}.\n\n{connection}\n{}",
+        sections.without_json.join(", "),
+        sections.without_connection.join(", "),
+        sections.text
+    )
+    .unwrap();
     is_up_to_date("cli.md", &text);
 }
 

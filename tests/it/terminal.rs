@@ -180,5 +180,5 @@ fn the_log_is_followed_until_nobody_reads_it_and_a_wrong_config_is_refused() {
     let line: Value = serde_json::from_str(&reader.join().unwrap()).unwrap();
     assert!(line.to_string().contains("cannot reload the config"), "{line}");
     fs::write(&config, right).unwrap();
-    assert_eq!(run_ok(&server, "remora reload"), "reloaded\n");
+    assert!(run_ok(&server, "remora reload").ends_with("(0 added, 0 changed, 0 removed)\n"));
 }

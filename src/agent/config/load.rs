@@ -125,7 +125,7 @@ mod tests {
             ("node:\u{a0}a\n", "a no-break space"),
             ("dns:\n\tonly_passing: true\n", "is indented by a tab"),
             ("http: { listen: [\n", "is not YAML: look here and above"),
-            ("cluster: { presence_ttl: 5 }\n", "cluster.presence_ttl: \"5\" is no duration"),
+            ("cluster: { presence_ttl: 5 }\n", "cluster.presence_ttl: \"5\" is not a duration"),
         ] {
             let error_text = error_text(text);
             assert!(error_text.contains(expected), "{text:?}: {error_text}");

@@ -19,6 +19,7 @@ use crate::cli::input::read_file;
 use crate::cli::output::{self, CommonArgs};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::{CliError, Result};
+use crate::units;
 
 /// Maximum number of concurrent writes of an import.
 const MAX_CONCURRENT_WRITES: usize = 32;
@@ -101,9 +102,19 @@ fn binary_keys(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
+/// Reads an export from a file. As in Consul, `@FILE` and the JSON itself work too.
+fn read_export(source: &str) -> Result<Vec<u8>> {
+    let is_file = Path::new(source).exists();
+    if !is_file && source.starts_with('[') {
+        return Ok(source.into());
+    }
+    let file = source.strip_prefix('@').filter(|_| !is_file).unwrap_or(source);
+    read_file(Path::new(file), limits::CLI_RESPONSE)
+}
+
 /// Imports a file. The whole file is validated before the first key is written.
 pub(super) fn import(args: &ImportArgs) -> Result {
-    let pairs = parse(&read_file(Path::new(&args.file), limits::CLI_RESPONSE)?, &args.prefix)
+    let pairs = parse(&read_export(&args.file)?, &args.prefix)
         .map_err(|why| CliError::usage(anyhow!("{}: {why}", args.file)))?;
     let api = args.common.api.open()?;
     let count = pairs.len();
@@ -120,13 +131,16 @@ pub(super) fn import(args: &ImportArgs) -> Result {
     });
     drop(progress);
     if let Err(failure) = imported {
-        let message = format!("{written} of {count} keys were written; importing again is safe");
+        let message = format!(
+            "imported {written} of {}; importing again is safe",
+            units::count(count, "key")
+        );
         return Err(CliError { error: failure.error.context(message), ..failure });
     }
     if args.common.output.json {
         return output::print_json(&json!({ "imported": count }));
     }
-    output::print(&format!("imported {count} keys"))
+    output::print(&format!("imported {}", units::count(count, "key")))
 }
 
 /// A key of an export, decoded.
@@ -144,7 +158,7 @@ pub(in crate::cli) fn parse(bytes: &[u8], prefix: &str) -> std::result::Result<V
         let (line, column) = (error.line(), error.column());
         match error.is_data() {
             true => format!("line {line}: a list of keys is expected, as `kv export` writes it"),
-            false => format!("line {line}, column {column}: that is no JSON"),
+            false => format!("line {line}, column {column}: invalid JSON"),
         }
     })?;
     let mut seen = HashMap::new();
@@ -233,7 +247,7 @@ mod tests {
     fn import_errors_name_the_entry_and_the_reason() {
         let table = [
             (r#"{"key":"a"}"#, "line 1: a list of keys is expected"),
-            (r#"[{"key":"a"}"#, "line 1, column 12: that is no JSON"),
+            (r#"[{"key":"a"}"#, "line 1, column 12: invalid JSON"),
             (r#"[{"key":7}]"#, "entry 1: key is not a string: 7"),
             (r#"[{"key":"a","flags":"x"}]"#, "entry 1: flags is not a number: \"x\""),
             (r#"[{"value":""}]"#, "entry 1: exactly one of key and key64"),

@@ -1,0 +1,73 @@
+//! `remora kv del`: deletes keys through etcd's API, because Consul's does not say how many.
+
+use anyhow::anyhow;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::{prefix_range, resolve_key, resolve_prefix};
+use crate::cli::Result;
+use crate::cli::api::Api;
+use crate::cli::output::{self, CommonArgs, printable};
+use crate::units::count;
+
+#[derive(clap::Args)]
+pub(super) struct Args {
+    /// Name of the key
+    key: String,
+    /// Delete only if the key is at this revision
+    #[arg(long, value_name = "N", conflicts_with = "recurse")]
+    cas: Option<u64>,
+    /// Delete every key that starts with KEY
+    #[arg(long)]
+    recurse: bool,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+pub(super) fn run(args: &Args) -> Result {
+    let api = args.common.api.open()?;
+    let resolve = if args.recurse { resolve_prefix } else { resolve_key };
+    let key = resolve(&api, &args.key)?;
+    let range =
+        if args.recurse { prefix_range(&key) } else { json!({ "key": STANDARD.encode(&key) }) };
+    let deleted = match args.cas {
+        Some(revision) => delete_at(&api, &key, revision)?,
+        None => number(&call(&api, "/v3/kv/deleterange", &range)?["deleted"]),
+    };
+    if args.common.output.json {
+        return output::print_json(&true);
+    }
+    output::print(&match deleted {
+        _ if args.recurse => format!("deleted {} with the prefix {key:?}", count(deleted, "key")),
+        0 => format!("deleted 0 keys: there is no key {key:?}"),
+        _ => format!("deleted {}", printable(&key)),
+    })
+}
+
+/// Deletes a key if it is at a revision, and returns the number of deleted keys. As in Consul, a
+/// missing key is not an error.
+fn delete_at(api: &Api, key: &str, revision: u64) -> Result<u64> {
+    let encoded = STANDARD.encode(key);
+    // No revision exceeds an `i64`, so the maximum matches nothing either.
+    let expected = i64::try_from(revision).unwrap_or(i64::MAX).to_string();
+    let transaction = json!({
+        "compare": [{ "key": encoded, "target": "MOD", "mod_revision": expected }],
+        "success": [{ "request_delete_range": { "key": encoded } }],
+        "failure": [{ "request_range": { "key": encoded, "count_only": true } }],
+    });
+    let response = &call(api, "/v3/kv/txn", &transaction)?["responses"][0];
+    if number(&response["response_range"]["count"]) > 0 {
+        return Err(anyhow!("not deleted: {key:?} is not at revision {revision}").into());
+    }
+    Ok(number(&response["response_delete_range"]["deleted"]))
+}
+
+fn call(api: &Api, path: &str, request: &Value) -> Result<Value> {
+    api.post(path, request.to_string().into_bytes())?.success()?.json()
+}
+
+/// Reads a number of etcd's JSON gateway, which writes it as a string and omits a zero.
+fn number(field: &Value) -> u64 {
+    field.as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
