@@ -14,6 +14,9 @@ pub(super) struct Args {
     #[arg(long, value_name = "LEVEL", default_value = "info")]
     #[arg(value_parser = ["trace", "debug", "info", "warn", "error"])]
     log_level: String,
+    /// Start with the last 200 lines of level info and above
+    #[arg(long)]
+    recent: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -21,7 +24,8 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
     let json = if args.common.output.json { "&logjson" } else { "" };
-    let path = format!("/v1/agent/monitor?loglevel={}{json}", args.log_level);
+    let recent = if args.recent { "&recent" } else { "" };
+    let path = format!("/v1/agent/monitor?loglevel={}{json}{recent}", args.log_level);
     api.block_on(async {
         let mut lines = api.lines(Method::GET, &path, Vec::new()).await?;
         let mut out = io::stdout();
