@@ -20,6 +20,7 @@ mod definitions;
 mod discovery;
 mod dns;
 mod docs;
+mod documented_limits;
 mod durability;
 mod edge_policies;
 mod edge_routes;
