@@ -31,7 +31,7 @@ groups:
           description: >-
             Look for a slow network between the servers or a slow disk: RemoraSlowDisk, and the log of the
             servers that lost the leadership.
-          runbook: docs/operations.md#monitor
+          runbook: docs/operations.md#frequent-leader-elections
       - alert: RemoraDiskFull
         expr: remora_raft_disk_full == 1
         labels: { severity: page }

@@ -158,7 +158,7 @@ pub fn documented() -> Vec<Limit> {
         ACL_ROLE_NAME "ACL role or identity name"
         ACL_TTL "`ExpirationTTL` of a token"
         JWT "JWT"
-        SERVERS "Servers"
+        SERVERS "Voters and standbys"
         RELAY_DEPTH "Relays between a server and an edge"
         PEER_CONNECTIONS "Connections from other agents, per server or relay"
         PEER_UNAUTHENTICATED_PER_SOURCE "Agents joining concurrently from one address"
