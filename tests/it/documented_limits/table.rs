@@ -110,13 +110,14 @@ pub fn documented() -> Vec<Limit> {
         DNS_IDLE "Idle time of a TCP connection"
         DNS_FORWARDS "Concurrent forwarded queries"
         DNS_FORWARDS_PER_SOURCE "Concurrent forwarded queries per client address"
+        DNS_PIPELINE "Concurrent forwarded queries per TCP connection"
         DNS_FORWARD_TIMEOUT "Response time of one name server"
         DNS_FORWARD "Response time of all name servers"
         DNS_ALIASES "Host names resolved per response"
         CONNECTIONS "Client connections per upstream"
         PROXY_PENDING "Requests queued for an instance"
         PROXY_TRIES "Instances tried per request or connection"
-        PROXY_REPLAY "Request body kept for a retry"
+        PROXY_REPLAY "Request body that can be resent if unprocessed"
         PROXY_SERVICES "Services behind one `\"*\"` listener"
         PROXY_PASSES "Passes of a request through one listener"
         PROXY_RESOLVE "Time to resolve an instance's host name"
@@ -205,8 +206,8 @@ pub const INTERNAL: &str = "\
     PROPOSALS_IN_FLIGHT STATUS_SIGNALS BATCH_COMMANDS LOG_COMMAND SNAPSHOT_SECTION RESTORE_CHUNK \
     SNAPSHOT_CHUNK RING_ENTRIES RING_BYTES TOMBSTONES TOMBSTONE_AGE EVENT_CACHE RECENT_REVISIONS \
     RECENT_BYTES FORMER_INSTANCES PROBE_RESULTS REGISTRATION_QUEUE REGISTRATION_COMMAND \
-    ACCEPT_RETRY DNS_PIPELINE RECENT_CHANGES CHANGED_SERVICES DNS_BATCH DNS_ANSWER_CACHE \
-    DNS_SOURCES DNS_STALE DNS_EXTRAS DNS_SILENT DNS_FORWARD_CACHE POOL_IDLE PROXY_REFUSED \
+    ACCEPT_RETRY RECENT_CHANGES CHANGED_SERVICES DNS_BATCH DNS_ANSWER_CACHE DNS_SOURCES \
+    DNS_STALE DNS_EXTRAS DNS_SILENT DNS_FORWARD_CACHE POOL_IDLE PROXY_REFUSED \
     BACKGROUND_PROCESSES LOGGED_OUTPUT AUDIT_STREAM_LEASES AUDIT_ABANDONED_WRITES NOTIFY_QUEUE \
     REPEATS STATUS_ENTRIES HEALTH_CHANGES CHAIN CERTIFICATE AUTHORITY LOGIN_TOKEN_CACHE \
     HASHES_AT_ONCE AUTOPILOT_TAG";
