@@ -1,10 +1,14 @@
-//! `/status/services` and `/status/changes`: the health of all services, and how it changed.
+//! `/status/services`, `/status/changes` and `/status/catalog/`: the health of services, instances
+//! and nodes. All respond from the agent's own state, also without a leader.
 
 mod changes;
+mod instances;
+mod listing;
+mod nodes;
+mod services;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Router;
@@ -12,15 +16,18 @@ use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::routing::get;
 use http::{HeaderMap, Response};
-use serde::Serialize;
+use serde::Deserialize;
 
 use remora_access::Visibility;
-use remora_model::Folded;
+use remora_model::fold;
 
 use super::credentials::TokenParam;
 use super::{AdminParts, json};
 
 pub(super) use changes::HealthChanges;
+use instances::{Instance, instances_on};
+use listing::Selection;
+use nodes::NodeSources;
 
 /// State shared by the handlers of the health endpoints.
 struct HealthState {
@@ -40,25 +47,13 @@ pub fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     Router::new()
         .route("/status/services", get(list_services))
         .route("/status/changes", get(list_changes))
+        .route("/status/catalog/services", get(page_services))
+        .route("/status/catalog/instances", get(page_instances))
+        .route("/status/catalog/nodes", get(page_nodes))
         .with_state(Arc::new(HealthState { parts: parts.clone(), changes }))
         .merge(problems)
 }
 
-/// A service with the number of its instances in each status.
-#[derive(Debug, Default, Serialize)]
-struct ServiceSummary {
-    name: Arc<str>,
-    passing: usize,
-    warning: usize,
-    critical: usize,
-    maintenance: usize,
-    nodes: usize,
-    tags: BTreeSet<Arc<str>>,
-    /// When the health of an instance last changed. None: not since the start of this agent.
-    changed: Option<Arc<str>>,
-}
-
-/// Responds from the agent's own state, also without a leader.
 async fn list_services(
     State(pages): State<Arc<HealthState>>,
     Query(token_param): Query<TokenParam>,
@@ -66,41 +61,82 @@ async fn list_services(
 ) -> Response<Body> {
     let state = pages.parts.cluster.snapshot();
     let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
-    let changed = pages.changes.of_services();
-    let names = state.service_names().filter(|name| visibility.service(name.as_str()));
-    let summaries = names.filter_map(|name| {
-        let summary = summary(&state, name, &visibility)?;
-        Some(ServiceSummary { changed: changed.get(name).cloned(), ..summary })
-    });
-    json(&pages.parts, &summaries.collect::<Vec<_>>())
+    json(&pages.parts, &services::summaries(&state, &visibility, &pages.changes.of_services()))
 }
 
-fn summary(
-    state: &remora_state::State,
-    name: &Folded,
-    sees: &Visibility,
-) -> Option<ServiceSummary> {
-    let mut summary = ServiceSummary::default();
-    let mut nodes = BTreeSet::new();
-    for view in state.instances(name.as_str()).filter(|view| sees.node(&view.node.def.name)) {
-        // It is kept for its agent's next start, and has not failed.
-        let agent = view.node.def.agent.and_then(|id| state.member(id));
-        if agent.is_some_and(|agent| state.has_left(agent)) {
-            continue;
+async fn page_services(
+    State(pages): State<Arc<HealthState>>,
+    Query(token_param): Query<TokenParam>,
+    Query(selection): Query<Selection>,
+    headers: HeaderMap,
+) -> Response<Body> {
+    let state = pages.parts.cluster.snapshot();
+    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
+    let rows = services::summaries(&state, &visibility, &pages.changes.of_services());
+    json(&pages.parts, &selection.page(rows))
+}
+
+/// Whose instances are listed. Names are parameters, because a path cannot carry a name like `..`.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "specify the parameter service or node")]
+enum InstanceOwner {
+    Service { service: String },
+    Node { node: String, id: Option<String> },
+}
+
+async fn page_instances(
+    State(pages): State<Arc<HealthState>>,
+    Query(token_param): Query<TokenParam>,
+    Query(owner): Query<InstanceOwner>,
+    Query(selection): Query<Selection>,
+    headers: HeaderMap,
+) -> Response<Body> {
+    let unreachable = pages.parts.cluster.silent().await;
+    let state = pages.parts.cluster.snapshot();
+    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
+    let mut views: Vec<_> = match &owner {
+        InstanceOwner::Service { service } => state.instances(service).collect(),
+        InstanceOwner::Node { node, id } => {
+            let all = state.node(node).map(|row| instances_on(&state, row)).unwrap_or_default();
+            let is_selected = |own: &str| id.as_deref().is_none_or(|id| id == own);
+            all.into_iter().filter(|view| is_selected(&view.instance.def.id)).collect()
         }
-        let count = match changes::status(view) {
-            "passing" => &mut summary.passing,
-            "warning" => &mut summary.warning,
-            changes::MAINTENANCE => &mut summary.maintenance,
-            _ => &mut summary.critical,
-        };
-        *count += 1;
-        summary.name = view.instance.def.name.clone();
-        summary.tags.extend(view.instance.def.tags.iter().cloned());
-        nodes.insert(&view.instance.node);
-    }
-    summary.nodes = nodes.len();
-    (summary.nodes > 0).then_some(summary)
+    };
+    views.retain(|view| {
+        visibility.service(&view.instance.def.name) && visibility.node(&view.node.def.name)
+    });
+    let rows = views.into_iter().map(|view| Instance::new(&state, view, &unreachable));
+    json(&pages.parts, &selection.page(rows.collect()))
+}
+
+/// Restricts the list of nodes, including its totals.
+#[derive(Deserialize)]
+struct NodeScope {
+    name: Option<String>,
+    role: Option<String>,
+}
+
+async fn page_nodes(
+    State(pages): State<Arc<HealthState>>,
+    Query(token_param): Query<TokenParam>,
+    Query(scope): Query<NodeScope>,
+    Query(selection): Query<Selection>,
+    headers: HeaderMap,
+) -> Response<Body> {
+    let cluster = &pages.parts.cluster;
+    let unreachable = cluster.silent().await;
+    let state = cluster.snapshot();
+    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
+    let sources = NodeSources {
+        state: &state,
+        visibility: &visibility,
+        cluster_status: &cluster.cluster_status(),
+        unreachable: &unreachable,
+    };
+    let selected = scope.name.as_deref().map(fold);
+    let mut rows = sources.nodes(|name| selected.as_ref().is_none_or(|only| *only == fold(name)));
+    rows.retain(|node| scope.role.as_deref().is_none_or(|role| role == node.role));
+    json(&pages.parts, &selection.page(rows))
 }
 
 async fn list_changes(

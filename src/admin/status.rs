@@ -1,7 +1,7 @@
 //! `/status`: one JSON page about this agent, its readiness, and the cluster's members.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -104,7 +104,11 @@ struct Member<'a> {
     role: &'static str,
     /// `leader`, `voter` or `standby`; none on an edge.
     raft: Option<&'static str>,
+    /// On an edge, only the host is meaningful. Released clients expect a port here.
     address: SocketAddr,
+    host: IpAddr,
+    /// The port on which it accepts other agents; none on an edge.
+    port: Option<u16>,
     version: &'a str,
     /// True if the member currently responds, as seen by this agent or by its upstream.
     alive: bool,
@@ -231,10 +235,17 @@ fn describe<'a>(
         role: member.role.as_str(),
         raft: raft_role(cluster_status, member.id, member.role),
         address: member.peer_addr,
+        host: member.peer_addr.ip(),
+        port: cluster_port(member),
         version: &member.version,
         alive: !silent.contains(&member.id),
         left: state.has_left(member),
     }
+}
+
+/// Returns the port on which a member accepts other agents. An edge has no such listener.
+pub(super) fn cluster_port(member: &remora_model::Member) -> Option<u16> {
+    (member.role != Role::Edge).then(|| member.peer_addr.port())
 }
 
 pub(super) fn raft_role(

@@ -1,6 +1,7 @@
 //! `remora maint`: enables or disables maintenance mode for the node or one of its instances.
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use remora_model::CheckDef;
 
@@ -46,40 +47,72 @@ struct Check {
     service_id: String,
 }
 
+/// The fields of `/status` that identify the agent's node.
+#[derive(Deserialize)]
+struct Status {
+    node: String,
+    /// Only those that the token may read.
+    members: Vec<MemberName>,
+}
+
+#[derive(Deserialize)]
+struct MemberName {
+    name: String,
+}
+
 pub(super) fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
+    let Status { node, members } = api.get("/status")?.success()?.json()?;
     if args.enable || args.disable {
-        let (enable, reason) = (args.enable, escape(&args.reason));
-        let subject = match &args.service {
-            Some(id) => format!("service/maintenance/{}", escape(id)),
-            None => "maintenance".to_owned(),
-        };
-        let path = format!("/v1/agent/{subject}?enable={enable}&reason={reason}");
-        api.put(&path, Vec::new())?.success()?;
+        switch(&api, &node, args)?;
     }
-    let maintained = maintained(&api, args.service.as_deref())?;
+    let maintained = maintained(&api, &node, args.service.as_deref())?;
     if args.common.output.json {
         return output::print_json(&maintained);
     }
-    if maintained.is_empty() {
-        return output::print("nothing is in maintenance here");
+    if !maintained.is_empty() {
+        let row = |MaintenanceEntry { node, service_id, reason }| [node, service_id, reason];
+        let rows = maintained.into_iter().map(row).collect();
+        return output::print(&output::table(["NODE", "INSTANCE", "REASON"], rows));
     }
-    let row = |MaintenanceEntry { node, service_id, reason }| [node, service_id, reason];
-    let rows = maintained.into_iter().map(row).collect();
-    output::print(&output::table(["NODE", "INSTANCE", "REASON"], rows))
+    if members.iter().any(|member| member.name == node) {
+        output::print("nothing is in maintenance here")
+    } else {
+        output::print(&format!("cannot list maintenance: the token lacks node:read on {node}"))
+    }
 }
 
-/// Returns the agent's node and instances that are in maintenance. With `service`, returns at most
-/// that instance.
-fn maintained(api: &Api, service: Option<&str>) -> Result<Vec<MaintenanceEntry>> {
-    let reply = api.get("/v1/agent/checks")?.success()?;
-    let checks: std::collections::BTreeMap<String, Check> = reply.json()?;
+/// Enables or disables maintenance.
+fn switch(api: &Api, node: &str, args: &Args) -> Result {
+    let subject = match &args.service {
+        Some(id) => format!("service/maintenance/{}", escape(id)),
+        None => "maintenance".to_owned(),
+    };
+    let reason = escape(&args.reason);
+    let path = format!("/v1/agent/{subject}?enable={}&reason={reason}", args.enable);
+    let Err(error) = api.put(&path, Vec::new())?.success() else { return Ok(()) };
+    // The agent does not know an instance that was put on its node through the catalog.
+    match &args.service {
+        Some(id) if args.disable && !maintained(api, node, Some(id))?.is_empty() => {
+            let check = format!("{}{id}", CheckDef::SERVICE_MAINTENANCE);
+            let body = json!({ "Node": node, "CheckID": check }).to_string();
+            api.put("/v1/catalog/deregister", body.into_bytes())?.success().map(drop)
+        }
+        _ => Err(error),
+    }
+}
+
+/// Returns the node and its instances that are in maintenance. With `service`, returns at most that
+/// instance. It reads the catalog, because the agent's own list lacks what other agents have set.
+fn maintained(api: &Api, node: &str, service: Option<&str>) -> Result<Vec<MaintenanceEntry>> {
+    let reply = api.get(&format!("/v1/health/node/{}?stale", escape(node)))?.success()?;
+    let checks: Vec<Check> = reply.json()?;
     let is_maintenance = |check: &Check| {
         let of_node = check.id == CheckDef::NODE_MAINTENANCE;
         of_node || check.id.starts_with(CheckDef::SERVICE_MAINTENANCE)
     };
     let is_selected = |check: &Check| service.is_none_or(|id| id == check.service_id);
-    let checks = checks.into_values().filter(|check| is_maintenance(check) && is_selected(check));
+    let checks = checks.into_iter().filter(|check| is_maintenance(check) && is_selected(check));
     let maintained = |Check { node, service_id, notes, .. }| MaintenanceEntry {
         node,
         service_id,

@@ -1,5 +1,7 @@
 //! `remora members`: the agents of the cluster.
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -51,14 +53,23 @@ pub(super) fn run(args: &Args) -> Result {
 
 pub(super) fn row(member: Member) -> [String; 6] {
     let status = if member.left { "left" } else { status(member.alive) };
+    let address = shown_address(&member);
     let role = member.raft.unwrap_or(member.role);
     let id = member.id.to_string();
-    [member.name, id, member.address, role, status.to_owned(), member.version]
+    [member.name, id, address, role, status.to_owned(), member.version]
+}
+
+/// Returns the address without its port for an edge, which does not listen for other agents.
+fn shown_address(member: &Member) -> String {
+    match member.address.parse::<SocketAddr>() {
+        Ok(address) if member.role == "edge" => address.ip().to_string(),
+        _ => member.address.clone(),
+    }
 }
 
 /// Returns the word that tables show for an agent's liveness.
 pub(super) fn status(alive: bool) -> &'static str {
-    if alive { "alive" } else { "silent" }
+    if alive { "alive" } else { "unreachable" }
 }
 
 #[cfg(test)]
@@ -66,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_shown_with_its_raft_role() {
+    fn a_server_is_shown_with_its_raft_role_and_an_edge_without_a_port() {
         let page = r#"{"node": "n1", "members": [
             {"id": 1, "name": "n1", "role": "server", "raft": "leader", "address": "10.0.0.1:8300",
              "version": "0.1.0", "alive": true},
@@ -75,6 +86,6 @@ mod tests {
         let status: Status<Member> = serde_json::from_str(page).expect("a status");
         let rows: Vec<String> = status.members.into_iter().map(|m| row(m).join(" ")).collect();
         assert_eq!(rows[0], "n1 1 10.0.0.1:8300 leader alive 0.1.0");
-        assert_eq!(rows[1], "n2 2 10.0.0.2:8300 edge silent 0.1.0");
+        assert_eq!(rows[1], "n2 2 10.0.0.2 edge unreachable 0.1.0");
     }
 }

@@ -154,7 +154,7 @@ fn loss_and_return_of_the_quorum_are_reported_once() {
         run(env!("CARGO_BIN_EXE_remora"), &[what, "--http-addr", &http])
     };
     let silent = |table: String| {
-        let rows = table.lines().filter(|row| row.contains("silent"));
+        let rows = table.lines().filter(|row| row.contains("unreachable"));
         let names: Vec<&str> = rows.filter_map(|row| row.split(' ').next()).collect();
         let dead: Vec<&str> = cluster.servers.iter().map(|one| &*one.spec.name).collect();
         let all = dead.iter().all(|name| names.contains(name)) && names.len() == dead.len();

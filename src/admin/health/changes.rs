@@ -17,7 +17,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Characters of a check's output that a change shows.
 const MAX_OUTPUT_CHARS: usize = 200;
 
-pub const MAINTENANCE: &str = "maintenance";
+const MAINTENANCE: &str = "maintenance";
 
 /// A change of one instance or node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -145,7 +145,7 @@ fn pairs<'a>(
 }
 
 /// Returns `maintenance`, or the health of an instance.
-pub fn status(view: InstanceView<'_>) -> &'static str {
+fn status(view: InstanceView<'_>) -> &'static str {
     status_of(view.all_checks())
 }
 

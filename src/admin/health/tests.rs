@@ -90,3 +90,55 @@ async fn health_changes_are_recorded_for_instances_and_nodes() {
     assert_eq!(counts, [0, 0, 0, 1].map(Value::from));
     assert!(web["changed"].is_string(), "{web}");
 }
+
+/// Returns a page of `/status/catalog/`, and one field of each row.
+async fn page(pages: &axum::Router, query: &str, field: &str) -> (Value, Value) {
+    let (status, _, body) = get(pages, &format!("/status/catalog/{query}")).await;
+    assert_eq!(status, 200, "{query}: {body}");
+    let page: Value = serde_json::from_str(&body).expect("JSON");
+    let rows = page["rows"].as_array().expect("rows");
+    let column = rows.iter().map(|row| row[field].clone()).collect();
+    (page, column)
+}
+
+#[tokio::test(start_paused = true)]
+async fn catalog_tables_are_searched_filtered_sorted_and_paged() {
+    let cluster = Cluster::solo(NodeName::new("n1").expect("a node name"));
+    let (pages, _context) = pages_of(cluster.clone());
+    let mut def = ServiceDef::new("db", "db");
+    def.tags = vec!["primary".into()];
+    def.meta.insert("rack".to_owned(), "R7".to_owned());
+    let db = CatalogOp::PutInstance { node: Folded::new("a"), def, source: Source::Config };
+    let mut ops = vec![node("a"), node("b"), db];
+    ops.extend([instance("a", "w10"), instance("a", "w2"), instance("b", "w3")]);
+    ops.push(check("b", "disk", None, Health::Critical));
+    write(&cluster, ops).await;
+
+    for (query, field, expected) in [
+        ("services", "status", json!(["warning", "passing"])),
+        ("services?sort=name", "name", json!(["db", "Web"])),
+        ("services?sort=instances&descending=true", "name", json!(["Web", "db"])),
+        ("services?tag=primary", "name", json!(["db"])),
+        ("services?search=WE", "name", json!(["Web"])),
+        ("instances?service=web", "id", json!(["w3", "w2", "w10"])),
+        ("instances?service=web&status=passing", "id", json!(["w2", "w10"])),
+        ("instances?service=web&sort=name&limit=2&offset=1", "id", json!(["w3", "w10"])),
+        ("instances?service=web&sort=name&limit=2&offset=8", "id", json!(["w10"])),
+        ("instances?node=A", "source", json!(["config", "catalog", "catalog"])),
+        ("instances?node=a&search=rack%3Dr7+prim", "id", json!(["db"])),
+        ("instances?node=a&id=w2", "id", json!(["w2"])),
+        ("instances?node=absent", "id", json!([])),
+        ("nodes", "name", json!(["b", "n1", "a"])),
+        ("nodes?role=external", "status", json!(["critical", "passing"])),
+        ("nodes?name=N1", "raft", json!(["leader"])),
+    ] {
+        assert_eq!(page(&pages, query, field).await.1, expected, "{query}");
+    }
+
+    let (filtered, _) = page(&pages, "instances?node=a&search=w&limit=1", "id").await;
+    let totals = ["total", "matched", "statuses", "tags"].map(|name| filtered[name].clone());
+    assert_eq!(totals, [json!(3), json!(2), json!({ "passing": 3 }), json!(["primary"])]);
+    for query in ["instances", "services?status=fine", "nodes?limit=many"] {
+        assert_eq!(get(&pages, &format!("/status/catalog/{query}")).await.0, 400, "{query}");
+    }
+}
