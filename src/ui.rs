@@ -68,6 +68,10 @@ static ASSETS: &[Asset] = &assets! {
     "service.js" SCRIPT
     "nodes.js" SCRIPT
     "node.js" SCRIPT
+    "catalog.js" SCRIPT
+    "catalog-actions.js" SCRIPT
+    "instances.js" SCRIPT
+    "node-actions.js" SCRIPT
     // Keys and locks
     "keys.css" STYLE
     "keys.js" SCRIPT
