@@ -5,7 +5,7 @@ import { chart, chartRow, milliseconds, perSecond, rates, sparkline, traffic } f
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
 import { number, plural } from "./format.js";
-import { denied } from "./permissions.js";
+import { denied, hiddenBy } from "./permissions.js";
 import { href } from "./route.js";
 import { remora } from "./shell.js";
 import { table } from "./table.js";
@@ -127,6 +127,7 @@ const instanceTable = (upstream) =>
       test: (row, state) => row.state === state,
     }],
     empty: "No healthy instance.",
+    hidden: hiddenBy("service"),
     columns: [
       { title: "Instance", sort: ({ id }) => id, cell: ({ id }) => h("b", null, id) },
       { title: "State", sort: ({ state }) => stateRank(state), cell: stateCell },

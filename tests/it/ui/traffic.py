@@ -1,11 +1,12 @@
 """Browser tests of the overview and the upstreams."""
 
 import contextlib
+import json
 import socket
 import urllib.error
 
 from harness import (HOSTILE, accessibility_violations, api, column, confirm, disabled_because,
-                     eventually, fill, get, js, lacks, main, press, shows, text, visit)
+                     eventually, fill, get, js, lacks, main, press, shows, text, use_token, visit)
 
 CALLS = 4
 SERVICE_QUERY = b"\0\1\0\0\0\1\0\0\0\0\0\0\x08refusing\7service\6remora\0\0\1\0\1"
@@ -113,6 +114,7 @@ def controls(browser, address):
     problems_and_changes(browser, address)
     map_and_tables(browser, address)
     ejection(browser, address)
+    permissions(browser, address)
 
 
 def problems_and_changes(browser, address):
@@ -183,6 +185,24 @@ def ejection(browser, address):
     confirm(browser, "Readmit")
     assert states() == {"pair-1": "ok", HOSTILE: "ok"}
     lacks(browser, "ejected", within=".map")
+
+
+def permissions(browser, address):
+    api(address, "POST", "/admin/acl", {"enabled": True, "default_policy": "deny"})
+    root = json.loads(api(address, "PUT", "/v1/acl/bootstrap"))["SecretID"]
+    visit(browser, address)
+    shows(browser, "Not permitted", "agent:read")
+    shows(browser, "Not permitted to see every service", within=".tiles")
+    lacks(browser, "requests/s")
+
+    policy = {"Name": "observer", "Rules": 'agent_prefix "" { policy = "read" }'}
+    api(address, "PUT", "/v1/acl/policy", policy, root)
+    token = api(address, "PUT", "/v1/acl/token", {"Policies": [{"Name": "observer"}]}, root)
+    use_token(browser, json.loads(token)["SecretID"])
+    shows(browser, "requests/s")
+    visit(browser, address, "upstreams/pair")
+    shows(browser, "Not permitted to see every service")
+    disabled_because(browser, "Eject", "agent:write", row="pair-1")
 
 
 main(globals())
