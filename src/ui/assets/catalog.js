@@ -27,11 +27,16 @@ export function catalog(rows, scope, selection = {}) {
   return live(`${slot}&${query}`, `${status.index} ${tick()}`, { slot, every: MIN_REFRESH_MS });
 }
 
-/** @returns {Object} The selection for `catalog` that the URL holds for the page's main table. */
-export function urlSelection() {
+/**
+ * Returns the selection for `catalog` that the URL holds for the page's main table.
+ * @param {"service" | "instance" | "node"} noun The first column, which the agent calls `name`.
+ * @returns {Object}
+ */
+export function urlSelection(noun) {
   const { query, sort, descending, offset, get } = tableState("", "status");
   const filters = { status: get("status"), tag: get("tag"), role: get("role") };
-  return { search: query, sort, descending, offset, limit: PAGE_SIZE, ...filters };
+  const column = sort === noun ? "name" : sort;
+  return { search: query, sort: column, descending, offset, limit: PAGE_SIZE, ...filters };
 }
 
 /** @type {(page: Object, ...filters: Object[]) => Object} The parts of a table that a page decides. */

@@ -44,7 +44,7 @@ export const instanceTable = (page, other) =>
     noun: "instance",
     key: ({ node, id }) => JSON.stringify([node, id]),
     columns: [
-      { title: "Instance", id: "name", sort: true, cell: nameCell },
+      { title: "Instance", sort: true, cell: nameCell },
       { title: "Status", sort: true, cell: (instance) => statusBadge(instance.status) },
       { title: other === "node" ? "Node" : "Service", sort: true, cell: (row) => linkTo(other, row[other]) },
       { title: "Address", sort: true, kind: "nowrap", cell: (instance) => mono(endpoint(instance)) },

@@ -102,7 +102,7 @@ const sessionTable = (sessions, node) =>
   });
 
 function details(node) {
-  const instances = catalog("instances", { node: node.name }, urlSelection());
+  const instances = catalog("instances", { node: node.name }, urlSelection("instance"));
   const sessions = live(`/v1/session/node/${encodeURIComponent(node.name)}?stale`, tick());
   return [
     h("div", { key: "notice", class: "notice" }, node.agent in NOTICES && banner(...NOTICES[node.agent])),

@@ -28,7 +28,7 @@ const nodeTable = (page) =>
     noun: "node",
     key: ({ name }) => name,
     columns: [
-      { title: "Node", id: "name", sort: true, cell: nameCell },
+      { title: "Node", sort: true, cell: nameCell },
       { title: "Status", sort: true, cell: (node) => statusBadge(node.status) },
       { title: "Role", sort: true, kind: "nowrap", cell: roleCell },
       { title: "Address", sort: true, cell: (node) => mono(node.cluster_address ?? node.address) },
@@ -41,7 +41,7 @@ const nodeTable = (page) =>
 
 /** @returns {import("./dom.js").Content} */
 export function nodes() {
-  const entry = catalog("nodes", {}, urlSelection());
+  const entry = catalog("nodes", {}, urlSelection("node"));
   return [
     pageHeader({ title: "Nodes", status: statusTotals(entry.data), actions: newJoinToken() }),
     card({ key: "nodes" }, loaded(entry, nodeTable)),

@@ -43,7 +43,7 @@ function discovery(name) {
 /** @type {(route: import("./route.js").Route) => import("./dom.js").Content} */
 export function service({ subject: name, params }) {
   if (params.has("id")) return instancePage(name, params.get("node") ?? "", params.get("id"));
-  const entry = catalog("instances", { service: name }, urlSelection());
+  const entry = catalog("instances", { service: name }, urlSelection("instance"));
   return [
     pageHeader({
       title: name,

@@ -17,7 +17,7 @@ const serviceTable = (page) =>
     noun: "service",
     key: ({ name }) => name,
     columns: [
-      { title: "Service", id: "name", sort: true, cell: ({ name }) => link(href("service", name), name) },
+      { title: "Service", sort: true, cell: ({ name }) => link(href("service", name), name) },
       { title: "Status", sort: true, cell: (row) => statusBadge(row.status) },
       { title: "Instances", sort: true, kind: "nowrap", cell: instanceHealth },
       { title: "Nodes", sort: true, kind: "number", cell: (row) => number(row.nodes) },
@@ -30,7 +30,7 @@ const serviceTable = (page) =>
 
 /** @returns {import("./dom.js").Content} */
 export function services() {
-  const entry = catalog("services", {}, urlSelection());
+  const entry = catalog("services", {}, urlSelection("service"));
   return [
     pageHeader({ title: "Services", status: statusTotals(entry.data) }),
     card({ key: "services" }, loaded(entry, serviceTable)),
