@@ -39,6 +39,7 @@ use remora_net::http::HttpMetrics;
 use remora_telemetry::{Format, Metrics, prometheus};
 
 pub use agent::{Frontends, InstanceName};
+pub use cluster::Referral;
 pub use probes::closed_reason;
 
 /// The name of the listener for other agents.

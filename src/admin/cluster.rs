@@ -4,6 +4,7 @@
 mod access_matrix;
 mod acl;
 mod join_tokens;
+mod referral;
 mod servers;
 
 #[cfg(test)]
@@ -29,6 +30,8 @@ use remora_cluster::{
 
 use super::credentials::TokenParam;
 use super::{AdminParts, TEXT, build_response, snapshot};
+
+pub use referral::Referral;
 
 /// Returns all routes behind one authorization layer, so that none is without it.
 pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
@@ -69,6 +72,9 @@ async fn authorize_request(
         }
         Err(api_error) => respond::<()>(&parts, Err(api_error)),
     };
+    if response.status() == StatusCode::MISDIRECTED_REQUEST {
+        referral::add(&parts.cluster, &mut response).await;
+    }
     // No cache may store a response.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response

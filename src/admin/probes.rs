@@ -178,7 +178,7 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
         })
         .collect();
     if unwritten.is_empty() {
-        return "the gate is closed".to_owned();
+        return "still in progress".to_owned();
     }
     let listed =
         unwritten.iter().take(MAX_LISTED).map(String::as_str).collect::<Vec<_>>().join("; ");

@@ -97,7 +97,7 @@ fn admit(
         return Err(Box::new(text_response(parts, StatusCode::MISDIRECTED_REQUEST, &error)));
     }
     limiter.try_acquire_owned().map_err(|_| {
-        let text = "too many snapshots are under way on this agent";
+        let text = "too many snapshots are in progress on this agent";
         Box::new(text_response(parts, StatusCode::TOO_MANY_REQUESTS, &text))
     })
 }

@@ -68,7 +68,7 @@ async fn readiness_lists_closed_gates() {
     }
     let (status, _, text) = get(&pages, "/readyz").await;
     assert_eq!(status, 503);
-    assert!(text.contains("[+]registered ok\n[-]rendered failed: the gate is closed\n"), "{text}");
+    assert!(text.contains("[+]registered ok\n[-]rendered failed: still in progress\n"), "{text}");
     context.status_board.set("files//etc/a.conf", Level::Ok, "up to date");
     context.status_board.set(
         "files//etc/b.conf",

@@ -9,13 +9,17 @@ mod token;
 
 use std::path::{Path, PathBuf};
 
+use anyhow::anyhow;
+use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use remora_cluster::AclReset;
 
 use super::Result;
+use super::api::Reply;
 use super::output::{self, CommonArgs};
+use crate::units::count;
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -84,13 +88,13 @@ pub(super) fn run(args: &Args) -> Result {
     match &args.command {
         None => {
             let reply = args.common.api.open()?.get("/admin/acl")?.success()?;
-            print_status(&args.common, &reply.json()?)
+            print_status(&args.common, &reply)
         }
         Some(Command::Enable { default_policy, common }) => {
             set_mode(common, &json!({ "enabled": true, "default_policy": default_policy }))
         }
         Some(Command::Disable { common }) => set_mode(common, &json!({ "enabled": false })),
-        Some(Command::Bootstrap { common }) => bootstrap(common, Vec::new()),
+        Some(Command::Bootstrap { common }) => print_token(common, bootstrap(common, Vec::new())?),
         Some(Command::Reset { data_dir, common }) => reset(common, data_dir),
         Some(Command::Token(args)) => token::run(args),
         Some(Command::Policy(args)) => named::run(args),
@@ -100,24 +104,25 @@ pub(super) fn run(args: &Args) -> Result {
 
 fn set_mode(common: &CommonArgs, body: &Value) -> Result {
     let reply = common.api.open()?.post("/admin/acl", serde_json::to_vec(body)?)?.success()?;
-    print_status(common, &reply.json()?)
+    print_status(common, &reply)
 }
 
-fn print_status(common: &CommonArgs, status: &Value) -> Result {
+fn print_status(common: &CommonArgs, reply: &Reply) -> Result {
     if common.output.json {
-        return output::print_json(status);
+        return output::print_json(&reply.json::<Value>()?);
     }
     let AclStatus { enabled, default_policy, bootstrapped, tokens, policies, roles } =
-        serde_json::from_value(status.clone())?;
+        reply.json()?;
     if !enabled {
         return output::print("ACLs are disabled: requests need no token");
     }
     output::print(&format!("ACLs are enabled; default policy: {default_policy}"))?;
-    output::print(&format!("{tokens} tokens, {policies} policies, {roles} roles"))?;
-    match bootstrapped {
-        true => Ok(()),
-        false => output::print("ACLs are not bootstrapped yet: run `remora acl bootstrap`"),
+    let counts = [count(tokens, "token"), count(policies, "policy"), count(roles, "role")];
+    output::print(&counts.join(", "))?;
+    if !bootstrapped {
+        output::print("ACLs are not bootstrapped yet: run `remora acl bootstrap`")?;
     }
+    Ok(())
 }
 
 /// Writes a random secret into the server's data directory, and bootstraps with that secret.
@@ -126,13 +131,27 @@ fn reset(common: &CommonArgs, data_dir: &Path) -> Result {
     let secret = uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string();
     let body = serde_json::to_vec(&json!({ "BootstrapSecret": secret }))?;
     let reset = AclReset::leave(data_dir, &secret)?;
-    let done = bootstrap(common, body);
+    let done = bootstrap(common, body).and_then(|reply| {
+        if reply.status == StatusCode::FORBIDDEN {
+            let why = anyhow!(
+                "the agent did not find the reset file: --http-addr must be the address of the \
+                 server that uses {}",
+                data_dir.display()
+            );
+            return Err(why.into());
+        }
+        print_token(common, reply)
+    });
     reset.remove()?;
     done
 }
 
-fn bootstrap(common: &CommonArgs, body: Vec<u8>) -> Result {
-    let reply = common.api.open()?.put("/v1/acl/bootstrap", body)?.success()?;
+fn bootstrap(common: &CommonArgs, body: Vec<u8>) -> Result<Reply> {
+    common.api.open()?.put("/v1/acl/bootstrap", body)
+}
+
+fn print_token(common: &CommonArgs, reply: Reply) -> Result {
+    let reply = reply.success()?;
     if common.output.json {
         return output::print_json(&reply.json::<Value>()?);
     }

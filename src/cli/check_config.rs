@@ -1,11 +1,17 @@
 //! `remora check-config FILE`: validates a config and its TLS files without starting an agent.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::Error;
 
+use remora_net::RouteError;
+
 use super::{CliError, Result};
-use crate::agent::config::{self, Flags};
+use crate::agent::config::{self, Advertise, ConfigError, File, Flags, Resolved};
+
+/// Stands in for the address of a machine without a default route (RFC 5737). Nothing uses it.
+const PLACEHOLDER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -16,8 +22,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result {
     let file = config::load(&args.file).map_err(CliError::usage)?;
     let invalid = |error: Error| CliError::usage(error.context(args.file.display().to_string()));
-    let resolved =
-        config::resolve(file, &Flags::default()).map_err(|error| invalid(error.into()))?;
+    let resolved = resolve(file).map_err(|error| invalid(error.into()))?;
     if let Some(files) = &resolved.http.tls {
         let ends = files.check().map_err(|error| invalid(error.into()))?;
         if let Some(ends) = ends {
@@ -31,4 +36,20 @@ pub(super) fn run(args: &Args) -> Result {
     remora_files::check(&resolved.files).map_err(|error| invalid(error.into()))?;
     println!("{}: valid", args.file.display());
     Ok(())
+}
+
+/// Resolves the config. A missing default route is not its fault: configs are also checked in
+/// builds and CI jobs that have no network.
+fn resolve(file: File) -> std::result::Result<Resolved, ConfigError> {
+    match config::resolve(file.clone(), &Flags::default()) {
+        Err(ConfigError::Address(RouteError::NoRoute(_))) => {
+            eprintln!(
+                "remora: this machine has no default route: to run an agent here, set \
+                 cluster.advertise"
+            );
+            let advertise = Some(Advertise::Ip(PLACEHOLDER_ADDRESS.into()));
+            config::resolve(file, &Flags { advertise, ..Flags::default() })
+        }
+        resolved => resolved,
+    }
 }

@@ -12,6 +12,7 @@ use remora_model::TokenId;
 use super::api::escape;
 use super::output::{self, CommonArgs};
 use super::{CliError, Result};
+use crate::units::human_duration;
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -21,7 +22,7 @@ pub(super) struct Args {
     /// Role of the agents that can join with the token
     #[arg(long, default_value = "edge", value_parser = ["edge", "relay", "server"])]
     role: String,
-    /// How long the token is valid, such as 24h [default: 24h for servers, for ever for others]
+    /// How long the token is valid, such as 24h [default: 24h for servers, no expiry for others]
     #[arg(long, value_name = "TIME", value_parser = super::flags::duration_text, conflicts_with = "offline")]
     ttl: Option<String>,
     /// How many agents can join with the token [default: 1 for servers, any number for others]
@@ -99,7 +100,10 @@ fn create(args: &Args) -> Result {
     }
     match made["token"].as_str() {
         Some(token) => output::print(token),
-        None => Err(anyhow!("the agent's answer has no token").into()),
+        None => {
+            Err(anyhow!("the response has no token: check that --http-addr is a Remora agent")
+                .into())
+        }
     }
 }
 
@@ -121,7 +125,7 @@ fn list(common: &CommonArgs) -> Result {
         return output::print_json(&reply.json::<Value>()?);
     }
     let rows = reply.json::<Vec<Row>>()?.into_iter().map(row).collect();
-    let titles = ["ID", "ROLE", "EXPIRES", "USES LEFT", "MADE", "POLICIES", "SERVICES"];
+    let titles = ["ID", "ROLE", "EXPIRES", "USES LEFT", "CREATED", "POLICIES", "SERVICES"];
     output::print(&output::table(titles, rows))
 }
 
@@ -129,13 +133,13 @@ fn row(row: Row) -> [String; 7] {
     let expires = match row.expires_in_s {
         None => "never".to_owned(),
         Some(0) => "expired".to_owned(),
-        Some(s) => format!("in {}", humantime::format_duration(Duration::from_secs(s))),
+        Some(s) => format!("in {}", human_duration(Duration::from_secs(s))),
     };
     let uses = row.uses_left.map_or("any".to_owned(), |left| left.to_string());
     let made = match (row.founding, row.offline) {
-        (true, _) => "offline, founded the cluster",
+        (true, _) => "offline, bootstrapped the cluster",
         (false, true) => "offline",
-        (false, false) => "here",
+        (false, false) => "online",
     };
     let services = match row.services {
         None => "(any)".to_owned(),
@@ -158,7 +162,9 @@ fn retire(common: &CommonArgs, text: &str) -> Result {
     if common.output.json {
         return output::print_json(&response);
     }
-    output::print(&format!("retired {id}"))?;
+    output::print(&format!(
+        "retired join token {id}; agents that have joined with it stay members"
+    ))?;
     if response["founding_key_ended"] == true {
         output::print(
             "the bootstrap key is retired: no agent can join with an offline token any more",
@@ -186,11 +192,11 @@ mod tests {
                 r#"{"id": "1", "role": "server", "expires_in_s": 3660, "uses_left": 2,
                     "offline": true, "founding": true}"#
             ),
-            "1|server|in 1h 1m|2|offline, founded the cluster||(any)"
+            "1|server|in 1h 1m|2|offline, bootstrapped the cluster||(any)"
         );
         let over = r#"{"id": "1", "role": "relay", "expires_in_s": 0, "uses_left": 0,
                        "offline": false, "founding": false, "policies": ["web", "db"],
                        "services": ["api", "web"]}"#;
-        assert_eq!(listed(over), "1|relay|expired|0|here|web db|api web");
+        assert_eq!(listed(over), "1|relay|expired|0|online|web db|api web");
     }
 }

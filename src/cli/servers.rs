@@ -3,12 +3,15 @@
 mod resize;
 mod resize_plan;
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Result;
 use super::api::escape;
 use super::output::{self, CommonArgs};
+use crate::units::{count, human_bytes, human_duration};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -24,7 +27,7 @@ enum Command {
     /// Set the number of voters and standbys, the quota and the history
     Set {
         #[command(flatten)]
-        wanted: SettingsArgs,
+        settings: SettingsArgs,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -37,7 +40,7 @@ enum Command {
     },
     /// Move the votes to the servers of a StatefulSet whose replicas change
     Resize(resize::Args),
-    /// Remove a server from the cluster for good
+    /// Remove a server from the cluster permanently
     Remove {
         /// Name or ID of the server
         server: String,
@@ -66,11 +69,31 @@ struct SettingsArgs {
 
 #[derive(Deserialize)]
 struct ServerList {
+    #[serde(flatten)]
+    settings: Settings,
+    servers: Vec<Server>,
+}
+
+#[derive(Deserialize)]
+struct Settings {
     voters: u32,
     standbys: u32,
+    /// Bytes.
     quota: u64,
+    /// Seconds.
     history: u64,
-    servers: Vec<Server>,
+}
+
+impl Settings {
+    fn describe(&self) -> String {
+        format!(
+            "target: {}, {}; quota: {}; history: {}",
+            count(self.voters, "voter"),
+            count(self.standbys, "standby"),
+            human_bytes(self.quota),
+            human_duration(Duration::from_secs(self.history))
+        )
+    }
 }
 
 #[derive(Deserialize)]
@@ -87,28 +110,8 @@ struct Server {
 pub(super) fn run(args: &Args) -> Result {
     match &args.command {
         None => list(&args.common),
-        Some(Command::Set { wanted, common }) => {
-            post_and_print(common, "/admin/servers/set", &json!(wanted), |response| {
-                format!(
-                    "{} vote and {} stand by, where there are enough; \
-                     keys take at most {} bytes, and their history is kept for {} s",
-                    response["voters"],
-                    response["standbys"],
-                    response["quota"],
-                    response["history"]
-                )
-            })
-        }
-        Some(Command::TransferLeader { server, common }) => {
-            let to = json!({ "id": server });
-            post_and_print(common, "/admin/servers/transfer-leader", &to, |response| match response
-                ["leader"]
-                .as_u64()
-            {
-                Some(id) => format!("server {id} leads"),
-                None => "leadership was transferred".to_owned(),
-            })
-        }
+        Some(Command::Set { settings, common }) => set(common, settings),
+        Some(Command::TransferLeader { server, common }) => transfer(common, server.as_deref()),
         Some(Command::Resize(args)) => resize::run(args),
         Some(Command::Remove { server, common }) => remove(common, server),
     }
@@ -122,9 +125,7 @@ fn list(common: &CommonArgs) -> Result {
     let page: ServerList = reply.json()?;
     let rows = page.servers.iter().map(row).collect();
     output::print(&output::table(["SERVER", "ID", "ADDRESS", "ROLE", "VERSION", "STATUS"], rows))?;
-    let ServerList { voters, standbys, quota, history, .. } = page;
-    output::print(&format!("wanted: {voters} that vote, {standbys} that stand by"))?;
-    output::print(&format!("keys: at most {quota} bytes, history for {history} s"))
+    output::print(&page.settings.describe())
 }
 
 fn row(server: &Server) -> [String; 6] {
@@ -134,15 +135,31 @@ fn row(server: &Server) -> [String; 6] {
     [name.clone(), id.to_string(), address.clone(), role, version.clone(), status]
 }
 
-fn post_and_print(
-    common: &CommonArgs,
-    path: &str,
-    body: &Value,
-    text: impl FnOnce(&Value) -> String,
-) -> Result {
-    let reply = common.api.open()?.post(path, serde_json::to_vec(body)?)?.success()?;
-    let response: Value = reply.json()?;
-    if common.output.json { output::print_json(&response) } else { output::print(&text(&response)) }
+fn set(common: &CommonArgs, settings: &SettingsArgs) -> Result {
+    let body = serde_json::to_vec(settings)?;
+    let reply = common.api.open()?.post("/admin/servers/set", body)?.success()?;
+    if common.output.json {
+        return output::print_json(&reply.json::<Value>()?);
+    }
+    output::print(&reply.json::<Settings>()?.describe())
+}
+
+fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
+    let api = common.api.open()?;
+    let body = serde_json::to_vec(&json!({ "id": server }))?;
+    let response: Value = api.post("/admin/servers/transfer-leader", body)?.success()?.json()?;
+    if common.output.json {
+        return output::print_json(&response);
+    }
+    let Some(id) = response["leader"].as_u64() else {
+        return output::print("leadership was transferred");
+    };
+    // The transfer has succeeded, so a failed lookup only costs the name.
+    let list = api.get("/admin/servers").and_then(|reply| reply.json::<ServerList>());
+    match list.into_iter().flat_map(|list| list.servers).find(|server| server.id == id) {
+        Some(server) => output::print(&format!("leader: {} (id {id})", server.name)),
+        None => output::print(&format!("leader: server {id}")),
+    }
 }
 
 fn remove(common: &CommonArgs, server: &str) -> Result {
@@ -151,5 +168,17 @@ fn remove(common: &CommonArgs, server: &str) -> Result {
     if common.output.json {
         return output::print_json(&reply.json::<Value>()?);
     }
-    output::print(&format!("removed {}", output::printable(server)))
+    output::print(&format!("removed server {}", output::printable(server)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_are_shown_in_human_units() {
+        let settings = Settings { voters: 1, standbys: 2, quota: 3 << 30, history: 5400 };
+        let expected = "target: 1 voter, 2 standbys; quota: 3 GiB; history: 1h 30m";
+        assert_eq!(settings.describe(), expected);
+    }
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow};
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use remora_cluster::TrailerStripper;
@@ -22,6 +23,7 @@ use super::polling::{catch_up, retry};
 use super::progress::{Progress, Unit};
 use super::target::{Target, in_memory, is_stdio};
 use super::{CliError, Result};
+use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -100,8 +102,8 @@ fn save(file: &Path, api: &ApiArgs) -> Result {
     let BackupHead { revision, keys, instances, .. } = reader.finish()?.0;
     let is_stream = matches!(target, Target::Stream(_));
     target.finish()?;
-    let message =
-        format!("{}: revision {revision}, {keys} keys, {instances} instances", target_name(file));
+    let contents = [count(keys, "key"), count(instances, "instance")].join(", ");
+    let message = format!("{}: revision {revision}, {contents}", target_name(file));
     if is_stream {
         eprintln!("{message}");
         return Ok(());
@@ -144,11 +146,23 @@ fn restore(path: &Path, if_empty: bool, wait: Option<Duration>, api: &ApiArgs) -
     if let Some(kind) = found {
         return skip(kind);
     }
+    check_may_restore(&api)?;
     let progress = Progress::new("restoring", Unit::Bytes, Some(checked.metadata()?.len()));
     let reply = api.upload("/admin/snapshot", checked, &progress)?.success()?;
     drop(progress);
     let RestoreResponse { revision, keys } = reply.json()?;
-    output::print(&format!("restored {}: {keys} keys, now at revision {revision}", source.name))
+    let keys = count(keys, "key");
+    output::print(&format!("restored {}: {keys}, now at revision {revision}", source.name))
+}
+
+/// Fails if the agent is not a server, or the caller is not an operator. The agent would reject the
+/// upload without reading it, and its reason would be lost with the connection.
+fn check_may_restore(api: &Api) -> Result {
+    let reply = api.get("/admin/servers")?;
+    if [StatusCode::MISDIRECTED_REQUEST, StatusCode::FORBIDDEN].contains(&reply.status) {
+        reply.success()?;
+    }
+    Ok(())
 }
 
 #[derive(Serialize)]

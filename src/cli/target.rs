@@ -33,14 +33,14 @@ impl Target {
         let stdout = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
         if stdout.iter().any(|name| file == Path::new(name)) {
             if io::stdout().is_terminal() {
-                let message = "cannot write a backup to a terminal: name a file, or use a pipe";
+                let message = "cannot write a backup to a terminal: specify a file, or use a pipe";
                 return Err(CliError::usage(anyhow!(message)));
             }
             return Ok(Target::Stream(io::stdout().as_fd().try_clone_to_owned()?.into()));
         }
         match fs::metadata(file) {
             Ok(old) if old.is_dir() => {
-                let message = format!("{} is a directory: name a file in it", file.display());
+                let message = format!("{} is a directory: specify a file in it", file.display());
                 Err(CliError::usage(anyhow!(message)))
             }
             Ok(old) if old.is_file() => Ok(Target::File(PartialFile::replace(file, old)?.into())),
@@ -209,6 +209,6 @@ mod tests {
         assert_eq!(fs::read_to_string(&file).expect("there"), "old");
         assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 1);
         let directory = Target::open(dir.path()).err().expect("a directory is no file");
-        assert!(directory.error.to_string().ends_with("is a directory: name a file in it"));
+        assert!(directory.error.to_string().ends_with("is a directory: specify a file in it"));
     }
 }

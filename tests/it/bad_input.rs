@@ -46,6 +46,24 @@ fn check_config_refuses_what_the_agent_would_refuse() {
 }
 
 #[test]
+fn check_config_needs_no_default_route() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let config = dir.path().join("remora.yaml");
+    let token = dir.path().join("token");
+    let offline = remora_identity::OfflineTokens::generate().unwrap();
+    fs::write(&token, offline.edge.reveal().as_bytes()).unwrap();
+    let yaml = format!("cluster: {{ join: ['s1.example:8300'], token_file: {token:?} }}\n");
+    fs::write(&config, yaml).unwrap();
+    let output = Command::new("unshare")
+        .args(["--map-root-user", "--net", env!("CARGO_BIN_EXE_remora"), "check-config"])
+        .arg(&config)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("no default route"), "{output:?}");
+}
+
+#[test]
 fn a_bad_config_is_refused_with_the_line_and_the_key() {
     let cases: [(&str, &[&str]); 17] = [
         ("nodee: x\n", &["remora.yaml:1:", "nodee"]),

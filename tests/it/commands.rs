@@ -69,7 +69,7 @@ fn list_commands_report_a_missing_or_unknown_token() {
         assert!(code == Some(1) && why.contains("no token was given"), "{list}: {why}");
         let unknown = "REMORA_TOKEN=11111111-1111-1111-1111-111111111111";
         let (code, why) = fails(&server, &format!("{unknown} remora {list}"));
-        assert!(code == Some(1) && why.contains("knows no such token"), "{list}: {why}");
+        assert!(code == Some(1) && why.contains("token is invalid"), "{list}: {why}");
         // Tokens from files may have a byte order mark, a line break or quotes around them.
         fs::write(server.path("token"), format!("\u{feff}{token}\r\n")).unwrap();
         run_ok(&server, &format!("CONSUL_HTTP_TOKEN='\"{token}\"\n' remora {list}"));
@@ -93,14 +93,14 @@ fn a_backup_is_saved_and_restored_through_pipes() {
         &server,
         "remora kv put stock 8; zcat backup.gz | remora snapshot restore -; remora kv get stock",
     );
-    assert!(restored.starts_with("written stock\nrestored standard input: 1 keys"), "{restored}");
+    assert!(restored.starts_with("written stock\nrestored standard input: 1 key,"), "{restored}");
     assert!(restored.ends_with("\n7"), "{restored}");
     let (code, why) = fails(&server, "remora snapshot inspect backup.gz");
     assert!(code == Some(1) && why.contains("packed with gzip"), "{why}");
     for (target, code, why) in [
         ("/dev/full", 1, "cannot write /dev/full: "),
         ("- > /dev/full", 1, "cannot write standard output: "),
-        (".", 2, ". is a directory: name a file in it"),
+        (".", 2, ". is a directory: specify a file in it"),
         ("none/backup", 1, "cannot write none/backup: "),
     ] {
         let (exit_code, stderr) = fails(&server, &format!("remora snapshot save {target}"));

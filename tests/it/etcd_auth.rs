@@ -138,8 +138,8 @@ fn users_survive_a_restart_and_are_restored_from_a_backup() {
         all.extend(["--http-addr", &address, "--token", token]);
         run(env!("CARGO_BIN_EXE_remora"), &all)
     };
-    refused(remora(&server, "", &["snapshot", "save", file]), "Permission denied");
-    refused(remora(&server, "x", &["servers"]), "knows no such token");
+    refused(remora(&server, "", &["snapshot", "save", file]), "needs a management token");
+    refused(remora(&server, "x", &["servers"]), "token is invalid");
     remora(&server, &token, &["snapshot", "save", file]).unwrap();
     let other = Agent::start(AgentSpec::server("other"));
     remora(&other, "", &["snapshot", "restore", file]).unwrap();

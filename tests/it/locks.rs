@@ -256,7 +256,7 @@ fn a_waiter_keeps_its_place_while_its_agent_restarts() {
     edge.kill();
     let mut stderr = BufReader::new(waits.stderr.take().unwrap());
     let mut lines = stderr.by_ref().lines().map(Result::unwrap);
-    assert!(lines.any(|line| line.contains("no agent answers at ")));
+    assert!(lines.any(|line| line.contains("cannot connect to the agent at ")));
     edge.start_again();
     fs::write(fixture.file("go"), "").unwrap();
     assert_eq!(wait_for_output(holder).0, Some(0));

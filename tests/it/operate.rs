@@ -170,13 +170,35 @@ fn an_edge_rejects_operator_commands_and_names_a_server() {
         &["servers", "transfer-leader"],
         &["servers", "remove", "operated"],
         &["revoke", "operated"],
+        &["acl", "enable"],
         &["snapshot", "save", "/dev/null"],
         &["snapshot", "restore", file.to_str().unwrap()],
     ] {
         let stderr = refused(&edge, args);
-        assert!(stderr.contains("ask operated"), "{args:?}: {stderr}");
+        let command = format!("`remora {} --http-addr http://", args.join(" "));
+        assert!(stderr.contains("; operated listens") && stderr.contains(&command), "{stderr}");
     }
+    let advice = refused(&edge, &["servers"]);
+    let url = advice.trim_end().trim_end_matches('`').rsplit(' ').next().unwrap();
+    let listed = remora(&["servers", "--http-addr", url]);
+    assert!(String::from_utf8_lossy(&listed.stdout).contains("operated"), "{advice}: {listed:?}");
     assert_eq!(members(&server), ["operated", "guest"]);
+}
+
+#[test]
+fn an_edge_refers_operators_to_a_server_that_is_alive() {
+    let mut cluster = Cluster::of(3);
+    let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()));
+    let refers_to =
+        |advice: &str, server: &Agent| advice.contains(&format!("; {} listens", server.spec.name));
+    let advice = refused(&edge, &["servers"]);
+    let first = cluster.servers.iter().position(|server| refers_to(&advice, server));
+    cluster.servers.remove(first.expect(&advice)).kill();
+    eventually("the edge refers to another server", TIMEOUT, || {
+        let advice = refused(&edge, &["servers"]);
+        let is_alive = cluster.servers.iter().any(|server| refers_to(&advice, server));
+        if is_alive { Ok(()) } else { Err(advice) }
+    });
 }
 
 #[test]
@@ -188,7 +210,7 @@ fn a_backup_is_restored_over_the_cluster_that_made_it_and_into_another() {
     let file = edge.path("backup.snap");
     let file = file.to_str().unwrap();
     let saved = run_ok(&cluster.servers[1], &["snapshot", "save", file]);
-    assert!(saved.contains("1 keys"), "{saved}");
+    assert!(saved.contains("1 key,"), "{saved}");
     let inspected = remora(&["snapshot", "inspect", file, "--json"]);
     let inspected: Value = serde_json::from_slice(&inspected.stdout).unwrap();
     let id = |agent: &Agent| status(&agent.client()).unwrap()["cluster_id"].clone();
@@ -202,7 +224,7 @@ fn a_backup_is_restored_over_the_cluster_that_made_it_and_into_another() {
     write(leader, "later", "too");
     wait_for_value(&edge, "later", Some("too"));
     let restored = run_ok(leader, &["snapshot", "restore", file]);
-    assert!(restored.contains("1 keys"), "{restored}");
+    assert!(restored.contains("1 key,"), "{restored}");
     for agent in cluster.servers.iter().chain([&edge]) {
         wait_for_value(agent, "color", Some("blue"));
         wait_for_value(agent, "later", None);

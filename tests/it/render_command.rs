@@ -330,7 +330,7 @@ fn only_a_template_that_reads_something_needs_an_agent() {
         |source: &str| run(BIN, &["render", &write(&dir, "t.j2", source), "--http-addr", &address]);
     assert_eq!(render("{{ 1 + 1 }}").as_deref(), Ok("2"));
     let error = render("{{ key_or('a', 'default') }}").unwrap_err();
-    assert!(error.contains("no agent answers"), "{error}");
+    assert!(error.contains("cannot connect to the agent"), "{error}");
 }
 
 #[test]

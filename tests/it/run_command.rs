@@ -245,7 +245,7 @@ fn missing_dependencies_are_reported_after_the_timeout() {
     let config = "templates: [{ contents: \"{{ key('app/name') }}\", destination: name }]";
     let address = format!("{}:1", server.spec.loopback.0);
     let waits = [
-        (config, vec![], "the agent is not rendered: name: waiting for the key \"app/name\""),
+        (config, vec![], "is not written yet: name: waiting for the key \"app/name\""),
         ("", vec!["--wait-for", "db"], "service db has no healthy instance"),
         ("", vec!["--wait-for", &address], "accepts no connection"),
     ];

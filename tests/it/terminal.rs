@@ -122,7 +122,7 @@ fn tokens_policies_and_roles_are_managed() {
     let (code, why) = fails(&server, &absent);
     assert!(code == Some(1) && why.contains("there is no policy \"absent\""), "{why}");
     let (code, why) = fails(&server, "remora acl policy read --name shop --token x");
-    assert!(code == Some(1) && why.contains("knows no such token"), "{why}");
+    assert!(code == Some(1) && why.contains("token is invalid"), "{why}");
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn long_commands_show_progress_in_a_terminal() {
     let restored = run_ok(&server, "python3 in_terminal.py -- remora snapshot restore backup");
     let (progress, done) = restored.rsplit_once("\r\u{1b}[K").unwrap();
     assert!(progress.contains("restoring: 0.0 MiB sent, waiting for the cluster"), "{restored:?}");
-    assert!(done.starts_with("restored backup: 1 keys"), "{restored:?}");
+    assert!(done.starts_with("restored backup: 1 key,"), "{restored:?}");
     let imported = run_ok(&server, "python3 in_terminal.py -- remora kv import keys");
     assert!(imported.contains("importing: 100 %, 1 of 1 keys"), "{imported:?}");
     let quiet = run_ok(&server, "remora snapshot restore backup 2>&1");

@@ -307,7 +307,7 @@ fn the_commands_speak_tls_and_unix_sockets_and_say_what_is_missing() {
         assert_eq!(output.status.code(), Some(code), "{more:?}: {}", text(&output));
         assert!(text(&output).contains(part), "{more:?}: {}", text(&output));
     };
-    refused(&[], 1, "--ca-file names the authority");
+    refused(&[], 1, "specify its CA with --ca-file");
     refused(&["--ca-file", &ca], 1, "--cert-file and --key-file");
     refused(&["--ca-file", "/nonexistent"], 2, "--ca-file: /nonexistent: cannot be read");
     refused(&["--ca-file", &key], 2, "holds no certificate");

@@ -227,8 +227,8 @@ fn ttl_and_uses(request: &CreateRequest) -> Result<(Option<Duration>, Option<u64
     let is_server = request.role == Role::Server;
     let ttl = match &request.ttl {
         None => is_server.then_some(SERVER_TTL),
-        Some(text) => Some(humantime::parse_duration(text).map_err(|error| {
-            ApiError::Request(format!("ttl: {text:?} is not a duration such as 24h: {error}"))
+        Some(text) => Some(humantime::parse_duration(text).map_err(|_| {
+            ApiError::Request(format!("ttl: {text:?} is not a duration such as 24h"))
         })?),
     };
     if ttl.is_some_and(|ttl| ttl < Duration::from_secs(1) || ttl > MAX_TTL) {

@@ -15,6 +15,7 @@ use remora_state::{Command, Settings};
 
 use super::{ApiError, parse, respond};
 use crate::admin::{AdminParts, status};
+use crate::units::{human_bytes, human_duration};
 
 #[derive(Serialize)]
 struct Servers {
@@ -148,19 +149,22 @@ async fn change(
         let most = limits::SERVERS;
         return Err(ApiError::Request(format!("voters and standbys: at most {most} servers")));
     }
-    let (least, most) = limits::QUOTA_RANGE;
-    if !(least..=most).contains(&settings.quota) {
-        return Err(ApiError::Request(format!("quota: from {least} to {most} bytes are allowed")));
+    let (min, max) = limits::QUOTA_RANGE;
+    if !(min..=max).contains(&settings.quota) {
+        let why = format!("quota: must be from {} to {}", human_bytes(min), human_bytes(max));
+        return Err(ApiError::Request(why));
     }
     let supported = state.size_limits().quota;
     if settings.quota > supported {
-        let why = format!("quota: at most {supported} bytes until every agent is upgraded");
+        let why =
+            format!("quota: at most {} until every agent is upgraded", human_bytes(supported));
         return Err(ApiError::Conflict(why));
     }
-    let (least, most) = limits::HISTORY_AGE_RANGE;
-    if !(least..=most).contains(&settings.history) {
-        let (least, most) = (least.as_secs(), most.as_secs());
-        return Err(ApiError::Request(format!("history: from {least} to {most} s are allowed")));
+    let (min, max) = limits::HISTORY_AGE_RANGE;
+    if !(min..=max).contains(&settings.history) {
+        let why =
+            format!("history: must be from {} to {}", human_duration(min), human_duration(max));
+        return Err(ApiError::Request(why));
     }
     parts.cluster.decide(Command::Settings(settings)).await?;
     Ok(agreed)

@@ -11,6 +11,7 @@ use remora_model::{Folded, validate_service_name};
 use remora_state::Topic;
 
 use crate::admin;
+use crate::units::human_duration;
 
 /// Timeout of one attempt to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,7 +66,7 @@ pub(super) async fn wait(
         return Ok(());
     }
     let missing = match (core.readiness_gates.closed().first(), waiting) {
-        (Some(gate), _) => format!("the agent is not {}{}", gate.name(), reason(core, *gate)),
+        (Some(gate), _) => format!("{}{}", describe(*gate), reason(core, *gate)),
         (None, Some(Dependency::Service(service))) => {
             match cluster.snapshot().require_service(service) {
                 Ok(()) => format!("service {service} has no healthy instance"),
@@ -75,7 +76,18 @@ pub(super) async fn wait(
         (None, Some(Dependency::Address(address))) => format!("{address} accepts no connection"),
         (None, None) => "the agent was not ready".to_owned(),
     };
-    Err(format!("the command was not started: {missing} after {within:?}"))
+    Err(format!("the command was not started after {}: {missing}", human_duration(within)))
+}
+
+/// Returns what is missing while a readiness condition is not met.
+fn describe(gate: Gate) -> &'static str {
+    match gate {
+        Gate::Listening => "the agent is not listening yet",
+        Gate::Synced => "the agent has not synced with the cluster",
+        Gate::Registered => "the agent's node and services are not registered",
+        Gate::Rendered => "a template or file is not written yet",
+        _ => "the agent is not ready",
+    }
 }
 
 /// Returns why a gate is closed, as far as that is known.

@@ -53,7 +53,7 @@ async fn run_watch(spec: &AppSpec, watch: &ServiceWatch) {
         let ended = run_in_background(&argv, spec).await;
         let why = ended.map_or_else(|error| format!("{error:#}"), |status| status.to_string());
         let delay = backoff.next_delay();
-        tracing::warn!(service = watch.service, %why, retry_in = ?delay, "the watch has ended");
+        tracing::warn!(service = watch.service, %why, retry_in = ?delay, "the watch has exited");
         sleep(delay).await;
     }
 }

@@ -64,7 +64,9 @@ impl Kind {
             // Consul responds alike to a missing entry and to an invalid token. Fetching the list
             // fails only for the invalid token.
             self.entries(api)?;
-            return Err(anyhow!("there is no {} {given:?}", self.name).into());
+            let Kind { name, list, .. } = self;
+            let advice = format!("`remora acl {name} list` lists the {list}");
+            return Err(anyhow!("there is no {name} {given:?}; {advice}").into());
         }
         reply.success()?.json()
     }
@@ -78,7 +80,7 @@ impl Kind {
             [] => Err(anyhow!("no {} has an ID that begins with {prefix:?}", self.name).into()),
             more => {
                 let (count, name) = (more.len(), self.name);
-                let why = anyhow!("{count} {name} IDs begin with {prefix:?}: give a longer prefix");
+                let why = anyhow!("{count} {name} IDs begin with {prefix:?}: use a longer prefix");
                 Err(CliError::usage(why))
             }
         }
@@ -109,12 +111,14 @@ impl Kind {
 
     pub(super) fn delete(self, common: &CommonArgs, name: &Name<'_>) -> Result {
         let api = common.api.open()?;
-        let id = self.id_of(&self.find(&api, name)?);
+        let entry = self.find(&api, name)?;
+        let id = self.id_of(&entry);
         api.delete(&format!("/v1/acl/{}/{id}", self.name))?.success()?;
         if common.output.json {
             return output::print_json(&serde_json::json!({ "deleted": id }));
         }
-        output::print(&format!("deleted {} {id}", self.name))
+        let name = entry.get("Name").map(|name| format!(" ({})", printable(&text(name))));
+        output::print(&format!("deleted {} {id}{}", self.name, name.unwrap_or_default()))
     }
 
     pub(super) fn id_of(self, entry: &Entry) -> String {

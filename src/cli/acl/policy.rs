@@ -50,6 +50,6 @@ impl Fields for PolicyArgs {
 fn rules(given: &str) -> Result<String> {
     let usage = |error: anyhow::Error| CliError::usage(error.context("--rules"));
     let bytes = read_value(given, limits::HTTP_BODY).map_err(|failure| usage(failure.error))?;
-    let text = decode_text(&bytes).ok_or_else(|| usage(anyhow!("that is not text")))?;
+    let text = decode_text(&bytes).ok_or_else(|| usage(anyhow!("the rules are not text")))?;
     Ok(text.into_owned())
 }

@@ -42,7 +42,7 @@ enum Command {
         /// Secret of the token, a UUID [default: a random one]
         #[arg(long, value_name = "ID")]
         secret: Option<String>,
-        /// How long the token is valid, such as 8h [default: for ever]
+        /// How long the token is valid, such as 8h [default: no expiry]
         #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::duration_text)]
         expires_ttl: Option<String>,
         #[command(flatten)]

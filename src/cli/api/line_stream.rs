@@ -7,7 +7,7 @@ use http::Method;
 
 use remora_model::limits;
 
-use super::{Api, Reply, transport_failure};
+use super::Api;
 use crate::cli::Result;
 
 /// Effectively no timeout: a stream lasts until its reader drops it.
@@ -29,16 +29,8 @@ impl Api {
         body: Vec<u8>,
     ) -> Result<Lines<'_>> {
         let request = self.request(method, path).await?;
-        let response = request.timeout(NO_TIMEOUT).body(body).send().await;
-        let response = response.map_err(|error| transport_failure(&self.endpoint.label, &error))?;
-        let status = response.status();
-        let mut lines = Lines { api: self, response, rest: Vec::new() };
-        if !status.is_success() {
-            let body = lines.next().await?.unwrap_or_default();
-            let label = self.endpoint.label.clone();
-            Reply::new(status, body, label).success()?;
-        }
-        Ok(lines)
+        let response = self.start(request.timeout(NO_TIMEOUT).body(body)).await?;
+        Ok(Lines { api: self, response, rest: Vec::new() })
     }
 }
 
@@ -51,8 +43,7 @@ impl Lines<'_> {
                 let rest = self.rest.split_off(end + 1);
                 return Ok(Some(std::mem::replace(&mut self.rest, rest)));
             }
-            let chunk =
-                self.response.chunk().await.map_err(|error| transport_failure(label, &error))?;
+            let chunk = self.response.chunk().await.map_err(|error| self.api.failure(&error))?;
             match chunk {
                 Some(chunk) => self.rest.extend_from_slice(&chunk),
                 None if self.rest.is_empty() => return Ok(None),

@@ -13,7 +13,9 @@ use zeroize::Zeroizing;
 
 use remora_model::without_line_end;
 
-use super::{Api, Reply, env_var, error_message, transport_failure};
+use super::args::env_var;
+use super::rejection::body_message;
+use super::{Api, Reply};
 use crate::cli::{CliError, Result};
 
 /// How long a login is used. Every agent accepts its token for longer than that.
@@ -70,7 +72,7 @@ impl Api {
         }
         let since = Instant::now();
         let reply = self.log_in(user).await?;
-        if !reply.status.is_success() && error_message(&reply.body).contains(NOT_ENABLED) {
+        if !reply.status.is_success() && body_message(&reply.body).contains(NOT_ENABLED) {
             return Ok(None);
         }
         let LoginResponse { token } = reply.success()?.json()?;
@@ -79,12 +81,8 @@ impl Api {
     }
 
     async fn log_in(&self, user: &UserLogin) -> Result<Reply> {
-        let label = &self.endpoint.label;
         let body = json!({ "name": user.name, "password": user.password.as_str() });
         let request = self.client.post(format!("{}/v3/auth/authenticate", self.endpoint.base));
-        let failed = |error| transport_failure(label, &error);
-        let response = request.json(&body).send().await.map_err(failed)?;
-        let status = response.status();
-        Ok(Reply::new(status, response.bytes().await.map_err(failed)?.into(), label.clone()))
+        self.exchange(request.json(&body)).await
     }
 }

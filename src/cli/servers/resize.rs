@@ -86,7 +86,7 @@ impl Resize<'_> {
             Step::Done => return Ok(()),
             Step::Wait(reason) => reason,
             Step::SetVoters(voters) => {
-                self.previous_voters.get_or_insert(list.voters);
+                self.previous_voters.get_or_insert(list.settings.voters);
                 set_voters(api, voters)?;
                 format!("the number of voters is changing to {voters}")
             }

@@ -69,7 +69,7 @@ pub(super) fn next_step(goal: &Goal<'_>, list: &ServerList) -> Step {
     {
         return step;
     }
-    if list.voters != goal.replicas {
+    if list.settings.voters != goal.replicas {
         return Step::SetVoters(goal.replicas);
     }
     if goal.prune { prune(goal, servers) } else { Step::Done }
@@ -88,7 +88,7 @@ fn move_votes(goal: &Goal<'_>, list: &ServerList) -> Option<Step> {
         // The standbys that are older get their votes first.
         let voters = servers.iter().filter(|s| s.votes() || (s.is_alive() && s.id <= standby.id));
         let voters = u32::try_from(voters.count()).unwrap_or(u32::MAX).max(goal.replicas);
-        return Some(if list.voters < voters {
+        return Some(if list.settings.voters < voters {
             Step::SetVoters(voters)
         } else {
             Step::Wait(format!("server {} does not vote yet", standby.name))
@@ -106,7 +106,7 @@ fn move_votes(goal: &Goal<'_>, list: &ServerList) -> Option<Step> {
     Some(if newest_kept.is_some_and(|kept| oldest.id < kept.id) {
         // The quorum may not be able to spare a live voter while others are down.
         Step::Remove(departing.iter().find(|server| !server.is_alive()).unwrap_or(oldest).id)
-    } else if list.voters != goal.replicas {
+    } else if list.settings.voters != goal.replicas {
         Step::SetVoters(goal.replicas)
     } else {
         Step::Wait(format!("server {} still votes", oldest.name))
@@ -132,6 +132,7 @@ fn prune(goal: &Goal<'_>, servers: &[Server]) -> Step {
 mod tests {
     use super::Step::{Done, Remove, SetVoters, TransferLeader};
     use super::*;
+    use crate::cli::servers::Settings;
 
     /// Takes the servers in the order of their ids, which begin at 1. Each is its name without the
     /// prefix, then `L`eader, `V`oter or `S`tandby, in lower case if the server is down.
@@ -153,7 +154,8 @@ mod tests {
             }
         };
         let servers = servers.split(' ').zip(1..).map(server).collect();
-        let list = ServerList { voters, standbys: 1, quota: 0, history: 0, servers };
+        let settings = Settings { voters, standbys: 1, quota: 0, history: 0 };
+        let list = ServerList { settings, servers };
         next_step(&Goal { prefix: "r-", replicas, prune }, &list)
     }
 

@@ -1,0 +1,95 @@
+//! Refers an operator from an edge or relay to a server that is alive.
+
+use std::net::IpAddr;
+
+use axum::body::Body;
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use serde::{Deserialize, Serialize};
+use url::{Host, Url};
+
+use remora_cluster::Cluster;
+
+const HEADER: HeaderName = HeaderName::from_static("x-remora-server");
+const NO_SERVER: &str = "this request needs a server, and this agent reaches none: start the \
+                         servers, or check the network; `remora status` shows the cause\n";
+
+/// A live server, as JSON in the header `X-Remora-Server` of a response with status 421.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Referral {
+    pub name: String,
+    /// The address at which other agents reach the server.
+    pub host: IpAddr,
+    /// None if the server listens for HTTP on unix sockets only.
+    pub url: Option<String>,
+}
+
+impl Referral {
+    pub fn from_headers(headers: &HeaderMap) -> Option<Referral> {
+        serde_json::from_slice(headers.get(HEADER)?.as_bytes()).ok()
+    }
+
+    /// Returns whether the URL can work from another host.
+    pub fn is_remotely_reachable(&self) -> bool {
+        let url = self.url.as_deref().and_then(|url| Url::parse(url).ok());
+        match url.as_ref().and_then(Url::host) {
+            Some(Host::Domain(name)) => name != "localhost",
+            Some(Host::Ipv4(ip)) => !ip.is_loopback(),
+            Some(Host::Ipv6(ip)) => !ip.is_loopback(),
+            None => false,
+        }
+    }
+
+    fn to_header(&self) -> Option<HeaderValue> {
+        HeaderValue::from_bytes(&serde_json::to_vec(self).ok()?).ok()
+    }
+}
+
+/// Adds a referral to the response, or reports in its body that no server is alive.
+pub(super) async fn add(cluster: &Cluster, response: &mut Response<Body>) {
+    let unreachable = cluster.silent().await;
+    let state = cluster.snapshot();
+    let alive = state.servers().filter(|server| !unreachable.contains(&server.id));
+    let referrals = alive.map(|server| Referral {
+        name: server.name.to_string(),
+        host: server.peer_addr.ip(),
+        url: server.client_urls.first().cloned(),
+    });
+    if let Some(header) = choose(referrals).as_ref().and_then(Referral::to_header) {
+        response.headers_mut().insert(HEADER, header);
+    } else {
+        response.headers_mut().remove(http::header::CONTENT_LENGTH);
+        *response.body_mut() = Body::from(NO_SERVER);
+    }
+}
+
+/// Returns the first server among those that are easiest to reach.
+fn choose(alive: impl Iterator<Item = Referral>) -> Option<Referral> {
+    alive.min_by_key(|server| (!server.is_remotely_reachable(), server.url.is_none()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_other_hosts_can_reach_is_preferred() {
+        let urls = [
+            None,
+            Some("http://127.0.0.1:8500"),
+            Some("http://[::1]:8500"),
+            Some("http://localhost:8500"),
+            Some("https://s5:8501"),
+        ];
+        let best_of = |count: usize| {
+            let referrals = urls.iter().take(count).map(|url| Referral {
+                name: "s".to_owned(),
+                host: [10, 0, 0, 1].into(),
+                url: url.map(str::to_owned),
+            });
+            choose(referrals).map(|server| server.url)
+        };
+        assert_eq!(best_of(0), None);
+        assert_eq!(best_of(4), Some(urls[1].map(str::to_owned)));
+        assert_eq!(best_of(5), Some(urls[4].map(str::to_owned)));
+    }
+}

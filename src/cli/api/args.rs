@@ -1,0 +1,163 @@
+//! The flags and environment variables that select an agent and authenticate to it.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, anyhow};
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
+
+use remora_model::{bare, decode_text};
+use remora_net::ClientFiles;
+
+use super::Api;
+use super::user_login::UserLogin;
+use crate::cli::{CliError, Result};
+
+const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
+
+/// The flags that select an agent and authenticate to it.
+#[derive(clap::Args, Clone)]
+pub(in crate::cli) struct ApiArgs {
+    /// Address of the agent: host:port, https://host:port or unix:/path [env: REMORA_HTTP_ADDR,
+    /// then CONSUL_HTTP_ADDR] [default: 127.0.0.1:8500]
+    #[arg(long, value_name = "ADDR")]
+    http_addr: Option<String>,
+    /// CA certificates for the agent's certificate, PEM [default: the system's] [env:
+    /// REMORA_CACERT, then CONSUL_CACERT]
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Client certificate, PEM [env: REMORA_CLIENT_CERT, then CONSUL_CLIENT_CERT]
+    #[arg(long, value_name = "FILE")]
+    cert_file: Option<PathBuf>,
+    /// Private key of the client certificate, PEM [env: REMORA_CLIENT_KEY, then CONSUL_CLIENT_KEY]
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// ACL token or login token to authenticate with [env: REMORA_TOKEN, then CONSUL_HTTP_TOKEN].
+    /// Without one, REMORA_USER and REMORA_PASSWORD log in as a user of etcd
+    #[arg(long, value_name = "TOKEN")]
+    token: Option<String>,
+    /// File with that token [env: REMORA_TOKEN_FILE, then CONSUL_HTTP_TOKEN_FILE]
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    token_file: Option<PathBuf>,
+}
+
+/// Returns an environment variable without surrounding space and quotes. An empty one counts as
+/// unset.
+pub(super) fn env_var(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    Some(bare(&value).to_owned()).filter(|value| !value.is_empty())
+}
+
+/// Returns the file from the flag, or else from the first variable that is set.
+fn named_file(flag: &str, given: Option<&PathBuf>, variables: [&str; 2]) -> Option<NamedFile> {
+    let from = |name: &str| env_var(name).map(|value| (name.to_owned(), PathBuf::from(value)));
+    let given = given.map(|file| (flag.to_owned(), file.clone()));
+    given.or_else(|| variables.into_iter().find_map(from))
+}
+
+/// The name of a flag or environment variable, and the path that it holds.
+type NamedFile = (String, PathBuf);
+
+impl ApiArgs {
+    pub(in crate::cli) fn open(&self) -> Result<Api> {
+        let address = self
+            .http_addr
+            .clone()
+            .or_else(|| env_var("REMORA_HTTP_ADDR"))
+            .or_else(|| env_var("CONSUL_HTTP_ADDR"))
+            .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+        let files = self.client_files().map_err(|error| CliError::usage(anyhow!(error)))?;
+        let ssl = env_var("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
+        let token = self.resolve_token()?;
+        let user = if token.is_none() { UserLogin::from_environment()? } else { None };
+        let api = Api::open(&address, ssl, &files, token.as_ref())?;
+        Ok(Api { has_token: api.has_token || user.is_some(), user, ..api })
+    }
+
+    /// Returns the given flags as arguments, for a child process that connects to the same agent.
+    pub(in crate::cli) fn arguments(&self) -> Vec<OsString> {
+        let texts = [("--http-addr", &self.http_addr), ("--token", &self.token)];
+        let texts = texts.map(|(flag, value)| (flag, value.as_ref().map(OsString::from)));
+        let files = [
+            ("--ca-file", &self.ca_file),
+            ("--cert-file", &self.cert_file),
+            ("--key-file", &self.key_file),
+            ("--token-file", &self.token_file),
+        ];
+        let files = files.map(|(flag, file)| (flag, file.as_ref().map(OsString::from)));
+        let given = texts.into_iter().chain(files);
+        given.filter_map(|(flag, value)| Some([flag.into(), value?])).flatten().collect()
+    }
+
+    /// Returns the token. Flags take precedence over the environment, and a token over a token
+    /// file.
+    fn resolve_token(&self) -> Result<Option<Token>> {
+        let token = |from: &str, text: &str| {
+            let token = Token { from: from.to_owned(), secret: bare(text).to_owned() };
+            Some(token).filter(|token| !token.secret.is_empty())
+        };
+        if let Some(text) = &self.token {
+            return Ok(token("--token", text));
+        }
+        let given = self.token_file.as_ref();
+        if given.is_none() {
+            let from_env =
+                ["REMORA_TOKEN", "CONSUL_HTTP_TOKEN"].map(|name| token(name, &env_var(name)?));
+            if let Some(token) = from_env.into_iter().flatten().next() {
+                return Ok(Some(token));
+            }
+        }
+        let variables = ["REMORA_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE"];
+        let Some((from, file)) = named_file("--token-file", given, variables) else {
+            return Ok(None);
+        };
+        let bytes = std::fs::read(&file);
+        let bytes = bytes.with_context(|| format!("{from}: cannot read {}", file.display()));
+        let bytes = bytes.map_err(CliError::usage)?;
+        let text = decode_text(&bytes);
+        let text = text.ok_or_else(|| anyhow!("{from}: {}: the file is not text", file.display()));
+        Ok(token(&from, &text.map_err(CliError::usage)?))
+    }
+
+    fn client_files(&self) -> std::result::Result<ClientFiles, String> {
+        let ca = self.ca_file.as_ref();
+        let ca = named_file("--ca-file", ca, ["REMORA_CACERT", "CONSUL_CACERT"]);
+        let cert = self.cert_file.as_ref();
+        let cert = named_file("--cert-file", cert, ["REMORA_CLIENT_CERT", "CONSUL_CLIENT_CERT"]);
+        let key = self.key_file.as_ref();
+        let key = named_file("--key-file", key, ["REMORA_CLIENT_KEY", "CONSUL_CLIENT_KEY"]);
+        let pair = match (cert, key) {
+            (None, None) => None,
+            (Some(cert), Some(key)) => Some([cert, key]),
+            (Some((name, _)), None) => return Err(format!("{name} needs --key-file as well")),
+            (None, Some((name, _))) => return Err(format!("{name} needs --cert-file as well")),
+        };
+        Ok(ClientFiles { ca, pair, skip_verify: false })
+    }
+}
+
+/// The ACL token or login token to authenticate with.
+pub(super) struct Token {
+    /// The flag or environment variable that the token came from.
+    from: String,
+    secret: String,
+}
+
+/// Returns the headers of every request: `Authorization`, if there is a token.
+pub(super) fn auth_headers(token: Option<&Token>) -> Result<HeaderMap> {
+    let mut headers = HeaderMap::new();
+    if let Some(Token { from, secret }) = token {
+        let bearer = HeaderValue::from_str(&format!("Bearer {secret}"));
+        let what = "invalid token: it contains a control character";
+        let mut bearer = bearer.map_err(|_| CliError::usage(anyhow!("{from}: {what}")))?;
+        bearer.set_sensitive(true);
+        headers.insert(AUTHORIZATION, bearer);
+    }
+    Ok(headers)
+}
+
+/// Returns whether Consul's clients parse the value as true.
+fn is_true(value: &str) -> bool {
+    ["1", "t", "true"].iter().any(|word| value.eq_ignore_ascii_case(word))
+}
