@@ -13,8 +13,8 @@ import { card, muted } from "./widgets.js";
  */
 
 const POLL_MS = 2500;
-/** The time axis grows with the agent's history, in steps of this length. */
-const WINDOW_STEP_S = 120;
+/** The lengths of the time axis, which grows with the agent's history. */
+const WINDOWS_S = [30, 60, 120, 240, 360, 480];
 
 /** The interval under the pointer, counted back from the newest. All charts of a page share it. */
 let cursor = null;
@@ -23,14 +23,20 @@ addEventListener("hashchange", () => (cursor = null));
 /** @returns {import("./api.js").Entry} */
 export const traffic = () => live("/status/traffic", Math.floor(Date.now() / POLL_MS));
 
-/** @type {(value: number) => string} At most three significant digits, but all of a whole number. */
-export const rounded = (value) => number(value >= 100 ? Math.round(value) : +value.toPrecision(3));
+/** At most three significant digits, but all of a whole number. */
+const rounded = (value) => number(value >= 100 ? Math.round(value) : +value.toPrecision(3));
 
 /** @type {(value: ?number) => string} */
 export const milliseconds = (value) => (value == null ? "–" : `${rounded(value)} ms`);
 
 /** @type {(value: ?number) => string} */
 export const perSecond = (value) => (value == null ? "–" : `${rounded(value)}/s`);
+
+/** @type {(figures: Object) => string} The rate of the last minute. The agent rounds it to tenths. */
+export function recentRate({ rate, recent_errors, p50_ms }) {
+  const hadRequests = recent_errors > 0 || p50_ms != null;
+  return rate === 0 && hadRequests ? "<0.1/s" : perSecond(rate);
+}
 
 /** @type {(history: Object, counts: Object, label?: string) => Series[]} Requests and errors. */
 export function rates({ interval_s }, { requests, errors }, label = "Requests") {
@@ -43,8 +49,8 @@ export function rates({ interval_s }, { requests, errors }, label = "Requests") 
 
 /** Returns the number of intervals on the time axis. */
 function windowOf({ interval_s, capacity, api }) {
-  const step = WINDOW_STEP_S / interval_s;
-  return Math.min(capacity, Math.max(1, Math.ceil(api.requests.length / step)) * step);
+  const windows = WINDOWS_S.map((seconds) => seconds / interval_s);
+  return windows.find((intervals) => intervals >= api.requests.length - 1) ?? capacity;
 }
 
 /** Returns the end of a value axis: a number whose half is round too. */
@@ -99,17 +105,21 @@ function axes(max, seconds) {
   });
   const timeTicks = ["start", "middle", "end"].map((anchor, index) =>
     svg("text", { x: `${50 * index}%`, y: "100%", dy: 17, "text-anchor": anchor },
-      anchor === "end" ? "now" : `−${(seconds * (2 - index)) / 120} min`));
+      anchor === "end" ? "now" : ageLabel(seconds * (1 - index / 2))));
   return [valueTicks, timeTicks];
 }
 
-const tickLabel = (value) => value.toLocaleString("en", { notation: "compact", maximumSignificantDigits: 2 });
+const ageLabel = (seconds) => (seconds < 60 ? `−${seconds} s` : `−${seconds / 60} min`);
+
+const tickLabel = (value) =>
+  value.toLocaleString("en", { notation: "compact", maximumSignificantDigits: 2 });
 
 function crosshair(series, age, intervals, max) {
   const x = `${100 - (100 * age) / intervals}%`;
   const dots = series.map(({ kind, values }) => {
     const value = values.at(-1 - age);
-    return value != null && svg("circle", { class: kind, cx: x, cy: `${100 - (100 * value) / max}%`, r: 3.5 });
+    const y = `${100 - (100 * value) / max}%`;
+    return value != null && svg("circle", { class: kind, cx: x, cy: y, r: 3.5 });
   });
   return svg("g", { class: "crosshair" }, svg("line", { x1: x, x2: x, y2: "100%" }), dots);
 }

@@ -116,11 +116,14 @@ function problem(item) {
   return h("li", { class: "problem", key: `${kind} ${name} ${summary}` },
     h("div", { class: "entry" },
       badge(level),
-      h("div", null, link(problemUrl(item), name === kind ? kind : [muted(kind), " ", name]), " ", summary),
+      h("div", null, link(problemUrl(item), name === kind ? kind : [muted(kind), " ", name]), ": ", summary),
       since && muted(relativeTime(since))),
     item.output && output(item.output, `Output of ${name}`),
-    advice && h("p", { class: "muted" }, advice),
-    item.command && command(forThisAgent(item.command)),
+    // A command without advice only shows what the link leads to.
+    advice && h("details", null,
+      h("summary", null, "What to do"),
+      h("p", null, advice),
+      item.command && command(forThisAgent(item.command))),
     effects.length > 0 && h("ul", { class: "effects", "aria-label": `Caused by ${name}` },
       effects.map(problem),
       omission(omitted)));
@@ -141,7 +144,7 @@ function change({ at, node, service, id, from, to, output: text }) {
   return h("li", null,
     h("div", { class: "entry" },
       to ? badge(to) : badge("neutral", "removed"),
-      h("div", null, subject, " ", muted(service && `on ${node} `, event), text && h("small", null, text)),
+      h("div", null, subject, " ", muted(event, service && ` on ${node}`), text && h("small", null, text)),
       muted(relativeTime(at))));
 }
 

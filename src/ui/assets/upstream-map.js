@@ -1,7 +1,7 @@
 // The map from this agent's listeners to their instances.
 
 import { json, live, status } from "./api.js";
-import { perSecond } from "./charts.js";
+import { recentRate } from "./charts.js";
 import { h, svg } from "./dom.js";
 import { number } from "./format.js";
 import { href } from "./route.js";
@@ -9,6 +9,8 @@ import { badge, mono, muted } from "./widgets.js";
 
 const CATALOG_POLL_MS = 2000;
 const MAX_CATALOG_ROWS = 500;
+
+const collator = new Intl.Collator("en", { numeric: true });
 
 /** The level of each state of an instance, worst first. */
 export const STATE_LEVELS = {
@@ -69,7 +71,8 @@ export function instancesOf({ service, instances }) {
 
 /** Returns the boxes for instances: the worst `max` by name, and one for the rest of each state. */
 function targetsOf(upstream, max) {
-  const instances = instancesOf(upstream).sort((a, b) => stateRank(a.state) - stateRank(b.state));
+  const instances = instancesOf(upstream).sort((a, b) =>
+    stateRank(a.state) - stateRank(b.state) || collator.compare(a.id, b.id));
   const named = instances.length > max + 1 ? max : instances.length;
   const rest = instances.slice(named);
   const groups = [...new Set(rest.map(({ state }) => state))].map((state) => {
@@ -90,13 +93,14 @@ function edge({ state, rate = 0, isBalanced }, index, count, totalRate) {
   });
 }
 
-function targetBox(upstream, { state, id, node, address, rate, isBalanced }) {
+function targetBox(upstream, target) {
+  const { state, id, node, address, isBalanced } = target;
   const level = STATE_LEVELS[state];
   const filter = node ? { "instances.q": `${id} ${node}` } : { "instances.state": state };
   return h("li", null,
     h("a", { class: `box ${level}`, href: upstreamUrl(upstream, filter), title: address },
       h("span", { class: "name" }, h("b", null, id), " ", muted(node)),
-      isBalanced && h("span", { class: "rate" }, perSecond(rate)),
+      isBalanced && h("span", { class: "rate" }, recentRate(target)),
       badge(level, state)));
 }
 

@@ -1,7 +1,9 @@
 // This agent's upstreams: their traffic, their instances, and the ejection of instances.
 
 import { json, status } from "./api.js";
-import { chart, chartRow, milliseconds, perSecond, rates, sparkline, traffic } from "./charts.js";
+import {
+  chart, chartRow, milliseconds, perSecond, rates, recentRate, sparkline, traffic,
+} from "./charts.js";
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
 import { number, plural } from "./format.js";
@@ -20,7 +22,7 @@ const MAX_MAPPED_UPSTREAMS = 8;
 /** Instances that the map shows by name: for each of many upstreams, and for a single one. */
 const NAMED_IN_LIST = 3;
 const NAMED_IN_DETAIL = 8;
-const MAP_NOTE = "A dashed line gets no requests. A thicker line gets more.";
+const MAP_NOTE = "Line width shows the share of requests. Dashed: not in rotation.";
 
 const keyOf = ({ service, listen }) => JSON.stringify([service, listen]);
 const sum = (values) => values.reduce((total, value) => total + value, 0);
@@ -105,12 +107,14 @@ function stateCell({ state, reason, ejected_until: until }) {
 }
 
 /** A column with a figure, which instances outside of the balancer do not have. */
-const figureColumn = (title, field, format = number) => ({
+const figureColumn = (title, field, format = (row) => number(row[field])) => ({
   title,
   kind: "number",
   sort: (row) => row[field] ?? -1,
-  cell: (row) => (row[field] == null ? muted("–") : format(row[field])),
+  cell: (row) => (row[field] == null ? muted("–") : format(row)),
 });
+
+const latencyColumn = (title, field) => figureColumn(title, field, (row) => milliseconds(row[field]));
 
 const instanceTable = (upstream) =>
   table({
@@ -135,20 +139,20 @@ const instanceTable = (upstream) =>
       { title: "Address", sort: ({ address }) => address, cell: ({ address }) => mono(address) },
       figureColumn("Weight", "weight"),
       figureColumn("Active", "active"),
-      figureColumn("Rate", "rate", perSecond),
+      figureColumn("Rate", "rate", recentRate),
       figureColumn("Errors", "recent_errors"),
-      figureColumn("p50", "p50_ms", milliseconds),
-      figureColumn("p99", "p99_ms", milliseconds),
+      latencyColumn("p50", "p50_ms"),
+      latencyColumn("p99", "p99_ms"),
       { cell: (instance) => instanceAction(instance, upstream) },
     ],
   });
 
 function upstreamTable(rows, history) {
-  const trendColumn = (title, field, format, kind) => ({
-    ...figureColumn(title, field, format),
+  const trendColumn = (column, kind, format) => ({
+    ...column,
     cell: (row) => h("span", { class: "trend" },
-      row.series && sparkline(history, row.series[kind], kind === "latency" ? milliseconds : perSecond),
-      h("span", null, format(row[field]))),
+      row.series && sparkline(history, row.series[kind], format),
+      h("span", null, column.cell(row))),
   });
   return table({
     noun: "upstream",
@@ -160,7 +164,11 @@ function upstreamTable(rows, history) {
     empty: "This agent has no running upstream. They are set under upstreams in its config file.",
     columns: [
       { title: "Service", sort: (row) => row.service, cell: (row) => link(upstreamUrl(row), row.service) },
-      { title: "Status", sort: (row) => LEVELS.indexOf(row.level), cell: (row) => badge(row.level, row.health) },
+      {
+        title: "Status",
+        sort: (row) => LEVELS.indexOf(row.level),
+        cell: (row) => badge(row.level, row.health),
+      },
       { title: "Listener", sort: (row) => row.listen, cell: (row) => mono(row.listen) },
       {
         title: "Instances",
@@ -168,10 +176,10 @@ function upstreamTable(rows, history) {
         sort: (row) => row.instances.length,
         cell: (row) => number(row.instances.length),
       },
-      trendColumn("Rate", "rate", perSecond, "requests"),
-      trendColumn("Errors", "recent_errors", number, "errors"),
-      { ...trendColumn("Latency (p50)", "p50_ms", milliseconds, "latency"), id: "latency" },
-      figureColumn("p99", "p99_ms", milliseconds),
+      trendColumn(figureColumn("Rate", "rate", recentRate), "requests", perSecond),
+      trendColumn(figureColumn("Errors", "recent_errors"), "errors", perSecond),
+      trendColumn({ ...latencyColumn("Latency (p50)", "p50_ms"), id: "p50" }, "latency", milliseconds),
+      latencyColumn("p99", "p99_ms"),
     ],
   });
 }
@@ -186,7 +194,9 @@ function listPage(all, history) {
     }),
     history?.complete === false && banner("neutral", "The history is full, so some sparklines are missing."),
     card({ key: "upstreams" }, upstreamTable(all, history)),
-    all.length > 0 && card({ title: "Map", note: [omitted, MAP_NOTE] }, upstreamMap(mapped, NAMED_IN_LIST)),
+    all.length > 0 && card({ title: "Map", note: [omitted, MAP_NOTE] },
+      banner("warning", hiddenBy("service")),
+      upstreamMap(mapped, NAMED_IN_LIST)),
   ];
 }
 
