@@ -14,6 +14,7 @@ export const tokenName = (token) => token.Description || token.AccessorID;
 /** @type {(token: Object) => boolean} */
 export const isOwnToken = (token) => token.AccessorID === caller().data?.accessor;
 
+/** @returns {import("./api.js").Call} */
 function creation({ description, grant, expiry }) {
   const [kind, id] = grant.split(" ");
   const body = { Description: description };

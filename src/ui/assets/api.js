@@ -44,6 +44,8 @@ function errorMessage(text, code) {
   }
 }
 
+/** @typedef {[method: string, path: string, body?: *]} Call The arguments of `request` and `curl`. */
+
 /**
  * Sends a request. An error has the `status` of the response, if there was one.
  * @param {string} method
@@ -75,8 +77,8 @@ export const json = async (...args) => (await request(...args)).json();
 /**
  * @typedef {Object} Entry
  * @property {*} [data] Undefined until the first response, and after the agent has refused.
- * @property {Error} [error]
- * @property {boolean} stale True while `data` belongs to an earlier path of the same slot.
+ * @property {Error & {status?: number}} [error]
+ * @property {boolean} [stale] True while `data` belongs to an earlier path of the same slot.
  */
 
 /**

@@ -20,7 +20,10 @@ import { tokenDialog } from "./token.js";
 import { upstreams } from "./upstreams.js";
 import { badge, banner, empty, link, loaded, muted, pageHeader } from "./widgets.js";
 
-/** The tabs by group: path, title, page, and the outline of an icon. */
+/**
+ * The tabs by group: path, title, page, and the outline of an icon.
+ * @type {Object<string, [string, string, Function, string][]>}
+ */
 const GROUPS = {
   Cluster: [
     ["", "Overview", overview, "M1 8h3l2-5 4 10 2-5h3"],
@@ -37,12 +40,11 @@ const GROUPS = {
   ],
 };
 const TABS = Object.values(GROUPS).flat();
-const PAGES = new Map([
-  ...TABS.map(([path, title, view]) => [path, { tab: path, title, view }]),
-  ["service", { tab: "services", title: "Service", view: service }],
-  ["node", { tab: "nodes", title: "Node", view: node }],
-]);
+const PAGES = new Map(TABS.map(([path, title, view]) => [path, { tab: path, title, view }]))
+  .set("service", { tab: "services", title: "Service", view: service })
+  .set("node", { tab: "nodes", title: "Node", view: node });
 const NOT_FOUND = {
+  tab: null,
   title: "Not found",
   view: () => [pageHeader({ title: "No such page" }), empty(link(href(""), "Go to the overview"))],
 };
@@ -123,11 +125,11 @@ function render() {
   const shape = FAVICONS[connection.error ? "critical" : diagnosis?.verdict] ?? FAVICONS.passing;
   const url = `data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16'>${shape}</svg>`;
   const favicon = document.getElementById("icon");
-  if (favicon.getAttribute("href") !== url) favicon.href = url;
+  if (favicon.getAttribute("href") !== url) favicon.setAttribute("href", url);
 }
 
 addEventListener("hashchange", () => {
-  document.getElementById("dialog").close();
+  document.querySelector("dialog").close();
   render();
   // Screen readers continue with the new page.
   document.getElementById("main").focus({ preventScroll: true });

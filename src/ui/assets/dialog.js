@@ -38,7 +38,8 @@ export function action(label, describe, { danger, primary, disabled } = {}) {
   return button(label, press, { class: kind, "aria-disabled": disabled && "true", title: disabled || null });
 }
 
-function control({ options, ...props }) {
+function control(description) {
+  const { options, ...props } = description;
   if (props.rows) return h("textarea", { spellcheck: "false", ...props, value: null }, props.value);
   if (!options) return h("input", { autocomplete: "off", ...props });
   return h("select", { ...props, value: null },
@@ -54,7 +55,7 @@ const field = ({ label, hint, ...props }) =>
 
 /** @param {Dialog} description */
 export function ask({ title, text, details, fields = [], verb, danger, line, run }) {
-  const dialog = document.getElementById("dialog");
+  const dialog = document.querySelector("dialog");
   const heading = h("h2", { id: "dialog-title" }, title);
   const values = () => Object.fromEntries(new FormData(form));
   const equivalent = h("div", { class: "equivalent" });

@@ -1,7 +1,7 @@
 // Builds elements, and updates the page without losing focus, input or scroll position.
 // Names and values from the cluster become text nodes, never markup.
 
-/** @typedef {Node | string | number | false | null | undefined | Content[]} Content */
+/** @typedef {Node | string | number | false | null | undefined | any[]} Content */
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -21,10 +21,11 @@ function build(element, props, children) {
 
 /**
  * Creates an HTML element.
- * @param {string} tag
+ * @template {keyof HTMLElementTagNameMap} Tag
+ * @param {Tag} tag
  * @param {?Object} props Attributes, `on…` handlers, and `key`, which identifies it among its siblings.
  * @param {...Content} children
- * @returns {HTMLElement}
+ * @returns {HTMLElementTagNameMap[Tag]}
  */
 export const h = (tag, props, ...children) => build(document.createElement(tag), props, children);
 
@@ -80,7 +81,7 @@ function remove(node) {
 /**
  * Makes `old` look like `next`, and keeps every element that is in both. What the user has typed
  * stays, except that a field with `data-bound` follows `next` while it lacks the focus.
- * @type {(old: Node, next: Node) => void}
+ * @type {(old: any, next: any) => void}
  */
 export function patch(old, next) {
   if (old.nodeType === Node.TEXT_NODE) {

@@ -46,7 +46,7 @@ export function remora(command, args = [], flags = {}) {
   const options = Object.entries({ ...flags, "http-addr": address() })
     .flatMap(([name, values]) => [values].flat().flatMap((value) => flag([name, value])));
   const words = args.map(quote);
-  const looksLikeFlag = args.some((arg) => /^-./s.test(arg));
+  const looksLikeFlag = args.some((arg) => /^-./s.test(String(arg)));
   return ["remora", command, ...(looksLikeFlag ? [...options, "--", ...words] : [...words, ...options])]
     .join(" ");
 }

@@ -15,7 +15,7 @@ const collator = new Intl.Collator("en", { numeric: true });
  * @property {(row: any) => import("./dom.js").Content} cell
  * @property {((row: any) => string | number) | true} [sort] The value to sort by; `true` if the agent sorts.
  * @property {string} [id] Its name in the URL. Default: the title in lower case.
- * @property {"number" | "nowrap" | "wide"} [kind]
+ * @property {string} [kind] `number`, `nowrap` or `wide`.
  */
 
 /**
@@ -52,7 +52,8 @@ export function tableState(id, defaultSort = "") {
   return { query: get("q"), sort: order.replace(/^-/, ""), descending, offset: (page - 1) * PAGE_SIZE, get };
 }
 
-function matching({ rows, search, filters = [] }, state) {
+function matching(spec, state) {
+  const { rows, search, filters = [] } = spec;
   const words = state.query.toLowerCase().split(/\s+/).filter(Boolean);
   const active = filters.map(({ id, test }) => [test, state.get(id)]).filter(([, value]) => value);
   const hasWords = (row) => {

@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 import { duration, number } from "./format.js";
 
 /** @typedef {import("./dom.js").Content} Content */
-/** @typedef {"passing" | "warning" | "critical" | "maintenance" | "neutral"} Level */
+/** @typedef {string} Level `passing`, `warning`, `critical`, `maintenance` or `neutral`. */
 
 /** @type {(level: Level, label?: Content) => Node} A word and a shape, so colour is never needed. */
 export const badge = (level, label = level) =>
@@ -28,7 +28,7 @@ export const tags = (names, max = Infinity) =>
 /** @type {(date: string | number) => Node} `3 min ago` or `in 2 h`, with the full time as a tooltip. */
 export function relativeTime(date) {
   const time = new Date(date);
-  const seconds = (Date.now() - time) / 1000;
+  const seconds = (Date.now() - time.getTime()) / 1000;
   // A few seconds in the future are clock skew.
   const text = seconds < -5 ? `in ${duration(-seconds)}` : `${duration(seconds)} ago`;
   return h("time", { datetime: time.toISOString(), title: time.toLocaleString() }, text);
@@ -36,7 +36,7 @@ export function relativeTime(date) {
 
 /**
  * The head of a page.
- * @param {{title: Content, crumbs?: [string, Content][], status?: Content, lead?: Content,
+ * @param {{title: Content, crumbs?: string[][], status?: Content, lead?: Content,
  *   actions?: Content}} parts `crumbs` are the URLs and labels of the pages above this one.
  * @returns {Node}
  */
@@ -103,7 +103,7 @@ export const output = (text, label) =>
 
 /**
  * Shows an entry of `live`: its data, or else why there is none.
- * @type {(entry: import("./api.js").Entry, render: (data: any) => Content) => Content}
+ * @type {(entry: import("./api.js").Entry, render?: (data: any) => Content) => Content}
  */
 export function loaded({ data, error }, render) {
   if (data !== undefined) return render(data);
@@ -151,7 +151,7 @@ export const command = (line) =>
 
 /**
  * A menu that follows `value`.
- * @type {(label: string, value: string, options: (string | [string, string])[],
+ * @type {(label: string, value: string, options: (string | string[])[],
  *   change: (value: string) => void) => Node}
  */
 export const select = (label, value, options, change) =>
