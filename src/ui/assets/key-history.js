@@ -42,7 +42,7 @@ function diffLines(before, after) {
 
 const diffBlock = (lines) =>
   h("pre", { class: "output diff", tabindex: 0, role: "group", "aria-label": "Changes" },
-    lines.map(([tag, text]) => h(tag, null, `${text}\n`)));
+    lines.map(([tag, text]) => h(tag, null, text)));
 
 /** @type {(before: string, after: string) => Node} The changes between two byte strings. */
 export const valueDiff = (before, after) => diffBlock(diffLines(before, after));

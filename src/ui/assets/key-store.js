@@ -32,6 +32,7 @@ function stopWatching() {
 }
 
 addEventListener("hashchange", stopWatching);
+addEventListener("tokenchange", stopWatching);
 // A browser opens six connections to a host. Hidden tabs leave them to the others.
 document.addEventListener("visibilitychange", stopWatching);
 

@@ -3,7 +3,8 @@
 import { live } from "./api.js";
 import { action } from "./dialog.js";
 import { draw, h } from "./dom.js";
-import { bytes, number } from "./format.js";
+import { renders } from "./files.js";
+import { bytes, list, number } from "./format.js";
 import { crumbs, deleteKey, newKey, writeDialog } from "./key-actions.js";
 import { fromText, hexDump, label, toArray, toText } from "./key-bytes.js";
 import { history, valueDiff } from "./key-history.js";
@@ -22,6 +23,7 @@ const drafts = new Map();
 /** Grows when the editor has to drop what was typed. */
 let discards = 0;
 
+addEventListener("tokenchange", () => drafts.clear());
 addEventListener("beforeunload", (event) => {
   if (drafts.size > 0) event.preventDefault();
 });
@@ -120,6 +122,13 @@ function valueCard(key, current, listing, requestedView) {
     padded(content, draft && draftControls(key, draft, current, listing)));
 }
 
+function readers(key) {
+  const isRead = ({ keys, prefixes }) =>
+    keys.some((name) => fromText(name) === key) || prefixes.some((name) => key.startsWith(fromText(name)));
+  const files = renders().filter(isRead).map(({ file }) => file);
+  return files.length > 0 && ["Rendered on this agent into ", link(href("files"), list(files))];
+}
+
 const metadata = ({ size, revision, created, version, flags, lease, session }) =>
   card({ key: "metadata" }, facts([
     ["Size", size < 1024 ? bytes(size) : `${bytes(size)} (${number(size)} bytes)`],
@@ -150,6 +159,7 @@ export function keyPage(key, params) {
       title: label(key),
       crumbs: crumbs(key),
       status: listed?.session && badge("warning", "locked"),
+      lead: readers(key),
       actions: listing && (listed
         ? [value.data && button("Download", save), deleteKey(listed, listing.writable)]
         : newKey("Create", key, cannotWrite(listing.writable, "this key"))),

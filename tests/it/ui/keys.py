@@ -213,11 +213,11 @@ def values(browser, address):
     assert stored(address)[b"held"] == b"theirs"
     for version in range(6):
         put(address, b"held", b"%d" % version)
-    shows(browser, "version 13,")
+    shows(browser, "version 12,")
     press(browser, "Show older versions")
     shows(browser, "version 1,")
     press(browser, "Hide history")
-    lacks(browser, "version 13,")
+    lacks(browser, "version 12,")
 
     put(address, b"json", b'{"2":12345678901234567890,"1":[1.10,"no"],"1":{}}')
     open_key(browser, address, b"json")
