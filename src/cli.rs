@@ -1,6 +1,7 @@
 //! The command line: parses the arguments, dispatches to one file per command, sets the exit code.
 
 mod acl;
+mod advice;
 mod agent;
 mod api;
 mod check_config;
@@ -10,7 +11,6 @@ mod consul_syntax;
 mod data_dir_owner;
 mod deregister;
 mod dev;
-mod diagnosis;
 mod drain;
 mod elect;
 mod examples;
@@ -38,6 +38,7 @@ mod migrate;
 mod monitor;
 mod output;
 mod polling;
+mod problems;
 mod progress;
 mod ready;
 mod recover;
@@ -56,6 +57,7 @@ mod target;
 mod terminal;
 mod top;
 mod upstreams;
+mod verdict;
 mod version;
 mod watch;
 

@@ -6,17 +6,22 @@ use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::Value;
 
-use remora_model::{CheckDef, Health};
+use remora_model::Health;
+
+use crate::diagnosis::{Level, check_title};
 
 use super::Result;
 use super::api::{Api, escape};
-use super::health_entries;
+use super::health_entries::{self, Instances, is_maintenance};
 use super::output::{self, CommonArgs, printable};
+use super::verdict::{CheckArgs, Verdict};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
     /// Only checks of this service, and of the nodes that it runs on
     service: Option<String>,
+    #[command(flatten)]
+    check: CheckArgs,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -38,34 +43,71 @@ struct Check {
     service_id: String,
 }
 
+/// The checks that don't pass, as the agent sent them.
+struct Failing {
+    checks: Vec<Value>,
+    /// Why ACLs may have hidden some.
+    hidden: Option<&'static str>,
+}
+
 pub(super) fn run(args: &Args) -> Result {
+    args.check.exit(show(args))
+}
+
+fn show(args: &Args) -> Result<Verdict> {
     let api = args.common.api.open()?;
-    let found = match &args.service {
+    let failing = match &args.service {
         None => failing_in_cluster(&api)?,
         Some(service) => failing_of_service(&api, service)?,
     };
-    if args.common.output.json {
-        return output::print_json(&found);
-    }
-    let checks = found.into_iter().map(|check| Ok(serde_json::from_value(check)?));
+    let checks = failing.checks.iter().map(|check| Ok(Check::deserialize(check)?));
     let checks = checks.collect::<Result<Vec<_>>>()?;
-    output::print(&page(checks))
+    let verdict = Verdict { level: worst_level(&checks), is_complete: failing.hidden.is_none() };
+    if args.common.output.json {
+        output::print_json(&failing.checks)?;
+    } else {
+        output::print(&page(checks))?;
+    }
+    if let Some(why) = failing.hidden {
+        eprintln!("remora: there may be more failing checks: {why}");
+    }
+    Ok(verdict)
+}
+
+/// Maintenance and a clean stop of an agent are intended, so they don't count.
+fn worst_level(checks: &[Check]) -> Level {
+    let faults = checks.iter().filter(|check| check.state() == check.status.as_str());
+    Health::worst(faults.map(|check| check.status)).into()
+}
+
+impl Check {
+    /// Returns `maintenance`, `left`, or the check's status.
+    fn state(&self) -> &'static str {
+        if is_maintenance(&self.id) {
+            "maintenance"
+        } else if self.id == remora_state::PRESENCE_CHECK && self.output == remora_state::LEFT {
+            "left"
+        } else {
+            self.status.as_str()
+        }
+    }
 }
 
 /// Returns the failing checks of the whole cluster. Fails if the list is empty and ACLs may have
 /// filtered it.
-fn failing_in_cluster(api: &Api) -> Result<Vec<Value>> {
+fn failing_in_cluster(api: &Api) -> Result<Failing> {
     let filter = escape("Status != passing");
     let reply = api.get(&format!("/v1/health/state/any?filter={filter}"))?.success()?;
-    let found: Vec<Value> = reply.json()?;
-    match reply.visibility.why().filter(|_| found.is_empty()) {
-        Some(why) => Err(anyhow!("no checks are shown: {why}").into()),
-        None => Ok(found),
+    let checks: Vec<Value> = reply.json()?;
+    match reply.visibility.why() {
+        Some(why) if checks.is_empty() => Err(anyhow!("no checks are shown: {why}").into()),
+        hidden => Ok(Failing { checks, hidden }),
     }
 }
 
-fn failing_of_service(api: &Api, service: &str) -> Result<Vec<Value>> {
-    let (mut entries, instances) = health_entries::of_service(api, service, None)?;
+fn failing_of_service(api: &Api, service: &str) -> Result<Failing> {
+    let Instances { json: mut entries, entries: instances, hidden } =
+        health_entries::of_service(api, service, None)?;
     if instances.is_empty() {
         return Err(anyhow!("there is no service {service:?}").into());
     }
@@ -77,13 +119,14 @@ fn failing_of_service(api: &Api, service: &str) -> Result<Vec<Value>> {
     let mut known = BTreeSet::new();
     let is_new =
         |check: &Value| known.insert((check["Node"].to_string(), check["CheckID"].to_string()));
-    Ok(checks.filter(|check| check["Status"] != Health::Passing.as_str()).filter(is_new).collect())
+    let failing = checks.filter(|check| check["Status"] != Health::Passing.as_str());
+    Ok(Failing { checks: failing.filter(is_new).collect(), hidden })
 }
 
 /// Formats a paragraph for each check, worst first: its node or service, then its output.
 fn page(mut checks: Vec<Check>) -> String {
     if checks.is_empty() {
-        return "no check fails".to_owned();
+        return "no failing checks".to_owned();
     }
     checks.sort_by(|one, other| {
         let key =
@@ -95,9 +138,9 @@ fn page(mut checks: Vec<Check>) -> String {
 
 fn paragraph(check: &Check) -> String {
     let Check { node, id, name, service_name, service_id, .. } = check;
-    let is_maintenance =
-        id == CheckDef::NODE_MAINTENANCE || id.starts_with(CheckDef::SERVICE_MAINTENANCE);
-    let state = if is_maintenance { "maintenance" } else { check.status.as_str() };
+    let is_maintenance = is_maintenance(id);
+    let name = check_title(id, name);
+    let state = check.state();
     let subject = match (service_name.as_str(), service_id.as_str()) {
         ("", _) => format!("node {node}"),
         (service, id) if service == id => format!("{service} on {node}"),
@@ -124,6 +167,17 @@ mod tests {
             "ServiceID": service,
         }))
         .expect("a check")
+    }
+
+    #[test]
+    fn intended_states_are_not_faults() {
+        let maintenance = check("web", "_service_maintenance:web", "critical", "");
+        let left = check("", "serfHealth", "critical", remora_state::LEFT);
+        let slow = check("web", "http", "warning", "slow");
+        assert_eq!(worst_level(&[maintenance, left, slow]), Level::Warning);
+        let dead = check("", "serfHealth", "critical", remora_state::ABSENT);
+        assert!(paragraph(&dead).starts_with("critical  node n1: agent heartbeat\n"));
+        assert_eq!(worst_level(&[dead]), Level::Critical);
     }
 
     #[test]

@@ -4,7 +4,9 @@ use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::Value;
 
-use remora_model::Health;
+use remora_model::{CheckDef, Health};
+
+use crate::diagnosis::check_title;
 
 use super::Result;
 use super::api::{Api, escape};
@@ -42,15 +44,30 @@ pub(super) struct Service {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Check {
+    #[serde(rename = "CheckID", default)]
+    id: String,
     name: String,
     status: Health,
+    #[serde(default)]
+    notes: String,
     output: String,
+}
+
+/// Returns whether a check with this ID stands for maintenance. Its notes then hold the reason.
+pub(super) fn is_maintenance(check_id: &str) -> bool {
+    check_id == CheckDef::NODE_MAINTENANCE || check_id.starts_with(CheckDef::SERVICE_MAINTENANCE)
 }
 
 impl Entry {
     /// Returns the worst status of the instance's checks.
     pub(super) fn health(&self) -> Health {
         Health::worst(self.checks.iter().map(|check| check.status))
+    }
+
+    /// Returns `maintenance`, or the instance's health.
+    pub(super) fn state(&self) -> &'static str {
+        let in_maintenance = self.checks.iter().any(|check| is_maintenance(&check.id));
+        if in_maintenance { "maintenance" } else { self.health().as_str() }
     }
 
     /// Returns the instance's `host:port`, with an IPv6 address in brackets.
@@ -61,32 +78,48 @@ impl Entry {
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
-    /// Returns the names and first output lines of the checks that don't pass, on one line.
+    /// Returns the reason of a maintenance, then the checks that don't pass, on one line.
     pub(super) fn failure_summary(&self) -> String {
-        let bad = self.checks.iter().filter(|check| check.status != Health::Passing);
-        let summaries: Vec<String> = bad
-            .map(|check| {
-                let output = check.output.lines().next().unwrap_or_default().trim();
-                format!("{}: {output}", check.name)
-            })
-            .collect();
-        summaries.join("; ")
+        let mut failing: Vec<&Check> =
+            self.checks.iter().filter(|check| check.status != Health::Passing).collect();
+        failing.sort_by_key(|check| !is_maintenance(&check.id));
+        failing.iter().map(|check| check.summary()).collect::<Vec<_>>().join("; ")
     }
 }
 
-/// Fetches all instances of a service, healthy or not, both as raw JSON and parsed. Fails if the
-/// list is empty and ACLs may have filtered it.
-pub(super) fn of_service(
-    api: &Api,
-    name: &str,
-    tag: Option<&str>,
-) -> Result<(Vec<Value>, Vec<Entry>)> {
+impl Check {
+    fn summary(&self) -> String {
+        let (title, text) = match self.id.as_str() {
+            CheckDef::NODE_MAINTENANCE => ("node maintenance", &self.notes),
+            id if is_maintenance(id) => return self.notes.clone(),
+            id => (check_title(id, &self.name), &self.output),
+        };
+        match text.lines().map(str::trim).find(|line| !line.is_empty()) {
+            Some(line) => format!("{title}: {line}"),
+            None => title.to_owned(),
+        }
+    }
+}
+
+/// The instances of a service, both as raw JSON and parsed.
+pub(super) struct Instances {
+    pub(super) json: Vec<Value>,
+    pub(super) entries: Vec<Entry>,
+    /// Why ACLs may have hidden some.
+    pub(super) hidden: Option<&'static str>,
+}
+
+/// Fetches all instances of a service, healthy or not. Fails if the list is empty and ACLs may have
+/// filtered it.
+pub(super) fn of_service(api: &Api, name: &str, tag: Option<&str>) -> Result<Instances> {
     let tag = tag.map(|tag| format!("?tag={}", escape(tag))).unwrap_or_default();
     let reply = api.get(&format!("/v1/health/service/{}{tag}", escape(name)))?.success()?;
     let entries: Vec<Entry> = reply.json()?;
-    match reply.visibility.why().filter(|_| entries.is_empty()) {
-        Some(why) => Err(anyhow!("no instance of {name:?} is shown: {why}").into()),
-        None => Ok((reply.json()?, entries)),
+    match reply.visibility.why() {
+        Some(why) if entries.is_empty() => {
+            Err(anyhow!("no instance of {name:?} is shown: {why}").into())
+        }
+        hidden => Ok(Instances { json: reply.json()?, entries, hidden }),
     }
 }
 
@@ -110,6 +143,21 @@ mod tests {
         assert_eq!(entry.endpoint(), "10.0.0.1:80");
         assert_eq!(entry.health(), Health::Critical);
         assert_eq!(entry.failure_summary(), "http: refused");
+    }
+
+    #[test]
+    fn maintenance_and_a_dead_agent_are_called_by_their_names() {
+        let entry = entry(
+            r#"{"Node": {"Node": "n1", "Address": "10.0.0.1"},
+                "Service": {"ID": "web", "Tags": [], "Address": "", "Port": 80},
+                "Checks": [{"CheckID": "serfHealth", "Name": "Serf Health Status",
+                            "Status": "critical", "Output": "unreachable"},
+                           {"CheckID": "_node_maintenance", "Name": "Node Maintenance Mode",
+                            "Status": "critical", "Notes": "new disk", "Output": ""}]}"#,
+        );
+        assert_eq!(entry.state(), "maintenance");
+        let summary = "node maintenance: new disk; agent heartbeat: unreachable";
+        assert_eq!(entry.failure_summary(), summary);
     }
 
     #[test]

@@ -5,7 +5,10 @@ use serde_json::json;
 
 use remora_model::Health;
 
+use crate::diagnosis::remora_command;
+
 use super::Result;
+use super::advice::AgentFlags;
 use super::health_entries::{self, Entry};
 use super::output::{self, CommonArgs};
 
@@ -22,8 +25,9 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let (_, mut instances) = health_entries::of_service(&api, &args.name, args.tag.as_deref())?;
+    let mut instances = health_entries::of_service(&api, &args.name, args.tag.as_deref())?.entries;
     let registered = instances.len();
+    let in_maintenance = instances.iter().filter(|entry| entry.state() == "maintenance").count();
     instances.retain(|entry| entry.health() != Health::Critical);
     if args.common.output.json {
         let rows: Vec<_> = instances
@@ -39,9 +43,7 @@ pub(super) fn run(args: &Args) -> Result {
         output::print(&output::table(["ADDRESS", "NODE", "ID"], rows))?;
     }
     if instances.is_empty() {
-        return Err(
-            anyhow!(no_instance_message(&args.name, args.tag.as_deref(), registered)).into()
-        );
+        return Err(anyhow!(no_instance_message(args, registered, in_maintenance)).into());
     }
     Ok(())
 }
@@ -50,15 +52,17 @@ fn row(entry: &Entry) -> [String; 3] {
     [entry.endpoint(), entry.node.name.clone(), entry.service.id.clone()]
 }
 
-fn no_instance_message(name: &str, tag: Option<&str>, registered: usize) -> String {
-    let tag = tag.map(|tag| format!(" with the tag {tag:?}")).unwrap_or_default();
-    match registered {
-        0 => format!("no instance of {name:?}{tag} is registered"),
-        1 => format!("the one instance of {name:?}{tag} is critical: see `remora services {name}`"),
-        many => {
-            format!(
-                "all {many} instances of {name:?}{tag} are critical: see `remora services {name}`"
-            )
-        }
+fn no_instance_message(args: &Args, registered: usize, in_maintenance: usize) -> String {
+    let name = &args.name;
+    let tag = args.tag.as_ref().map(|tag| format!(" with the tag {tag:?}")).unwrap_or_default();
+    if registered == 0 {
+        return format!("no instance of {name:?}{tag} is registered");
     }
+    let states = match (registered - in_maintenance, in_maintenance) {
+        (critical, 0) => format!("{critical} critical"),
+        (0, _) => format!("{in_maintenance} in maintenance"),
+        (critical, _) => format!("{critical} critical, {in_maintenance} in maintenance"),
+    };
+    let command = AgentFlags::of(&args.common.api).add_to(&remora_command(&["services"], name));
+    format!("{name:?} has no healthy instance{tag} ({states}): see `{command}`")
 }

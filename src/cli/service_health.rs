@@ -50,10 +50,6 @@ impl ServiceState {
 }
 
 impl ServiceHealth {
-    pub(super) fn instances(&self) -> usize {
-        self.passing + self.warning + self.critical + self.maintenance
-    }
-
     pub(super) fn state(&self) -> ServiceState {
         match (self.passing + self.warning, self.critical, self.warning) {
             (0, 0, _) => ServiceState::Maintenance,

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::Result;
 use super::api::Api;
-use super::health_entries::{self, Entry};
+use super::health_entries::{self, Entry, Instances};
 use super::output::{self, CommonArgs, OutputArgs};
 use super::service_health::{self, ServiceHealth};
 
@@ -74,14 +74,14 @@ pub(super) fn table(services: &[ServiceHealth], now: SystemTime) -> String {
 }
 
 fn list_instances(api: &Api, name: &str, form: OutputArgs) -> Result {
-    let (json, instances) = health_entries::of_service(api, name, None)?;
+    let Instances { json, entries: instances, .. } = health_entries::of_service(api, name, None)?;
     if instances.is_empty() {
         return Err(anyhow!("there is no service {name:?}").into());
     }
     if form.json {
         return output::print_json(&json);
     }
-    let titles = ["ID", "NODE", "ADDRESS", "TAGS", "HEALTH", "WHY"];
+    let titles = ["ID", "NODE", "ADDRESS", "TAGS", "HEALTH", "REASON"];
     output::print(&output::table(titles, instances.iter().map(row).collect()))
 }
 
@@ -91,7 +91,7 @@ fn row(entry: &Entry) -> [String; 6] {
         entry.node.name.clone(),
         entry.endpoint(),
         entry.service.tags.join(", "),
-        entry.health().to_string(),
+        entry.state().to_owned(),
         entry.failure_summary(),
     ]
 }

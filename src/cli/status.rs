@@ -1,116 +1,139 @@
-//! `remora status`: prints a health summary and the agent's `/status`.
+//! `remora status`: the verdict, the problems, and a summary of the cluster and this agent, on one
+//! screen.
 
-use serde_json::{Map, Value};
+mod fields;
+mod summary;
 
-use super::Result;
-use super::diagnosis;
+use std::time::SystemTime;
+
+use serde_json::Value;
+
+use crate::diagnosis::{AgentStatus, Report};
+
+use super::advice::AgentFlags;
 use super::output::{self, CommonArgs};
-use super::service_health;
+use super::problems::{self, Printer};
+use super::terminal::{self, Size, rows_of};
+use super::verdict::{CheckArgs, Verdict};
+use super::{Result, service_health};
+
+/// Rows of the screen that are left for the command line and the next prompt.
+const PROMPT_ROWS: usize = 2;
+/// Minimum number of rows for problems, even if the page then exceeds a small screen.
+const MIN_PROBLEM_ROWS: usize = 4;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
+    /// List all problems, and every field of the agent's status
+    #[arg(long, short)]
+    verbose: bool,
+    #[command(flatten)]
+    check: CheckArgs,
     #[command(flatten)]
     common: CommonArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let api = args.common.api.open()?;
-    let status: Value = api.get("/status")?.success()?.json()?;
-    if args.common.output.json {
+    if args.common.output.json && !args.check.check {
+        let status: Value = args.common.api.open()?.get("/status")?.success()?.json()?;
         return output::print_json(&status);
     }
+    args.check.exit(show(args))
+}
+
+fn show(args: &Args) -> Result<Verdict> {
+    let api = args.common.api.open()?;
+    let reply = api.get("/status")?.success()?;
+    let status: AgentStatus = reply.json()?;
     let services = api.block_on(service_health::fetch(&api))?;
-    let report = diagnosis::report(&serde_json::from_value(status.clone())?, &services);
-    output::print(&format!("{report}\n\n{}", page(&status)))
-}
-
-/// Formats the status: scalars first, one per line, then a table for each list of objects. Unknown
-/// fields, as from an agent of another release, are shown too.
-fn page(status: &Value) -> String {
-    let mut lines = Vec::new();
-    let mut lists = Vec::new();
-    flatten("", status, &mut lines, &mut lists);
-    let mut parts = Vec::new();
-    if !lines.is_empty() {
-        let width = lines.iter().map(|(name, _)| name.chars().count()).max().unwrap_or_default();
-        let line = |(name, value): &(String, String)| format!("{name:width$}  {value}");
-        parts.push(lines.iter().map(line).collect::<Vec<_>>().join("\n"));
+    let report = api.block_on(problems::fetch(&api, &status, &services))?;
+    if args.common.output.json {
+        output::print_json(&reply.json::<Value>()?)?;
+        return Ok(problems::verdict(&report));
     }
-    for (name, rows) in lists {
-        parts.push(format!("{}\n{}", name.to_uppercase(), list(&rows)));
-    }
-    parts.join("\n\n")
-}
-
-type Lines = Vec<(String, String)>;
-type Lists<'a> = Vec<(String, Vec<&'a Map<String, Value>>)>;
-
-fn flatten<'a>(name: &str, value: &'a Value, lines: &mut Lines, lists: &mut Lists<'a>) {
-    match value {
-        Value::Object(fields) => {
-            for (field, value) in fields {
-                let inner = if name.is_empty() { field.clone() } else { format!("{name}.{field}") };
-                flatten(&inner, value, lines, lists);
-            }
-        }
-        Value::Array(items) if items.iter().any(Value::is_object) => {
-            lists.push((name.to_owned(), items.iter().filter_map(Value::as_object).collect()));
-        }
-        plain => lines.push((output::printable(name), text(plain))),
-    }
-}
-
-/// Fields that identify a row. Their columns come first.
-const NAMES: [&str; 2] = ["name", "subject"];
-
-/// Formats a table with a column for every field that any row has.
-fn list(rows: &[&Map<String, Value>]) -> String {
-    let mut titles: Vec<&String> = Vec::new();
-    for field in rows.iter().flat_map(|row| row.keys()) {
-        if !titles.contains(&field) {
-            titles.push(field);
-        }
-    }
-    titles.sort_by_key(|title| !NAMES.contains(&title.as_str()));
-    let cells = |row: &&Map<String, Value>| -> Vec<String> {
-        titles.iter().map(|title| row.get(*title).map(text).unwrap_or_default()).collect()
+    let size = terminal::size();
+    let printer = Printer { flags: &AgentFlags::of(&args.common.api), now: SystemTime::now() };
+    let summary = summary::lines(&status, &services, printer.now, size.columns);
+    let text = if args.verbose {
+        let fields = vec![fields::page(&reply.json()?)];
+        join(&[problems::headline(&report), printer.all(&report), summary, fields])
+    } else {
+        screen(&report, summary, &printer, size)
     };
-    let head = titles.iter().map(|title| title.to_uppercase()).collect();
-    output::rows(head, rows.iter().map(cells).collect())
+    output::print(&text)?;
+    Ok(problems::verdict(&report))
 }
 
-fn text(value: &Value) -> String {
-    match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => output::printable(text),
-        Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(", "),
-        other => other.to_string(),
-    }
+/// Returns the page. The problems get the rows that the rest leaves.
+fn screen(report: &Report, summary: Vec<String>, printer: &Printer<'_>, size: Size) -> String {
+    let headline = problems::headline(report);
+    let separators = 2;
+    let used = rows_of(&headline, size.columns) + rows_of(&summary, size.columns) + separators;
+    let rows = size.rows.saturating_sub(used + PROMPT_ROWS).max(MIN_PROBLEM_ROWS);
+    join(&[headline, printer.fit(report, size.columns, rows), summary])
+}
+
+fn join(parts: &[Vec<String>]) -> String {
+    let parts = parts.iter().filter(|lines| !lines.is_empty());
+    parts.map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n")
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
+    use remora_model::Health;
+
+    use crate::diagnosis::{Catalog, FailingInstance, Failure, Service, diagnose};
+
     use super::*;
 
-    #[test]
-    fn a_status_is_printed_as_lines_and_tables() {
-        let status = serde_json::json!({
-            "node": "n1",
-            "cluster": { "leader": "n2", "voters": ["n1", "n2"], "upstream": null },
-            "board": [
-                { "subject": "files//a", "level": "warning", "text": "waiting\u{1b}[31m" },
-                { "subject": "dns", "level": "ok" },
-            ],
+    /// Returns the page of a cluster whose edge has died with `count` services, while as many fail
+    /// elsewhere.
+    fn page(count: usize, name: &str) -> String {
+        let listener = |n| json!({ "name": "http", "address": format!("127.0.0.1:{n}") });
+        let status = json!({
+            "node": "s1", "id": 1, "role": "server", "leader": 1, "voters": [1], "board": [],
+            "size": 1536, "quota": 1_u64 << 31, "listeners": (8000..8050).map(listener).collect::<Vec<_>>(),
+            "members": [{ "id": 1, "name": "s1", "role": "server", "alive": true },
+                        { "id": 2, "name": "e1", "role": "edge", "alive": false }],
         });
-        let page = page(&status);
-        let lines: Vec<&str> = page.lines().map(str::trim_end).collect();
-        assert!(lines.contains(&"cluster.leader    n2"), "{page}");
-        assert!(lines.contains(&"cluster.voters    n1, n2"), "{page}");
-        assert!(lines.contains(&"cluster.upstream  -"), "{page}");
-        assert!(lines.contains(&"node              n1"), "{page}");
-        let status_board = lines.iter().position(|line| *line == "BOARD").expect("a table");
-        assert!(lines[status_board + 1].starts_with("SUBJECT"), "{page}");
-        assert!(page.contains("waiting\\u{1b}[31m"), "{page}");
-        assert!(lines[status_board + 3].starts_with("dns"), "{page}");
+        let status: AgentStatus = serde_json::from_value(status).expect("a status");
+        let output = "refused\u{1b}[31m ".repeat(50);
+        let failure = Failure { status: Health::Critical, check: "http".to_owned(), output };
+        let service = |n: usize| {
+            let node = if n < count { "e1" } else { "s1" }.to_owned();
+            let failing = vec![FailingInstance { node, own_failure: Some(failure.clone()) }];
+            Service { name: format!("{name}-{n}"), critical: 1, failing, ..Service::default() }
+        };
+        let services = (0..2 * count).map(service).collect();
+        let now = SystemTime::UNIX_EPOCH;
+        let report = diagnose(&status, &Catalog { services, ..Catalog::default() }, now);
+        let printer = Printer { flags: &AgentFlags::default(), now };
+        let summary = summary::lines(&status, &[], now, 80);
+        screen(&report, summary, &printer, Size { columns: 80, rows: 24 })
+    }
+
+    #[test]
+    fn the_page_fits_one_screen_and_begins_with_the_cause() {
+        for name in ["web".to_owned(), "界".repeat(200)] {
+            for count in [1, 2, 5, 30, 500] {
+                let page = page(count, &name);
+                let lines: Vec<String> = page.lines().map(str::to_owned).collect();
+                assert!(rows_of(&lines, 80) <= 22, "{page}");
+                assert!(lines[0].starts_with("CRITICAL  Node e1 is unreachable"), "{page}");
+                assert_eq!(lines[2], "critical  node e1: edge is unreachable");
+                assert!(lines[3].starts_with("          - service "), "{page}");
+                assert!(page.contains("1.5 KiB of 2 GiB") && !page.contains('\u{1b}'), "{page}");
+            }
+        }
+    }
+
+    #[test]
+    fn problems_that_do_not_fit_are_counted() {
+        let page = page(500, "web");
+        let listed = page.lines().filter(|line| line.starts_with("critical")).count();
+        let footer = format!("and {} more problems: remora status --verbose", 501 - listed);
+        assert!(page.contains(&footer) && page.contains("- and 497 more"), "{page}");
     }
 }

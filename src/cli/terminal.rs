@@ -1,5 +1,8 @@
 //! Terminal control for a live view: size, alternate screen, and unbuffered key presses.
 
+mod keys;
+mod text;
+
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::thread;
 
@@ -8,11 +11,51 @@ use rustix::termios::{
 };
 use tokio::sync::mpsc::{Receiver, channel};
 
-/// Columns and lines to assume if the terminal reports no size.
-const DEFAULT_SIZE: (usize, usize) = (80, 24);
+use keys::Decoder;
+
+pub(super) use keys::Key;
+pub(super) use text::{clip, rows_of, width};
+
+/// The size to assume if standard output is not a terminal, or reports none.
+const DEFAULT_SIZE: Size = Size { columns: 80, rows: 24 };
 /// Switches to the alternate screen, and hides the cursor.
 const ENTER: &str = "\u{1b}[?1049h\u{1b}[?25l";
 const LEAVE: &str = "\u{1b}[?25h\u{1b}[?1049l";
+
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    pub(super) columns: usize,
+    pub(super) rows: usize,
+}
+
+/// Returns the size of the terminal on standard output.
+pub(super) fn size() -> Size {
+    match tcgetwinsize(io::stdout()) {
+        Ok(size) if size.ws_col > 0 && size.ws_row > 0 => {
+            Size { columns: size.ws_col.into(), rows: size.ws_row.into() }
+        }
+        _ => DEFAULT_SIZE,
+    }
+}
+
+/// A line of a screen, without control characters.
+pub(super) struct Line {
+    pub(super) style: Style,
+    pub(super) text: String,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Style {
+    Plain,
+    Bold,
+    Reverse,
+}
+
+impl Line {
+    pub(super) fn new(style: Style, text: &str) -> Line {
+        Line { style, text: text.to_owned() }
+    }
+}
 
 /// The alternate screen of a live view. Dropping it restores the terminal's content and settings.
 pub(super) struct Screen {
@@ -21,7 +64,7 @@ pub(super) struct Screen {
 
 /// Standard input, if it is a terminal.
 struct Keys {
-    typed: Receiver<u8>,
+    typed: Receiver<Key>,
     /// The terminal's original settings.
     original: Termios,
 }
@@ -34,33 +77,26 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Returns columns and lines.
-    pub(super) fn size(&self) -> (usize, usize) {
-        match tcgetwinsize(io::stdout()) {
-            Ok(size) if size.ws_col > 0 && size.ws_row > 0 => {
-                (size.ws_col.into(), size.ws_row.into())
-            }
-            _ => DEFAULT_SIZE,
-        }
-    }
-
     /// Redraws the screen. Lines that are too long are truncated.
-    pub(super) fn show(&self, text: &str) -> io::Result<()> {
-        let (columns, lines) = self.size();
-        let mut frame = "\u{1b}[H".to_owned();
-        for (nth, line) in text.lines().take(lines).enumerate() {
-            frame.push_str(if nth > 0 { "\r\n" } else { "" });
-            frame.extend(line.chars().take(columns));
-            frame.push_str("\u{1b}[K");
+    pub(super) fn show(&self, lines: &[Line], size: Size) -> io::Result<()> {
+        let mut frame = String::new();
+        for (row, Line { style, text }) in (1..=size.rows).zip(lines) {
+            let attribute = match style {
+                Style::Plain => 0,
+                Style::Bold => 1,
+                Style::Reverse => 7,
+            };
+            // Erasing comes first: after a full row it would erase the last character.
+            let text = clip(text, size.columns);
+            frame.push_str(&format!("\u{1b}[{row}H\u{1b}[K\u{1b}[{attribute}m{text}\u{1b}[m"));
         }
-        frame.push_str("\u{1b}[J");
         let mut out = io::stdout().lock();
         out.write_all(frame.as_bytes())?;
         out.flush()
     }
 
     /// Returns the next key press. Never returns if standard input is not a terminal.
-    pub(super) async fn key(&mut self) -> u8 {
+    pub(super) async fn key(&mut self) -> Key {
         let key = match &mut self.keys {
             Some(keys) => keys.typed.recv().await,
             None => None,
@@ -80,13 +116,16 @@ impl Keys {
         // A read returns with each key.
         settings.special_codes[SpecialCodeIndex::VMIN] = 1;
         settings.special_codes[SpecialCodeIndex::VTIME] = 0;
-        // Disables Ctrl-Z: a suspended view would leave these settings to the shell.
+        // Disables Ctrl-Z and Ctrl-\, which would leave these settings to the shell.
+        settings.special_codes[SpecialCodeIndex::VQUIT] = 0;
         settings.special_codes[SpecialCodeIndex::VSUSP] = 0;
         tcsetattr(io::stdin(), OptionalActions::Now, &settings)?;
         let (sender, typed) = channel(1);
         // Nothing can interrupt a read of the terminal, so the thread ends with the process.
         thread::spawn(move || {
-            let keys = io::stdin().lock().bytes().map_while(Result::ok);
+            let mut decoder = Decoder::default();
+            let bytes = io::stdin().lock().bytes().map_while(Result::ok);
+            let keys = bytes.filter_map(|byte| decoder.push(byte));
             keys.take_while(|key| sender.blocking_send(*key).is_ok()).for_each(drop);
         });
         Ok(Keys { typed, original })

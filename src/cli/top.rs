@@ -1,23 +1,32 @@
 //! `remora top`: a live view of services, upstreams and servers.
 
+mod layout;
 mod page;
 mod traffic;
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
+use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use http::Method;
 use serde::Deserialize;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use super::Result;
+use crate::diagnosis::{AgentStatus, Report};
+
+use super::advice::AgentFlags;
 use super::api::Api;
-use super::diagnosis::AgentStatus;
+use super::members::Member;
 use super::output::{self, CommonArgs};
+use super::problems::{self, Printer};
 use super::service_health::{self, ServiceHealth};
 use super::signals::Signals;
-use super::terminal::Screen;
+use super::terminal::{self, Key, Screen};
+use super::{Result, error_message};
 
+use layout::Viewport;
 use page::View;
 use traffic::{Counts, UpstreamTraffic};
 
@@ -34,99 +43,104 @@ pub(super) struct Args {
 struct Poll {
     at: Instant,
     status: AgentStatus,
-    instances: Vec<Instance>,
+    members: Vec<Member>,
+    report: Report,
     services: Vec<ServiceHealth>,
     counts: Counts,
 }
 
-/// An instance behind an upstream. An upstream without any has one row, without a node.
-#[derive(Debug, Deserialize)]
-struct Instance {
-    service: String,
-    state: String,
-    node: Option<String>,
-}
-
 #[derive(Deserialize)]
-struct Upstreams {
-    /// None if the caller may not read the agent.
-    upstreams: Option<Vec<Instance>>,
+struct Members {
+    members: Vec<Member>,
 }
 
 pub(super) fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
+    let flags = AgentFlags::of(&args.common.api);
     api.block_on(async {
         let first = poll(&api).await?;
-        if args.common.output.json || !io::stdout().is_terminal() {
-            sleep(args.interval).await;
-            let view = view(&first, poll(&api).await?).0;
-            return match args.common.output.json {
-                true => output::print_json(&view),
-                false => output::print(&page::text(&view, SystemTime::now(), None)),
-            };
+        if !args.common.output.json && io::stdout().is_terminal() {
+            return live(&api, &flags, first, args.interval).await;
         }
-        live(&api, first, args.interval).await
+        sleep(args.interval).await;
+        let view = view(&first, &poll(&api).await?, &flags);
+        if args.common.output.json {
+            output::print_json(&view)
+        } else {
+            output::print(&view.text())
+        }
     })
 }
 
-/// Redraws the view at each interval until the user quits. Keeps polling while the agent is down.
-async fn live(api: &Api, first: Poll, interval: Duration) -> Result {
-    let (mut signals, mut screen) = (Signals::listen()?, Screen::open()?);
-    let (mut current, mut last) = view(&first, poll(api).await?);
+/// Redraws the view at each interval until the user quits. Keeps polling while the agent is down,
+/// and handles keys while a poll waits for it.
+async fn live(api: &Api, flags: &AgentFlags, first: Poll, interval: Duration) -> Result {
+    let mut signals = Signals::listen()?;
+    let mut resizes = signal(SignalKind::window_change())?;
+    let mut screen = Screen::open()?;
+    let mut viewport = Viewport::default();
+    let mut current = view(&first, &first, flags);
+    let mut last = first;
     let mut error = None;
     loop {
-        let (_, lines) = screen.size();
-        let mut text = page::text(&current, SystemTime::now(), Some(lines));
-        if let Some(error) = &error {
-            text = format!("{error}\nThis is the last answer:\n{text}");
-        }
-        screen.show(&text)?;
-        tokio::select! {
-            key = screen.key() => match key {
-                b'q' | b'Q' => return Ok(()),
-                _ => continue,
-            },
-            _ = signals.next() => return Ok(()),
-            () = sleep(interval) => {}
-        }
-        match poll(api).await {
+        let banner = current.banner(error.as_deref());
+        let sections = current.sections();
+        let mut next = pin!(async {
+            sleep(interval).await;
+            poll(api).await
+        });
+        let polled = loop {
+            let size = terminal::size();
+            screen.show(&viewport.frame(&banner, &sections, size), size)?;
+            tokio::select! {
+                key = screen.key() => match key {
+                    Key::Char(b'q' | b'Q') => return Ok(()),
+                    key => viewport.press(key),
+                },
+                _ = signals.next() => return Ok(()),
+                _ = resizes.recv() => {}
+                polled = &mut next => break polled,
+            }
+        };
+        match polled {
             Ok(newer) => {
-                (current, last) = view(&last, newer);
+                current = view(&last, &newer, flags);
+                last = newer;
                 error = None;
             }
-            Err(failure) => error = Some(output::printable(&failure.error.to_string())),
+            Err(failure) => error = Some(error_message(&failure.error)),
         }
     }
 }
 
 async fn poll(api: &Api) -> Result<Poll> {
     let get = async |path| api.send(Method::GET, path, Vec::new()).await?.success();
-    let (status, metrics) = (get("/status").await?, get("/metrics").await?);
-    let instances = status.json::<Upstreams>()?.upstreams.unwrap_or_default();
+    let page = get("/status").await?;
+    let metrics = get("/metrics").await?;
+    let at = Instant::now();
+    let status = page.json()?;
+    let services = service_health::fetch(api).await?;
     Ok(Poll {
-        at: Instant::now(),
-        status: status.json()?,
-        instances,
-        services: service_health::fetch(api).await?,
+        at,
+        members: page.json::<Members>()?.members,
+        report: problems::fetch(api, &status, &services).await?,
+        status,
+        services,
         counts: Counts::read(&String::from_utf8_lossy(&metrics.body)),
     })
 }
 
-/// Builds the view from two polls, and returns the newer poll for the next comparison.
-fn view(before: &Poll, now: Poll) -> (View, Poll) {
+/// Builds the view, with the rates between two polls.
+fn view(before: &Poll, now: &Poll, flags: &AgentFlags) -> View {
     let elapsed = now.at.duration_since(before.at);
-    let mut upstreams: Vec<UpstreamTraffic> = Vec::new();
-    for instance in &now.instances {
-        let known = upstreams.iter().position(|upstream| upstream.service == instance.service);
-        let at = known.unwrap_or_else(|| {
-            let counts = (&before.counts, &now.counts);
-            upstreams.push(UpstreamTraffic::between(&instance.service, counts, elapsed));
-            upstreams.len() - 1
+    let mut upstreams = BTreeMap::new();
+    for instance in &now.status.upstreams {
+        let upstream = upstreams.entry(&instance.service).or_insert_with(|| {
+            UpstreamTraffic::between(&instance.service, (&before.counts, &now.counts), elapsed)
         });
-        if let Some(upstream) = upstreams.get_mut(at).filter(|_| instance.node.is_some()) {
-            upstream.instances += 1;
-            upstream.usable += usize::from(instance.state == "ok");
-        }
+        upstream.instances += usize::from(instance.state != "none");
+        upstream.usable += usize::from(instance.state == "ok");
     }
-    (View::new(&now.status, &now.services, upstreams), now)
+    let printer = Printer { flags, now: SystemTime::now() };
+    View::new(now, upstreams.into_values().collect(), &printer)
 }

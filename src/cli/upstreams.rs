@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::units::count;
+
 use super::Result;
 use super::output::{self, CommonArgs};
 
@@ -76,11 +78,26 @@ pub(super) fn run(args: &Args) -> Result {
     if args.common.output.json {
         return output::print_json(&rows);
     }
+    if rows.is_empty() {
+        return match &args.service {
+            Some(service) => output::print(&format!("this agent has no upstream for {service:?}")),
+            None => output::print("this agent has no upstreams"),
+        };
+    }
     let instances: Vec<Instance> = serde_json::from_value(Value::Array(rows))?;
     let notes = unserved_notes(&instances);
     let rows = instances.into_iter().map(cells).collect();
     let titles = [
-        "SERVICE", "STATE", "NODE", "ID", "ADDRESS", "ACTIVE", "LATENCY", "ERRORS", "EJECTED",
+        "SERVICE",
+        "LISTEN",
+        "STATE",
+        "NODE",
+        "ID",
+        "ADDRESS",
+        "ACTIVE",
+        "LATENCY",
+        "ERRORS",
+        "EJECTIONS",
         "REASON",
     ];
     output::print(&format!("{}{notes}", output::table(titles, rows)))
@@ -93,23 +110,26 @@ fn unserved_notes(instances: &[Instance]) -> String {
     let counts: BTreeMap<_, _> =
         affected.map(|row| ((&row.service, &row.listen), row.recent_unserved)).collect();
     let mut notes = String::new();
-    for ((service, listen), count) in counts {
-        let calls = if count == 1 { "call" } else { "calls" };
-        let note =
-            format!("{service} at {listen}: {count} {calls} got no instance in the last minute");
+    for ((service, listen), unserved) in counts {
+        let calls = count(unserved, "call");
+        let note = format!("{service} at {listen}: {calls} got no instance in the last minute");
         notes.push('\n');
         notes.push_str(&output::printable(&note));
     }
     notes
 }
 
-fn cells(instance: Instance) -> [String; 10] {
-    let Instance { service, state, node, id, address, reason, .. } = instance;
+fn cells(instance: Instance) -> [String; 11] {
+    let Instance { service, listen, state, node, id, address, reason, .. } = instance;
+    let state = if state == "none" { "no instance".to_owned() } else { state };
+    let [node, id, address] =
+        [node, id, address].map(|text| if text.is_empty() { "-".to_owned() } else { text });
     let number = |count: Option<u64>| count.map_or_else(|| "-".to_owned(), |n| n.to_string());
-    let latency = instance.latency_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
+    let latency = instance.latency_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms"));
     let active = number(instance.active.map(u64::from));
-    let (errors, ejections) = (number(instance.errors), number(instance.ejections));
-    [service, state, node, id, address, active, latency, errors, ejections, reason]
+    let errors = number(instance.errors);
+    let ejections = number(instance.ejections);
+    [service, listen, state, node, id, address, active, latency, errors, ejections, reason]
 }
 
 #[cfg(test)]
@@ -122,11 +142,14 @@ mod tests {
         let full = r#"{"service": "web", "listen": "127.0.0.1:9001", "state": "ejected",
             "node": "n1", "id": "web-1", "address": "10.0.0.1:80", "weight": 1, "active": 3,
             "latency_ms": 1.5, "errors": 7, "ejections": 2, "reason": "connection refused"}"#;
-        assert_eq!(row(full), "web ejected n1 web-1 10.0.0.1:80 3 1.5 ms 7 2 connection refused");
+        assert_eq!(
+            row(full),
+            "web 127.0.0.1:9001 ejected n1 web-1 10.0.0.1:80 3 1.5 ms 7 2 connection refused"
+        );
         let empty = r#"{"service": "db", "listen": "127.0.0.1:9002", "state": "none"}"#;
-        assert_eq!(row(empty), "db none    - - - - ");
+        assert_eq!(row(empty), "db 127.0.0.1:9002 no instance - - - - - - - ");
         let failing = r#"{"service": "db", "state": "none", "errors": 30}"#;
-        assert_eq!(row(failing), "db none    - - 30 - ");
+        assert_eq!(row(failing), "db  no instance - - - - - 30 - ");
     }
 
     #[test]

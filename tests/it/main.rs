@@ -57,6 +57,7 @@ mod run_process;
 mod server_pods;
 mod sidecar;
 mod stalled_consumers;
+mod status;
 mod terminal;
 mod test_gate;
 mod tidy;

@@ -285,9 +285,9 @@ fn an_agent_that_has_left_is_no_problem_and_a_crashed_one_is() {
     let mut registered = start("registered");
     registered.client().put("/v1/agent/service/register", r#"{"Name": "app"}"#).unwrap();
     registered.stop();
-    assert!(status(&server).contains("All is well"), "{}", status(&server));
+    assert!(status(&server).starts_with("PASSING"), "{}", status(&server));
     start("crashes").kill();
-    wait_for_text("the crash is reported", "an agent is silent: crashes;", || status(&server));
+    wait_for_text("the crash is reported", "Node crashes is unreachable", || status(&server));
 }
 
 #[test]

@@ -164,7 +164,7 @@ fn a_server_reports_a_config_and_a_token_that_do_not_fit_its_data() {
     run_ok(&server, "servers set --voters 1");
     server.stop();
     server.start_again();
-    assert!(status(&server).starts_with("All is well"), "{}", status(&server));
+    assert!(status(&server).starts_with("PASSING"), "{}", status(&server));
 
     server.stop();
     server.spec.cluster = "voters: 3".to_owned();

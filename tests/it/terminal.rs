@@ -31,14 +31,12 @@ fn register(agent: &Agent) {
 fn status_reports_problems_and_suggests_working_commands() {
     let server = server("told");
     let first = || run_ok(&server, "remora status | head -n 1");
-    assert_eq!(first(), "All is well: told leads, 1 server votes, and 1 service can be used.\n");
+    assert_eq!(first(), "PASSING   No problems\n");
 
     register(&server);
     server.client().put("/v1/agent/check/fail/up?note=no%20answer%0Afrom%20port%2080", "").unwrap();
-    let wrong = first();
-    assert!(wrong.starts_with("Not all is well: web has no healthy instance"), "{wrong}");
-    let (_, named) = wrong.split_once('`').unwrap();
-    let checks = run_ok(&server, named.split('`').next().unwrap());
+    assert_eq!(first(), "CRITICAL  Service web: no healthy instance\n");
+    let checks = run_ok(&server, "remora checks web");
     assert!(checks.starts_with("critical  web on told: "), "{checks}");
     assert!(checks.ends_with("\n    no answer\n    from port 80\n"), "{checks}");
     assert_eq!(run_ok(&server, "remora checks"), checks);
@@ -52,8 +50,8 @@ fn status_reports_problems_and_suggests_working_commands() {
     assert_eq!(json(&server, "remora services --json")["web"], serde_json::json!([]));
 
     server.client().put("/v1/agent/check/pass/up", "").unwrap();
-    assert!(first().starts_with("All is well"), "{}", first());
-    assert_eq!(run_ok(&server, "remora checks"), "no check fails\n");
+    assert!(first().starts_with("PASSING"), "{}", first());
+    assert_eq!(run_ok(&server, "remora checks"), "no failing checks\n");
 }
 
 #[test]
@@ -67,7 +65,13 @@ fn maintenance_is_shown_with_its_reason_and_can_be_ended() {
     assert!(
         run_ok(&server, "remora checks").contains("maintenance  web on mended\n    a new disk")
     );
-    assert_eq!(fails(&server, "remora lookup web").0, Some(1));
+    let instances = run_ok(&server, "remora services web");
+    assert!(
+        instances.contains(" maintenance ") && instances.ends_with(" a new disk\n"),
+        "{instances}"
+    );
+    let (code, why) = fails(&server, "remora lookup web");
+    assert!(code == Some(1) && why.contains("(1 in maintenance)"), "{why}");
     run_ok(&server, "remora maint --disable --service web && remora lookup web");
     run_ok(&server, "remora maint --enable");
     assert_eq!(json(&server, "remora maint --json")[0]["service_id"], "");
@@ -138,7 +142,7 @@ fn a_live_view_ends_with_a_key_and_is_text_in_a_pipe() {
     let live = run_ok(&server, "python3 in_terminal.py SERVICE q -- remora top --interval 100ms");
     let (enter, leave) = ("\u{1b}[?1049h", "\u{1b}[?1049l");
     assert!(live.starts_with(enter) && live.ends_with(leave), "{live:?}");
-    assert!(live.contains("web has no healthy instance"), "{live:?}");
+    assert!(live.contains("web: no healthy instance") && live.contains("q quit"), "{live:?}");
 }
 
 #[test]

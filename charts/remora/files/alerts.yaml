@@ -20,7 +20,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} knows no leader: writes fail, and reads come from memory"
           description: >-
-            Run `remora status` on it: the first line names the servers to start. If most of them are lost
+            Run `remora status` on it: the first problem lists the servers to start. If most of them are lost
             for good, go on with one of the others by `remora recover`.
           runbook: docs/operations.md#recover-from-a-lost-quorum
       - alert: RemoraLeaderChanges
