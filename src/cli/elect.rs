@@ -5,7 +5,7 @@ use super::lease_lock::{self, HoldArgs, LockRequest};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Name of the election: every candidate has a key NAME/LEASE, and the oldest one leads
+    /// Name of the election: every candidate has a key NAME/LEASE, and the oldest is leader
     name: String,
     /// Value of the leader's key, for others to read
     #[arg(long, default_value = "")]

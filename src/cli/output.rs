@@ -11,7 +11,7 @@ use super::api::ApiArgs;
 /// The flag that selects the output format.
 #[derive(clap::Args, Clone, Copy)]
 pub(super) struct OutputArgs {
-    /// Print JSON instead of a table
+    /// Print JSON instead of text
     #[arg(long)]
     pub(super) json: bool,
 }

@@ -8,6 +8,7 @@ use anyhow::{Context as _, anyhow};
 use remora_cluster::ForceRecovery;
 
 use super::{CliError, Result, data_dir_owner, output};
+use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -53,17 +54,17 @@ fn recovery_warning(survivor: &ForceRecovery) -> String {
     let others = if others.is_empty() { "  none".to_owned() } else { others.join("\n") };
     let applied = state.applied();
     let (name, id, cluster) = (&survivor.name, survivor.id(), state.identity().cluster);
-    let (keys, uncertain_entries, votes) =
-        (state.key_count(), survivor.uncertain_entries(), survivor.voters().len());
+    let keys = count(state.key_count(), "key");
+    let uncertain = count(survivor.uncertain_entries(), "entry");
+    let voters = count(survivor.voters().len(), "voter");
     format!(
         "This directory belongs to server {name} (id {id}) of cluster {cluster:032x}.\n\
-         It has everything up to entry {index} of term {term}: revision {revision}, {keys} keys.\n\
-         {uncertain_entries} entries of these may never have been acknowledged to anyone; they are \
-         kept.\n\
-         The cluster had {votes} voters as far as this server knows.\n\n\
+         It has everything up to entry {index} of term {term}: revision {revision}, {keys}.\n\
+         It keeps {uncertain} that may never have been committed.\n\
+         The cluster had {voters} as far as this server knows.\n\n\
          Recovering makes {name} the only server. What the others acknowledged and {name} does \
          not have is LOST. These servers are removed, with everything on their nodes:\n{others}\n\n\
-         They must never be started with their old data again: two of them might go on as the old \
+         They must never be started with their old data again: two of them might continue as the old \
          cluster beside this one. Recover only where a majority of the servers will not come back.",
         index = applied.index,
         term = applied.term,
@@ -72,7 +73,7 @@ fn recovery_warning(survivor: &ForceRecovery) -> String {
 }
 
 fn confirmed(name: &str) -> Result<bool> {
-    print!("Type the name of the server ({name}) to go on: ");
+    print!("Type the name of the server ({name}) to continue: ");
     io::stdout().flush()?;
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;

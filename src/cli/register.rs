@@ -21,6 +21,8 @@ use crate::units::count;
 use service_flags::ServiceFlags;
 
 #[derive(clap::Args)]
+#[command(override_usage = "remora register [OPTIONS] <FILE>...\n       \
+                            remora register [OPTIONS] --name <NAME>")]
 pub(super) struct Args {
     /// One service in YAML or JSON, as under `services:` in the config. Consul's definitions of
     /// services and checks in HCL or JSON work, too. `-` is standard input

@@ -1,7 +1,7 @@
 //! Compares the pages in docs/reference with the program.
 //! `REMORA_GENERATE=1 cargo test --test it reference` rewrites their generated parts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -120,7 +120,7 @@ pub(super) const FLAGS: &[(&str, &[&str], Rewrite)] = &[
         Unsupported("use `remora lock NAME -- COMMAND`"),
     ),
     ("lock", &["n"], Rename("slots")),
-    ("lock", &["timeout"], LockTimeout),
+    ("lock", &["timeout", "try"], LockTimeout),
     ("lock", &["child-exit-code"], Switch(None)),
     ("lock", &["shell"], Unsupported("use `remora lock NAME -- sh -c COMMAND` for a shell")),
     ("members", &["detailed"], Unsupported("`remora members --json` has all fields")),

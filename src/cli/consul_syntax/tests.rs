@@ -31,7 +31,7 @@ fn consuls_command_lines_become_valid_ones() {
         ("agent -config a.yaml", "agent --config=a.yaml"),
         ("agent -dev -log-level=warn", "dev --log=warn"),
         ("lock -n=2 -timeout=0s job ls -n -token x", "lock --slots=2 job -- ls -n -token x"),
-        ("lock -timeout 5s job echo~a", "lock --timeout=5s job -- sh -c echo~a"),
+        ("lock -try 5s job echo~a", "lock --timeout=5s job -- sh -c echo~a"),
         ("acl token read -id=1", "acl token read --accessor-id=1"),
     ] {
         assert_eq!(translated(consul), Ok(words(remora)), "{consul}");
