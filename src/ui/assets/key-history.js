@@ -32,7 +32,7 @@ function diffLines(before, after) {
       if (shown.at(-1)?.[0] !== "i") shown.push(["i", "…"]);
       continue;
     }
-    const visible = line.replace(/\n$/, "").replaceAll("\r", "␍")
+    const visible = line.replace(/\n$/, "").replaceAll("\r", "^M")
       .replace(/[^\P{C}\t]/gu, (char) => label(fromText(char)));
     shown.push([{ "-": "del", "+": "ins", " ": "span" }[mark], `${mark} ${visible}`]);
     if (changesFinalNewline && !line.endsWith("\n")) shown.push(["small", "  No final newline"]);

@@ -2,6 +2,8 @@
 
 /** Maximum added and removed lines that a comparison looks for. Its memory grows with the square. */
 const MAX_EDITS = 2000;
+/** Maximum nesting of JSON that is formatted. Indentation multiplies its size. */
+const MAX_DEPTH = 64;
 
 /**
  * Returns the index pairs of the lines that two lists share, by Myers' algorithm. Returns none if
@@ -112,16 +114,18 @@ function parseTokens(text) {
   const source = text.replace(/^\ufeff/, "");
   const tokens = source.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{}]|[^\s,:[\]{}]+/g);
   const next = () => tokens.next().value[0];
-  const parse = (token) => {
+  const parse = (token, depth) => {
+    if (depth > MAX_DEPTH) throw new RangeError("nested too deeply");
     const close = { "[": "]", "{": "}" }[token];
     const children = [];
     for (let inner; close && (inner = next()) !== close;) {
-      children.push(token === "{" ? { name: inner, ...parse(next()) } : parse(inner));
+      const name = token === "{" ? inner : undefined;
+      children.push({ name, ...parse(name ? next() : inner, depth + 1) });
     }
     return { token, close, children };
   };
   JSON.parse(source);
-  return parse(next());
+  return parse(next(), 0);
 }
 
 function writeJson({ token, close = "", children }, indent) {

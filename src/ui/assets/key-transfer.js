@@ -144,8 +144,8 @@ function importDialog() {
   };
   return {
     title: "Import keys",
-    text: "Keys get the whole names, values and flags that the file has, whichever folder is open. "
-      + "No key is deleted.",
+    text: "Writes each key of the file with its value and flags. The names in the file are full paths, "
+      + "not relative to this folder. No key is deleted.",
     details,
     fields: [{
       name: "file",
@@ -156,7 +156,9 @@ function importDialog() {
     verb: "Import",
     line: ({ file }) => remora("kv import", [file?.name || "keys.json"]),
     run: async ({ file }) => {
-      const confirmed = await (plan ?? planImport(file));
+      const confirmed = await (plan ?? planImport(file)).catch((cause) => {
+        throw new Error(`Nothing was imported. ${cause.message}`, { cause });
+      });
       return runImport(confirmed).catch((error) => {
         // The next attempt needs the current revisions, and the user sees what it would change.
         choose(file);

@@ -59,6 +59,7 @@ function folderPage(prefix) {
     ],
     rows: entries,
     total,
+    stale: entry.stale,
     key: (row) => row.key64,
     sort: "name",
     search: true,

@@ -101,17 +101,20 @@ def folders(browser, address):
     press(browser, "Size")
     press(browser, "Size")
     eventually(lambda: column(browser, "Size")[:2] == ["119 bytes", "118 bytes"])
+    fill(browser, SEARCH, "nothing")
+    shows(browser, "No key matches")
     fill(browser, SEARCH, "needle")
     lists(browser, "sub/Needle")
     assert column(browser, "Revision") == [str(metadata(address, b"a/sub/Needle")["revision"])]
 
-    # The status stream reports the write elsewhere, and the page has drawn that revision.
+    # Two lines of the status stream span the second that the page leaves between two listings.
     browser.run("""{ const send = fetch;
         window.listings = 0;
         window.fetch = (url, ...rest) => (listings += url.includes("search="), send(url, ...rest)); }""")
-    put(address, b"elsewhere")
-    revision = metadata(address, b"elsewhere")["revision"]
-    eventually(lambda: browser.run("import('./api.js').then(({ status }) => status.revision)") >= revision)
+    for _ in range(2):
+        put(address, b"elsewhere")
+        revision = metadata(address, b"elsewhere")["revision"]
+        eventually(lambda: browser.run("import('./api.js').then(({ status }) => status.revision)") >= revision)
     put(address, b"a/needle")
     shows(browser, "123 keys")
     assert browser.run("listings") == 1
