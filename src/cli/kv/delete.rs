@@ -3,6 +3,7 @@
 use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::{prefix_range, resolve_key, resolve_prefix};
@@ -64,7 +65,11 @@ fn delete_at(api: &Api, key: &str, revision: u64) -> Result<u64> {
 }
 
 fn call(api: &Api, path: &str, request: &Value) -> Result<Value> {
-    api.post(path, request.to_string().into_bytes())?.success()?.json()
+    let reply = api.post(path, request.to_string().into_bytes())?;
+    // Unlike Consul's API, etcd's does not say which permission is missing.
+    let hint = "deleting needs `key:write` on the key, or on the whole prefix with --recurse";
+    let hint = (reply.status == StatusCode::FORBIDDEN).then(|| hint.to_owned());
+    reply.success().map_err(|error| error.with_hint(hint))?.json()
 }
 
 /// Reads a number of etcd's JSON gateway, which writes it as a string and omits a zero.
