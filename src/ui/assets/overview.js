@@ -60,11 +60,13 @@ function catalogTile(label, resource) {
   const tile = { label, url: href(`${resource}s`) };
   const { data, error } = polled(`/status/catalog/${resource}s?limit=1`);
   const hidden = hiddenBy(resource);
-  if (!data || (hidden && data.total === 0)) return { ...tile, value: "–", detail: error?.message ?? hidden };
+  if (!data) return { ...tile, value: "–", detail: error?.message };
+  if (hidden && data.total === 0) return { ...tile, value: "–", detail: hidden };
   const { passing = 0, left = 0, ...others } = data.statuses;
   const total = data.total - left;
+  const levelOf = (name) => (name === "unreachable" ? "critical" : name);
   const remarks = Object.entries(others).map(([name, count]) =>
-    h("span", { class: `remark ${name === "unreachable" ? "critical" : name}` }, `${number(count)} ${name}`));
+    h("span", { class: `remark ${levelOf(name)}` }, `${number(count)} ${name}`));
   const critical = (others.critical ?? 0) + (others.unreachable ?? 0);
   return {
     ...tile,
@@ -97,11 +99,14 @@ function quotaTile() {
   };
 }
 
-const charts = (history) =>
-  chartRow(
-    chart(history, { title: "HTTP and gRPC API", unit: "requests/s", series: rates(history, history.api) }),
-    chart(history, { title: "DNS", unit: "queries/s", series: rates(history, history.dns, "Queries") }),
-    chart(history, { title: "Upstreams", unit: "requests/s", series: rates(history, history.all_upstreams) }));
+function charts(history) {
+  const rateChart = (title, counts, label = "Requests") =>
+    chart(history, { title, unit: `${label.toLowerCase()}/s`, series: rates(history, counts, label) });
+  return chartRow(
+    rateChart("HTTP and gRPC API", history.api),
+    rateChart("DNS", history.dns, "Queries"),
+    rateChart("Upstreams", history.all_upstreams));
+}
 
 function problemUrl({ kind, name }) {
   if (kind === "service" || kind === "node") return href(kind, name);

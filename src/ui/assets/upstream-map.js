@@ -62,7 +62,8 @@ export function instancesOf({ service, instances }) {
     const checked = catalog.get(keyOf(instance));
     catalog.delete(keyOf(instance));
     if (instance.state === "ejected") return { ...instance, isBalanced: true };
-    const state = instance.recent_errors > 0 ? "errors" : checked?.state === "warning" ? "warning" : "passing";
+    const checkState = checked?.state === "warning" ? "warning" : "passing";
+    const state = instance.recent_errors > 0 ? "errors" : checkState;
     return { ...instance, isBalanced: true, state, reason: checked?.reason };
   });
   const excluded = [...catalog.values()].filter(({ state }) => ["critical", "maintenance"].includes(state));

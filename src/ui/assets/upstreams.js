@@ -178,7 +178,7 @@ function upstreamTable(rows, history) {
       },
       trendColumn(figureColumn("Rate", "rate", recentRate), "requests", perSecond),
       trendColumn(figureColumn("Errors", "recent_errors"), "errors", perSecond),
-      trendColumn({ ...latencyColumn("Latency (p50)", "p50_ms"), id: "p50" }, "latency", milliseconds),
+      trendColumn({ ...latencyColumn("Latency p50", "p50_ms"), id: "p50" }, "latency", milliseconds),
       latencyColumn("p99", "p99_ms"),
     ],
   });
@@ -190,7 +190,7 @@ function listPage(all, history) {
   return [
     pageHeader({
       title: "Upstreams",
-      lead: `Listeners of ${status.node} that balance over healthy instances. Figures are of the last minute.`,
+      lead: `The load balancers of ${status.node}. Figures are of the last minute.`,
     }),
     history?.complete === false && banner("neutral", "The history is full, so some sparklines are missing."),
     card({ key: "upstreams" }, upstreamTable(all, history)),

@@ -86,6 +86,18 @@ def outage(browser, address):
     browser.until("!document.querySelector('.crosshair')")
 
 
+def dead_server(browser, address):
+    visit(browser, address)
+    shows(browser, "2 of 3 servers alive", "If one more server fails, writes fail", within=".tiles")
+    shows(browser, "service mail", "not live or unreachable", within=".problem .effects")
+    [dead] = [member["name"] for member in get(address, "/status")["members"] if not member["alive"]]
+    shows(browser, f"node {dead}", within=".problem > .entry")
+    [cause, *_] = get(address, "/status/problems")["problems"]
+    assert cause["advice"] not in text(browser)
+    click(browser, ".problem summary")
+    shows(browser, cause["advice"], f"{cause['command']} --http-addr {address}", within=".problem details")
+
+
 def point(browser, chart, share):
     """Moves the pointer to a share of a chart's width. Every chart then shows that interval."""
     box = browser.run(f"document.querySelector('{chart} .plot > svg').getBoundingClientRect().toJSON()")
@@ -104,12 +116,12 @@ def register(address, node, service, instance, check=None):
 
 def controls(browser, address):
     visit(browser, address)
-    shows(browser, "No problems", within="h1")
     shows(browser, "1 of 1 server alive", "If this one server fails, writes fail", within=".tiles")
     for instance in ["pair-1", HOSTILE]:
         register(address, "rack-1", "pair", instance)
     for number in range(30):
         register(address, "rack-1", "many", f"many-{number}")
+    shows(browser, "No problems", within="h1")
     register(address, "rack-2", "many", "many-down", {"Name": "disk", "Status": "critical", "Output": HOSTILE})
     problems_and_changes(browser, address)
     map_and_tables(browser, address)
@@ -134,7 +146,8 @@ def problems_and_changes(browser, address):
     assert not (violations := accessibility_violations(browser)), violations
 
     for selector, target in [(".problem a", "node/rack-2"), (".effects a[href*=service]", "service/many"),
-                             (".tile:nth-child(2)", "services"), (".tile:nth-child(3)", "nodes")]:
+                             (".tile:nth-child(1)", "nodes"), (".tile:nth-child(2)", "services"),
+                             (".tile:nth-child(3)", "nodes"), (".tile:nth-child(4)", "keys")]:
         visit(browser, address)
         click(browser, selector)
         browser.until(f"location.hash === {js('#/' + target)}")

@@ -1,6 +1,6 @@
 //! The overview and the upstreams in a browser. The checks are in `traffic.py`.
 
-use remora_testkit::{Agent, AgentSpec};
+use remora_testkit::{Agent, AgentSpec, Cluster};
 
 use super::play;
 
@@ -31,4 +31,13 @@ fn problems_stand_under_their_cause_and_instances_are_ejected_and_readmitted() {
          - {{ service: many, tag: blue, listen: \"{ip}:9001\" }}"
     )));
     play("traffic", "controls", &[&server]);
+}
+
+#[test]
+fn a_dead_server_comes_first_with_the_services_that_it_took_down() {
+    let mut cluster = Cluster::with(3, |index, spec| {
+        if index == 2 { spec.with("services: [{ name: mail, port: 25 }]") } else { spec }
+    });
+    cluster.servers[2].kill();
+    play("traffic", "dead_server", &[&cluster.servers[0]]);
 }
