@@ -5,8 +5,25 @@ import json
 import socket
 import urllib.error
 
-from harness import (HOSTILE, accessibility_violations, api, column, confirm, disabled_because,
-                     eventually, fill, get, js, lacks, main, press, shows, text, use_token, visit)
+from harness import (
+    HOSTILE,
+    accessibility_violations,
+    api,
+    column,
+    confirm,
+    disabled_because,
+    eventually,
+    fill,
+    get,
+    js,
+    lacks,
+    main,
+    press,
+    shows,
+    text,
+    use_token,
+    visit,
+)
 
 CALLS = 4
 SERVICE_QUERY = b"\0\1\0\0\0\1\0\0\0\0\0\0\x08refusing\7service\6remora\0\0\1\0\1"
