@@ -2,7 +2,6 @@
 
 import { json, request } from "./api.js";
 import { h } from "./dom.js";
-import { caller } from "./permissions.js";
 import { curl } from "./shell.js";
 import { command, padded } from "./widgets.js";
 
@@ -10,9 +9,6 @@ const EXPIRY = [["1h", "In 1 hour"], ["24h", "In 24 hours"], ["never", "No expir
 
 /** @type {(token: Object) => string} */
 export const tokenName = (token) => token.Description || token.AccessorID;
-
-/** @type {(token: Object) => boolean} */
-export const isOwnToken = (token) => token.AccessorID === caller().data?.accessor;
 
 /** @returns {import("./api.js").Call} */
 function creation({ description, grant, expiry }) {
@@ -47,16 +43,12 @@ export async function newTokenDialog() {
   };
 }
 
-/** @type {(token: Object, isLastManager: boolean) => import("./dialog.js").Dialog} */
-export function revokeDialog(token, isLastManager) {
+/** @type {(token: Object) => import("./dialog.js").Dialog} */
+export function revokeDialog(token) {
   const path = `/v1/acl/token/${token.AccessorID}`;
   return {
     title: `Revoke ${tokenName(token)}`,
-    text: [
-      "The token is deleted, and every request with it is rejected. This cannot be undone.",
-      isOwnToken(token) && " This page uses the token, and loses its access.",
-      isLastManager && " No other token has the policy global-management.",
-    ],
+    text: "The token is deleted, and every request with it is rejected. This cannot be undone.",
     danger: true,
     verb: "Revoke",
     line: () => curl("DELETE", path),

@@ -1,6 +1,6 @@
 // ACL tokens, policies and roles.
 
-import { isOwnToken, newTokenDialog, revokeDialog, tokenName } from "./access-dialogs.js";
+import { newTokenDialog, revokeDialog, tokenName } from "./access-dialogs.js";
 import { live, status } from "./api.js";
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
@@ -13,7 +13,6 @@ import {
 } from "./widgets.js";
 
 const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
-const MANAGEMENT = "00000000-0000-0000-0000-000000000001";
 /** Lists of thousands of tokens are not requested for each write to the cluster. */
 const REFRESH_MS = 3000;
 
@@ -36,16 +35,16 @@ const grantColumn = {
 };
 const descriptionColumn = { title: "Description", kind: "wide", cell: ({ Description }) => Description };
 const hasPolicy = (holder, id) => holder.Policies?.some(({ ID }) => ID === id);
+const isOwnToken = (token) => token.AccessorID === caller().data.accessor;
 const writeBlocker = () => denied("acl") ?? noLeader();
 
-function revokeButton(token, tokens) {
-  const isLastManager = () =>
-    hasPolicy(token, MANAGEMENT) && tokens.filter((other) => hasPolicy(other, MANAGEMENT)).length === 1;
-  const disabled = token.AccessorID === ANONYMOUS ? "The anonymous token is built in" : writeBlocker();
-  return action("Revoke", () => revokeDialog(token, isLastManager()), { danger: true, disabled });
+function revokeBlocker(token) {
+  if (token.AccessorID === ANONYMOUS) return "The anonymous token is built in";
+  if (isOwnToken(token)) return "This page uses the token, and a token cannot revoke itself";
+  return writeBlocker();
 }
 
-const tokenTable = (rows, tokens) => table({
+const tokenTable = (rows) => table({
   noun: "token",
   rows,
   key: ({ AccessorID }) => AccessorID,
@@ -70,7 +69,7 @@ const tokenTable = (rows, tokens) => table({
       sort: ({ ExpirationTime: time }) => (time ? Date.parse(time) : Infinity),
       cell: ({ ExpirationTime: time }) => (time ? relativeTime(time) : muted("no expiry")),
     },
-    { cell: (token) => revokeButton(token, tokens) },
+    { cell: (token) => action("Revoke", () => revokeDialog(token), { danger: true, disabled: revokeBlocker(token) }) },
   ],
 });
 
@@ -117,7 +116,7 @@ function policyPage(id) {
         Rules.trim() ? padded(output(Rules.trim(), "Rules")) : empty("This policy has no rules."),
         facts([["Datacenters", Datacenters?.join(", ") || "all"], ["ID", mono(id)]])),
       card({ title: "Tokens" }, loaded(read("tokens"), (tokens) =>
-        tokenTable(tokens.filter((token) => hasPolicy(token, id)), tokens))),
+        tokenTable(tokens.filter((token) => hasPolicy(token, id))))),
     ]),
   ];
 }
@@ -144,7 +143,7 @@ export function access({ subject }) {
       title: "Access",
       actions: action("New token", newTokenDialog, { primary: true, disabled: writeBlocker() }),
     }),
-    card({ title: "Tokens" }, loaded(read("tokens"), (tokens) => tokenTable(tokens, tokens))),
+    card({ title: "Tokens" }, loaded(read("tokens"), tokenTable)),
     card({ title: "Policies" }, loaded(read("policies"), policyTable)),
     card({ title: "Roles" }, loaded(read("roles"), roleTable)),
   ];

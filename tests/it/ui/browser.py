@@ -31,6 +31,7 @@ class Browser:
         self.rest, self.last, self.session = b"", 0, None
         # What the page has complained about: exceptions, and whatever the policy forbids.
         self.errors = []
+        self.documents = []
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
         attached = self.call("Target.attachToTarget", targetId=target, flatten=True)
         self.session = attached["sessionId"]
@@ -78,6 +79,8 @@ class Browser:
         if message.get("method") == "Runtime.exceptionThrown":
             details = params["exceptionDetails"]
             self.errors.append(details.get("exception", {}).get("description", details["text"]))
+        if message.get("method") == "Page.frameNavigated":
+            self.documents.append(params["frame"]["loaderId"])
         if message.get("method") == "Log.entryAdded":
             entry = params["entry"]
             # Requests may fail: the page shows that.
@@ -94,7 +97,16 @@ class Browser:
         return found["result"].get("value")
 
     def open(self, url):
-        self.call("Page.navigate", url=url)
+        """Returns once the new document has replaced the old one: scripts fail in between."""
+        document = self.call("Page.navigate", url=url).get("loaderId")
+        while document and document not in self.documents:
+            self.read()
+
+    def reload(self):
+        count = len(self.documents)
+        self.call("Page.reload")
+        while len(self.documents) == count:
+            self.read()
 
     def until(self, script, seconds=60):
         """Waits until an expression is true."""

@@ -1,5 +1,6 @@
 """The frame of the web UI, its tables and commands, and the pages Access, Files and Log."""
 
+import json
 import subprocess
 import urllib.error
 
@@ -84,7 +85,7 @@ def tables_and_commands(browser, address):
     lists(names[50:100])
     press(browser, "Last")
     shows(browser, "101–120 of 120")
-    browser.call("Page.reload")
+    browser.reload()
     lists(names[100:])
     press(browser, "Previous")
     lists(names[50:100])
@@ -172,9 +173,10 @@ def access(browser, address):
     else:
         raise AssertionError("the token still works")
 
-    press(browser, "Revoke", row="in use here")
-    shows(browser, "loses its access", "No other token has", within="dialog")
-    confirm(browser, "Revoke")
+    disabled_because(browser, "Revoke", "cannot revoke itself", row="in use here")
+    other = json.loads(api(address, "PUT", "/v1/acl/token", {}, root))
+    use_token(browser, other["SecretID"])
+    api(address, "DELETE", f"/v1/acl/token/{other['AccessorID']}", token=root)
     shows(browser, "The token is invalid or has expired")
 
 
