@@ -1,5 +1,6 @@
 //! The web UI in a headless Chromium: its contents, its actions, and axe's accessibility rules.
 
+mod catalog;
 mod keys;
 mod traffic;
 
@@ -21,6 +22,7 @@ fn play(script: &str, test: &str, agents: &[&Agent]) {
         .arg(test)
         .args(agents.iter().map(|agent| agent.spec.loopback.http()))
         .env("AXE", axe)
+        .env("REMORA", env!("CARGO_BIN_EXE_remora"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()
         .unwrap();

@@ -80,11 +80,11 @@ export function cause(checks) {
   const [worst] = ["maintenance", "critical", "warning"]
     .flatMap((level) => checks.filter((check) => check.status === level));
   if (!worst) return undefined;
-  const isPlanned = worst.status === "maintenance";
   const scope = worst.scope === "node" ? "Node" : "Instance";
-  const subject = isPlanned ? `${scope} maintenance` : checkName(worst);
-  const detail = isPlanned ? worst.notes || worst.output || "no reason given" : worst.output || "no output";
-  return h("small", { class: "cause" }, `${subject}: ${detail}`);
+  const text = worst.status === "maintenance"
+    ? `${scope} maintenance: ${worst.notes || worst.output || "no reason given"}`
+    : worst.output || `${checkName(worst)}: no output`;
+  return h("small", { class: "cause", title: text }, text);
 }
 
 function schedule(check, node) {

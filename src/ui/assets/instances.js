@@ -27,11 +27,16 @@ const linkTo = (page, name) => link(href(page, name), name);
 const nameCell = ({ service, node, id, checks }) =>
   [link(href("service", service, { node, id }), id), cause(checks)];
 
-const labelsCell = (instance) =>
-  h("span", { class: "labels" }, tags(instance.tags, MAX_TAGS), metaTags(instance.meta, MAX_TAGS));
+function labelsCell({ tags: names, meta }) {
+  const labels = [names.length > 0 && tags(names, MAX_TAGS), metaTags(meta, MAX_TAGS)];
+  return labels.some(Boolean) && h("span", { class: "labels" }, labels);
+}
 
-const weightCell = ({ weights: { passing, warning } }) =>
-  [passing, warning !== passing && muted(` (${warning} on warning)`)];
+const weightText = ({ passing, warning }) => `${passing} passing, ${warning} warning`;
+
+const weightCell = ({ weights }) =>
+  h("span", { title: weightText(weights) },
+    weights.passing, weights.warning !== weights.passing && muted(` / ${weights.warning}`));
 
 /**
  * @param {Object} page The response of `catalog("instances", …)`.
@@ -48,7 +53,7 @@ export const instanceTable = (page, other) =>
       { title: "Status", sort: true, cell: (instance) => statusBadge(instance.status) },
       { title: other === "node" ? "Node" : "Service", sort: true, cell: (row) => linkTo(other, row[other]) },
       { title: "Address", sort: true, kind: "nowrap", cell: (instance) => mono(endpoint(instance)) },
-      { title: "Tags and meta", cell: labelsCell },
+      { title: "Tags, meta", cell: labelsCell },
       { title: "Weight", sort: true, kind: "number", cell: weightCell },
       { cell: instanceActions },
     ],
@@ -63,7 +68,7 @@ const details = (instance) => [
     ["Service", linkTo("service", instance.service)],
     ["Node", linkTo("node", instance.node)],
     ["Address", mono(endpoint(instance))],
-    ["Weights", `${instance.weights.passing} passing, ${instance.weights.warning} on warning`],
+    ["Weights", weightText(instance.weights)],
     ["Registered by", SOURCES[instance.source]],
     ["Tags", instance.tags.length > 0 && tags(instance.tags)],
   ])),

@@ -40,8 +40,7 @@ const summary = (node) =>
     ["Cluster address", node.cluster_address && mono(node.cluster_address)],
     ["Version", node.version],
     ["Member ID", node.id],
-    ["Raft state", node.raft],
-    node.raft && ["Raft term", number(status.term)],
+    ["Raft state", node.raft && [node.raft, muted(` in term ${number(status.term)}`)]],
     node.raft && ["Replication", replication(node)],
     ["Meta", metaTags(node.meta)],
   ]));

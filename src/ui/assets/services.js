@@ -21,7 +21,7 @@ const serviceTable = (page) =>
       { title: "Status", sort: true, cell: (row) => statusBadge(row.status) },
       { title: "Instances", sort: true, kind: "nowrap", cell: instanceHealth },
       { title: "Nodes", sort: true, kind: "number", cell: (row) => number(row.nodes) },
-      { title: "Tags", cell: (row) => tags(row.tags, MAX_TAGS) },
+      { title: "Tags", cell: (row) => row.tags.length > 0 && tags(row.tags, MAX_TAGS) },
       { title: "Last change", id: "changed", sort: true, cell: changeCell },
     ],
     empty: "No service is registered.",
