@@ -17,6 +17,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "remora reload",
     "remora check-config /etc/remora/remora.yaml",
     "remora status",
+    "remora status --check",
     "remora top --interval 2s",
     "remora members",
     "remora checks web",

@@ -84,7 +84,7 @@ async fn live(api: &Api, flags: &AgentFlags, first: Poll, interval: Duration) ->
     let mut error = None;
     loop {
         let banner = current.banner(error.as_deref());
-        let sections = current.sections();
+        let mut sections = current.sections(name_width());
         let mut next = pin!(async {
             sleep(interval).await;
             poll(api).await
@@ -98,7 +98,7 @@ async fn live(api: &Api, flags: &AgentFlags, first: Poll, interval: Duration) ->
                     key => viewport.press(key),
                 },
                 _ = signals.next() => return Ok(()),
-                _ = resizes.recv() => {}
+                _ = resizes.recv() => sections = current.sections(name_width()),
                 polled = &mut next => break polled,
             }
         };
@@ -111,6 +111,11 @@ async fn live(api: &Api, flags: &AgentFlags, first: Poll, interval: Duration) ->
             Err(failure) => error = Some(error_message(&failure.error)),
         }
     }
+}
+
+/// Returns the columns that a name may take: a third of the screen.
+fn name_width() -> usize {
+    terminal::size().columns / 3
 }
 
 async fn poll(api: &Api) -> Result<Poll> {

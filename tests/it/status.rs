@@ -1,4 +1,4 @@
-//! `remora status` and `remora checks` as scripts and operators use them.
+//! `remora status`, `checks` and `top` as scripts and operators use them.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -8,6 +8,8 @@ use std::thread;
 use serde_json::{Value, json};
 
 use remora_testkit::{Agent, AgentSpec, Loopback, run, run_ok};
+
+use crate::terminal::IN_TERMINAL;
 
 /// Returns the exit codes of `status --check` and `checks --check`.
 fn codes(agent: &Agent, flags: &str) -> String {
@@ -67,6 +69,24 @@ fn an_advised_command_works_as_printed() {
         let checks = run_ok(&server, &format!("REMORA_HTTP_ADDR={} {command}", nobody.http()));
         assert!(checks.starts_with(&format!("critical  {name} on s1")), "{command}: {checks}");
     }
+}
+
+#[test]
+fn top_scrolls_to_the_last_service() {
+    let server = Agent::start(AgentSpec::server("s1"));
+    fs::write(server.path("in_terminal.py"), IN_TERMINAL).unwrap();
+    for n in 10..40 {
+        let service =
+            json!({ "Name": format!("web-{n}{}", "x".repeat(90)), "Port": 1 }).to_string();
+        let response = server.client().put("/v1/agent/service/register", &service).unwrap();
+        assert_eq!(response.status, 200);
+    }
+    let script = r"python3 in_terminal.py 'q quit' '\x1b[F' web-39 q -- remora top --interval 1h";
+    let frames = run_ok(&server, script);
+    let (first, scrolled) = frames.split_once("q quit").unwrap();
+    assert!(first.contains("Services (1-") && !first.contains("web-39"), "{first:?}");
+    assert!(scrolled.contains("leader"), "the servers stay: {scrolled:?}");
+    assert!(scrolled.contains("HEALTH"), "long names leave room: {scrolled:?}");
 }
 
 #[test]

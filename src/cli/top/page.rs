@@ -9,6 +9,7 @@ use crate::cli::output::{self, printable};
 use crate::cli::problems::{self, Printer};
 use crate::cli::service_health::{ServiceHealth, ServiceState};
 use crate::cli::services;
+use crate::cli::terminal::clip;
 
 use super::Poll;
 use super::layout::{Claim, Section};
@@ -64,8 +65,14 @@ impl View {
         }
     }
 
-    /// Returns the sections that have rows.
-    pub(super) fn sections(&self) -> Vec<Section> {
+    /// Returns the sections that have rows. Names are cut to `name_width` columns, so that one long
+    /// name does not push the other columns off the screen.
+    pub(super) fn sections(&self, name_width: usize) -> Vec<Section> {
+        let mut services = self.services.clone();
+        for service in &mut services {
+            service.name = clip(&service.name, name_width);
+        }
+        let upstreams = upstreams(&self.upstreams, name_width);
         let rows = self.report[self.headline_len..].to_vec();
         let problems =
             Section { title: "Problems", header: None, claim: Claim::Share(rows.len()), rows };
@@ -74,8 +81,8 @@ impl View {
         let mut sections = vec![
             problems,
             table("Servers", &output::table(members::TITLES, servers), Claim::All),
-            table("Upstreams", &upstreams(&self.upstreams), Claim::Share(self.upstreams.len())),
-            table("Services", &services::table(&self.services, self.at), Claim::Share(failing)),
+            table("Upstreams", &upstreams, Claim::Share(self.upstreams.len())),
+            table("Services", &services::table(&services, self.at), Claim::Share(failing)),
         ];
         sections.retain(|section| !section.rows.is_empty());
         sections
@@ -84,7 +91,7 @@ impl View {
     /// Returns the whole view, for a pipe.
     pub(super) fn text(&self) -> String {
         let mut lines = self.banner(None);
-        for Section { header, rows, .. } in self.sections() {
+        for Section { header, rows, .. } in self.sections(usize::MAX) {
             lines.push(String::new());
             lines.extend(header.into_iter().chain(rows));
         }
@@ -106,12 +113,12 @@ fn sort_worst_first(upstreams: &mut [UpstreamTraffic]) {
     });
 }
 
-fn upstreams(all: &[UpstreamTraffic]) -> String {
+fn upstreams(all: &[UpstreamTraffic], name_width: usize) -> String {
     let row = |upstream: &UpstreamTraffic| {
         let UpstreamTraffic { service, instances, usable, open, .. } = upstream;
         let latency = |ms: Option<f64>| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
         [
-            service.clone(),
+            clip(service, name_width),
             format!("{usable} of {instances}"),
             format!("{:.1}", upstream.calls_per_s),
             format!("{:.1}", upstream.errors_per_s),
