@@ -170,14 +170,7 @@ fn put(args: &PutArgs) -> Result {
     let query = params.collect::<Vec<_>>().join("&");
     let mark = if query.is_empty() { "" } else { "?" };
     let reply = api.put(&format!("{}{mark}{query}", path(key)?), value)?;
-    let too_large = reply.status == StatusCode::PAYLOAD_TOO_LARGE;
-    let reply = reply.success();
-    let reply = if too_large { reply.map_err(add_limit_hint) } else { reply }?;
-    report_write(reply.json()?, key, args.cas, args.common.output)
-}
-
-fn add_limit_hint(failure: CliError) -> CliError {
-    failure.error.context("`limits.value` in the agent's config limits the size of a value").into()
+    report_write(reply.success()?.json()?, key, args.cas, args.common.output)
 }
 
 /// Prints the result of a write. A failed check-and-set is an error.

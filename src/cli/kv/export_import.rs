@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use remora_model::{decode_text, limits};
 
-use super::{RangeResponse, RangeRow, add_limit_hint, prefix_path, prefix_range};
+use super::{RangeResponse, RangeRow, prefix_path, prefix_range};
 use crate::cli::api::Api;
 use crate::cli::input::read_file;
 use crate::cli::output::{self, CommonArgs};
@@ -225,9 +225,7 @@ async fn put(api: &Api, pair: Pair) -> Result {
         let reply = api.send(Method::PUT, &path, value.clone()).await.map_err(failed)?;
         let too_large = reply.status == StatusCode::PAYLOAD_TOO_LARGE;
         if !too_large || flags != 0 {
-            let written = reply.success().map(|_| ());
-            let written = if too_large { written.map_err(add_limit_hint) } else { written };
-            return written.map_err(failed);
+            return reply.success().map(|_| ()).map_err(failed);
         }
     } else if flags != 0 {
         return Err(
