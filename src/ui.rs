@@ -1,5 +1,7 @@
 //! `/ui/`: the web UI for operators. It reads and changes everything through the public API.
 
+mod minify;
+
 use std::io::Write as _;
 use std::sync::LazyLock;
 
@@ -16,6 +18,8 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
 use remora_net::http::HttpMetrics;
+
+use minify::minify;
 
 /// The content security policy: no resources of other origins, no inline code, and no framing.
 const SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
@@ -91,9 +95,9 @@ static ASSETS: &[Asset] = &assets! {
     "log.js" SCRIPT
 };
 
-/// The files as gzip, in their order. They are compressed when a browser first asks for one.
+/// The files, minified and as gzip, in their order. The first request compresses them.
 static COMPRESSED: LazyLock<Vec<Bytes>> =
-    LazyLock::new(|| ASSETS.iter().map(|asset| gzip(asset.text)).collect());
+    LazyLock::new(|| ASSETS.iter().map(|asset| gzip(&minify(asset.text))).collect());
 
 /// Returns the web UI as a router without a fallback.
 pub fn router(requests: &HttpMetrics) -> Router {
@@ -160,6 +164,15 @@ mod tests {
     fn the_whole_page_is_small() {
         let size: usize = COMPRESSED.iter().map(Bytes::len).sum();
         assert!(size < 70_000, "{size} bytes");
+    }
+
+    #[test]
+    fn no_template_literal_spans_lines_which_minifying_would_change() {
+        for asset in ASSETS {
+            for line in minify(asset.text).lines() {
+                assert!(line.matches('`').count() % 2 == 0, "{}: {line}", asset.name);
+            }
+        }
     }
 
     #[test]
