@@ -346,7 +346,7 @@ fn acl_bootstrap_is_reset_with_access_to_a_servers_data_dir() {
     let wrong = reset(&server, &edge.path("")).unwrap_err();
     assert!(wrong.contains("is not a server's data directory"), "{wrong}");
     let wrong = reset(&edge, &data).unwrap_err();
-    assert!(wrong.contains("no longer allowed") && !reset_file.exists(), "{wrong}");
+    assert!(wrong.contains("find the reset file") && !reset_file.exists(), "{wrong}");
     // The file with the secret must not be readable by other users, and the secret must match.
     let guess = r#"{"BootstrapSecret": "00000003-2222-3333-4444-555555555555"}"#;
     std::fs::write(&reset_file, "00000003-2222-3333-4444-555555555555").unwrap();

@@ -273,7 +273,7 @@ fn a_denied_read_is_an_error_that_names_it() {
         (r#"{{ service "api" }}"#, &*token, "'node:read'"),
         ("{{ services }}", "", "cannot read the list of services"),
         ("{{ nodes }}", "", "cannot read the list of nodes"),
-        (r#"{{ key "web/3" }}"#, "unknown", "no such token"),
+        (r#"{{ key "web/3" }}"#, "unknown", "token is invalid"),
     ] {
         let error = render(source, token).expect_err(source);
         assert!(error.contains(expected), "{source}: {error}");

@@ -30,8 +30,9 @@ const KNOWN: [(&[&str], &str); 11] = [
     ),
     (
         &["Permission denied: ACL bootstrap no longer allowed"],
-        "ACLs are already bootstrapped: if the management token is lost, run `remora acl reset \
-         --data-dir DIR` on a server",
+        // Provisioning scripts search for the first words.
+        "ACL bootstrap no longer allowed: ACLs are already bootstrapped; if the management token \
+         is lost, run `remora acl reset --data-dir DIR` on a server",
     ),
     (
         &["No cluster leader: this agent has not synced", "this agent has not synced"],
