@@ -94,8 +94,12 @@ async fn authorize_request(
     request: Request<Body>,
     next: Next,
 ) -> Response<Body> {
-    let level = if request.method().is_safe() { Level::Read } else { Level::Write };
-    let caller = parts.caller(&token_param.credential(request.headers())).await;
+    let (level, credential) = if request.method().is_safe() {
+        (Level::Read, token_param.or_default(request.headers(), &parts.cluster))
+    } else {
+        (Level::Write, token_param.credential(request.headers()))
+    };
+    let caller = parts.caller(&credential).await;
     let need = RequiredPermission::Rule(Resource::Agent, parts.cluster.name().as_str(), level);
     match parts.cluster.snapshot().authorize(&caller, need) {
         Ok(()) => next.run(request).await,
@@ -118,7 +122,7 @@ async fn dns(
     Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
-    let caller = parts.caller(&token_param.credential(&headers)).await;
+    let caller = parts.caller(&token_param.or_default(&headers, &parts.cluster)).await;
     let state = parts.cluster.snapshot();
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
     let is_visible = visibility.service(&service);

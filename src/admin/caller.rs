@@ -42,7 +42,7 @@ pub async fn describe(
     Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
-    let requester = parts.cluster.authenticate(&token_param.credential(&headers)).await;
+    let requester = parts.cluster.authenticate(&token_param.or_default(&headers, &parts.cluster)).await;
     let state = parts.cluster.snapshot();
     let description = requester.map(|requester| description(&state, &requester.caller));
     respond(&parts, description.map_err(ApiError::from))
@@ -77,6 +77,12 @@ struct Permission {
     level: String,
 }
 
+impl Permission {
+    fn is_for_admin_routes(&self) -> bool {
+        self.resource == "management" || (self.resource == "agent" && self.level == "write")
+    }
+}
+
 /// Responds with one boolean for each permission in the body.
 pub async fn check(
     State(parts): State<Arc<AdminParts>>,
@@ -89,10 +95,16 @@ pub async fn check(
         if permissions.len() > MAX_CHECKS {
             return Err(ApiError::Request(format!("the body: at most {MAX_CHECKS} permissions")));
         }
-        let requester = parts.cluster.authenticate(&token_param.credential(&headers)).await?;
+        let credential = token_param.or_default(&headers, &parts.cluster);
+        let requester = parts.cluster.authenticate(&credential).await?;
+        let has_default_token = credential != token_param.credential(&headers);
         let state = parts.cluster.snapshot();
         let authorizer = state.authorizer_or_anonymous(&requester.caller)?;
-        let results = permissions.iter().map(|permission| is_allowed(&authorizer, permission));
+        let anonymous = state.authorizer_or_anonymous(&Caller::Nobody)?;
+        let results = permissions.iter().map(|permission| {
+            let is_anonymous = has_default_token && permission.is_for_admin_routes();
+            is_allowed(if is_anonymous { &anonymous } else { &authorizer }, permission)
+        });
         results.collect::<Result<Vec<bool>, ApiError>>()
     };
     respond(&parts, results.await)

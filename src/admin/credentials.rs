@@ -3,7 +3,7 @@
 use http::HeaderMap;
 use serde::Deserialize;
 
-use remora_cluster::Credential;
+use remora_cluster::{Cluster, Credential, OwnToken};
 use remora_net::http::token;
 
 /// The parameter `?token=`, as Consul's clients send it. It takes precedence over headers.
@@ -18,5 +18,14 @@ impl TokenParam {
         let from_query = self.token.as_deref().filter(|token| !token.is_empty());
         let sent = from_query.or_else(|| token(headers));
         sent.map_or(Credential::Nothing, |token| Credential::Token(token.into()))
+    }
+
+    /// Returns the credential for a read under `/status`. As in `/v1/`, a request without a token
+    /// has the agent's default token, so that both show the same. `/admin/` never uses it.
+    pub fn or_default(&self, headers: &HeaderMap, cluster: &Cluster) -> Credential {
+        match (self.credential(headers), cluster.own_token(OwnToken::Default)) {
+            (Credential::Nothing, Some(token)) => Credential::Token(token),
+            (credential, _) => credential,
+        }
     }
 }

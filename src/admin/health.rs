@@ -160,6 +160,6 @@ async fn visibility(
     token_param: &TokenParam,
     headers: &HeaderMap,
 ) -> Visibility {
-    let caller = parts.caller(&token_param.credential(headers)).await;
+    let caller = parts.caller(&token_param.or_default(headers, &parts.cluster)).await;
     state.visibility(&caller, &Visibility::default()).unwrap_or_default()
 }

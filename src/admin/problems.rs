@@ -30,7 +30,7 @@ async fn show(
     Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
-    let credential = token_param.credential(&headers);
+    let credential = token_param.or_default(&headers, &parts.cluster);
     // Reading the page itself keeps one place that decides what of it a caller may see.
     let page = status::write_page(&parts, &credential, |page| serde_json::to_vec(page)).await;
     let status: AgentStatus = match page.and_then(|page| serde_json::from_slice(&page)) {

@@ -131,7 +131,7 @@ pub async fn show(
     headers: HeaderMap,
 ) -> Response<Body> {
     let write = |page: &Page<'_>| serde_json::to_vec(page).unwrap_or_default();
-    let body = write_page(&parts, &token_param.credential(&headers), write).await;
+    let body = write_page(&parts, &token_param.or_default(&headers, &parts.cluster), write).await;
     build_response(&parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
 }
 

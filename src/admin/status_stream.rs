@@ -39,7 +39,7 @@ pub async fn stream(
     let mut ticks = interval(INTERVAL);
     // A client that reads slowly gets fewer lines, not all of them at once.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let credential = token_param.credential(&headers);
+    let credential = token_param.or_default(&headers, &parts.cluster);
     let status = StatusStream { parts: parts.clone(), credential, ticks, sent: Map::new() };
     let lines = stream::unfold(status, |mut status| async move {
         let shutdown = status.parts.context.shutdown.clone();

@@ -179,6 +179,15 @@ def access(browser, address):
     api(address, "DELETE", f"/v1/acl/token/{other['AccessorID']}", token=root)
     shows(browser, "The token is invalid or has expired")
 
+    # The default token applies to reads, but never to the routes under /admin/.
+    api(address, "PUT", "/v1/agent/token/default", {"Token": root}, root)
+    use_token(browser, "")
+    visit(browser, address, "services")
+    shows(browser, "billing")
+    lacks(browser, "Not permitted")
+    checks = [{"resource": resource, "level": "write"} for resource in ["key_prefix", "management", "agent"]]
+    assert json.loads(api(address, "POST", "/status/caller", checks)) == [True, False, False]
+
 
 def cut_off(browser, address):
     visit(browser, address, "services")
