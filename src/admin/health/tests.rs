@@ -128,7 +128,8 @@ async fn catalog_tables_are_searched_filtered_sorted_and_paged() {
         ("instances?node=a&search=rack%3Dr7+prim", "id", json!(["db"])),
         ("instances?node=a&id=w2", "id", json!(["w2"])),
         ("instances?node=absent", "id", json!([])),
-        ("nodes", "name", json!(["b", "n1", "a"])),
+        // The member n1 has not registered its node, so it counts as unreachable.
+        ("nodes", "name", json!(["n1", "b", "a"])),
         ("nodes?role=external", "status", json!(["critical", "passing"])),
         ("nodes?name=N1", "raft", json!(["leader"])),
     ] {
