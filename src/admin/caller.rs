@@ -42,7 +42,8 @@ pub async fn describe(
     Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
-    let requester = parts.cluster.authenticate(&token_param.or_default(&headers, &parts.cluster)).await;
+    let requester =
+        parts.cluster.authenticate(&token_param.or_default(&headers, &parts.cluster)).await;
     let state = parts.cluster.snapshot();
     let description = requester.map(|requester| description(&state, &requester.caller));
     respond(&parts, description.map_err(ApiError::from))

@@ -6,15 +6,20 @@ import { list } from "./format.js";
 import { denied, noLeader } from "./permissions.js";
 import { curl, remora } from "./shell.js";
 
-/** @typedef {{line: string, call: [string, string, Object?]}} Write A request and its command line. */
+/** @typedef {{line: string, call: import("./api.js").Call}} Write A request and its command line. */
 
 /** @type {(verb: string, body: Object) => Write} */
 function catalogWrite(verb, body) {
+  /** @type {import("./api.js").Call} */
   const call = ["PUT", `/v1/catalog/${verb}`, body];
   return { line: curl(...call), call };
 }
 
-/** Returns the parts of a dialog that send the write which `describe` returns for its values. */
+/**
+ * Returns the parts of a dialog that send the write which `describe` returns for its values.
+ * @param {(values: any) => Write} describe
+ * @param {string} outcome
+ */
 const sending = (describe, outcome) => ({
   line: (values) => describe(values).line,
   run: (values) => request(...describe(values).call).then(() => outcome),

@@ -14,7 +14,7 @@ import { remora } from "./shell.js";
 /** @type {(name: Bytes) => Bytes} The folder that lists a key. */
 const folderOf = (name) => name.slice(0, name.lastIndexOf("/") + 1);
 
-/** @type {(name: Bytes) => [string, string][]} The URL and label of each folder that contains a name. */
+/** @type {(name: Bytes) => string[][]} The URL and label of each folder that contains a name. */
 export function crumbs(name) {
   const folders = [...name.matchAll(/([^/]*)\//g)].map(({ 0: whole, 1: part, index }) =>
     [folderUrl(name.slice(0, index + whole.length)), label(part) || "(empty)"]);
@@ -22,7 +22,7 @@ export function crumbs(name) {
 }
 
 /** `kv put` resets flags and leases, and reads the values `-` and `@FILE` from elsewhere. */
-function putCommand(write, { flags = "0", lease } = {}) {
+function putCommand(write, { flags = "0", lease = "" } = {}) {
   const text = toText(write.value);
   const isPlain = flags === "0" && !lease && text !== null && !/^-$|^@|\0/.test(text);
   return commandFor(write.key, putTxn([write]),
@@ -56,7 +56,7 @@ export function newKey(title, name, disabled) {
 /**
  * The dialog that replaces a value by compare-and-set.
  * @param {{key: Bytes, value: Bytes, revision: number}} write `revision` is 0 for a deleted key.
- * @param {Object} [entry] The key as `/status/keys` lists it.
+ * @param {Object | undefined} entry The key as `/status/keys` lists it.
  * @param {{verb: string, details: *, done?: () => void}} parts
  * @returns {import("./dialog.js").Dialog}
  */

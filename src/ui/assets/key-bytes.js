@@ -3,7 +3,7 @@
 
 /** @typedef {string} Bytes A string whose characters are all below U+0100. */
 
-/** @type {(bytes: Bytes) => Uint8Array} */
+/** @type {(bytes: Bytes) => Uint8Array<ArrayBuffer>} */
 export const toArray = (bytes) => Uint8Array.from(bytes, (char) => char.charCodeAt(0));
 
 /** @type {(text: string) => Bytes} */

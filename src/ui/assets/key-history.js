@@ -21,7 +21,8 @@ const CONTEXT = 3;
 function diffLines(before, after) {
   if (before === after) return [["i", after ? "The value is unchanged." : "The value is empty."]];
   const isText = [before, after].every((value) => !value.includes("\0") && toText(value) !== null);
-  const lines = difference(...[before, after].map(isText ? toText : hexDump));
+  const display = isText ? toText : hexDump;
+  const lines = difference(display(before), display(after));
   const isNearChange = (at) =>
     lines.slice(Math.max(0, at - CONTEXT), at + CONTEXT + 1).some(({ mark }) => mark !== " ");
   const changesFinalNewline = before !== "" && before.endsWith("\n") !== after.endsWith("\n");

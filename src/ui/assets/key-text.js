@@ -8,11 +8,11 @@ const MAX_DEPTH = 64;
 /**
  * Returns the index pairs of the lines that two lists share, by Myers' algorithm. Returns none if
  * the lists differ in more than `MAX_EDITS` lines.
- * @type {(old: string[], now: string[]) => [number, number][]}
+ * @type {(old: string[], now: string[]) => number[][]}
  */
 function commonLines(old, now) {
   // For each diagonal: how far the best path reaches in `old`, and its last run of equal lines.
-  const paths = new Map([[1, { end: 0 }]]);
+  const paths = new Map([[1, { end: 0, run: null }]]);
   for (let edits = 0; edits <= MAX_EDITS; edits++) {
     for (let diagonal = -edits; diagonal <= edits; diagonal += 2) {
       const removal = paths.get(diagonal - 1);
@@ -40,7 +40,7 @@ function pairsOf(lastRun) {
 
 /**
  * Compares two texts by lines. The lines keep their endings, so a change of those is a difference.
- * @type {(before: string, after: string) => {mark: " " | "-" | "+", line: string}[]}
+ * @type {(before: string, after: string) => {mark: string, line: string}[]}
  */
 export function difference(before, after) {
   const split = (text) => text.match(/[^\n]*\n|[^\n]+/g) ?? [];

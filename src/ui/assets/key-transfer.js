@@ -12,6 +12,7 @@ import { banner, button, facts, notify } from "./widgets.js";
 
 const CONFLICT = "Another client has changed one of the keys since the preview";
 
+/** @param {import("./api.js").Call} call */
 const readExactly = async (...call) => parseExactly(await (await request(...call)).text());
 
 /** @type {(name: string, content: BlobPart) => void} */
@@ -140,7 +141,7 @@ function importDialog() {
     plan = own;
     details.replaceChildren("Comparing with the stored keys…");
     const content = await own.then(preview, ({ message }) => [banner("critical", message)]);
-    if (plan === own) details.replaceChildren(...content);
+    if (plan === own) details.replaceChildren(...h("div", null, content).childNodes);
   };
   return {
     title: "Import keys",

@@ -38,6 +38,7 @@ async function releaseDialog(shown) {
   const lock = rows.find((row) => row.key64 === shown.key64 && holderId(row) === holderId(shown));
   if (!lock?.release) throw new Error(`The holder of ${shown.name} has changed`);
   const { name, holder, session, lease } = lock;
+  /** @type {import("./api.js").Call} */
   const call = session
     ? ["PUT", `/v1/session/destroy/${session}`]
     : ["POST", "/v3/lease/revoke", { ID: lease }];

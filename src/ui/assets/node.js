@@ -16,6 +16,7 @@ import {
   badge, banner, card, empty, facts, loaded, mono, muted, pageHeader, relativeTime,
 } from "./widgets.js";
 
+/** @type {Object<string, [level: string, text: string]>} */
 const NOTICES = {
   unreachable: ["critical", "The agent is unreachable. The results of its checks may be out of date."],
   left: ["neutral", "The agent has stopped cleanly. It keeps instances that were registered by API."],
@@ -57,6 +58,7 @@ const thisAgent = () =>
   ]));
 
 function invalidation({ ID, Name, Node, Behavior, LockDelay }) {
+  /** @type {import("./api.js").Call} */
   const call = ["PUT", `/v1/session/destroy/${ID}`];
   const keys = Behavior === "delete" ? "deleted" : "unlocked, and keep their values";
   return action("Invalidate", () => ({

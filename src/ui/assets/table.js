@@ -32,7 +32,7 @@ const collator = new Intl.Collator("en", { numeric: true });
  * @property {((row: any) => string[]) | true} [search] The texts that the search looks at.
  * @property {{id: string, label: string, options: string[], test?: (row: any, value: string) => boolean}[]}
  *   [filters] `label` is the option that filters nothing, such as "Any status".
- * @property {import("./dom.js").Content} empty What to say if there are no rows at all.
+ * @property {import("./dom.js").Content} [empty] What to say if there are no rows at all.
  * @property {string} [hidden] Why rows may be missing, from `hiddenBy`. It then replaces `empty`.
  */
 
