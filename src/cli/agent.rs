@@ -143,7 +143,7 @@ pub(super) fn add_flag_hint(error: anyhow::Error) -> anyhow::Error {
         },
         _ => return error,
     };
-    anyhow::anyhow!("{error}; {flag} ADDR:PORT names another")
+    anyhow::anyhow!("{error}; choose another address with {flag} ADDR:PORT")
 }
 
 impl Args {

@@ -80,7 +80,7 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
         let dead: Vec<&str> =
             voters.filter(|voter| !voter.alive).map(|voter| voter.name.as_str()).collect();
         let advice =
-            format!("Start {}. If lost for good, see `remora recover --help`.", list_names(&dead));
+            format!("Start {}. If the loss is permanent, see `remora recover --help`.", list_names(&dead));
         return Some(Outage::new(headline, "no quorum, so writes fail", advice));
     }
     status.leader.is_none().then(|| {

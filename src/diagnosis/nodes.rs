@@ -71,7 +71,7 @@ fn unreachable_member(status: &AgentStatus, member: &Member) -> Problem {
     let removal: &[&str] =
         if member.role == "server" { &["servers", "remove"] } else { &["revoke"] };
     Problem {
-        advice: "Start its agent. Remove it only if it is gone for good.".to_owned(),
+        advice: "Start its agent. Remove it only if it is permanently gone.".to_owned(),
         command: remora_command(removal, &member.name),
         ..problem
     }

@@ -103,7 +103,7 @@ fn checked(given: Vec<NamedPort>) -> Result<Vec<remora_model::NamedPort>, String
             return Err("Ports.Name cannot be empty".to_owned());
         }
         if name.len() > limits::META_KEY || name.chars().any(char::is_control) {
-            return Err(format!("Ports.Name {name:?} is no name of a port"));
+            return Err(format!("Ports.Name {name:?} is not a valid port name"));
         }
         if ports.iter().any(|known| known.name == name) {
             return Err(format!("Ports.Name {name:?} has to be unique"));

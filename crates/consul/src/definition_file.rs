@@ -242,7 +242,7 @@ mod tests {
             (
                 "{\"services\": [{\"name\": \"a\"},\n {\"name\": \"b\",\n \"check\": {\"ttl\": \"x\"}}]}",
                 3,
-                "services[1].check.ttl: \"x\" is no duration",
+                "services[1].check.ttl: \"x\" is not a duration",
             ),
             ("servcie {\n name = \"web\"\n}", 1, "servcie: unknown key: write `service`"),
             ("service {\n  name = web\n}", 2, "service.name: web is neither"),

@@ -150,7 +150,7 @@ impl fmt::Display for Failure {
             Failure::Busy => f.write_str("all instances are at their request limit"),
             Failure::UnknownService(host) => write!(
                 f,
-                "{host:?} is no service: name one like web.service.remora, and list other hosts \
+                "{host:?} is not a service: use a host such as web.service.remora, and list other hosts \
                  in no_proxy"
             ),
             Failure::Unreachable(attempts) => {

@@ -252,8 +252,8 @@ mod tests {
             (template("reload: 5.5.5"), "`reloads` has no entry \"5.5.5\""),
             (template("max_shrink: 100%"), "\"100%\" is not a percentage from 0% to 99%"),
             (template("shrink_wait: 1m"), "templates[0].shrink_wait: needs max_shrink"),
-            (template("owner: a:b"), "\"a:b\" is no name of a user or group"),
-            (template("group: 4294967295"), "4294967295 is no user or group"),
+            (template("owner: a:b"), "\"a:b\" is not a valid user or group name"),
+            (template("group: 4294967295"), "4294967295 is not a user or group"),
             ("reloads: { a: { command: [a], slots: 0 } }".to_owned(), "reloads.a.slots: must be"),
             (files.to_owned(), "files[0].reload: rollback is for templates"),
         ] {

@@ -130,7 +130,7 @@ impl FromStr for Listen {
             None => text.to_owned(),
         };
         full.parse().map(Listen).map_err(|_| {
-            format!("{text:?} is no address to listen on: write it like 127.0.0.1:8500")
+            format!("{text:?} is not an address to listen on: write it like 127.0.0.1:8500")
         })
     }
 }
@@ -254,7 +254,7 @@ impl<'de> Deserialize<'de> for Mode {
         match u32::from_str_radix(&text, 8) {
             Ok(mode) if mode <= 0o7777 => Ok(Mode(mode)),
             _ => {
-                Err(de::Error::custom(format!("{text:?} is no file mode: write it like \"0644\"")))
+                Err(de::Error::custom(format!("{text:?} is not a file mode: write it like \"0644\"")))
             }
         }
     }
@@ -269,10 +269,10 @@ impl<'de> Deserialize<'de> for AccountSetting {
         let text = String::deserialize(from)?;
         match text.parse() {
             // chown(2) takes the highest number for "leave it as it is".
-            Ok(u32::MAX) => Err(de::Error::custom(format!("{text} is no user or group"))),
+            Ok(u32::MAX) => Err(de::Error::custom(format!("{text} is not a user or group"))),
             Ok(id) => Ok(AccountSetting(Account::Id(id))),
             Err(_) if text.is_empty() || text.contains([':', '/', '\n']) => {
-                Err(de::Error::custom(format!("{text:?} is no name of a user or group")))
+                Err(de::Error::custom(format!("{text:?} is not a valid user or group name")))
             }
             Err(_) => Ok(AccountSetting(Account::Name(text))),
         }

@@ -36,7 +36,7 @@ function blocked(service) {
   return `The join token of ${status.node} allows changes only to ${list(allowed)}`;
 }
 
-/** Returns the write that starts or ends the maintenance of a node, or of the instance `id` on it. */
+/** @returns {Write} Starts or ends the maintenance of a node, or of the instance `id` on it. */
 function maintenanceWrite({ node, id, isLocal, checkId }, enable, reason = "") {
   if (isLocal) {
     const subject = id ? `service/maintenance/${encodeURIComponent(id)}` : "maintenance";
@@ -115,6 +115,7 @@ function deregistration(instance) {
     + "Delete it from that file, or use maintenance";
   const denial = denied("node", node) && denied("service", service);
   const path = `/v1/agent/service/deregister/${encodeURIComponent(id)}`;
+  /** @returns {Write} */
   const write = () => (isLocal
     ? { line: remora("deregister", [id]), call: ["PUT", path] }
     : catalogWrite("deregister", { Node: node, ServiceID: id }));

@@ -438,7 +438,7 @@ impl Fields {
         parsed.map_err(|error| match self.source {
             Source::File(_) => {
                 let path = format!("{}{}", self.path, self.taken);
-                self.at(&path, &format!("{text:?} is no duration: write it like 10s or 1m30s"))
+                self.at(&path, &format!("{text:?} is not a duration: write it like 10s or 1m30s"))
             }
             _ => DecodeError::new(error.to_string()),
         })

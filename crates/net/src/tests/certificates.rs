@@ -223,7 +223,7 @@ async fn a_revoked_certificate_is_refused() {
     }
     files.write("crl", "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n");
     let error_text = files.pem("crl").revocations(&Default::default()).unwrap_err().to_string();
-    assert!(error_text.ends_with("crl:1: is no revocation list"), "{error_text}");
+    assert!(error_text.ends_with("crl:1: is not a revocation list"), "{error_text}");
     files.write("crl", "");
     let error_text = files.pem("crl").revocations(&Default::default()).unwrap_err().to_string();
     assert!(error_text.contains("crl:1: holds no revocation list"), "{error_text}");

@@ -17,7 +17,7 @@ use super::read;
 /// Why a revocation list cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ListError {
-    #[error("is no revocation list")]
+    #[error("is not a revocation list")]
     Malformed,
     #[error("has an entry that is not supported: {0}")]
     Entry(Error),
