@@ -121,6 +121,8 @@ fn unserved_notes(instances: &[Instance]) -> String {
 
 fn cells(instance: Instance) -> [String; 11] {
     let Instance { service, listen, state, node, id, address, reason, .. } = instance;
+    // The agent keeps the reason of the last ejection.
+    let reason = if state == "ok" { String::new() } else { reason };
     let state = if state == "none" { "no instance".to_owned() } else { state };
     let [node, id, address] =
         [node, id, address].map(|text| if text.is_empty() { "-".to_owned() } else { text });

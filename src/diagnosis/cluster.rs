@@ -79,8 +79,10 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
         let voters = status.voters.iter().filter_map(|id| status.member(*id));
         let dead: Vec<&str> =
             voters.filter(|voter| !voter.alive).map(|voter| voter.name.as_str()).collect();
-        let advice =
-            format!("Start {}. If the loss is permanent, see `remora recover --help`.", list_names(&dead));
+        let advice = format!(
+            "Start {}. If the loss is permanent, see `remora recover --help`.",
+            list_names(&dead)
+        );
         return Some(Outage::new(headline, "no quorum, so writes fail", advice));
     }
     status.leader.is_none().then(|| {

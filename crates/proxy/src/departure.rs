@@ -133,12 +133,10 @@ pub(super) fn standing(
     let is_member = Folded::new(&def.name) == Folded::new(&config.service)
         && config.tag.as_ref().is_none_or(|tag| def.has_tag(tag))
         && view.endpoint().is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
-    let fails = |kind: &CheckKind| {
-        view.all_checks().any(|check| check.status == Health::Critical && check.def.kind == *kind)
-    };
-    if !is_member || fails(&CheckKind::Maintenance) {
+    let failing = || view.all_checks().filter(|check| check.status == Health::Critical);
+    if !is_member || failing().any(|check| check.def.is_maintenance()) {
         Standing::Left
-    } else if fails(&CheckKind::Presence) {
+    } else if failing().any(|check| check.def.kind == CheckKind::Presence) {
         Standing::AgentLost
     } else if view.health() == Health::Critical {
         Standing::Failing

@@ -148,7 +148,8 @@ fn lookup_ip(session: &Session, name: &str) -> Result<Vec<String>, Error> {
 
 /// `address is in_network("10.0.0.0/8")`
 fn in_network(address: &str, network: &str) -> Result<bool, Error> {
-    let invalid = || fail(format!("in_network: {network:?} is not a network such as \"10.0.0.0/8\""));
+    let invalid =
+        || fail(format!("in_network: {network:?} is not a network such as \"10.0.0.0/8\""));
     let (base, len) = network.split_once('/').ok_or_else(invalid)?;
     let base: IpAddr = base.parse().map_err(|_| invalid())?;
     let len: u32 = len.parse().map_err(|_| invalid())?;

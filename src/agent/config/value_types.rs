@@ -253,9 +253,9 @@ impl<'de> Deserialize<'de> for Mode {
         let text = String::deserialize(from)?;
         match u32::from_str_radix(&text, 8) {
             Ok(mode) if mode <= 0o7777 => Ok(Mode(mode)),
-            _ => {
-                Err(de::Error::custom(format!("{text:?} is not a file mode: write it like \"0644\"")))
-            }
+            _ => Err(de::Error::custom(format!(
+                "{text:?} is not a file mode: write it like \"0644\""
+            ))),
         }
     }
 }

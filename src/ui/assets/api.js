@@ -93,8 +93,10 @@ export const json = async (...args) => (await request(...args)).json();
  * @returns {Entry}
  */
 export function live(path, version, { every = 0, slot = path, load = (url) => json("GET", url) } = {}) {
-  const entry = cache.get(slot) ?? {};
-  cache.set(slot, entry);
+  // Pages may load one path into different shapes, so the loader's source is part of the key.
+  const key = `${slot} ${load}`;
+  const entry = cache.get(key) ?? {};
+  cache.set(key, entry);
   entry.used = Date.now();
   entry.stale = entry.path !== path;
   const age = entry.used - entry.requested;

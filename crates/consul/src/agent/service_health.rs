@@ -8,7 +8,7 @@ use serde::ser::SerializeSeq as _;
 
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_cluster::Consistency;
-use remora_model::{CheckKind, Health};
+use remora_model::Health;
 use remora_registration::Registration;
 use remora_state::{CheckRow, InstanceRow, State};
 
@@ -32,11 +32,11 @@ enum Condition {
 
 impl Condition {
     fn of(checks: &[&CheckRow]) -> Condition {
-        let each = checks.iter().map(|row| match (&row.def.kind, row.status) {
-            (CheckKind::Maintenance, _) => Condition::Maintenance,
-            (_, Health::Critical) => Condition::Critical,
-            (_, Health::Warning) => Condition::Warning,
-            (_, Health::Passing) => Condition::Passing,
+        let each = checks.iter().map(|row| match row.status {
+            _ if row.def.is_maintenance() => Condition::Maintenance,
+            Health::Critical => Condition::Critical,
+            Health::Warning => Condition::Warning,
+            Health::Passing => Condition::Passing,
         });
         each.max().unwrap_or(Condition::Passing)
     }
@@ -170,7 +170,7 @@ fn checks<'a>(state: &'a State, instance: &InstanceRow) -> Vec<&'a CheckRow> {
     let rows = state.checks_on_node(&instance.node).map(|row| &**row);
     let rows = rows.filter(|row| is_registered(row.source)).filter(of_it);
     let mut rows: Vec<&CheckRow> = rows.collect();
-    rows.sort_by_key(|row| row.def.kind == CheckKind::Maintenance);
+    rows.sort_by_key(|row| row.def.is_maintenance());
     rows
 }
 

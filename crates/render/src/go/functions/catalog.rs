@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use remora_model::{CheckKind, Folded, Health, Meta, given_meta};
+use remora_model::{Folded, Health, Meta, given_meta};
 use remora_state::CheckRow;
 
 use super::queries::{Query, datacenter};
@@ -72,7 +72,7 @@ fn accepted(filter: Option<&str>) -> Result<Vec<&str>, Stop> {
 
 /// Returns the worst status of an instance, where maintenance is worse than critical.
 pub(super) fn status(checks: &[Arc<CheckRow>]) -> &'static str {
-    if checks.iter().any(|check| check.def.kind == CheckKind::Maintenance) {
+    if checks.iter().any(|check| check.def.is_maintenance()) {
         return "maintenance";
     }
     Health::worst(checks.iter().map(|check| check.status)).as_str()
