@@ -23,7 +23,7 @@ fn register_external(agent: &Agent, node_status: &str) {
         "Node": "db-host", "Address": "192.0.2.1", "Service": { "Service": "db", "Port": 5432 },
         "Check": { "CheckID": "ping", "Name": "ping", "Status": node_status, "Output": "no route" },
     });
-    let response = agent.client().put("/v1/catalog/register", &node.to_string()).unwrap();
+    let response = agent.client().put("/v1/catalog/register", node.to_string()).unwrap();
     assert_eq!(response.status, 200);
 }
 
