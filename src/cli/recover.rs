@@ -12,7 +12,7 @@ use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Data directory of the surviving server; its agent must be stopped
+    /// Data directory of the stopped survivor with the highest term, then the highest entry
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Do not ask for confirmation
@@ -39,8 +39,8 @@ pub(super) fn run(args: &Args) -> Result {
         format!("the recovery is done, but the agent's user does not own all files in {dir}")
     })?;
     output::print(&format!(
-        "{name} is the only server now. Start its agent; then give the others empty data \
-         directories and let them join again."
+        "{name} is the only server now. Start its agent. Then move the others' data directories \
+         aside, and start each with a new token from `remora join-token --role server`."
     ))
 }
 
@@ -62,6 +62,9 @@ fn recovery_warning(survivor: &ForceRecovery) -> String {
          It has everything up to entry {index} of term {term}: revision {revision}, {keys}.\n\
          It keeps {uncertain} that may never have been committed.\n\
          The cluster had {voters} as far as this server knows.\n\n\
+         If several servers remain, compare this output on all of them first. Recover the one with \
+         the highest term; among equal terms, the one with the highest entry. A longer log of a \
+         lower term can lack acknowledged writes.\n\n\
          Recovering makes {name} the only server. What the others acknowledged and {name} does \
          not have is LOST. These servers are removed, with everything on their nodes:\n{others}\n\n\
          They must never be started with their old data again: two of them might continue as the old \
