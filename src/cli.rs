@@ -1,5 +1,10 @@
 //! The command line: parses the arguments, dispatches to one file per command, sets the exit code.
 
+/// Prints a line to standard error. Unlike `eprintln!`, it does not panic on a closed pipe.
+macro_rules! note {
+    ($($format:tt)*) => { remora_telemetry::print_error(&format!($($format)*)) };
+}
+
 mod acl;
 mod advice;
 mod agent;
@@ -243,6 +248,13 @@ fn parse() -> Result<Command> {
     let line = consul_syntax::translate(&tree, std::env::args_os().collect());
     let matches = tree.get_matches_from(line.map_err(CliError::usage)?);
     Ok(Cli::from_arg_matches(&matches).map_err(CliError::usage)?.command)
+}
+
+/// Returns the arguments of this process in Remora's syntax, for advice that repeats the command.
+fn translated_arguments() -> Vec<String> {
+    let line = consul_syntax::translate(&help::command_tree(), std::env::args_os().collect());
+    let words = line.unwrap_or_default().into_iter().skip(1);
+    words.map(|word| word.to_string_lossy().into_owned()).collect()
 }
 
 fn run(command: Command) -> Result<Exit> {

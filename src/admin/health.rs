@@ -78,10 +78,11 @@ async fn page_services(
 
 /// Whose instances are listed. Names are parameters, because a path cannot carry a name like `..`.
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "specify the parameter service or node")]
+#[serde(untagged, expecting = "specify the parameter service, node or id")]
 enum InstanceOwner {
     Service { service: String },
     Node { node: String, id: Option<String> },
+    AnyNode { id: String },
 }
 
 async fn page_instances(
@@ -100,6 +101,11 @@ async fn page_instances(
             let all = state.node(node).map(|row| instances_on(&state, row)).unwrap_or_default();
             let is_selected = |own: &str| id.as_deref().is_none_or(|id| id == own);
             all.into_iter().filter(|view| is_selected(&view.instance.def.id)).collect()
+        }
+        InstanceOwner::AnyNode { id } => {
+            let nodes = state.nodes().filter(|(node, _)| state.instance(node, id).is_some());
+            let all = nodes.flat_map(|(_, row)| instances_on(&state, row));
+            all.filter(|view| *view.instance.def.id == **id).collect()
         }
     };
     views.retain(|view| {

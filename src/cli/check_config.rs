@@ -43,7 +43,7 @@ pub(super) fn run(args: &Args) -> Result {
 fn resolve(file: File) -> std::result::Result<Resolved, ConfigError> {
     match config::resolve(file.clone(), &Flags::default()) {
         Err(ConfigError::Address(RouteError::NoRoute(_))) => {
-            eprintln!(
+            note!(
                 "remora: this machine has no default route: to run an agent here, set \
                  cluster.advertise"
             );

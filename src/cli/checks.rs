@@ -69,7 +69,7 @@ fn show(args: &Args) -> Result<Verdict> {
         output::print(&page(checks))?;
     }
     if let Some(why) = failing.hidden {
-        eprintln!("remora: there may be more failing checks: {why}");
+        note!("remora: there may be more failing checks: {why}");
     }
     Ok(verdict)
 }

@@ -9,6 +9,7 @@ use serde_json::json;
 use remora_consul::Definition;
 
 use super::api::{Api, escape};
+use super::local_catalog::Placement;
 use super::output::{self, CommonArgs, printable};
 use super::{CliError, Result, local_catalog, register};
 use crate::units::count;
@@ -59,6 +60,18 @@ fn service_ids(file: &Path) -> Result<Vec<String>> {
 
 /// Deregisters an instance, and returns the report.
 fn deregister(api: &Api, id: &str) -> Result<String> {
+    let placement = local_catalog::placement(api, id);
+    if let Some(Placement { node, source, agent, is_local: false }) = &placement
+        && source == "config"
+        && agent.as_deref() == Some("alive")
+    {
+        let node = printable(node);
+        return Err(anyhow!(
+            "not deregistered: {id:?} is in the config of {node}, whose agent would restore it at \
+             once; remove it from that config and reload, or use `remora maint` on {node}"
+        )
+        .into());
+    }
     let instances = local_catalog::instances(api);
     let checks = local_catalog::checks(api).unwrap_or_default();
     let reply = api.put(&format!("/v1/agent/service/deregister/{}", escape(id)), Vec::new())?;
@@ -70,10 +83,19 @@ fn deregister(api: &Api, id: &str) -> Result<String> {
         "in a preStop hook, use `remora drain`: it needs no token at an agent with --sidecar";
     let hint = (reply.status == StatusCode::FORBIDDEN).then(|| hint.to_owned());
     reply.success().map_err(|error| error.with_hint(hint))?;
-    let detail = match checks.values().filter(|check| check["ServiceID"] == id).count() {
-        _ if instances.is_some_and(|local| !local.contains_key(id)) => " on another node".into(),
-        0 => String::new(),
-        checks => format!(" and its {}", count(checks, "check")),
+    let checks = checks.values().filter(|check| check["ServiceID"] == id).count();
+    let detail = match &placement {
+        Some(Placement { node, is_local: false, .. }) => {
+            format!(" on the node {}", printable(node))
+        }
+        None if instances.is_some_and(|local| !local.contains_key(id)) => " on another node".into(),
+        _ if checks == 0 => String::new(),
+        _ => format!(" and its {}", count(checks, "check")),
     };
-    Ok(format!("deregistered {}{detail}", printable(id)))
+    let aftermath = if placement.is_some_and(|placement| placement.source == "config") {
+        "; it is in its agent's config, so it returns at the next reload or restart"
+    } else {
+        ""
+    };
+    Ok(format!("deregistered {}{detail}{aftermath}", printable(id)))
 }

@@ -107,36 +107,37 @@ pub(super) fn run(args: &Args) -> Result {
     }
 }
 
-/// Resolves a key with a leading or doubled slash. etcd's clients store such keys literally, while
-/// Consul's clients mean the key without the extra slashes. Returns the existing key that the agent
-/// finds for `get`, or else the key as given.
-fn resolve_key(api: &Api, key: &str) -> Result<String> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct KeyRow {
-        key: String,
-    }
-    let url_path = path(key)?;
-    if without_extra_slashes(key).is_none() {
-        return Ok(key.to_owned());
-    }
-    let reply = api.get(&url_path)?;
-    if !reply.status.is_success() {
-        return Ok(key.to_owned());
-    }
-    let found: Vec<KeyRow> = reply.json()?;
-    Ok(found.into_iter().next().map_or_else(|| key.to_owned(), |found| found.key))
+/// Returns the key without its extra slashes, if only that spelling exists. etcd's clients store
+/// such slashes, while Consul's clients drop them. The result is only for a note: the target of a
+/// write must not depend on the data, or a repeated command would change other keys.
+fn other_key(api: &Api, key: &str) -> Option<String> {
+    without_extra_slashes(key)?;
+    find(api, key).map(|row| row.key).filter(|found| found != key)
 }
 
-/// Resolves a prefix with a leading or doubled slash. Returns the cleaned prefix if the agent finds
-/// keys only there, or else the prefix as given.
-fn resolve_prefix(api: &Api, prefix: &str) -> Result<String> {
-    let url_path = prefix_path(prefix)?;
-    let Some(other) = without_extra_slashes(prefix) else { return Ok(prefix.to_owned()) };
-    let reply = api.get(&format!("{url_path}?keys"))?;
-    let keys: Vec<String> = if reply.status.is_success() { reply.json()? } else { Vec::new() };
-    let is_other = keys.first().is_some_and(|key| !key.starts_with(prefix));
-    Ok(if is_other { other } else { prefix.to_owned() })
+/// Like [`other_key`], for a prefix.
+fn other_prefix(api: &Api, prefix: &str) -> Option<String> {
+    let other = without_extra_slashes(prefix)?;
+    let reply = api.get(&format!("{}?keys&separator=/", prefix_path(&other).ok()?)).ok()?;
+    reply.status.is_success().then_some(other)
+}
+
+/// Returns the key that `get` finds, or none if there is none or it cannot be read.
+fn find(api: &Api, key: &str) -> Option<Row> {
+    let reply = api.get(&path(key).ok()?).ok()?.success().ok()?;
+    reply.json::<Vec<Row>>().ok()?.into_iter().next()
+}
+
+/// Explains a failed check-and-set. `current` is the key's revision, if it is known.
+fn describe_conflict(key: &str, expected: u64, current: Option<u64>) -> String {
+    let conflict = match expected {
+        0 => format!("{key:?} already exists"),
+        _ => format!("{key:?} is not at revision {expected}"),
+    };
+    match current {
+        Some(current) => format!("{conflict}; its current revision is {current}"),
+        None => conflict,
+    }
 }
 
 /// Returns the key without leading and doubled slashes, or none if it has no such slashes.
@@ -164,25 +165,28 @@ fn value_of(args: &PutArgs) -> Result<Vec<u8>> {
 fn put(args: &PutArgs) -> Result {
     let value = value_of(args)?;
     let api = args.common.api.open()?;
-    let key = &*resolve_key(&api, &args.key)?;
+    let key = &args.key;
+    let other = other_key(&api, key);
     let params = [("cas", args.cas), ("flags", args.flags)];
     let params = params.iter().filter_map(|(name, value)| Some(format!("{name}={}", (*value)?)));
     let query = params.collect::<Vec<_>>().join("&");
     let mark = if query.is_empty() { "" } else { "?" };
     let reply = api.put(&format!("{}{mark}{query}", path(key)?), value)?;
-    report_write(reply.success()?.json()?, key, args.cas, args.common.output)
-}
-
-/// Prints the result of a write. A failed check-and-set is an error.
-fn report_write(succeeded: bool, key: &str, cas: Option<u64>, form: OutputArgs) -> Result {
-    match (succeeded, cas) {
-        (true, _) if form.json => output::print_json(&succeeded),
-        (true, _) => output::print(&format!("written {}", output::printable(key))),
-        (false, Some(revision)) => {
-            Err(anyhow!("not written: {key:?} is not at revision {revision}").into())
-        }
-        (false, None) => Err(anyhow!("not written: the agent refused {key:?}").into()),
+    if !reply.success()?.json::<bool>()? {
+        let current = find(&api, key).filter(|row| row.key == *key).map(|row| row.modify_index);
+        let why = match args.cas {
+            Some(expected) => describe_conflict(key, expected, current),
+            None => format!("the agent refused {key:?}"),
+        };
+        return Err(anyhow!("not written: {why}").into());
     }
+    if let Some(other) = other {
+        note!("remora: {key:?} is a new key; {other:?} is another key, and is unchanged");
+    }
+    if args.common.output.json {
+        return output::print_json(&true);
+    }
+    output::print(&format!("written {}", output::printable(key)))
 }
 
 /// Prints the names of the keys with a prefix, each up to the next separator.
@@ -225,10 +229,7 @@ fn tree(api: &Api, folder: &str, form: OutputArgs) -> Result {
 /// Warns of keys that Consul's JSON cannot represent because they are not UTF-8.
 fn warn_omitted(omitted: u64) {
     if omitted > 0 {
-        eprintln!(
-            "not listed: {} with a binary name; see `remora kv export`",
-            count(omitted, "key")
-        );
+        note!("not listed: {} with a binary name; see `remora kv export`", count(omitted, "key"));
     }
 }
 
@@ -311,13 +312,6 @@ fn prefix_path(key: &str) -> Result<String> {
 mod tests {
     use super::*;
 
-    fn error_of<T>(result: Result<T>) -> String {
-        match result {
-            Ok(_) => panic!("it should fail"),
-            Err(failure) => format!("{:#}", failure.error),
-        }
-    }
-
     #[test]
     fn a_prefix_range_ends_before_the_next_prefix() {
         let range = |key: &[u8], end: &[u8]| {
@@ -368,9 +362,13 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_check_and_set_is_an_error() {
-        let form = OutputArgs { json: false };
-        let failed = report_write(false, "a", Some(7), form);
-        assert_eq!(error_of(failed), "not written: \"a\" is not at revision 7");
+    fn a_conflict_names_the_current_revision() {
+        for (expected, current, text) in [
+            (7, None, "is not at revision 7"),
+            (7, Some(9), "is not at revision 7; its current revision is 9"),
+            (0, Some(9), "already exists; its current revision is 9"),
+        ] {
+            assert_eq!(describe_conflict("a", expected, current), format!("\"a\" {text}"));
+        }
     }
 }

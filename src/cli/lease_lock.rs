@@ -57,6 +57,10 @@ pub(super) struct HoldArgs {
 
 fn parse_ttl(text: &str) -> std::result::Result<Duration, String> {
     let ttl = super::flags::duration(text).map_err(|error| error.to_string())?;
+    let max = remora_model::limits::LEASE_TTL_MAX;
+    if ttl > max {
+        return Err(format!("it is more than {}s", max.as_secs()));
+    }
     if ttl < MIN_TTL { Err("it is less than 2s".to_owned()) } else { Ok(ttl) }
 }
 

@@ -72,7 +72,7 @@ impl<'a> LockAttempt<'a> {
             if let Some(fence) = acquired {
                 break fence;
             }
-            eprintln!("remora: lost the place in the queue; queueing again");
+            note!("remora: lost the place in the queue; queueing again");
             // The guard lease may have been granted at that very moment.
             self.release().await;
         };
@@ -178,7 +178,7 @@ impl<'a> LockAttempt<'a> {
             return Err(self.request.not_acquired(&blocker));
         }
         if self.blocker.as_ref() != Some(&blocker) {
-            eprintln!("remora: waiting for {}: {blocker}", self.request);
+            note!("remora: waiting for {}: {blocker}", self.request);
         }
         self.blocker = Some(blocker);
         Ok(())

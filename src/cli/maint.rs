@@ -1,5 +1,6 @@
 //! `remora maint`: enables or disables maintenance mode for the node or one of its instances.
 
+use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -7,6 +8,7 @@ use remora_model::CheckDef;
 
 use super::Result;
 use super::api::{Api, escape};
+use super::local_catalog::{self, Placement};
 use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
@@ -76,10 +78,14 @@ pub(super) fn run(args: &Args) -> Result {
         return output::print(&output::table(["NODE", "INSTANCE", "REASON"], rows));
     }
     if members.iter().any(|member| member.name == node) {
-        output::print("nothing is in maintenance here")
-    } else {
-        output::print(&format!("cannot list maintenance: the token lacks node:read on {node}"))
+        return output::print("nothing is in maintenance here");
     }
+    let denial = format!("cannot list maintenance: the token lacks node:read on {node}");
+    if args.enable || args.disable {
+        let state = if args.enable { "enabled" } else { "disabled" };
+        return output::print(&format!("maintenance is {state}; {denial}"));
+    }
+    Err(anyhow!(denial).into())
 }
 
 /// Enables or disables maintenance.
@@ -98,7 +104,14 @@ fn switch(api: &Api, node: &str, args: &Args) -> Result {
             let body = json!({ "Node": node, "CheckID": check }).to_string();
             api.put("/v1/catalog/deregister", body.into_bytes())?.success().map(drop)
         }
-        _ => Err(error),
+        Some(id) => match local_catalog::placement(api, id) {
+            Some(Placement { node, is_local: false, .. }) => {
+                let node = output::printable(&node);
+                Err(anyhow!("{id:?} is on the node {node}: run this command at its agent").into())
+            }
+            _ => Err(error),
+        },
+        None => Err(error),
     }
 }
 

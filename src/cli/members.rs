@@ -19,7 +19,7 @@ pub(super) struct Args {
 pub(super) struct Member {
     pub(super) id: u64,
     pub(super) name: String,
-    role: String,
+    pub(super) role: String,
     /// `leader`, `voter` or `standby`; none on an edge.
     pub(super) raft: Option<String>,
     address: String,

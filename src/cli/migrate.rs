@@ -41,7 +41,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result {
     let migrated = translate(&args.path).map_err(CliError::usage)?;
     for note in &migrated.notes {
-        eprintln!("{note}");
+        note!("{note}");
     }
     print!("{}", migrated.to_yaml());
     Ok(())

@@ -34,7 +34,7 @@ pub(super) fn retry<T>(
         }
         let reason = error_message(&failure.error);
         if reason != last_reason {
-            eprintln!("waiting: {}", output::printable(&reason));
+            note!("waiting: {}", output::printable(&reason));
             last_reason = reason;
         }
         sleep(POLL_INTERVAL);

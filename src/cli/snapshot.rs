@@ -105,7 +105,7 @@ fn save(file: &Path, api: &ApiArgs) -> Result {
     let contents = [count(keys, "key"), count(instances, "instance")].join(", ");
     let message = format!("{}: revision {revision}, {contents}", target_name(file));
     if is_stream {
-        eprintln!("{message}");
+        note!("{message}");
         return Ok(());
     }
     output::print(&message)

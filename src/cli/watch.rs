@@ -57,7 +57,7 @@ pub(super) fn run(args: &Args) -> Result {
             // A failure of the first request is not retried.
             Err(failure) if reported.is_none() => return Err(failure),
             Err(failure) => {
-                eprintln!("the watch was interrupted, reconnecting: {:#}", failure.error);
+                note!("the watch was interrupted, reconnecting: {:#}", failure.error);
                 index = None;
                 sleep(backoff.next_delay());
                 continue;

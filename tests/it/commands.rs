@@ -10,12 +10,23 @@ use remora_testkit::{Agent, AgentSpec, Loopback, Process, eventually, fails, run
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 #[test]
-fn a_key_with_a_leading_slash_resolves_to_the_existing_key() {
+fn writes_and_deletes_take_slashes_literally() {
     let server = Agent::start(AgentSpec::server("slashes"));
     run_ok(&server, "remora kv put shop/color blue");
-    assert_eq!(run_ok(&server, "remora kv put /shop/color red"), "written shop/color\n");
-    assert_eq!(run_ok(&server, "remora kv get shop/color; remora kv get /shop/color"), "redred");
-    assert_eq!(run_ok(&server, "remora kv del /shop/color"), "deleted shop/color\n");
+    for delete in ["/shop/color", "--recurse /shop/", "--recurse /"] {
+        let written = run_ok(&server, "remora kv put /shop/color red 2>&1");
+        assert!(written.contains("\"shop/color\" is another key"), "{written}");
+        run_ok(&server, &format!("remora kv del {delete}"));
+        let again = run_ok(&server, &format!("remora kv del {delete} 2>&1"));
+        assert!(again.contains("deleted 0 keys") && again.contains("was kept"), "{again}");
+        assert_eq!(run_ok(&server, "remora kv get shop/color"), "blue");
+    }
+    assert_eq!(run_ok(&server, "remora kv get /shop/color"), "blue");
+    for write in ["put --cas 0 shop/color x", "del --cas 999 shop/color"] {
+        let why = fails(&server, &format!("remora kv {write}")).1;
+        assert!(why.contains("its current revision is"), "{why}");
+    }
+    assert_eq!(run_ok(&server, "remora kv del shop/color"), "deleted shop/color\n");
     assert_eq!(fails(&server, "remora kv get /shop/color").0, Some(1));
     // etcd's clients can create keys that begin with a slash.
     let endpoint = format!("--endpoints=http://{}", server.spec.loopback.http());
@@ -28,6 +39,15 @@ fn a_key_with_a_leading_slash_resolves_to_the_existing_key() {
         "deleted 2 keys with the prefix \"/app\"\n"
     );
     assert_eq!(run_ok(&server, "remora kv export"), "[]\n");
+}
+
+#[test]
+fn a_closed_standard_error_does_not_change_the_exit_code() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = Command::new(BIN);
+    let status = command.args(["kv", "put", "no-value"]).stderr(writer).status().unwrap();
+    assert_eq!(status.code(), Some(2));
 }
 
 #[test]

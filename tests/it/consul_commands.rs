@@ -1,6 +1,10 @@
 //! The command lines of Consul's users, and what the commands report.
 
-use remora_testkit::{Agent, AgentSpec, fails, run_ok};
+use std::time::Duration;
+
+use remora_testkit::{Agent, AgentSpec, eventually, fails, run_ok};
+
+const DEADLINE: Duration = Duration::from_secs(60);
 
 #[test]
 fn kv_takes_consuls_flags_and_counts_what_it_deletes() {
@@ -58,10 +62,43 @@ fn services_are_registered_by_flags_and_commands_report_their_effect() {
     run_ok(&server, "echo 'name: db' > db.yaml; remora services register db.yaml");
     assert_eq!(remora("services deregister db.yaml"), "deregistered db\n");
     assert!(fails(&server, "remora force-leave flags").1.contains("is alive"));
+    assert!(fails(&server, "remora force-leave nope").1.contains("`remora members`"));
+    assert!(fails(&server, "remora members -status=alive").1.contains("STATUS column"));
+    assert!(fails(&server, "remora lock --ttl 500000000000s l -- true").1.contains("more than"));
     remora("register --name cache");
     assert_eq!(remora("drain"), "drained 1 instance: all agents have confirmed it\n");
     assert_eq!(
         remora("leave"),
         "the agent is shutting down, and takes 1 instance out of service\n"
     );
+}
+
+#[test]
+fn commands_about_another_node_report_what_happened() {
+    let server = Agent::start(AgentSpec::server("hub"));
+    let spec = AgentSpec::edge("rim", vec![server.spec.loopback.peer()]);
+    let mut edge = Agent::start(spec.with("services: [{name: db, port: 1}]"));
+    run_ok(&edge, "remora register --name web; remora register --name api");
+    for name in ["db", "web", "api"] {
+        let list = format!("remora services {name} 2>&1 || true");
+        eventually("the instance", DEADLINE, || {
+            let listed = run_ok(&server, &list);
+            if listed.contains("rim") { Ok(()) } else { Err(listed) }
+        });
+    }
+    assert!(fails(&server, "remora deregister db").1.contains("in the config of rim"));
+    assert!(fails(&server, "remora maint -enable -service db").1.contains("on the node rim"));
+    assert_eq!(run_ok(&server, "remora deregister web"), "deregistered web on the node rim\n");
+    assert!(run_ok(&edge, "remora deregister db").contains("returns at the next reload"));
+
+    let address = edge.spec.loopback.http();
+    let why = fails(&edge, &format!("remora servers -http-addr={address} -token=SECRET")).1;
+    assert!(why.contains("`remora servers --http-addr ") && !why.contains("SECRET"), "{why}");
+
+    edge.kill();
+    let report = eventually("the removal", DEADLINE, || {
+        let report = run_ok(&server, "remora force-leave rim 2>&1 || true");
+        if report.contains("is alive") { Err(report) } else { Ok(report) }
+    });
+    assert!(report.contains("`remora force-leave --prune rim"), "{report}");
 }

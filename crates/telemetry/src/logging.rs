@@ -65,7 +65,8 @@ pub fn init_logging(config: &LogConfig) -> Result<(), String> {
 pub fn print_error(line: &str) {
     match STDERR.get() {
         Some(stderr) => stderr.push(format!("{line}\n").into_bytes()),
-        None => eprintln!("{line}"),
+        // A failure, such as a closed pipe, cannot be reported anywhere.
+        None => drop(writeln!(io::stderr(), "{line}")),
     }
 }
 

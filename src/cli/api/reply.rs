@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use super::rejection::{Rejection, body_message};
 use super::{Visibility, referral};
 use crate::admin::Referral;
-use crate::cli::{CliError, Result};
+use crate::cli::{CliError, Result, translated_arguments};
 
 /// An HTTP response whose body has been read.
 #[derive(Debug)]
@@ -52,9 +52,7 @@ impl Reply {
 
     pub(super) fn error(&self) -> CliError {
         if let Some(server) = &self.referral {
-            let arguments = std::env::args_os().skip(1);
-            let arguments: Vec<String> =
-                arguments.map(|word| word.to_string_lossy().into_owned()).collect();
+            let arguments = translated_arguments();
             return anyhow!(referral::explain(&self.label, server, &arguments)).into();
         }
         let rejection = Rejection {

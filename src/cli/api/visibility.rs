@@ -61,7 +61,7 @@ impl Api {
         match (hidden, is_empty) {
             (true, true) => Err(anyhow!("no keys are shown: {why}").into()),
             (true, false) => {
-                eprintln!("remora: there may be more keys: {why}");
+                note!("remora: there may be more keys: {why}");
                 Ok(())
             }
             (false, _) => Ok(()),

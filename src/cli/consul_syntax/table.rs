@@ -124,6 +124,7 @@ pub(super) const FLAGS: &[(&str, &[&str], Rewrite)] = &[
     ("lock", &["child-exit-code"], Switch(None)),
     ("lock", &["shell"], Unsupported("use `remora lock NAME -- sh -c COMMAND` for a shell")),
     ("members", &["detailed"], Unsupported("`remora members --json` has all fields")),
+    ("members", &["status"], Unsupported("filter the STATUS column, or `remora members --json`")),
     ("members", &["service"], Unsupported("use `remora services NAME`")),
     ("monitor", &["log-json"], Switch(Some("--json"))),
     (

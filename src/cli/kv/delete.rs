@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::{prefix_range, resolve_key, resolve_prefix};
+use super::{describe_conflict, other_key, other_prefix, path, prefix_path, prefix_range};
 use crate::cli::Result;
 use crate::cli::api::Api;
 use crate::cli::output::{self, CommonArgs, printable};
@@ -28,21 +28,29 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let resolve = if args.recurse { resolve_prefix } else { resolve_key };
-    let key = resolve(&api, &args.key)?;
+    let key = &args.key;
+    // Rejects the same names as the other `kv` commands.
+    let validate = if args.recurse { prefix_path } else { path };
+    validate(key)?;
     let range =
-        if args.recurse { prefix_range(&key) } else { json!({ "key": STANDARD.encode(&key) }) };
+        if args.recurse { prefix_range(key) } else { json!({ "key": STANDARD.encode(key) }) };
     let deleted = match args.cas {
-        Some(revision) => delete_at(&api, &key, revision)?,
+        Some(revision) => delete_at(&api, key, revision)?,
         None => number(&call(&api, "/v3/kv/deleterange", &range)?["deleted"]),
     };
+    let other = if args.recurse { other_prefix } else { other_key };
+    if deleted == 0
+        && let Some(other) = other(&api, key)
+    {
+        note!("remora: nothing matches {key:?}; slashes count, so what matches {other:?} was kept");
+    }
     if args.common.output.json {
         return output::print_json(&true);
     }
     output::print(&match deleted {
         _ if args.recurse => format!("deleted {} with the prefix {key:?}", count(deleted, "key")),
         0 => format!("deleted 0 keys: there is no key {key:?}"),
-        _ => format!("deleted {}", printable(&key)),
+        _ => format!("deleted {}", printable(key)),
     })
 }
 
@@ -55,11 +63,13 @@ fn delete_at(api: &Api, key: &str, revision: u64) -> Result<u64> {
     let transaction = json!({
         "compare": [{ "key": encoded, "target": "MOD", "mod_revision": expected }],
         "success": [{ "request_delete_range": { "key": encoded } }],
-        "failure": [{ "request_range": { "key": encoded, "count_only": true } }],
+        "failure": [{ "request_range": { "key": encoded, "keys_only": true } }],
     });
     let response = &call(api, "/v3/kv/txn", &transaction)?["responses"][0];
     if number(&response["response_range"]["count"]) > 0 {
-        return Err(anyhow!("not deleted: {key:?} is not at revision {revision}").into());
+        let current = number(&response["response_range"]["kvs"][0]["mod_revision"]);
+        let why = describe_conflict(key, revision, Some(current));
+        return Err(anyhow!("not deleted: {why}").into());
     }
     Ok(number(&response["response_delete_range"]["deleted"]))
 }

@@ -163,7 +163,7 @@ impl<'a> KeyWatch<'a> {
                     Some(failure) => failure,
                 },
             };
-            eprintln!("the watch was interrupted, reconnecting: {:#}", failure.error);
+            note!("the watch was interrupted, reconnecting: {:#}", failure.error);
             sleep(backoff.next_delay()).await;
         }
     }
@@ -235,8 +235,8 @@ impl<'a> KeyWatch<'a> {
             Err(failure) => return Ok(Some(failure)),
         };
         match to > from {
-            true => eprintln!("events of the revisions {from} to {} are lost: compacted", to - 1),
-            false => eprintln!("a backup was restored: the following events are its changes"),
+            true => note!("events of the revisions {from} to {} are lost: compacted", to - 1),
+            false => note!("a backup was restored: the following events are its changes"),
         }
         let changes = self.known.get_or_insert_default().changes(&listing);
         for mut event in changes {

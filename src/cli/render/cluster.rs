@@ -56,11 +56,11 @@ pub(super) fn render(api: &Api, template: &Template) -> Result<Outcome> {
             // Earlier renderings have taken branches for missing data. Their reads do not count.
             let warnings =
                 check_reads(&rendering.reads, &results).map_err(|why| anyhow!("{name}: {why}"))?;
-            warnings.iter().for_each(|warning| eprintln!("remora: {name}: {warning}"));
+            warnings.iter().for_each(|warning| note!("remora: {name}: {warning}"));
             if !is_denial(&rendering.outcome)
                 && let Some(warning) = warn_of_spellings(&rendering.reads, &results)
             {
-                eprintln!("remora: {name}: {warning}");
+                note!("remora: {name}: {warning}");
             }
             return match rendering.outcome {
                 Outcome::Failed(error) => Err(anyhow!(reword_denial(&error.to_string())).into()),
@@ -95,11 +95,11 @@ fn render_without_agent(template: &Template, failure: CliError) -> Result<Outcom
     let rendering = render_once(template, State::default(), environment());
     match rendering.outcome {
         Outcome::Text(_) if rendering.reads.is_empty() => {
-            eprintln!("remora: rendered without an agent, so its node and datacenter are unknown");
+            note!("remora: rendered without an agent, so its node and datacenter are unknown");
             Ok(rendering.outcome)
         }
         Outcome::Failed(_) if rendering.reads.is_empty() => {
-            eprintln!("remora: {}", failure.error);
+            note!("remora: {}", failure.error);
             Ok(rendering.outcome)
         }
         _ => Err(failure),

@@ -45,7 +45,7 @@ pub(super) fn run(args: &Args) -> Result {
     if !args.prune && args.from.is_some_and(|from| from <= args.replicas) {
         // The upgrade may be the repair of a cluster that is down, so nothing may block it.
         if let Err(failure) = prepare_growth(&goal, &args.api) {
-            eprintln!("the number of voters is unchanged: {}", error_message(&failure.error));
+            note!("the number of voters is unchanged: {}", error_message(&failure.error));
         }
         return output::print("no server has to stop");
     }
@@ -106,9 +106,7 @@ impl Resize<'_> {
     fn roll_back(&self, api: &ApiArgs) {
         let Some(voters) = self.previous_voters.filter(|_| !self.goal.prune) else { return };
         if api.open().and_then(|api| set_voters(&api, voters)).is_err() {
-            eprintln!(
-                "the number of voters was changed: run `remora servers set --voters {voters}`"
-            );
+            note!("the number of voters was changed: run `remora servers set --voters {voters}`");
         }
     }
 }

@@ -207,7 +207,7 @@ def restricted_token(browser, server):
     for rows in ["services", "nodes", "instances?service=web", "instances?node=s1"]:
         page = get(server, f"/status/catalog/{rows}")
         assert (page["total"], page["statuses"], page["rows"]) == (0, {}, []), rows
-    assert "lacks node:read" in shell(f"remora maint --http-addr {server}")
+    assert "lacks node:read" in shell(f"remora maint --http-addr {server} 2>&1; test $? = 1")
 
     rules = 'node_prefix "" { policy = "read" } service "web" { policy = "read" }'
     api(server, "PUT", "/v1/acl/policy", {"Name": "viewer", "Rules": rules}, root)
