@@ -30,6 +30,9 @@ use layout::Viewport;
 use page::View;
 use traffic::{Counts, UpstreamTraffic};
 
+/// How long a poll may take before the view is marked as outdated.
+const MAX_UNMARKED_DELAY: Duration = Duration::from_secs(2);
+
 #[derive(clap::Args)]
 pub(super) struct Args {
     /// Refresh interval, over which rates are measured
@@ -83,7 +86,9 @@ async fn live(api: &Api, flags: &AgentFlags, first: Poll, interval: Duration) ->
     let mut last = first;
     let mut error = None;
     loop {
-        let banner = current.banner(error.as_deref());
+        let mut banner = current.banner(error.as_deref());
+        let mut overdue = pin!(sleep(interval.saturating_add(MAX_UNMARKED_DELAY)));
+        let mut is_marked = error.is_some();
         let mut sections = current.sections(name_width());
         let mut next = pin!(async {
             sleep(interval).await;
@@ -99,6 +104,10 @@ async fn live(api: &Api, flags: &AgentFlags, first: Poll, interval: Duration) ->
                 },
                 _ = signals.next() => return Ok(()),
                 _ = resizes.recv() => sections = current.sections(name_width()),
+                () = &mut overdue, if !is_marked => {
+                    banner = current.banner(Some("the agent has not responded yet"));
+                    is_marked = true;
+                }
                 polled = &mut next => break polled,
             }
         };

@@ -203,7 +203,8 @@ pub(super) fn body_message(body: &[u8]) -> String {
     }
     match serde_json::from_slice(body) {
         Ok(ErrorBody { message }) => message,
-        Err(_) => String::from_utf8_lossy(body).into_owned(),
+        // The proxy's responses begin with the program's name, as the printed error does.
+        Err(_) => String::from_utf8_lossy(body).trim_start_matches("remora: ").to_owned(),
     }
 }
 

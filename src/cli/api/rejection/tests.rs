@@ -76,3 +76,8 @@ fn another_message_is_quoted_on_one_bounded_line_without_control_characters() {
     assert!(!explain("/", true, 500, "a\x1b[2J\nb").contains(char::is_control));
     assert_eq!(explain("/", true, 500, &"x".repeat(10 * MAX_QUOTED)).len(), MAX_QUOTED);
 }
+
+#[test]
+fn the_name_of_the_program_is_not_repeated() {
+    assert_eq!(body_message(b"remora: service api: no instance"), "service api: no instance");
+}
