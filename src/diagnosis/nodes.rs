@@ -31,16 +31,20 @@ pub(super) fn find(status: &AgentStatus, catalog: &Catalog) -> Nodes {
     for (name, failure) in &catalog.nodes {
         nodes.insert(name.to_lowercase(), failing_node(name, failure));
     }
+    for Node { problem, .. } in nodes.values_mut() {
+        problem.since = catalog.node_changes.get(&problem.name).cloned();
+    }
     if !cluster::is_isolated(status) {
         for member in status.members.iter().filter(|member| !member.alive && !member.left) {
             let key = member.name.to_lowercase();
-            let output = nodes.remove(&key).map(|node| node.problem.output).unwrap_or_default();
-            let problem = unreachable_member(status, member).with_output(&output);
+            let mut problem = unreachable_member(status, member);
+            // Without a quorum, the catalog has not recorded the failure, so its time is unknown.
+            if let Some(node) = nodes.remove(&key).filter(|node| node.state == NodeState::Failed) {
+                problem = problem.with_output(&node.problem.output);
+                problem.since = node.problem.since;
+            }
             nodes.insert(key, Node { state: NodeState::Unreachable, problem });
         }
-    }
-    for Node { problem, .. } in nodes.values_mut() {
-        problem.since = catalog.node_changes.get(&problem.name).cloned();
     }
     Nodes(nodes)
 }

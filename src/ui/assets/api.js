@@ -3,6 +3,8 @@
 import { draw } from "./dom.js";
 
 const UNREACHABLE = "The agent is unreachable";
+const UNCERTAIN = "the request may or may not have taken effect";
+const TIMEOUT = /timed out|deadline exceeded|leader changed|leadership lost/i;
 const RETRY_MS = 3000;
 const CACHE_MS = 60000;
 const STREAM_TIMEOUT_MS = 10000;
@@ -63,11 +65,13 @@ export async function request(method, path, body, { signal, secret = token } = {
     cache: "no-store",
     signal,
   }).catch((cause) => {
-    const effect = method === "GET" ? "" : ": the request may or may not have taken effect";
+    const effect = method === "GET" ? "" : `: ${UNCERTAIN}`;
     throw new Error(UNREACHABLE + effect, { cause });
   });
   if (response.ok) return response;
-  const error = new Error(errorMessage(await response.text(), response.status));
+  const message = errorMessage(await response.text(), response.status).replace(/^etcdserver: /, "");
+  const isUncertain = method !== "GET" && response.status >= 500 && TIMEOUT.test(message);
+  const error = new Error(isUncertain ? `The cluster did not respond in time: ${UNCERTAIN}` : message);
   throw Object.assign(error, { status: response.status });
 }
 

@@ -68,6 +68,7 @@ function freshness() {
   if (!connection.updated) return ["neutral", "Connecting"];
   if (!status.synced) return ["warning", "Not synced", "This agent has not received the cluster's state yet."];
   if (age < 5000) return ["passing", "Live"];
+  if (status.last_contact_ms < 5000) return ["warning", "Stale", `The agent is not responding. ${stale}`];
   return ["warning", "Stale", `This agent has no contact with a leader. ${stale}`];
 }
 
@@ -75,7 +76,7 @@ function navigation(current, diagnosis) {
   const count = diagnosis ? diagnosis.problems.length + diagnosis.omitted : 0;
   const tab = ([path, title, , outline]) =>
     h("a", { href: href(path), "aria-current": path === current && "page" }, icon(outline), title,
-      path === "" && count > 0 && h("b", { class: diagnosis.verdict, title: "Problems" }, count));
+      path === "" && count > 0 && h("b", { class: diagnosis.verdict, title: "Causes of problems" }, count));
   return h("nav", { "aria-label": "Pages" },
     Object.entries(GROUPS).map(([name, tabs]) => [h("span", null, name), tabs.map(tab)]));
 }

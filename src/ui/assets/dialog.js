@@ -4,6 +4,10 @@ import { refresh } from "./api.js";
 import { h } from "./dom.js";
 import { button, command, notify } from "./widgets.js";
 
+/** A longer command is not offered: Linux limits one argument to 128 KiB. */
+const MAX_COMMAND = 32000;
+const CHANGED = "Nothing was done: the situation has changed since the dialog opened. Read it again.";
+
 /**
  * @typedef {Object} Dialog
  * @property {string} title
@@ -26,17 +30,23 @@ import { button, command, notify } from "./widgets.js";
  * @returns {Node}
  */
 export function action(label, describe, { danger, primary, disabled } = {}) {
-  const press = async () => {
+  // As a handler, this is replaced with each drawing, so an open dialog can get the current state.
+  const ondescribe = () => (disabled ? Promise.reject(new Error(disabled)) : describe());
+  const press = async ({ currentTarget: source }) => {
     try {
-      if (disabled) notify(disabled, true);
-      else ask(await describe());
+      ask(await ondescribe(), () => source.ondescribe());
     } catch (error) {
       notify(error.message, true);
     }
   };
   const kind = danger ? "danger" : primary && "primary";
-  return button(label, press, { class: kind, "aria-disabled": disabled && "true", title: disabled || null });
+  return button(label, press,
+    { ondescribe, class: kind, "aria-disabled": disabled && "true", title: disabled || null });
 }
+
+/** @type {(description: Dialog) => string} What a dialog says will happen. */
+const statement = ({ title, text, details }) =>
+  [title, text, details].flat(Infinity).map((part) => part?.textContent ?? part).join("\n");
 
 function control(description) {
   const { options, ...props } = description;
@@ -53,18 +63,28 @@ function control(description) {
 const field = ({ label, hint, ...props }) =>
   h("label", null, h("span", null, label), control(props), hint && h("small", null, hint));
 
-/** @param {Dialog} description */
-export function ask({ title, text, details, fields = [], verb, danger, line, run }) {
+/**
+ * @param {Dialog} description
+ * @param {() => Dialog | Promise<Dialog>} describeAgain A dangerous action runs only if its effect is
+ *   still the one that the user has read.
+ * @param {string} [warning]
+ */
+function ask(description, describeAgain, warning) {
+  const { title, text, details, fields = [], verb, danger, line, run } = description;
+  const promised = statement(description);
   const dialog = document.querySelector("dialog");
   const heading = h("h2", { id: "dialog-title" }, title);
   const values = () => Object.fromEntries(new FormData(form));
   const equivalent = h("div", { class: "equivalent" });
-  const showCommand = () =>
-    line && equivalent.replaceChildren(h("small", null, "In a terminal"), command(line(values())));
+  const showCommand = () => {
+    const words = line?.(values());
+    const parts = words?.length <= MAX_COMMAND ? [h("small", null, "In a terminal"), command(words)] : [];
+    equivalent.replaceChildren(...parts);
+  };
   const confirm = h("button", { class: danger ? "danger solid" : "primary" }, verb);
   // Enter must not confirm a dangerous action that was opened by mistake.
   const cancel = button("Cancel", () => dialog.close(), { autofocus: danger && fields.length === 0 });
-  const failure = h("div", { role: "alert", class: "banner critical" });
+  const failure = h("div", { role: "alert", class: "banner critical" }, warning);
   const isShown = () => dialog.open && form.isConnected;
 
   const submit = async (event) => {
@@ -72,6 +92,11 @@ export function ask({ title, text, details, fields = [], verb, danger, line, run
     confirm.disabled = true;
     failure.textContent = "";
     try {
+      const current = danger && fields.length === 0 ? await describeAgain() : description;
+      if (current !== description && statement(current) !== promised) {
+        if (isShown()) ask(current, describeAgain, CHANGED);
+        return;
+      }
       const result = await run(values());
       if (result instanceof Node) {
         const close = button("Close", () => dialog.close());
@@ -97,4 +122,5 @@ export function ask({ title, text, details, fields = [], verb, danger, line, run
   dialog.onclose = () => dialog.open || dialog.replaceChildren();
   showCommand();
   if (!dialog.open) dialog.showModal();
+  else if (danger) cancel.focus();
 }

@@ -36,7 +36,7 @@ async function releaseDialog(shown) {
   // The dialog states the effect as it is now, and only for the holder that the user saw.
   const { rows } = await load("/status/locks");
   const lock = rows.find((row) => row.key64 === shown.key64 && holderId(row) === holderId(shown));
-  if (!lock?.release) throw new Error(`The holder of ${shown.name} has changed`);
+  if (!lock?.release) throw new Error(`The holder of ${shown.name} has changed. Nothing was done.`);
   const { name, holder, session, lease } = lock;
   /** @type {import("./api.js").Call} */
   const call = session

@@ -17,7 +17,6 @@ const DRAW_MS = 100;
 
 /** The open stream with its lines. It ends when the page is left. */
 let stream = null;
-let pausedLines = null;
 let nextKey = 0;
 
 function parse(line) {
@@ -43,6 +42,7 @@ async function read(current) {
     }
     current.error = "The log stream has ended";
   } catch (error) {
+    if (current.controller.signal.aborted) return;
     current.error = error.message;
   }
   draw();
@@ -52,14 +52,20 @@ async function read(current) {
 function close() {
   stream?.controller.abort();
   stream = null;
-  pausedLines = null;
 }
 
 addEventListener("hashchange", () => route().page !== "log" && close());
 addEventListener("tokenchange", close);
+// A browser opens six connections to a host. Hidden tabs leave them to the others.
+document.addEventListener("visibilitychange", () => stream?.isPaused || close());
 
+/** Resuming opens a new stream, which starts with the recent lines. */
 function togglePause() {
-  pausedLines = pausedLines ? null : stream.lines;
+  if (stream.isPaused) close();
+  else {
+    stream.isPaused = true;
+    stream.controller.abort();
+  }
   draw();
 }
 
@@ -68,14 +74,15 @@ export function log({ params }) {
   const header = pageHeader({ title: "Log", lead: `The recent lines of ${status.node}, newest first.` });
   const reason = denied("operator", "", "read");
   if (reason) return [header, card({}, empty(reason))];
+  if (document.hidden && !stream) return header;
   const level = LEVELS.find((known) => known === params.get("level")) ?? "info";
   if (stream?.level !== level) {
     close();
-    stream = { level, controller: new AbortController(), lines: [], error: "" };
+    stream = { level, controller: new AbortController(), lines: [], error: "", isPaused: false };
     read(stream);
   }
   const query = params.get("q") ?? "";
-  const found = (pausedLines ?? stream.lines)
+  const found = stream.lines
     .filter(({ text }) => text.toLowerCase().includes(query.toLowerCase()))
     .reverse();
   return [
@@ -84,7 +91,7 @@ export function log({ params }) {
       h("div", { class: "toolbar" },
         searchBox("Search lines", query, (q) => setParams({ q })),
         select("Level", level, LEVELS, (next) => setParams({ level: next })),
-        button(pausedLines ? "Resume" : "Pause", togglePause),
+        button(stream.isPaused ? "Resume" : "Pause", togglePause),
         h("span", { class: "count" }, plural(found.length, "line"))),
       banner("critical", stream.error),
       h("div", { class: "log mono", key: "lines", tabindex: 0, role: "group", "aria-label": "Log lines" },

@@ -37,6 +37,9 @@ function quorumTile() {
   const tile = { label: "Quorum", url: href("nodes") };
   const known = members.filter(({ id }) => voters.includes(id));
   if (voters.length === 0) return { ...tile, value: "Unknown", detail: "No contact with a server yet" };
+  if (status.role !== "server" && !status.upstream) {
+    return { ...tile, value: "Unknown", detail: "This agent has no connection to a server" };
+  }
   if (known.length < voters.length) {
     const value = leader ? figure(voters.length, voters.length === 1 ? "voter" : "voters") : "No leader";
     return { ...tile, value, detail: hiddenBy("node") };
@@ -127,7 +130,7 @@ function problem(item) {
     // A command without advice only shows what the link leads to.
     advice && h("details", null,
       h("summary", null, "What to do"),
-      h("p", null, advice),
+      h("p", null, advice.split("`").map((part, at) => (at % 2 ? h("code", null, part) : part))),
       item.command && command(forThisAgent(item.command))),
     effects.length > 0 && h("ul", { class: "effects", "aria-label": `Caused by ${name}` },
       effects.map(problem),
@@ -145,7 +148,7 @@ function problems({ problems: items, complete, omitted }) {
 
 function change({ at, node, service, id, from, to, output: text }) {
   const subject = service ? link(href("service", service), id) : link(href("node", node), node);
-  const event = !from ? "registered" : !to ? "deregistered" : `was ${from}`;
+  const event = !from ? "registered" : !to ? "deregistered" : `was ${from === "maintenance" ? "in " : ""}${from}`;
   return h("li", null,
     h("div", { class: "entry" },
       to ? badge(to) : badge("neutral", "removed"),

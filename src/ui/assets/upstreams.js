@@ -238,7 +238,7 @@ function detailPage(service, candidates, listen) {
 export function upstreams({ subject, params }) {
   if (!status.upstreams) {
     const reason = denied("agent", status.node, "read") ?? "";
-    return [pageHeader({ title: "Upstreams" }), banner("warning", `Not permitted. ${reason}`)];
+    return [pageHeader({ title: "Upstreams" }), banner("warning", reason)];
   }
   const history = traffic().data;
   const all = listUpstreams(history);

@@ -142,7 +142,7 @@ function copyByEvent(text) {
   return isCopied;
 }
 
-/** @type {(label: string, onclick: Function, props?: Object) => Node} */
+/** @type {(label: string, onclick: Function, props?: Object) => HTMLButtonElement} */
 export const button = (label, onclick, props) => h("button", { type: "button", onclick, ...props }, label);
 
 /** @type {(line: string) => Node} A command line from `shell.js`, with a button that copies it. */

@@ -67,7 +67,7 @@ class Browser:
 
     def read(self):
         while b"\0" not in self.rest:
-            if not select.select([self.answers], [], [], 30)[0]:
+            if not select.select([self.answers], [], [], 120)[0]:
                 raise RuntimeError("the browser does not answer")
             piece = os.read(self.answers, 1 << 20)
             if not piece:

@@ -4,8 +4,24 @@ import json
 import os
 import subprocess
 
-from harness import (HOSTILE, accessibility_violations, api, column, confirm, control, disabled_because,
-                     eventually, fill, get, main, press, shows, text, use_token, visit)
+from harness import (
+    HOSTILE,
+    accessibility_violations,
+    api,
+    column,
+    confirm,
+    control,
+    disabled_because,
+    eventually,
+    fill,
+    get,
+    main,
+    press,
+    shows,
+    text,
+    use_token,
+    visit,
+)
 
 AWKWARD = "-it's $(a) b/c"
 

@@ -4,8 +4,25 @@ import json
 import subprocess
 import urllib.error
 
-from harness import (HOSTILE, accessibility_violations, api, column, confirm, disabled_because, eventually,
-                     fill, get, js, lacks, main, press, shows, text, use_token, visit)
+from harness import (
+    HOSTILE,
+    accessibility_violations,
+    api,
+    column,
+    confirm,
+    disabled_because,
+    eventually,
+    fill,
+    get,
+    js,
+    lacks,
+    main,
+    press,
+    shows,
+    text,
+    use_token,
+    visit,
+)
 
 PAGES = ["", "services", "service/web", "service/billing", "keys", "keys/config%2Fcolor", "upstreams",
          "files", "nodes", "node/axe", "locks", "access", "log", "no-such-page"]

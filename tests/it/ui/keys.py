@@ -6,8 +6,25 @@ import tempfile
 from base64 import b64decode, b64encode
 from urllib.parse import quote
 
-from harness import (HOSTILE, accessibility_violations, api, column, confirm, disabled_because, eventually,
-                     fill, get, js, lacks, main, press, shows, text, use_token, visit)
+from harness import (
+    HOSTILE,
+    accessibility_violations,
+    api,
+    column,
+    confirm,
+    disabled_because,
+    eventually,
+    fill,
+    get,
+    js,
+    lacks,
+    main,
+    press,
+    shows,
+    text,
+    use_token,
+    visit,
+)
 
 MAX_FLAGS = 2**64 - 1
 EDITOR = "main textarea"
@@ -114,7 +131,8 @@ def folders(browser, address):
     for _ in range(2):
         put(address, b"elsewhere")
         revision = metadata(address, b"elsewhere")["revision"]
-        eventually(lambda: browser.run("import('./api.js').then(({ status }) => status.revision)") >= revision)
+        script = f"import('./api.js').then(({{ status }}) => status.revision >= {revision})"
+        eventually(lambda script=script: browser.run(script))
     put(address, b"a/needle")
     shows(browser, "123 keys")
     assert browser.run("listings") == 1
@@ -123,10 +141,8 @@ def folders(browser, address):
     shows(browser, "This deletes 123 keys", within="dialog")
     put(address, b"a/late")
     press(browser, "Delete 123 keys", "dialog")
-    shows(browser, "Nothing was deleted", within="dialog")
+    shows(browser, "Nothing was done", "This deletes 124 keys", within="dialog")
     assert len(stored(address, b"a/")) == 124
-    confirm(browser, "Cancel")
-    press(browser, "Delete folder")
     confirm(browser, "Delete 124 keys")
     assert list(stored(address)) == [b"a", b"a0", b"ab", b"elsewhere"]
 
@@ -323,6 +339,14 @@ def locks(browser, address):
     lists(browser, "app/leader", "secret/leader")
     press(browser, "Release", row="app/leader")
     shows(browser, "1 other key are deleted", "for 20 s", within="dialog")
+
+    # The lock changes hands while the dialog is open.
+    holder = get(address, "/v1/kv/app/leader")[0]["Session"]
+    api(address, "PUT", f"/v1/kv/app/leader?release={holder}", "")
+    press(browser, "Release", "dialog")
+    shows(browser, "Nothing was done", within="dialog")
+    assert get(address, "/v1/kv/secret/leader")[0]["Session"] == holder
+    assert api(address, "PUT", f"/v1/kv/app/leader?acquire={holder}", "").strip() == "true"
     confirm(browser, "Release")
     assert (list(stored(address)), get(address, "/v1/session/list")) == ([b"jobs/b"], [])
 
