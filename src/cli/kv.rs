@@ -107,15 +107,15 @@ pub(super) fn run(args: &Args) -> Result {
     }
 }
 
-/// Returns the key without its extra slashes, if only that spelling exists. etcd's clients store
-/// such slashes, while Consul's clients drop them. The result is only for a note: the target of a
-/// write must not depend on the data, or a repeated command would change other keys.
-fn other_key(api: &Api, key: &str) -> Option<String> {
-    without_extra_slashes(key)?;
-    find(api, key).map(|row| row.key).filter(|found| found != key)
+/// Resolves a key with a leading or doubled slash. etcd's clients store such keys literally, while
+/// Consul's clients mean the key without the extra slashes. Returns the existing key that `get`
+/// finds, or else the key as given.
+fn resolve_key(api: &Api, key: &str) -> String {
+    let found = without_extra_slashes(key).and_then(|_| find(api, key));
+    found.map_or_else(|| key.to_owned(), |row| row.key)
 }
 
-/// Like [`other_key`], for a prefix.
+/// Returns the prefix without its extra slashes, if it has keys.
 fn other_prefix(api: &Api, prefix: &str) -> Option<String> {
     let other = without_extra_slashes(prefix)?;
     let reply = api.get(&format!("{}?keys&separator=/", prefix_path(&other).ok()?)).ok()?;
@@ -165,8 +165,7 @@ fn value_of(args: &PutArgs) -> Result<Vec<u8>> {
 fn put(args: &PutArgs) -> Result {
     let value = value_of(args)?;
     let api = args.common.api.open()?;
-    let key = &args.key;
-    let other = other_key(&api, key);
+    let key = &resolve_key(&api, &args.key);
     let params = [("cas", args.cas), ("flags", args.flags)];
     let params = params.iter().filter_map(|(name, value)| Some(format!("{name}={}", (*value)?)));
     let query = params.collect::<Vec<_>>().join("&");
@@ -179,9 +178,6 @@ fn put(args: &PutArgs) -> Result {
             None => format!("the agent refused {key:?}"),
         };
         return Err(anyhow!("not written: {why}").into());
-    }
-    if let Some(other) = other {
-        note!("remora: {key:?} is a new key; {other:?} is another key, and is unchanged");
     }
     if args.common.output.json {
         return output::print_json(&true);

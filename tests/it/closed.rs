@@ -114,5 +114,5 @@ fn a_restart_reports_changed_credentials_and_does_not_undo_them() {
     assert!(next.get("/status").unwrap().text().contains("acl.management_token_file"));
     assert_eq!(manager.get("/v1/acl/tokens").unwrap().status, 403);
     let (_, error) = fails(&server, &format!("{AS_ROOT} remora kv get a"));
-    assert!(error.contains("authentication failed"), "{error}");
+    assert!(error.contains("password is wrong"), "{error}");
 }

@@ -10,23 +10,21 @@ use remora_testkit::{Agent, AgentSpec, Loopback, Process, eventually, fails, run
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 #[test]
-fn writes_and_deletes_take_slashes_literally() {
+fn a_leading_slash_resolves_to_an_existing_key_but_not_to_another_prefix() {
     let server = Agent::start(AgentSpec::server("slashes"));
     run_ok(&server, "remora kv put shop/color blue");
-    for delete in ["/shop/color", "--recurse /shop/", "--recurse /"] {
-        let written = run_ok(&server, "remora kv put /shop/color red 2>&1");
-        assert!(written.contains("\"shop/color\" is another key"), "{written}");
-        run_ok(&server, &format!("remora kv del {delete}"));
-        let again = run_ok(&server, &format!("remora kv del {delete} 2>&1"));
-        assert!(again.contains("deleted 0 keys") && again.contains("was kept"), "{again}");
-        assert_eq!(run_ok(&server, "remora kv get shop/color"), "blue");
+    assert_eq!(run_ok(&server, "remora kv put /shop/color red"), "written shop/color\n");
+    for prefix in ["/shop/", "/"] {
+        run_ok(&server, &format!("remora kv put /shop/size 1; remora kv del --recurse {prefix}"));
+        let why = fails(&server, &format!("remora kv del --recurse {prefix}")).1;
+        assert!(why.contains("were kept"), "{why}");
     }
-    assert_eq!(run_ok(&server, "remora kv get /shop/color"), "blue");
+    assert_eq!(run_ok(&server, "remora kv get shop/color; remora kv get /shop/color"), "redred");
     for write in ["put --cas 0 shop/color x", "del --cas 999 shop/color"] {
         let why = fails(&server, &format!("remora kv {write}")).1;
         assert!(why.contains("its current revision is"), "{why}");
     }
-    assert_eq!(run_ok(&server, "remora kv del shop/color"), "deleted shop/color\n");
+    assert_eq!(run_ok(&server, "remora kv del /shop/color"), "deleted shop/color\n");
     assert_eq!(fails(&server, "remora kv get /shop/color").0, Some(1));
     // etcd's clients can create keys that begin with a slash.
     let endpoint = format!("--endpoints=http://{}", server.spec.loopback.http());

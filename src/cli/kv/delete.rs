@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::{describe_conflict, other_key, other_prefix, path, prefix_path, prefix_range};
+use super::{describe_conflict, other_prefix, path, prefix_path, prefix_range, resolve_key};
 use crate::cli::Result;
 use crate::cli::api::Api;
 use crate::cli::output::{self, CommonArgs, printable};
@@ -28,7 +28,8 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let key = &args.key;
+    // A prefix is taken literally: a second `--recurse /` would otherwise delete every key.
+    let key = &if args.recurse { args.key.clone() } else { resolve_key(&api, &args.key) };
     // Rejects the same names as the other `kv` commands.
     let validate = if args.recurse { prefix_path } else { path };
     validate(key)?;
@@ -38,11 +39,12 @@ pub(super) fn run(args: &Args) -> Result {
         Some(revision) => delete_at(&api, key, revision)?,
         None => number(&call(&api, "/v3/kv/deleterange", &range)?["deleted"]),
     };
-    let other = if args.recurse { other_prefix } else { other_key };
-    if deleted == 0
-        && let Some(other) = other(&api, key)
+    if args.recurse
+        && deleted == 0
+        && let Some(other) = other_prefix(&api, key)
     {
-        note!("remora: nothing matches {key:?}; slashes count, so what matches {other:?} was kept");
+        let advice = format!("slashes count, so the keys with the prefix {other:?} were kept");
+        return Err(anyhow!("not deleted: no key has the prefix {key:?}; {advice}").into());
     }
     if args.common.output.json {
         return output::print_json(&true);
