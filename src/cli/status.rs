@@ -53,7 +53,7 @@ fn show(args: &Args) -> Result<Verdict> {
     }
     let size = terminal::size();
     let printer = Printer { flags: &AgentFlags::of(&args.common.api), now: SystemTime::now() };
-    let summary = summary::lines(&status, &services, printer.now, size.columns);
+    let summary = summary::lines(&status, &services, report.complete, printer.now, size.columns);
     let text = if args.verbose {
         let fields = vec![fields::page(&reply.json()?)];
         join(&[problems::headline(&report), printer.all(&report), summary, fields])
@@ -110,7 +110,7 @@ mod tests {
         let now = SystemTime::UNIX_EPOCH;
         let report = diagnose(&status, &Catalog { services, ..Catalog::default() }, now);
         let printer = Printer { flags: &AgentFlags::default(), now };
-        let summary = summary::lines(&status, &[], now, 80);
+        let summary = summary::lines(&status, &[], true, now, 80);
         screen(&report, summary, &printer, Size { columns: 80, rows: 24 })
     }
 

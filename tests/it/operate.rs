@@ -263,7 +263,7 @@ fn servers_demoted_by_a_lower_voter_count_stay_ready() {
     cluster.wait_voters(1);
     let leader = cluster.leader();
     let table = run_ok(&cluster.servers[leader], &["servers"]);
-    assert_eq!(table.matches("standby").count(), 2, "{table}");
+    assert_eq!(table.matches("standby  ").count(), 2, "{table}");
     write(&cluster.servers[leader], "k", "v");
     for server in &cluster.servers {
         server.wait_ready();

@@ -16,11 +16,16 @@ const MAX_LISTENER_LINES: usize = 3;
 pub(super) fn lines(
     status: &AgentStatus,
     services: &[ServiceHealth],
+    is_complete: bool,
     now: SystemTime,
     columns: usize,
 ) -> Vec<String> {
+    let mut population = population(status, services);
+    if !is_complete {
+        population = format!("visible with these rights: {population}");
+    }
     let sections = [
-        ("Cluster", vec![quorum(status), population(status, services), storage(status)]),
+        ("Cluster", vec![quorum(status), population, storage(status)]),
         ("Agent", vec![identity(status), condition(status, now)]),
         ("Listeners", listeners(status, columns.saturating_sub(TITLE_WIDTH))),
     ];
@@ -37,7 +42,7 @@ pub(super) fn lines(
 fn quorum(status: &AgentStatus) -> String {
     let leader = match status.leader.map(|id| (id, status.member(id))) {
         Some((_, Some(leader))) => format!("leader: {}", leader.name),
-        Some((id, None)) => format!("leader: server {id}"),
+        Some((_, None)) => "has a leader; not permitted to see which".to_owned(),
         None => "no leader".to_owned(),
     };
     let Some(quorum) = Quorum::of(status) else { return leader };

@@ -96,7 +96,7 @@ fn draw(section: &Section, pane: &Pane, is_selected: bool) -> Vec<Line> {
     let Pane { title, offset, height } = pane;
     let total = section.rows.len();
     let range = if *height < total {
-        format!(" ({}-{} of {total})", offset + 1, offset + height)
+        format!(" (lines {}-{} of {total})", offset + 1, offset + height)
     } else {
         String::new()
     };
@@ -178,13 +178,13 @@ mod tests {
         let mut viewport = Viewport::default();
         frame(&mut viewport, 22);
         for (key, expected) in [
-            (Key::Up, "services (1-2 of 200)"),
-            (Key::PageDown, "services (3-4 of 200)"),
+            (Key::Up, "services (lines 1-2 of 200)"),
+            (Key::PageDown, "services (lines 3-4 of 200)"),
             (Key::End, "services-199"),
-            (Key::Down, "services (199-200 of 200)"),
-            (Key::Up, "services (198-199 of 200)"),
-            (Key::BackTab, "upstreams (1-7 of 8)"),
-            (Key::Down, "upstreams (2-8 of 8)"),
+            (Key::Down, "services (lines 199-200 of 200)"),
+            (Key::Up, "services (lines 198-199 of 200)"),
+            (Key::BackTab, "upstreams (lines 1-7 of 8)"),
+            (Key::Down, "upstreams (lines 2-8 of 8)"),
         ] {
             viewport.press(key);
             let lines = frame(&mut viewport, 22);

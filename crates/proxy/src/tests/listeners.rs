@@ -126,7 +126,7 @@ async fn one_listener_serves_every_service_by_name() {
     }
     let answer = get("GET / HTTP/1.1\r\nHost: example.com\r\nConnection: close\r\n\r\n").await;
     assert_eq!(answer.status, 404);
-    assert!(answer.body.contains("\"example.com\" is no service"), "{}", answer.body);
+    assert!(answer.body.contains("\"example.com\" is not a service"), "{}", answer.body);
 
     let mut client = TcpStream::connect(harness.addr).await.unwrap();
     client.write_all(b"CONNECT db:5432 HTTP/1.1\r\nHost: db:5432\r\n\r\n").await.unwrap();
@@ -211,5 +211,5 @@ async fn a_call_for_an_unregistered_service_gets_a_status_that_is_retried() {
     client.send(GRPC_CALL).await;
     let head = client.response().await;
     assert_eq!(head.get("grpc-status"), Some("14"));
-    assert!(head.get("grpc-message").unwrap().contains("is no service"), "{head:?}");
+    assert!(head.get("grpc-message").unwrap().contains("is not a service"), "{head:?}");
 }

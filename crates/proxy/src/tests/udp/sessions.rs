@@ -91,6 +91,12 @@ async fn a_session_counts_as_one_request_whether_it_works_or_fails() {
     let closed = Port::new();
     let harness = start_with(config(), closed.addr()).await;
     client.send(b"ping", harness.addr);
-    wait_for_state(&harness, "one", Some("ejected")).await;
-    assert_eq!(counts(&harness), (1, 1));
+    let mut total = (0, 0);
+    eventually("the session has failed", async || {
+        let (requests, errors) = counts(&harness);
+        total = (total.0 + requests, total.1 + errors);
+        errors > 0
+    })
+    .await;
+    assert_eq!(total, (1, 1));
 }
