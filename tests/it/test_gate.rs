@@ -90,6 +90,7 @@ fn a_failed_step_fails_the_test_script_without_a_second_try() {
 fn the_lint_script_rejects_findings_in_new_scripts_only() {
     // The link to `target/lint` shares the linters that `scripts/install-test-tools` has installed.
     let checkout = Checkout::new(&["scripts/lint", "scripts/need", "scripts/peers", "target/lint"]);
+    checkout.write(".config/deno.json", include_str!("../../.config/deno.json"));
     checkout.write(".config/lint-exempt", "old.sh\nold.py\n");
     checkout.write("old.sh", UNQUOTED_SHELL);
     checkout.write("old.py", UNTYPED_PYTHON);
@@ -102,6 +103,8 @@ fn the_lint_script_rejects_findings_in_new_scripts_only() {
         ("scripts/unquoted", UNQUOTED_SHELL, "SC2086"),
         ("tests/unused.py", "import os\n", "F401"),
         ("untyped.py", UNTYPED_PYTHON, "no-untyped-def"),
+        ("src/unused.js", "const unused = 1;\n", "no-unused-vars"),
+        ("src/mistyped.js", "/** @type {number} */\nexport const n = \"\";\n", "TS2322"),
     ] {
         checkout.write(file, text);
         let output = checkout.run(&["scripts/lint"]).expect_err(file);

@@ -97,9 +97,10 @@ fn parts_of_the_cluster_use_only_lower_ones() {
 
 #[test]
 fn modules_of_the_root_package_use_only_lower_ones() {
-    assert_uses_only("src", "admin", &[]);
+    assert_uses_only("src", "diagnosis", &["shell", "units"]);
+    assert_uses_only("src", "admin", &["diagnosis", "units"]);
     assert_uses_only("src", "ui", &[]);
-    assert_uses_only("src", "agent", &["admin", "ui"]);
+    assert_uses_only("src", "agent", &["admin", "shell", "ui", "units"]);
 }
 
 #[test]
