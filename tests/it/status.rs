@@ -84,7 +84,7 @@ fn top_scrolls_to_the_last_service() {
     let script = r"python3 in_terminal.py 'q quit' '\x1b[F' web-39 q -- remora top --interval 1h";
     let frames = run_ok(&server, script);
     let (first, scrolled) = frames.split_once("q quit").unwrap();
-    assert!(first.contains("Services (1-") && !first.contains("web-39"), "{first:?}");
+    assert!(first.contains("Services (lines 1-") && !first.contains("web-39"), "{first:?}");
     assert!(scrolled.contains("leader"), "the servers stay: {scrolled:?}");
     assert!(scrolled.contains("HEALTH"), "long names leave room: {scrolled:?}");
 }

@@ -130,7 +130,7 @@ function problem(item) {
     // A command without advice only shows what the link leads to.
     advice && h("details", null,
       h("summary", null, "What to do"),
-      h("p", null, advice.split("`").map((part, at) => (at % 2 ? h("code", null, part) : part))),
+      h("p", null, advice.split(/`(.*?)`/).map((part, at) => (at % 2 ? h("code", null, part) : part))),
       item.command && command(forThisAgent(item.command))),
     effects.length > 0 && h("ul", { class: "effects", "aria-label": `Caused by ${name}` },
       effects.map(problem),

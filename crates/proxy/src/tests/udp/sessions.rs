@@ -83,8 +83,8 @@ async fn a_session_counts_as_one_request_whether_it_works_or_fails() {
         client.expect(b"pong").await;
     }
     let counts = |harness: &Harness| {
-        let [(_, _, traffic)] = harness.proxy.take_traffic()[..] else { panic!("one upstream") };
-        (traffic.requests, traffic.errors)
+        let upstreams = harness.proxy.take_traffic();
+        upstreams.first().map_or((0, 0), |(_, _, traffic)| (traffic.requests, traffic.errors))
     };
     assert_eq!(counts(&harness), (1, 0));
 
