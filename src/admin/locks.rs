@@ -29,7 +29,8 @@ struct LockSummary {
     name: String,
     /// The exact name of the holder's key, in base64.
     key64: String,
-    /// The fencing token, which grows with every new holder.
+    /// The fencing token, which grows with every new holder. For a session's lock it is the key's
+    /// `ModifyIndex`, because `LockIndex` restarts when the key is deleted.
     fence: u64,
     /// The name of the session, or the value of the holder's key. Empty if the caller may not read
     /// the session. Then there is no `node` either.
@@ -105,7 +106,7 @@ fn of_sessions(state: &remora_state::State, authorizer: &Authorizer<'_>) -> Vec<
         keys.map(move |key| LockSummary {
             name: text(key),
             key64: STANDARD.encode(key),
-            fence: state.key(key).map_or(0, |row| row.lock_index()),
+            fence: state.key(key).map_or(0, |row| u64::try_from(row.modified).unwrap_or_default()),
             holder: if is_visible { def.name.clone() } else { String::new() },
             node: is_visible.then(|| def.node.clone()),
             session: Some(def.id.to_string()),
