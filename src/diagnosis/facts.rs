@@ -88,6 +88,10 @@ pub struct UpstreamInstance {
     pub reason: String,
     /// Calls to the upstream in the last minute that got no instance.
     pub recent_unserved: u64,
+    /// Failed requests to the instance in the last minute.
+    pub recent_errors: u64,
+    /// Requests per second in the last minute.
+    pub rate: f64,
 }
 
 /// What a component of the agent reports about one subject.

@@ -170,6 +170,15 @@ fn ejections_files_certificates_and_the_quota_are_reported() {
 }
 
 #[test]
+fn an_upstream_is_a_problem_if_most_of_its_requests_fail() {
+    for (rate, errors, expected) in [(0.5, 30, 1), (100.0, 30, 0), (0.0, 1, 0)] {
+        let row = json!({ "service": "web", "state": "ok", "rate": rate, "recent_errors": errors });
+        let report = run(&status(&[], json!({ "upstreams": [row] })), &Catalog::default());
+        assert_eq!(outline(&report).len(), expected, "{rate}/s, {errors} errors");
+    }
+}
+
+#[test]
 fn a_report_is_bounded_and_counts_what_it_omits() {
     let output = "x".repeat(4096);
     let services = (0..2000).map(|n| {

@@ -1,4 +1,4 @@
-//! Problems of this agent's upstreams: no instance to send to, or ejected instances.
+//! Problems of this agent's upstreams: no instance to send to, ejected instances, failing requests.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -12,6 +12,8 @@ use super::{AgentStatus, Kind, Level, Problem, remora_command};
 
 /// The prefix of the board's subjects for upstreams.
 pub(super) const SUBJECT_PREFIX: &str = "proxy/";
+/// Fewer errors in a minute say nothing about the share of failing requests.
+const MIN_ERRORS: u64 = 5;
 
 /// Returns the problems that no node or service explains, and adds the others to their causes.
 pub(super) fn find(
@@ -33,6 +35,7 @@ pub(super) fn find(
     }
     for (label, instances) in upstreams {
         problems.extend(with_ejections(label, &instances, nodes));
+        problems.extend(with_failing_requests(label, &instances));
     }
     problems
 }
@@ -70,6 +73,19 @@ fn attribute_to_service(
         service.effects.push(problem);
     }
     None
+}
+
+/// Returns a problem if at least half of the requests to the instances in rotation fail. Nothing
+/// else shows that, because the last instance is never ejected.
+fn with_failing_requests(label: &str, rows: &[&UpstreamInstance]) -> Option<Problem> {
+    let in_rotation = || rows.iter().filter(|row| row.state == "ok");
+    let errors: u64 = in_rotation().map(|row| row.recent_errors).sum();
+    let requests: f64 = in_rotation().map(|row| row.rate * 60.0).sum();
+    let summary = format!("most requests fail: {errors} errors in the last minute");
+    (errors >= MIN_ERRORS && errors as f64 >= requests / 2.0).then(|| Problem {
+        command: remora_command(&["upstreams"], label),
+        ..Problem::new(Level::Warning, Kind::Upstream, label, summary)
+    })
 }
 
 /// Returns a problem if instances are ejected, unless they all are on one node that is down.

@@ -22,6 +22,7 @@ fn play(script: &str, test: &str, agents: &[&Agent]) {
         .arg(test)
         .args(agents.iter().map(|agent| agent.spec.loopback.http()))
         .env("AXE", axe)
+        .env("AGENT_CONFIG", agents[0].path("remora.yaml"))
         .env("REMORA", env!("CARGO_BIN_EXE_remora"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()

@@ -1,6 +1,6 @@
 // Maintenance and deregistration. What they do depends on who registered the entry, and where.
 
-import { request, status } from "./api.js";
+import { json, request, status } from "./api.js";
 import { action } from "./dialog.js";
 import { list } from "./format.js";
 import { denied, noLeader } from "./permissions.js";
@@ -60,7 +60,14 @@ function maintenanceAction(target, checks, effect, disabled) {
       text: effect,
       fields: [{ name: "reason", label: "Reason", hint: "Optional. Others see it with the status." }],
       verb: "Start maintenance",
-      ...sending(({ reason }) => maintenanceWrite(target, true, reason), `${name} is in maintenance`),
+      line: ({ reason }) => maintenanceWrite(target, true, reason).line,
+      async run({ reason }) {
+        // The catalog API would create a missing node.
+        const { total } = await json("GET", `/status/catalog/nodes?${new URLSearchParams({ name: node })}`);
+        if (total === 0) throw new Error(`Nothing was done: ${node} has left the catalog.`);
+        await request(...maintenanceWrite(target, true, reason).call);
+        return `${name} is in maintenance`;
+      },
     }), { disabled });
   }
   const obstacle = checks.find((check) => check.id !== checkId && /critical|maintenance/.test(check.status));

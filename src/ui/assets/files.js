@@ -1,14 +1,13 @@
 // The files that this agent writes, and the programs that it reloads.
 
-import { live, request, status } from "./api.js";
+import { json, live, request, status } from "./api.js";
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
-import { duration } from "./format.js";
 import { denied } from "./permissions.js";
 import { href } from "./route.js";
 import { curl, remora } from "./shell.js";
 import { table } from "./table.js";
-import { badge, card, empty, link, mono, muted, pageHeader, relativeTime } from "./widgets.js";
+import { badge, banner, card, empty, link, mono, muted, pageHeader, relativeTime } from "./widgets.js";
 
 const STATES = {
   failed: { rank: 0, level: "critical", label: "failed" },
@@ -43,12 +42,14 @@ const renderDialog = (file) => ({
 const reloadDialog = () => ({
   title: `Reload the config of ${status.node}`,
   text: "The agent reads its config file and templates again, and applies the changes: services, checks, "
-    + "upstreams and files. If the config is invalid, nothing changes.",
+    + "upstreams and files. Other settings need a restart. If the config is invalid, nothing changes.",
   verb: "Reload",
   line: () => remora("reload"),
   async run() {
     await request("PUT", "/v1/agent/reload");
-    return "The config was reloaded";
+    const { board } = await json("GET", "/status");
+    const pending = board?.find(({ subject }) => subject === "config");
+    return pending ? banner("warning", `Reloaded, except for ${pending.text}`) : "The config was reloaded";
   },
 });
 
@@ -73,7 +74,7 @@ const nameColumn = (title) => ({ title, kind: "wide", sort: ({ name }) => name, 
 const detailColumn = {
   title: "Details",
   kind: "wide",
-  cell: ({ level, text, for_s: seconds }) => level !== "ok" && [text, muted(` (for ${duration(seconds)})`)],
+  cell: ({ level, text }) => level !== "ok" && text,
 };
 
 function fileTable(entries, disabled) {
@@ -93,7 +94,7 @@ function fileTable(entries, disabled) {
       {
         title: "Rendered",
         sort: ({ rendered }) => rendered ?? "",
-        cell: ({ rendered }) => rendered && relativeTime(rendered),
+        cell: ({ level, rendered }) => level === "ok" && rendered && relativeTime(rendered),
       },
       { cell: ({ file }) => file && action("Render now", () => renderDialog(file), { disabled }) },
     ],

@@ -1,6 +1,6 @@
 // One key: its metadata, its value in several views, and the editor.
 
-import { live } from "./api.js";
+import { hasToken, live } from "./api.js";
 import { action } from "./dialog.js";
 import { draw, h } from "./dom.js";
 import { renders } from "./files.js";
@@ -23,7 +23,8 @@ const drafts = new Map();
 /** Grows when the editor has to drop what was typed. */
 let discards = 0;
 
-addEventListener("tokenchange", () => drafts.clear());
+// A draft survives a new login, but not a logout.
+addEventListener("tokenchange", () => hasToken() || drafts.clear());
 addEventListener("beforeunload", (event) => {
   if (drafts.size > 0) event.preventDefault();
 });

@@ -92,7 +92,8 @@ async function createJoinToken({ role, ttl }) {
 
 const joinTokenDialog = () => ({
   title: "New join token",
-  text: "Whoever has the token can add an agent, which receives all keys and the whole catalog.",
+  text: "Whoever has the token can add an agent, which receives all keys and the whole catalog. "
+    + "To limit that, add --policy to the command below.",
   fields: [
     { name: "role", label: "Role", options: ["edge", "relay", "server"], required: true },
     { name: "ttl", label: "Valid for", value: "24h", hint: "If empty: no expiry, or 24h for a server." },

@@ -1,6 +1,7 @@
 """The frame of the web UI, its tables and commands, and the pages Access, Files and Log."""
 
 import json
+import os
 import subprocess
 import urllib.error
 
@@ -45,6 +46,7 @@ def accessible(browser, address):
 
 
 def files_and_log(browser, address):
+    config = os.environ["AGENT_CONFIG"]
     visit(browser, address, "files")
     shows(browser, "waiting", 'waiting for the key "db/password"')
     api(address, "PUT", "/v1/kv/db/password", "secret")
@@ -65,6 +67,12 @@ def files_and_log(browser, address):
     assert get(address, "/status/files")[0]["rendered"] >= rendered
     press(browser, "Reload config")
     confirm(browser, "Reload")
+    with open(config, "a", encoding="utf-8") as file:
+        file.write("\ndatacenter: other\n")
+    press(browser, "Reload config")
+    press(browser, "Reload", "dialog")
+    shows(browser, "except for datacenter", within="dialog")
+    confirm(browser, "Close")
 
     # These lines were written before the page was opened.
     visit(browser, address, "log")
@@ -191,10 +199,14 @@ def access(browser, address):
         raise AssertionError("the token still works")
 
     disabled_because(browser, "Revoke", "cannot revoke itself", row="in use here")
-    other = json.loads(api(address, "PUT", "/v1/acl/token", {}, root))
+    other = json.loads(api(address, "PUT", "/v1/acl/token", {"Policies": [{"Name": "global-management"}]}, root))
     use_token(browser, other["SecretID"])
+    visit(browser, address, "keys/config%2Fcolor")
+    fill(browser, "textarea", "unsaved")
     api(address, "DELETE", f"/v1/acl/token/{other['AccessorID']}", token=root)
     shows(browser, "The token is invalid or has expired")
+    use_token(browser, root)
+    browser.until("document.querySelector('textarea')?.value === 'unsaved'")
 
     # The default token applies to reads, but never to the routes under /admin/.
     api(address, "PUT", "/v1/agent/token/default", {"Token": root}, root)
