@@ -90,9 +90,7 @@ pub(super) fn run(args: &Args) -> Result {
             let reply = args.common.api.open()?.get("/admin/acl")?.success()?;
             print_status(&args.common, &reply)
         }
-        Some(Command::Enable { default_policy, common }) => {
-            set_mode(common, &json!({ "enabled": true, "default_policy": default_policy }))
-        }
+        Some(Command::Enable { default_policy, common }) => enable(common, default_policy),
         Some(Command::Disable { common }) => set_mode(common, &json!({ "enabled": false })),
         Some(Command::Bootstrap { common }) => print_token(common, bootstrap(common, Vec::new())?),
         Some(Command::Reset { data_dir, common }) => reset(common, data_dir),
@@ -100,6 +98,16 @@ pub(super) fn run(args: &Args) -> Result {
         Some(Command::Policy(args)) => named::run(args),
         Some(Command::Role(args)) => named::run(args),
     }
+}
+
+/// Enables ACLs, and says so if that replaces the default policy of ACLs that were enabled already.
+fn enable(common: &CommonArgs, policy: &str) -> Result {
+    let before = common.api.open()?.get("/admin/acl")?.json::<AclStatus>().ok();
+    set_mode(common, &json!({ "enabled": true, "default_policy": policy }))?;
+    if let Some(before) = before.filter(|acl| acl.enabled && acl.default_policy != policy) {
+        note!("the default policy was changed from {} to {policy}", before.default_policy);
+    }
+    Ok(())
 }
 
 fn set_mode(common: &CommonArgs, body: &Value) -> Result {

@@ -61,7 +61,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "remora kubernetes secrets --server remora-server --edge remora-edge",
     "remora join-token --role edge --ttl 24h",
     "remora join-token list",
-    "remora join-token retire 3f9a1c2e",
+    "remora join-token retire 3f9a1c2e7b40d865",
     "remora revoke web-7",
     "remora acl",
     "remora acl enable --default-policy deny",

@@ -1,6 +1,5 @@
 //! The instances of a service as the health endpoint returns them.
 
-use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -115,12 +114,8 @@ pub(super) fn of_service(api: &Api, name: &str, tag: Option<&str>) -> Result<Ins
     let tag = tag.map(|tag| format!("?tag={}", escape(tag))).unwrap_or_default();
     let reply = api.get(&format!("/v1/health/service/{}{tag}", escape(name)))?.success()?;
     let entries: Vec<Entry> = reply.json()?;
-    match reply.visibility.why() {
-        Some(why) if entries.is_empty() => {
-            Err(anyhow!("no instance of {name:?} is shown: {why}").into())
-        }
-        hidden => Ok(Instances { json: reply.json()?, entries, hidden }),
-    }
+    api.check_instances_visible(reply.visibility, name, entries.is_empty())?;
+    Ok(Instances { json: reply.json()?, entries, hidden: reply.visibility.why() })
 }
 
 #[cfg(test)]

@@ -1,15 +1,17 @@
 //! `remora maint`: enables or disables maintenance mode for the node or one of its instances.
 
 use anyhow::anyhow;
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use remora_model::CheckDef;
 
-use super::Result;
+use super::advice::AgentFlags;
 use super::api::{Api, escape};
 use super::local_catalog::{self, Placement};
 use super::output::{self, CommonArgs};
+use super::{CliError, Result};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -67,8 +69,23 @@ pub(super) fn run(args: &Args) -> Result {
     let Status { node, members } = api.get("/status")?.success()?.json()?;
     if args.enable || args.disable {
         switch(&api, &node, args)?;
+        let state = if args.enable { "enabled" } else { "disabled" };
+        match &args.service {
+            Some(id) => note!("maintenance is {state} for the instance {id:?}"),
+            None => note!("maintenance is {state} for the node {node:?}"),
+        }
+    } else if let Some(id) = &args.service {
+        check_exists(&api, id)?;
     }
-    let maintained = maintained(&api, &node, args.service.as_deref())?;
+    let mut maintained = maintained(&api, &node, None)?;
+    let is_node_maintained = maintained.iter().any(|entry| entry.service_id.is_empty());
+    if let Some(id) = &args.service {
+        maintained.retain(|entry| entry.service_id == *id);
+        if is_node_maintained {
+            let command = AgentFlags::of(&args.common.api).add_to("remora maint --disable");
+            note!("the whole node is in maintenance, so {id:?} gets no traffic until `{command}`");
+        }
+    }
     if args.common.output.json {
         return output::print_json(&maintained);
     }
@@ -78,7 +95,11 @@ pub(super) fn run(args: &Args) -> Result {
         return output::print(&output::table(["NODE", "INSTANCE", "REASON"], rows));
     }
     if members.iter().any(|member| member.name == node) {
-        return output::print("nothing is in maintenance here");
+        return output::print(&match &args.service {
+            Some(id) if is_node_maintained => format!("{id:?} is in maintenance through its node"),
+            Some(id) => format!("{id:?} is not in maintenance"),
+            None => "nothing is in maintenance here".to_owned(),
+        });
     }
     let denial = format!("cannot list maintenance: the token lacks node:read on {node}");
     if args.enable || args.disable {
@@ -86,6 +107,23 @@ pub(super) fn run(args: &Args) -> Result {
         return output::print(&format!("maintenance is {state}; {denial}"));
     }
     Err(anyhow!(denial).into())
+}
+
+/// Fails if neither the agent nor the catalog has the instance on this node.
+fn check_exists(api: &Api, id: &str) -> Result {
+    if api.get(&format!("/v1/agent/service/{}", escape(id)))?.status != StatusCode::NOT_FOUND {
+        return Ok(());
+    }
+    match local_catalog::placement(api, id) {
+        Some(Placement { is_local: true, .. }) => Ok(()),
+        Some(Placement { node, .. }) => Err(on_other_node(id, &node)),
+        None => Err(anyhow!("this node has no instance with the ID {id:?}").into()),
+    }
+}
+
+fn on_other_node(id: &str, node: &str) -> CliError {
+    let node = output::printable(node);
+    anyhow!("{id:?} is on the node {node}: run this command at its agent").into()
 }
 
 /// Enables or disables maintenance.
@@ -105,10 +143,7 @@ fn switch(api: &Api, node: &str, args: &Args) -> Result {
             api.put("/v1/catalog/deregister", body.into_bytes())?.success().map(drop)
         }
         Some(id) => match local_catalog::placement(api, id) {
-            Some(Placement { node, is_local: false, .. }) => {
-                let node = output::printable(&node);
-                Err(anyhow!("{id:?} is on the node {node}: run this command at its agent").into())
-            }
+            Some(Placement { node, is_local: false, .. }) => Err(on_other_node(id, &node)),
             _ => Err(error),
         },
         None => Err(error),

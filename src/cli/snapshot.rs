@@ -1,5 +1,6 @@
 //! `remora snapshot`: saves a backup, restores one, or verifies one without an agent.
 
+mod access;
 mod directory;
 mod user_data;
 
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use remora_cluster::TrailerStripper;
 use remora_state::{BackupHead, BackupReader};
 
+use super::advice::AgentFlags;
 use super::api::{Api, ApiArgs};
 use super::output::{self, OutputArgs};
 use super::polling::{catch_up, retry};
@@ -122,6 +124,7 @@ struct RestoreResponse {
 }
 
 fn restore(path: &Path, if_empty: bool, wait: Option<Duration>, api: &ApiArgs) -> Result {
+    let flags = AgentFlags::of(api);
     let check = |api: &Api| match (if_empty, wait) {
         (true, _) => user_data::fetch(api),
         (false, Some(_)) => catch_up(api).map(|()| None),
@@ -147,10 +150,15 @@ fn restore(path: &Path, if_empty: bool, wait: Option<Duration>, api: &ApiArgs) -
         return skip(kind);
     }
     check_may_restore(&api)?;
+    let before = access::fetch(&api);
     let progress = Progress::new("restoring", Unit::Bytes, Some(checked.metadata()?.len()));
     let reply = api.upload("/admin/snapshot", checked, &progress)?.success()?;
     drop(progress);
     let RestoreResponse { revision, keys } = reply.json()?;
+    let warnings = before.map(|before| access::warnings(before, access::fetch(&api), &flags));
+    for warning in warnings.unwrap_or_default() {
+        note!("remora: warning: {warning}");
+    }
     let keys = count(keys, "key");
     output::print(&format!("restored {}: {keys}, now at revision {revision}", source.name))
 }

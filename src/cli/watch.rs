@@ -3,12 +3,13 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use http::StatusCode;
 use serde_json::{Value, json};
 
 use remora_lifecycle::Backoff;
 use remora_model::Health;
 
-use super::api::{Api, escape};
+use super::api::{Api, Reply, Visibility, escape};
 use super::health_entries::Entry;
 use super::output::{self, CommonArgs};
 use super::{Result, handler};
@@ -52,8 +53,8 @@ pub(super) fn run(args: &Args) -> Result {
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let (mut index, mut reported) = (None, None);
     loop {
-        let instances = match instances(&api, args, &mut index) {
-            Ok(instances) => instances,
+        let reply = match query(&api, args, index) {
+            Ok(reply) => reply,
             // A failure of the first request is not retried.
             Err(failure) if reported.is_none() => return Err(failure),
             Err(failure) => {
@@ -64,23 +65,36 @@ pub(super) fn run(args: &Args) -> Result {
             }
         };
         backoff.reset();
+        index = reply.index;
+        let is_filtered = reply.visibility == Visibility::Filtered;
+        let instances = instances(&api, args, reply)?;
         // The query also returns when only the output of a check has changed.
         if reported.as_ref() != Some(&instances) {
+            if is_filtered {
+                note!("remora: there may be more instances: the token may not read all of them");
+            }
             report(args, &instances)?;
             reported = Some(instances);
         }
     }
 }
 
-/// Returns the instances that are not critical, by address. With an index, waits for a change.
-fn instances(api: &Api, args: &ServiceArgs, index: &mut Option<u64>) -> Result<Vec<Value>> {
+/// With an index, waits for a change. Fails only if a retry may help, so a denial is a reply.
+fn query(api: &Api, args: &ServiceArgs, index: Option<u64>) -> Result<Reply> {
     let tag = args.tag.as_ref().map(|tag| format!("&tag={}", escape(tag))).unwrap_or_default();
     let since =
         index.map(|index| format!("&index={index}&wait={BLOCKING_WAIT}")).unwrap_or_default();
     let path = format!("/v1/health/service/{}?{tag}{since}", escape(&args.name));
-    let reply = api.get(&path)?.success()?;
-    *index = reply.index;
+    let reply = api.get(&path)?;
+    if reply.status == StatusCode::FORBIDDEN { Ok(reply) } else { reply.success() }
+}
+
+/// Returns the instances that are not critical, by address. Fails if ACLs hide the service, because
+/// a handler would take an empty list for an outage.
+fn instances(api: &Api, args: &ServiceArgs, reply: Reply) -> Result<Vec<Value>> {
+    let reply = reply.success()?;
     let mut entries: Vec<Entry> = reply.json()?;
+    api.check_instances_visible(reply.visibility, &args.name, entries.is_empty())?;
     entries.retain(|entry| entry.health() != Health::Critical);
     entries.sort_by_key(|entry| (entry.endpoint(), entry.service.id.clone()));
     Ok(entries.iter().map(row).collect())

@@ -73,11 +73,29 @@ fn maintenance_is_shown_with_its_reason_and_can_be_ended() {
     let (code, why) = fails(&server, "remora lookup web");
     assert!(code == Some(1) && why.contains("(1 in maintenance)"), "{why}");
     run_ok(&server, "remora maint --disable --service web && remora lookup web");
-    run_ok(&server, "remora maint --enable");
+    let said = run_ok(&server, "remora maint --enable 2>&1");
+    assert!(said.contains("maintenance is enabled for the node"), "{said}");
+    let said = run_ok(&server, "remora maint --disable --service web");
+    assert!(said.contains("in maintenance through its node"), "{said}");
+    assert_eq!(fails(&server, "remora maint --service absent").0, Some(1));
     assert_eq!(json(&server, "remora maint --json")[0]["service_id"], "");
     run_ok(&server, "remora maint --disable && remora lookup web");
     assert_eq!(fails(&server, "remora maint --enable --service absent").0, Some(1));
     assert_eq!(fails(&server, "remora maint --reason why").0, Some(2));
+}
+
+#[test]
+fn a_denied_watch_fails_and_a_restore_that_opens_the_cluster_warns() {
+    let server = server("reopened");
+    register(&server);
+    run_ok(&server, "remora snapshot save open.snap && remora acl enable --default-policy allow");
+    run_ok(&server, "remora acl bootstrap | sed -n 's/^SecretID: *//p' > secret");
+    let said = run_ok(&server, "remora acl enable --token $(cat secret) 2>&1");
+    assert!(said.contains("changed from allow to deny"), "{said}");
+    let (_, why) = fails(&server, "remora watch service web -- false");
+    assert!(why.contains("no instance of \"web\" is shown"), "{why}");
+    let said = run_ok(&server, "remora snapshot restore open.snap --token $(cat secret) 2>&1");
+    assert!(said.contains("OPEN") && said.contains("remora acl enable"), "{said}");
 }
 
 #[test]

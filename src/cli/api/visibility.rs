@@ -2,6 +2,7 @@
 
 use anyhow::anyhow;
 use http::{HeaderMap, StatusCode};
+use serde_json::{Value, json};
 
 use super::{Api, escape_path};
 use crate::cli::Result;
@@ -66,6 +67,29 @@ impl Api {
             }
             (false, _) => Ok(()),
         }
+    }
+
+    /// Fails if a service's list of instances is empty, and ACLs may be the cause.
+    pub(in crate::cli) fn check_instances_visible(
+        &self,
+        visibility: Visibility,
+        service: &str,
+        is_empty: bool,
+    ) -> Result {
+        let Some(why) = visibility.why().filter(|_| is_empty) else { return Ok(()) };
+        if visibility == Visibility::Unknown && self.reads_instances(service) == Some(true) {
+            return Ok(());
+        }
+        Err(anyhow!("no instance of {service:?} is shown: {why}").into())
+    }
+
+    /// Returns whether the caller may read the service on every node, if the agent tells.
+    fn reads_instances(&self, service: &str) -> Option<bool> {
+        let caller: Value = self.get("/status/caller").ok()?.json().ok()?;
+        let body = json!([{ "resource": "service", "name": service, "level": "read" }]);
+        let reply = self.post("/status/caller", body.to_string().into_bytes()).ok()?;
+        let [allowed]: [bool; 1] = reply.json().ok()?;
+        Some(allowed && caller["reads_all"]["node"] == true)
     }
 
     /// Returns an error that explains an empty list of services or members, which normally has

@@ -102,6 +102,12 @@ fn number(text: &str) -> Result<i64> {
     Ok(text.parse().with_context(|| format!("{text:?} is not a number"))?)
 }
 
+/// Returns an error text without the prefixes that gRPC and etcd add.
+fn description(error: &str) -> &str {
+    let text = error.split_once(" desc = ").map_or(error, |(_, text)| text);
+    text.strip_prefix("etcdserver: ").unwrap_or(text)
+}
+
 /// The reason why a watch stream ended.
 enum StreamEnd {
     /// The stream failed or was closed. A new stream may succeed.
@@ -190,14 +196,16 @@ impl<'a> KeyWatch<'a> {
             let line: Line =
                 serde_json::from_slice(&line).context("cannot parse the agent's response")?;
             if let Some(error) = line.error {
-                return Ok(StreamEnd::Disconnected(anyhow!("{}", error["message"]).into()));
+                let reason = description(error["message"].as_str().unwrap_or("unknown error"));
+                return Ok(StreamEnd::Disconnected(anyhow!("{reason}").into()));
             }
             let result = line.result;
             if result.canceled {
                 return match result.compact_revision.parse() {
                     Ok(to) => Ok(StreamEnd::Compacted(to)),
                     Err(_) => {
-                        Err(anyhow!("the watch was cancelled: {}", result.cancel_reason).into())
+                        let reason = description(&result.cancel_reason);
+                        Err(anyhow!("the watch was cancelled: {reason}").into())
                     }
                 };
             }
@@ -289,6 +297,13 @@ fn run_command(argv: &[String], event: &Event, key: Vec<u8>, value: &[u8]) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_is_shown_without_protocol_prefixes() {
+        let raw = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+        assert_eq!(description(raw), "permission denied");
+        assert_eq!(description("no leader"), "no leader");
+    }
 
     #[test]
     fn a_line_of_the_gateway_is_parsed() {
