@@ -89,12 +89,16 @@ fn a_denied_watch_fails_and_a_restore_that_opens_the_cluster_warns() {
     let server = server("reopened");
     register(&server);
     run_ok(&server, "remora snapshot save open.snap && remora acl enable --default-policy allow");
-    run_ok(&server, "remora acl bootstrap | sed -n 's/^SecretID: *//p' > secret");
-    let said = run_ok(&server, "remora acl enable --token $(cat secret) 2>&1");
+    run_ok(&server, "remora acl bootstrap > secret");
+    let said = run_ok(&server, "remora acl enable --token-file secret 2>&1");
     assert!(said.contains("changed from allow to deny"), "{said}");
+    let (_, why) = fails(&server, "remora acl policy create --name web --rules web.hcl");
+    assert!(why.contains("@web.hcl"), "{why}");
+    let (_, why) = fails(&server, "remora acl token update -id 1 -append-policy-name web");
+    assert!(why.contains("replaces each list"), "{why}");
     let (_, why) = fails(&server, "remora watch service web -- false");
     assert!(why.contains("no instance of \"web\" is shown"), "{why}");
-    let said = run_ok(&server, "remora snapshot restore open.snap --token $(cat secret) 2>&1");
+    let said = run_ok(&server, "remora snapshot restore open.snap --token-file secret 2>&1");
     assert!(said.contains("OPEN") && said.contains("remora acl enable"), "{said}");
 }
 

@@ -49,6 +49,11 @@ impl Fields for PolicyArgs {
 
 fn rules(given: &str) -> Result<String> {
     let usage = |error: anyhow::Error| CliError::usage(error.context("--rules"));
+    let is_file_name = given.ends_with(".hcl") || given.ends_with(".json");
+    if is_file_name && !given.starts_with('@') && !given.contains(['=', '{', '#']) {
+        let flag = crate::shell::quote(&format!("@{given}")).into_owned();
+        return Err(usage(anyhow!("to read the rules from a file, write --rules {flag}")));
+    }
     let bytes = read_value(given, limits::HTTP_BODY).map_err(|failure| usage(failure.error))?;
     let text = decode_text(&bytes).ok_or_else(|| usage(anyhow!("the rules are not text")))?;
     Ok(text.into_owned())

@@ -49,6 +49,11 @@ pub(super) fn env_var(name: &str) -> Option<String> {
     Some(bare(&value).to_owned()).filter(|value| !value.is_empty())
 }
 
+/// Returns the secret in a token file, which may hold the whole output of `acl bootstrap`.
+fn secret_in(text: &str) -> &str {
+    text.lines().find_map(|line| line.strip_prefix("SecretID:")).map_or(text, str::trim)
+}
+
 /// Returns the file from the flag, or else from the first variable that is set.
 fn named_file(flag: &str, given: Option<&PathBuf>, variables: [&str; 2]) -> Option<NamedFile> {
     let from = |name: &str| env_var(name).map(|value| (name.to_owned(), PathBuf::from(value)));
@@ -117,7 +122,7 @@ impl ApiArgs {
         let bytes = bytes.map_err(CliError::usage)?;
         let text = decode_text(&bytes);
         let text = text.ok_or_else(|| anyhow!("{from}: {}: the file is not text", file.display()));
-        Ok(token(&from, &text.map_err(CliError::usage)?))
+        Ok(token(&from, secret_in(&text.map_err(CliError::usage)?)))
     }
 
     fn client_files(&self) -> std::result::Result<ClientFiles, String> {

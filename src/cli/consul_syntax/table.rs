@@ -73,6 +73,22 @@ pub(super) const CLIENTS: &str = "(clients)";
 /// In [`FLAGS`]: every command that has `--json`.
 pub(super) const WITH_JSON: &str = "(json)";
 
+const APPENDING_FLAGS: &[&str] = &[
+    "append-policy-name",
+    "append-policy-id",
+    "append-role-name",
+    "append-role-id",
+    "append-service-identity",
+    "append-node-identity",
+    "merge-policies",
+    "merge-roles",
+    "merge-service-identities",
+    "merge-node-identities",
+];
+const REPLACES: Rewrite = Unsupported(
+    "an update replaces each list that it names: see the current entries with \
+     `remora acl token read`, and repeat those to keep",
+);
 const WATCH: Rewrite = Unsupported(
     "use `remora kv watch [--prefix] KEY -- COMMAND` or `remora watch service NAME -- COMMAND`",
 );
@@ -91,6 +107,7 @@ pub(super) const FLAGS: &[(&str, &[&str], Rewrite)] = &[
     ("acl token delete", &["id"], Rename("accessor-id")),
     ("acl token read", &["id"], Rename("accessor-id")),
     ("acl token update", &["id"], Rename("accessor-id")),
+    ("acl token update", APPENDING_FLAGS, REPLACES),
     ("agent", &["config-file"], Rename("config")),
     ("agent", &["log-level"], Rename("log")),
     ("agent", &["retry-join"], Rename("join")),
