@@ -119,7 +119,13 @@ impl<'a> LockAttempt<'a> {
         if put_reply.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        put_reply.success()?;
+        let is_denied = put_reply.status == StatusCode::FORBIDDEN;
+        put_reply.success().map_err(|failure| match is_denied {
+            true => {
+                failure.error.context(format!("{name:?} needs key_prefix \"{name}/\" write")).into()
+            }
+            false => failure,
+        })?;
         let mut index = 0;
         loop {
             let folder =

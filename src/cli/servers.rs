@@ -5,6 +5,7 @@ mod resize_plan;
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -146,6 +147,10 @@ fn set(common: &CommonArgs, settings: &SettingsArgs) -> Result {
 
 fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
     let api = common.api.open()?;
+    // If the list cannot be read, the transfer itself reports the cause.
+    if let (Some(server), Ok(list)) = (server, api.get("/admin/servers")?.json::<ServerList>()) {
+        check_reachable(&list.servers, server)?;
+    }
     let body = serde_json::to_vec(&json!({ "id": server }))?;
     let response: Value = api.post("/admin/servers/transfer-leader", body)?.success()?.json()?;
     if common.output.json {
@@ -162,6 +167,18 @@ fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
     }
 }
 
+/// Fails if the server with this name or ID is known to be down: a transfer would only time out.
+fn check_reachable(servers: &[Server], target: &str) -> Result {
+    let named = servers.iter().find(|server| server.name == target);
+    match named.or_else(|| servers.iter().find(|server| server.id.to_string() == target)) {
+        Some(Server { name, alive: Some(false), .. }) => Err(anyhow!(
+            "server {name:?} is unreachable, so it cannot lead: start it, or choose another"
+        )
+        .into()),
+        _ => Ok(()),
+    }
+}
+
 fn remove(common: &CommonArgs, server: &str) -> Result {
     let path = format!("/admin/servers/{}", escape(server));
     let reply = common.api.open()?.delete(&path)?.success()?;
@@ -174,6 +191,17 @@ fn remove(common: &CommonArgs, server: &str) -> Result {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreachable_server_cannot_become_the_leader() {
+        for (alive, is_ok) in [(Some(false), false), (Some(true), true), (None, true)] {
+            let row = json!({"id": 7, "name": "s2", "address": "", "version": "", "alive": alive});
+            let servers = [serde_json::from_value(row).expect("a server")];
+            for target in ["s2", "7"] {
+                assert_eq!(check_reachable(&servers, target).is_ok(), is_ok);
+            }
+        }
+    }
 
     #[test]
     fn settings_are_shown_in_human_units() {

@@ -96,6 +96,9 @@ fn a_denied_watch_fails_and_a_restore_that_opens_the_cluster_warns() {
     assert!(why.contains("@web.hcl"), "{why}");
     let (_, why) = fails(&server, "remora acl token update -id 1 -append-policy-name web");
     assert!(why.contains("replaces each list"), "{why}");
+    run_ok(&server, "remora acl token create --node-identity n --token-file secret > weak");
+    let (_, why) = fails(&server, "remora lock --token-file weak job -- true");
+    assert!(why.contains("key_prefix \"job/\" write"), "{why}");
     let (_, why) = fails(&server, "remora watch service web -- false");
     assert!(why.contains("no instance of \"web\" is shown"), "{why}");
     let said = run_ok(&server, "remora snapshot restore open.snap --token-file secret 2>&1");
