@@ -47,6 +47,15 @@ pub(super) struct LockAttempt<'a> {
     reached: bool,
 }
 
+/// Turns a denial into an error that names the permission, which etcd's API does not.
+fn permitted(reply: Reply, name: &str) -> Result<Reply> {
+    if reply.status != StatusCode::FORBIDDEN {
+        return Ok(reply);
+    }
+    let need = format!("{name:?} needs key_prefix \"{name}/\" write");
+    reply.success().map_err(|failure| failure.error.context(need).into())
+}
+
 impl<'a> LockAttempt<'a> {
     pub(super) fn new(api: &'a Api, request: &'a LockRequest<'a>) -> LockAttempt<'a> {
         let (queue_lease, guard, pending_guard, blocker) = (None, None, None, None);
@@ -60,6 +69,7 @@ impl<'a> LockAttempt<'a> {
         let fence = loop {
             let body = grant_request(0, request.lease_ttl());
             let (sent, reply) = self.send_with_retry(Method::POST, "/v3/lease/grant", body).await?;
+            let reply = permitted(reply, request.name)?;
             let Some(queue_lease) = Lease::from_grant(self.api, false, sent, reply)? else {
                 continue;
             };
@@ -119,13 +129,7 @@ impl<'a> LockAttempt<'a> {
         if put_reply.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        let is_denied = put_reply.status == StatusCode::FORBIDDEN;
-        put_reply.success().map_err(|failure| match is_denied {
-            true => {
-                failure.error.context(format!("{name:?} needs key_prefix \"{name}/\" write")).into()
-            }
-            false => failure,
-        })?;
+        permitted(put_reply, name)?.success()?;
         let mut index = 0;
         loop {
             let folder =
