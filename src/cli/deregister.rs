@@ -25,6 +25,9 @@ pub(super) struct Args {
     /// Deregister the services that this file defines; may be repeated
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["id", "id_flag"])]
     file: Vec<PathBuf>,
+    /// Deregister the instance also if it is on another node than the agent's
+    #[arg(long)]
+    any_node: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -36,7 +39,7 @@ pub(super) fn run(args: &Args) -> Result {
     }
     let api = args.common.api.open()?;
     for id in &ids {
-        let report = deregister(&api, id)?;
+        let report = deregister(&api, id, args.any_node)?;
         if args.common.output.json {
             output::print_json(&json!({ "deregistered": id }))?;
         } else {
@@ -59,7 +62,7 @@ fn service_ids(file: &Path) -> Result<Vec<String>> {
 }
 
 /// Deregisters an instance, and returns the report.
-fn deregister(api: &Api, id: &str) -> Result<String> {
+fn deregister(api: &Api, id: &str, any_node: bool) -> Result<String> {
     let placement = local_catalog::placement(api, id);
     if let Some(Placement { node, source, agent, is_local: false }) = &placement
         && source == "config"
@@ -69,6 +72,16 @@ fn deregister(api: &Api, id: &str) -> Result<String> {
         return Err(anyhow!(
             "not deregistered: {id:?} is in the config of {node}, whose agent would restore it at \
              once; remove it from that config and reload, or use `remora maint` on {node}"
+        )
+        .into());
+    }
+    // The API would remove it, and IDs repeat across nodes because they default to the name.
+    if let Some(Placement { node, is_local: false, .. }) = placement.as_ref().filter(|_| !any_node)
+    {
+        let node = printable(node);
+        return Err(anyhow!(
+            "not deregistered: {id:?} is on the node {node}, not on this agent's; add --any-node to \
+             deregister it there"
         )
         .into());
     }

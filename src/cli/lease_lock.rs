@@ -44,8 +44,7 @@ pub(super) struct HoldArgs {
     /// SIGTERM; at least 2s. Another process can get the lock after --ttl and --grace
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = parse_ttl)]
     ttl: Duration,
-    /// How long the command and its child processes may take to exit after SIGTERM before they are
-    /// killed
+    /// Time between SIGTERM and SIGKILL for the command and its children, when the lock is lost
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = super::flags::duration)]
     pub(super) grace: Duration,
     #[command(flatten)]

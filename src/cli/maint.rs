@@ -123,7 +123,7 @@ fn check_exists(api: &Api, id: &str) -> Result {
 
 fn on_other_node(id: &str, node: &str) -> CliError {
     let node = output::printable(node);
-    anyhow!("{id:?} is on the node {node}: run this command at its agent").into()
+    anyhow!("{id:?} is on the node {node}: run this command at its agent, or use the web UI").into()
 }
 
 /// Enables or disables maintenance.

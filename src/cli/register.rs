@@ -12,6 +12,7 @@ use remora_model::{
     CheckDef, CheckKind, Locality, NamedPort, ServiceDef, Target, TlsTarget, given_meta, limits,
 };
 
+use super::api::Api;
 use super::input::read_file;
 use super::output::{self, CommonArgs};
 use super::{CliError, Result, local_catalog};
@@ -65,7 +66,7 @@ pub(super) fn run(args: &Args) -> Result {
         let path = format!("/v1/agent/{path}/register");
         api.put(&path, body.to_string().into_bytes())?.success()?;
         if !args.common.output.json {
-            output::print(&success_message(definition, &existing))?;
+            output::print(&success_message(&api, definition, &existing))?;
         }
         bodies.push(body);
     }
@@ -76,12 +77,22 @@ pub(super) fn run(args: &Args) -> Result {
     }
 }
 
-fn success_message(definition: &Definition, existing: &local_catalog::Registered) -> String {
+fn success_message(
+    api: &Api,
+    definition: &Definition,
+    existing: &local_catalog::Registered,
+) -> String {
     match definition {
         Definition::Service(def, checks) => {
             let id = output::printable(&def.id);
             let again = if existing.contains_key(&*def.id) { " again" } else { "" };
-            let checks = count(checks.len(), "check");
+            // As in Consul, the checks of an earlier registration stay.
+            let all = local_catalog::checks(api).unwrap_or_default();
+            let total = all.values().filter(|check| check["ServiceID"] == *def.id).count();
+            let checks = match total.saturating_sub(checks.len()) {
+                0 => count(checks.len(), "check"),
+                kept => format!("{} ({kept} kept from before)", count(total, "check")),
+            };
             let end_of_flags = if def.id.starts_with('-') { "-- " } else { "" };
             let undo = format!("remora deregister {end_of_flags}{}", shell::quote(&def.id));
             format!("registered {id}{again} with {checks}; remove it with `{undo}`")

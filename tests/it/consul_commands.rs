@@ -88,7 +88,11 @@ fn commands_about_another_node_report_what_happened() {
     }
     assert!(fails(&server, "remora deregister db").1.contains("in the config of rim"));
     assert!(fails(&server, "remora maint -enable -service db").1.contains("on the node rim"));
-    assert_eq!(run_ok(&server, "remora deregister web"), "deregistered web on the node rim\n");
+    assert!(fails(&server, "remora deregister web").1.contains("add --any-node"));
+    let report = run_ok(&server, "remora deregister web --any-node");
+    assert_eq!(report, "deregistered web on the node rim\n");
+    let twice = "remora register --name job --check-ttl 1m; remora register --name job";
+    assert!(run_ok(&server, twice).contains("again with 1 check (1 kept from before)"));
     assert!(run_ok(&edge, "remora deregister db").contains("returns at the next reload"));
 
     let address = edge.spec.loopback.http();

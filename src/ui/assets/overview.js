@@ -147,12 +147,12 @@ function problems({ problems: items, complete, omitted }) {
 }
 
 function change({ at, node, service, id, from, to, output: text }) {
-  const subject = service ? link(href("service", service), id) : link(href("node", node), node);
+  const subject = service ? link(href("service", service), service) : link(href("node", node), node);
   const event = !from ? "registered" : !to ? "deregistered" : `was ${from === "maintenance" ? "in " : ""}${from}`;
   return h("li", null,
     h("div", { class: "entry" },
       to ? badge(to) : badge("neutral", "removed"),
-      h("div", null, subject, " ", muted(event, service && ` on ${node}`), text && h("small", null, text)),
+      h("div", null, subject, " ", muted(service && id !== service && `(${id}) `, event, service && ` on ${node}`), text && h("small", null, text)),
       muted(relativeTime(at))));
 }
 
