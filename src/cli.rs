@@ -25,6 +25,7 @@ mod handler;
 mod health_entries;
 mod held_lock;
 mod help;
+mod import;
 mod input;
 mod join_token;
 mod kubernetes;
@@ -164,6 +165,8 @@ enum Command {
     Recover(recover::Args),
     /// Render a template with the keys of the cluster or of a file
     Render(render::Args),
+    /// Copy the data of a running etcd or Consul into the cluster
+    Import(import::Args),
     /// Convert a config of consul-template, confd or envconsul
     Migrate(migrate::Args),
     /// Prepare a cluster on Kubernetes, from inside a pod
@@ -288,6 +291,7 @@ fn run(command: Command) -> Result<Exit> {
         Command::Snapshot(args) => snapshot::run(args),
         Command::Recover(args) => recover::run(&args),
         Command::Render(args) => render::run(&args),
+        Command::Import(args) => import::run(&args),
         Command::Migrate(args) => migrate::run(&args),
         Command::Kubernetes(args) => kubernetes::run(&args),
         Command::CheckConfig(args) => check_config::run(&args),

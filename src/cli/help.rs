@@ -6,14 +6,15 @@ use super::Cli;
 use super::examples::{EXAMPLES, FIRST_STEPS};
 
 /// The headings of `remora --help`, with their commands. clap has headings only for flags.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     ("Agent", &["dev", "agent", "run", "ready", "reload", "drain", "leave", "check-config"]),
     ("Monitoring", &["status", "top", "members", "checks", "upstreams", "monitor"]),
     ("Service", &["services", "lookup", "watch", "register", "deregister", "maint"]),
     ("Key, lock and template", &["kv", "lock", "elect", "render"]),
     ("Cluster", &["servers", "force-leave", "snapshot", "recover", "kubernetes"]),
     ("Security", &["join-token", "acl", "revoke"]),
-    ("Other", &["migrate", "completion", "version"]),
+    ("Migration", &["import", "migrate"]),
+    ("Other", &["completion", "version"]),
 ];
 
 /// The flags that every command has which connects to an agent.

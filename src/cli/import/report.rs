@@ -1,0 +1,96 @@
+//! The report with which an import ends: what was copied, what was not and why, what differs.
+
+use std::collections::BTreeMap;
+
+use anyhow::anyhow;
+use serde::Serialize;
+
+use super::ImportArgs;
+use crate::cli::Result;
+use crate::cli::output::{self, printable};
+use crate::units::count;
+
+/// Maximum number of names that are printed for one reason. `--json` has all.
+const MAX_NAMES: usize = 10;
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Report {
+    kinds: Vec<Tally>,
+    /// The names of what is left out by design, by reason. These do not fail the import.
+    not_copied: BTreeMap<String, Vec<String>>,
+    /// The names of what should be equal on both sides and is not, by reason.
+    differences: BTreeMap<String, Vec<String>>,
+    /// What the operator has to know or do next.
+    notes: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Tally {
+    kind: &'static str,
+    copied: usize,
+    unchanged: usize,
+}
+
+impl Report {
+    /// Counts one kind of data, such as `keys`. `unchanged` ones were in the cluster already.
+    pub(super) fn tally(&mut self, kind: &'static str, copied: usize, unchanged: usize) {
+        self.kinds.push(Tally { kind, copied, unchanged });
+    }
+
+    /// Records that something, such as `session 1f2e`, is left out by design.
+    pub(super) fn skip(&mut self, name: impl Into<String>, reason: impl Into<String>) {
+        self.not_copied.entry(reason.into()).or_default().push(name.into());
+    }
+
+    /// Records that something is not equal on both sides. The command then fails.
+    pub(super) fn differ(&mut self, name: impl Into<String>, reason: impl Into<String>) {
+        self.differences.entry(reason.into()).or_default().push(name.into());
+    }
+
+    pub(super) fn note(&mut self, text: impl Into<String>) {
+        self.notes.push(text.into());
+    }
+
+    /// Prints the report, and fails if there is a difference.
+    pub(super) fn finish(&self, args: &ImportArgs) -> Result {
+        if args.common.output.json {
+            output::print_json(self)?;
+        } else {
+            output::print(&self.text(args.dry_run))?;
+        }
+        match self.differences.values().map(Vec::len).sum::<usize>() {
+            0 => Ok(()),
+            total => Err(anyhow!("{} between both sides", count(total, "difference")).into()),
+        }
+    }
+
+    fn text(&self, is_dry_run: bool) -> String {
+        let row = |tally: &Tally| {
+            [tally.kind.to_owned(), tally.copied.to_string(), tally.unchanged.to_string()]
+        };
+        let titles = ["DATA", if is_dry_run { "TO COPY" } else { "COPIED" }, "UNCHANGED"];
+        let mut parts = vec![output::table(titles, self.kinds.iter().map(row).collect())];
+        parts.extend(section("Not copied:", &self.not_copied));
+        parts.extend(section("Differences:", &self.differences));
+        let mut closing: Vec<String> = self.notes.iter().map(|note| printable(note)).collect();
+        if is_dry_run {
+            closing.push("Dry run: nothing was changed.".to_owned());
+        } else if self.differences.is_empty() {
+            closing.push("Compared both sides: no differences.".to_owned());
+        }
+        parts.extend((!closing.is_empty()).then(|| closing.join("\n")));
+        parts.join("\n\n")
+    }
+}
+
+fn section(title: &str, names_by_reason: &BTreeMap<String, Vec<String>>) -> Option<String> {
+    let mut lines = vec![title.to_owned()];
+    for (reason, names) in names_by_reason {
+        lines.push(format!("  {}", printable(reason)));
+        lines.extend(names.iter().take(MAX_NAMES).map(|name| format!("    {}", printable(name))));
+        if names.len() > MAX_NAMES {
+            lines.push(format!("    and {} more; --json lists all", names.len() - MAX_NAMES));
+        }
+    }
+    (!names_by_reason.is_empty()).then(|| lines.join("\n"))
+}
