@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use remora_state::CommandRejected;
 
-const TOO_MANY_ATTEMPTS: &str = "too many attempts from this address were denied: try again later";
+const TOO_MANY_ATTEMPTS: &str = "too many tries from this address were denied: wait a little";
 /// The advice that ends the text of every name conflict.
 pub const OWN_NAME: &str = "give each agent its own `node`";
 
@@ -82,7 +82,7 @@ mod tests {
         let cases = [
             (
                 Denial::TooManyAttempts,
-                "too many attempts from this address were denied: try again later",
+                "too many tries from this address were denied: wait a little",
             ),
             (
                 Denial::NameConflict("name taken: server 2, called s2, answers".to_owned()),
