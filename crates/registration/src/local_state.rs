@@ -6,7 +6,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use remora_model::{CheckDef, CheckKind, Folded, Health, Index, NodeId, Role, ServiceDef, Source};
-use remora_state::{CatalogOp, NodeDef};
+use remora_state::{CatalogOp, NodeDef, State};
 
 use super::approved_checks::ApprovedChecks;
 use super::former_instances::FormerInstances;
@@ -230,6 +230,16 @@ impl Edit {
 }
 
 impl Check {
+    /// Returns the status that a check has until its first result, if it replaces Consul's checks.
+    /// Checks that never get a result, such as maintenance, keep their own.
+    pub(super) fn mirrored_status(&self, node: &Folded, state: &State) -> Option<Health> {
+        let has_results = matches!(
+            self.def.kind,
+            CheckKind::Probe { .. } | CheckKind::Ttl { .. } | CheckKind::Alias { .. }
+        );
+        state.mirrored_health(node, &self.def).filter(|_| has_results)
+    }
+
     /// Returns a check without a result.
     pub(super) fn new(def: CheckDef, source: Source) -> Check {
         Check { status: def.initial, output: String::new(), def, source }

@@ -47,6 +47,23 @@ pub(super) fn plan(
     state: &State,
     request: &LocalRequest,
 ) -> Result<Vec<Edit>, RegistrationError> {
+    let mut edits = edits_for(local, state, request)?;
+    for edit in &mut edits {
+        if let Edit::PutCheck(check) = edit
+            && local.check(&check.def.id).is_none()
+            && let Some(status) = check.mirrored_status(&local.folded, state)
+        {
+            check.status = status;
+        }
+    }
+    Ok(edits)
+}
+
+fn edits_for(
+    local: &LocalState,
+    state: &State,
+    request: &LocalRequest,
+) -> Result<Vec<Edit>, RegistrationError> {
     match request {
         LocalRequest::Register { def, checks, replace_checks } => {
             register(local, def, checks, *replace_checks)

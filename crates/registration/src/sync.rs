@@ -57,14 +57,18 @@ pub(super) fn adopt_catalog(local: &LocalState, state: &State) -> Vec<Edit> {
 }
 
 /// Returns edits that restore the last status of checks of the config file that have no result yet,
-/// if sessions depend on them.
+/// if sessions depend on them or if they replace checks that were mirrored from Consul.
 pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
     let node = &local.folded;
-    let fresh = local.checks().filter(|check| {
-        let is_new = check.status == check.def.initial && check.output.is_empty();
-        is_new && has_dependent_session(state, node, &check.def.id)
-    });
+    let fresh =
+        local.checks().filter(|check| check.status == check.def.initial && check.output.is_empty());
     let resumed = fresh.filter_map(|check| {
+        if let Some(status) = check.mirrored_status(node, state) {
+            return Some(Check { status, ..check.clone() });
+        }
+        if !has_dependent_session(state, node, &check.def.id) {
+            return None;
+        }
         let row = state.check(node, &check.def.id)?;
         Some(Check { status: row.status, output: row.output.clone(), ..check.clone() })
     });

@@ -19,6 +19,7 @@ mod response_budget;
 mod restore;
 mod service_limit;
 mod sessions;
+mod take_over;
 mod txn_consul;
 mod txn_etcd;
 mod user_events;

@@ -14,6 +14,7 @@ mod change;
 mod command;
 mod commands;
 mod held_keys;
+mod mirror;
 pub mod interpolation;
 mod mvcc;
 pub mod names;
@@ -61,6 +62,7 @@ pub use command::{
     DeleteRange, Effect, KvCommand, OnBehalfOf, Outcome, Proposal, Put, TokenDef, TokenPut, Trust,
 };
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
+pub use mirror::{IMPORT_MARK, MIRRORED};
 pub use mvcc::hash::KeyHash;
 pub use mvcc::history::{History, KeyEvent, RevisionLog};
 pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};

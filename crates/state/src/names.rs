@@ -188,9 +188,10 @@ impl State {
     }
 
     /// Fails if a node with this name was registered through the catalog API, and has no agent.
+    /// A mirror of a Consul agent's node is the exception.
     pub fn check_not_external(&self, name: &str) -> Result<(), CommandRejected> {
         match self.node(name) {
-            Some(row) if row.def.agent.is_none() => {
+            Some(row) if row.def.agent.is_none() && !self.may_take_over(row) => {
                 Err(CommandRejected::ExternalNode(row.def.name.clone()))
             }
             _ => Ok(()),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use remora_model::{CheckDef, Folded, Health, NodeId, ServiceDef, Source};
 
 use super::change_set::ChangeSet;
-use super::{members, node_ids};
+use super::{members, node_ids, take_over};
 use crate::catalog::agent_health::{ABSENT, PRESENCE_CHECK, presence_check};
 use crate::change::Change;
 use crate::command::{CatalogOp, CommandRejected, Outcome};
@@ -58,6 +58,9 @@ fn put_node(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(), Command
     if old.as_ref().is_some_and(|old| old.def == def) {
         return Ok(());
     }
+    if def.agent.is_some() && old.as_ref().is_some_and(|old| state.is_mirrored_node(old)) {
+        take_over::node(change_set, &name);
+    }
     let create = old.map_or(index, |old| old.create);
     let row = NodeRow { def, create, modified: index };
     change_set.push(Change::Node(name, Some(Arc::new(row))));
@@ -80,6 +83,10 @@ fn put_instance(
     let old = state.catalog.instances.get(&key).map(|entry| entry.row.clone());
     if old.as_ref().is_some_and(|old| old.def == *def && old.source == source) {
         return Ok(());
+    }
+    if source != Source::Catalog && old.as_ref().is_some_and(|old| state.is_mirrored_instance(old))
+    {
+        take_over::remove_checks(change_set, node, &def.id);
     }
     let create = old.map_or(index, |old| old.create);
     let (node, def) = (node.clone(), def.clone());

@@ -66,7 +66,8 @@ fn join(
     if is_retry {
         return Ok(admitted);
     }
-    base.check_not_external(admission.name.as_str())?;
+    // The new state has the limit of the agent's services.
+    change_set.state().check_not_external(admission.name.as_str())?;
     let Some(holder) = holder else { return Ok(admitted) };
     if let Some((row, outcome)) = contest(base, holder, term, rival) {
         change_set.discard();

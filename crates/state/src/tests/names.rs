@@ -162,6 +162,61 @@ fn no_agent_gets_the_name_of_an_external_node() {
     }
 }
 
+/// Returns a cluster with a mirror of Consul's node `vm`, which has the instances `web` and `db`.
+fn with_mirror(node_health: Health) -> TestStore {
+    let mut store = with_edge(ANY);
+    store.apply(at(1), write(FIRST, Vec::new(), true));
+    let mut ops =
+        vec![node("vm", None, "a"), instance("vm", "web", "web"), instance("vm", "db", "db")];
+    for op in &mut ops {
+        if let CatalogOp::PutNode(NodeDef { meta, .. })
+        | CatalogOp::PutInstance { def: ServiceDef { meta, .. }, .. } = op
+        {
+            meta.insert(crate::IMPORT_MARK.to_owned(), crate::MIRRORED.to_owned());
+        }
+    }
+    for (id, instance) in [("disk", None), ("old-web", Some("web")), ("old-db", Some("db"))] {
+        let mut def = CheckDef::new(id, id, CheckKind::Static);
+        def.service_id = instance.map(Into::into);
+        let status = if instance.is_none() { node_health } else { Health::Passing };
+        let node = Folded::new("vm");
+        let source = Source::Catalog;
+        ops.push(CatalogOp::PutCheck { node, def, status, output: String::new(), source });
+    }
+    assert_eq!(store.apply(at(1), Command::Catalog(ops)), Outcome::Done);
+    store
+}
+
+#[test]
+fn an_agent_gets_a_mirrored_name_if_it_may_run_all_services_there() {
+    for rival in rivals() {
+        assert!(is_admitted(&with_mirror(Health::Passing).apply(at(2), rival)));
+    }
+    let refused = Outcome::Refused(CommandRejected::ExternalNode("vm".into()));
+    assert_eq!(with_mirror(Health::Passing).apply(at(2), join("vm", 8, LIMITED)), refused);
+}
+
+#[test]
+fn what_an_agent_takes_over_loses_consuls_checks() {
+    let vm = Folded::new("vm");
+    for (node_health, remaining) in [(Health::Passing, vec!["old-db"]), (Health::Critical, vec![])]
+    {
+        let mut store = with_mirror(node_health);
+        let mut probe = CheckDef::new("new-web", "new-web", CheckKind::Static);
+        probe.service_id = Some("web".into());
+        assert_eq!(store.state.mirrored_health(&vm, &probe), Some(node_health));
+        store.apply(at(2), claim(SECOND));
+        let def = ServiceDef::new("web", "web");
+        let web = CatalogOp::PutInstance { node: vm.clone(), def, source: Source::Config };
+        let ops = vec![node("vm", Some(EDGE), "a"), web];
+        assert_eq!(store.apply(at(2), write(SECOND, ops, false)), Outcome::Done);
+        let checks: Vec<&str> = store.state.checks_on_node(&vm).map(|row| &*row.def.id).collect();
+        assert_eq!(checks, remaining);
+        assert_eq!(store.state.instance(&vm, "db").is_some(), node_health == Health::Passing);
+        assert_eq!(store.state.mirrored_health(&vm, &probe), None);
+    }
+}
+
 #[test]
 fn an_agent_without_a_valid_token_cannot_challenge() {
     let mut store = with_edge(ANY);

@@ -1,0 +1,52 @@
+//! Nodes and instances that `remora import consul` has copied, and what they mean to an agent.
+//!
+//! A *mirrored* node stands for a host that still runs Consul's agent. Unlike other nodes without
+//! an agent, it waits for one: the host's new agent takes it over. The mark is in the node's
+//! metadata, so it takes the same permission as removing the node.
+
+use remora_model::{CheckDef, Folded, Health, Meta, Source};
+
+use super::State;
+use super::rows::{InstanceRow, NodeRow};
+
+/// The key in the metadata of a node or an instance that an import has written.
+pub const IMPORT_MARK: &str = "remora-import";
+/// The value of [`IMPORT_MARK`] on what belongs to a Consul agent.
+pub const MIRRORED: &str = "mirror";
+
+fn has_mark(meta: &Meta) -> bool {
+    meta.get(IMPORT_MARK).is_some_and(|value| value == MIRRORED)
+}
+
+// Servers of older releases apply the same log, and do not know the mark: hence `has_claims`.
+impl State {
+    pub(crate) fn is_mirrored_node(&self, row: &NodeRow) -> bool {
+        self.has_claims() && row.def.agent.is_none() && has_mark(&row.def.meta)
+    }
+
+    pub(crate) fn is_mirrored_instance(&self, row: &InstanceRow) -> bool {
+        self.has_claims() && row.source == Source::Catalog && has_mark(&row.def.meta)
+    }
+
+    /// Returns true if the member with the node's name may take it over. It decides the node's
+    /// address, so its join token must allow every service there.
+    pub(crate) fn may_take_over(&self, row: &NodeRow) -> bool {
+        let node = Folded::new(&row.def.name);
+        let is_allowed = |name: &str| self.check_service_on(&node, name).is_ok();
+        self.is_mirrored_node(row)
+            && self.instances_on_node(&node).all(|instance| is_allowed(&instance.def.name))
+    }
+
+    /// Returns Consul's verdict on what an agent's new check is about, if that is mirrored. The
+    /// check starts with it: as critical, it would take a healthy instance out of DNS.
+    pub fn mirrored_health(&self, node: &Folded, check: &CheckDef) -> Option<Health> {
+        let Some(id) = &check.service_id else {
+            self.node(node.as_str()).filter(|row| self.is_mirrored_node(row))?;
+            return self.check(node, &check.id).map(|row| row.status);
+        };
+        self.instance(node, id).filter(|row| self.is_mirrored_instance(row))?;
+        let checks = self.checks_of(node, id).iter().chain(self.checks_of(node, ""));
+        let mirrored = checks.filter(|row| row.source == Source::Catalog);
+        Some(mirrored.map(|row| row.status).max().unwrap_or(Health::Passing))
+    }
+}
