@@ -296,10 +296,10 @@ pub const META_PAIRS: usize = 64;
 pub const META_KEY: usize = 128;
 /// Maximum length of a metadata value.
 pub const META_VALUE: usize = 512;
-/// Maximum tags of one instance.
-pub const TAGS: usize = 256;
+/// Maximum tags of one instance. go-micro registers one for each RPC endpoint.
+pub const TAGS: usize = 4096;
 /// Maximum total length of the tags of one instance. Responses repeat them for each of its checks.
-pub const TAG_BYTES: usize = 64 * 1024;
+pub const TAG_BYTES: usize = 256 * 1024;
 /// Maximum length of the address of an instance or a node. Clients also register URLs.
 pub const ADDRESS: usize = 1024;
 /// Maximum tagged addresses of an instance or a node.

@@ -347,7 +347,9 @@ fn rejection<B: From<&'static str>>(verdict: Origin) -> Option<Response<B>> {
         Origin::NoHost => return Some(missing_host()),
         Origin::Misdirected => (
             StatusCode::MISDIRECTED_REQUEST,
-            "this listener answers to IP addresses, localhost and the names in http.hosts only",
+            "this listener answers to IP addresses, localhost and the names in http.hosts only: use \
+             an IP address, or add the name to the agent's config, as in \
+             http.hosts: [consul, host.docker.internal]",
         ),
         Origin::ForeignOrigin => {
             (StatusCode::FORBIDDEN, "writes from pages of another origin are refused")

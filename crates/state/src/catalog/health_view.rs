@@ -194,9 +194,23 @@ impl State {
         self.catalog.indexes.nodes
     }
 
-    /// Returns the index of `catalog/services`.
+    /// Returns the index of the last change to the names and tags of services.
     pub fn services_index(&self) -> Index {
         self.catalog.indexes.services
+    }
+
+    /// Returns the index of `catalog/services`: that of the last change to any instance. It is
+    /// derived, not stored, so that agents of all releases keep the same state.
+    pub fn registrations_index(&self) -> Index {
+        // The index of the names covers removed instances.
+        let mut newest = self.services_index();
+        for (name, entry) in &self.catalog.services {
+            if entry.catalog_index > newest {
+                let changes = self.instances(name.as_str()).map(|view| view.instance.modified);
+                newest = changes.fold(newest, Index::max);
+            }
+        }
+        newest
     }
 
     /// Returns the index of the last change to any instance, or to the row of a node that has
