@@ -6,6 +6,7 @@ mod cluster;
 mod credentials;
 mod drain;
 mod health;
+mod import;
 mod key_access;
 mod keys;
 mod locks;

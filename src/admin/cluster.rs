@@ -16,7 +16,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::middleware::{Next, from_fn_with_state};
-use axum::routing::{MethodRouter, delete, get, post};
+use axum::routing::{MethodRouter, delete, get, post, put};
 use bytes::Bytes;
 use http::header::CACHE_CONTROL;
 use http::{HeaderValue, Request, Response, StatusCode};
@@ -29,7 +29,7 @@ use remora_cluster::{
 };
 
 use super::credentials::TokenParam;
-use super::{AdminParts, TEXT, build_response, snapshot};
+use super::{AdminParts, TEXT, build_response, import, snapshot};
 
 pub use referral::Referral;
 
@@ -40,10 +40,12 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     router.route_layer(from_fn_with_state(parts.clone(), authorize_request))
 }
 
-fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 10] {
-    let snapshot = get(snapshot::save).put(snapshot::restore).layer(snapshot::limiter());
+fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 11] {
+    let limiter = snapshot::limiter();
+    let snapshot = get(snapshot::save).put(snapshot::restore).layer(limiter.clone());
     [
         ("/admin/snapshot", snapshot),
+        ("/admin/import/etcd", put(import::etcd).layer(limiter)),
         ("/admin/join-token", post(join_tokens::create)),
         ("/admin/join-tokens", get(join_tokens::list)),
         ("/admin/join-tokens/{id}", delete(join_tokens::retire)),

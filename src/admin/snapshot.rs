@@ -23,7 +23,7 @@ pub fn limiter() -> Extension<Arc<Semaphore>> {
     Extension(Arc::new(Semaphore::new(MAX_CONCURRENT)))
 }
 
-type Limiter = Extension<Arc<Semaphore>>;
+pub(super) type Limiter = Extension<Arc<Semaphore>>;
 
 /// Streams a backup with everything that was acknowledged before the request.
 pub async fn save(
@@ -79,7 +79,7 @@ fn failed(parts: &AdminParts, error: &RestoreError) -> Response<Body> {
     text_response(parts, status, error)
 }
 
-fn text_response(
+pub(super) fn text_response(
     parts: &AdminParts,
     status: StatusCode,
     what: &dyn std::fmt::Display,
@@ -89,7 +89,7 @@ fn text_response(
 
 /// Acquires a permit for a restore. Fails if too many are in flight, or if this agent is
 /// not a server: only servers have the whole state.
-fn admit(
+pub(super) fn admit(
     parts: &AdminParts,
     limiter: Arc<Semaphore>,
 ) -> Result<OwnedSemaphorePermit, Box<Response<Body>>> {

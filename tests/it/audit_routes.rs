@@ -20,7 +20,7 @@ use crate::edge_routes::requests::{self, Outcome, Sample};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NO_SESSION: &str = "00000000-0000-0000-0000-0000000000fe";
-const ADMIN: [(&str, &str); 25] = [
+const ADMIN: [(&str, &str); 26] = [
     ("GET", "/"),
     ("GET", "/ui/"),
     ("GET", "/livez"),
@@ -37,6 +37,7 @@ const ADMIN: [(&str, &str); 25] = [
     ("POST", "/admin/agent/readmit"),
     ("POST", "/admin/agent/render"),
     ("GET", "/admin/snapshot"),
+    ("PUT", "/admin/import/etcd"),
     ("POST", "/admin/join-token"),
     ("GET", "/admin/join-tokens"),
     ("DELETE", "/admin/join-tokens/1"),

@@ -45,6 +45,6 @@ pub use policy::RulesError;
 pub use policy_check::check_rules;
 pub use route_permission::{Area, NameSource, RoutePermission};
 pub use rule::{Level, Resource};
-pub use user_commands::{PasswordHash, UserCommand, UserDecision, UserError};
+pub use user_commands::{BCRYPT_COST_MAX, PasswordHash, UserCommand, UserDecision, UserError};
 pub use users::{AuthSwitch, Kind, Permission, ROOT, Role, User, UserChange, UserTable};
 pub use visibility::Visibility;

@@ -47,6 +47,18 @@ pub enum UserCommand {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordHash(pub Arc<str>);
 
+/// The highest bcrypt cost that is verified: about a second of one core. etcd's default is 10, and
+/// each step doubles the time.
+pub const BCRYPT_COST_MAX: u8 = 14;
+
+impl PasswordHash {
+    /// Returns the cost if this is a bcrypt hash, as the users that were imported from etcd have.
+    pub fn bcrypt_cost(&self) -> Option<u8> {
+        let (_variant, rest) = self.0.strip_prefix("$2")?.split_once('$')?;
+        rest.split_once('$')?.0.parse().ok()
+    }
+}
+
 impl std::fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("PasswordHash(redacted)")

@@ -9,6 +9,7 @@ pub mod client_forwarding;
 pub mod etcd_trailer;
 pub mod event_log;
 mod export;
+pub(crate) mod import;
 mod liveness;
 mod name_claim;
 mod own_tokens;

@@ -32,6 +32,7 @@ pub use handle::acl_bootstrap::AclReset;
 pub use handle::audit::AuditOps;
 pub use handle::client_forwarding::ServerConnection;
 pub use handle::etcd_trailer::{TrailerStripper, padding};
+pub use handle::import::ImportError;
 pub use handle::probe::ProbeResult;
 pub use handle::restore::{RestoreError, Restored};
 pub use handle::{Cluster, Consistency, KeepAlive};

@@ -86,6 +86,7 @@ struct EtcdContext {
     requests: HttpMetrics,
     context: TaskContext,
     events: Events,
+    far_starts: watch::FarStartLog,
     counts: EtcdMetrics,
 }
 
@@ -105,6 +106,7 @@ impl EtcdContext {
             requests,
             context,
             events: Events::default(),
+            far_starts: watch::FarStartLog::default(),
             counts,
         })
     }

@@ -3,6 +3,7 @@
 //! Only a few responses are buffered. While the client doesn't read them, no events are looked up.
 //! Each watch then continues from its own revision in the history.
 
+mod far_start;
 mod forwarded;
 mod quota;
 mod watcher;
@@ -43,6 +44,7 @@ use super::history;
 use super::kv::{header, header_at};
 use super::metrics::GaugeGuard;
 
+pub(super) use far_start::FarStartLog;
 pub(super) use forwarded::audit_watches;
 
 /// Responses that are buffered between the watch and the connection.
@@ -282,6 +284,7 @@ impl WatchStream {
                 return self.send(refused).await;
             }
         };
+        self.ctx.frontend.far_starts.observe(request.start_revision, state.revision());
         let id = watcher.id;
         let header = Some(header(&self.ctx.frontend, &state));
         let created = WatchResponse { header, created: true, ..self.now(id) };

@@ -36,7 +36,7 @@ pub use join_token::{JoinToken, OfflineTokens, TokenError};
 pub use key::{Key, digest_of};
 pub use key_derivation::Secret;
 pub use login_token::{LoginToken, LoginTokenKey};
-pub use password::{Salt, dummy_hash, hash_password, is_password};
+pub use password::{Salt, dummy_hash, hash_password, is_bcrypt_password, is_password};
 pub use secret_encryption::{SealingKey, digest_of_secret};
 pub use sha256::Sha256;
 pub use spiffe::Holder;

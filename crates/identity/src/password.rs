@@ -1,4 +1,4 @@
-//! Password hashing (Argon2id).
+//! Password hashing (Argon2id), and verification of etcd's hashes (bcrypt).
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -31,6 +31,12 @@ pub fn is_password(password: &str, hash: &str) -> bool {
     let Some((salt, hash, cost)) = parse(hash) else { return false };
     let derived = derive(password, &salt, cost);
     derived.is_some_and(|derived| verify_slices_are_equal(derived.as_slice(), &hash).is_ok())
+}
+
+/// Like [`is_password`], for a bcrypt hash. The caller must bound the hash's cost. As in etcd, only
+/// the first 72 bytes of the password count.
+pub fn is_bcrypt_password(password: &str, hash: &str) -> bool {
+    bcrypt::verify(password, hash).unwrap_or(false)
 }
 
 /// Returns a hash that no password matches. Logins of unknown users are checked against it, so that

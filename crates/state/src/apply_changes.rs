@@ -139,6 +139,9 @@ impl State {
                 self.apply_policies(change, touch);
             }
             Change::Name(change) => self.names.apply(change, touch),
+            Change::Imported(record) => {
+                self.import = record.clone().filter(|_| self.history.is_some());
+            }
             Change::Checkpoint => {}
         }
     }

@@ -103,6 +103,7 @@ impl State {
             | Command::RemoveMember(_)
             | Command::Stage { .. }
             | Command::Restore { .. }
+            | Command::ImportEtcd { .. }
             | Command::Unstage(_)
             | Command::Bootstrap(_)
             | Command::Close(..)

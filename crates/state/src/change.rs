@@ -14,6 +14,7 @@ use remora_model::{
 use super::alarms::{Alarm, RaisedBy};
 use super::autopilot::AutopilotRow;
 use super::catalog::user_events::EventDef;
+use super::import::record::ImportRecord;
 use super::mvcc::history::KeyEvent;
 use super::mvcc::quota_usage;
 use super::names::NameChange;
@@ -86,6 +87,8 @@ pub enum Change {
     TokenPolicies(TokenId, Option<Arc<[AclId]>>),
     /// Sent from feature level 4 on.
     Name(NameChange),
+    /// The record of the last import. Servers only; not replicated to edges.
+    Imported(Option<Arc<ImportRecord>>),
 }
 
 impl Changes {
@@ -101,6 +104,7 @@ impl Changes {
                 change,
                 Change::Token(..)
                     | Change::Staged(_)
+                    | Change::Imported(_)
                     | Change::Password(..)
                     | Change::Secret(..)
                     | Change::TokenPolicies(..)

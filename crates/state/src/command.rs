@@ -18,6 +18,8 @@ use super::LEVEL;
 use super::alarms::Alarm;
 use super::autopilot::Autopilot;
 use super::catalog::user_events::EventDef;
+use super::import::IMPORT_LEVEL;
+use super::import::summary::{ImportRejected, ImportSummary};
 use super::mvcc::range::RangeError;
 use super::names::{NAMES_LEVEL, NameCommand};
 use super::prepared_query::{QueryDef, QueryRejected};
@@ -164,6 +166,14 @@ pub enum Command {
     /// Applies the access control of a server's config where the cluster never had it. Valid from
     /// [`CLOSE_LEVEL`] on.
     Close(CloseOn, Box<InitialAccess>),
+    /// Merges etcd's staged data into the state, and starts this lineage if the key space changes.
+    /// Valid from [`IMPORT_LEVEL`] on.
+    ImportEtcd {
+        id: u128,
+        lineage: u64,
+        /// Existing data may be replaced and deleted.
+        force: bool,
+    },
 }
 
 /// The feature level from which servers know [`Command::Close`].
@@ -199,6 +209,7 @@ impl Command {
         match self {
             Command::OnBehalfOf(inner) => inner.command.min_level(),
             Command::Name(_) => NAMES_LEVEL,
+            Command::ImportEtcd { .. } => IMPORT_LEVEL,
             // A new cluster has no level yet, and will have that of its first server.
             Command::Close(..) if !self.is_bootstrap() => CLOSE_LEVEL,
             _ => 0,
@@ -449,6 +460,7 @@ pub enum Outcome {
     /// This member holds the name, and has been challenged. The command has to be repeated once
     /// the challenge is answered or has expired.
     Challenged(NodeId),
+    Imported(Box<ImportSummary>),
 }
 
 /// The outcome of a command, with the key space's revision after it.
@@ -590,6 +602,8 @@ pub enum CommandRejected {
         .holder.def.uuid, .holder.def.name, .holder.def.address
     )]
     NodeNameReserved { id: Arc<str>, name: Arc<str>, holder: Arc<NodeRow> },
+    #[error(transparent)]
+    Import(#[from] ImportRejected),
 }
 
 impl From<RangeError> for CommandRejected {

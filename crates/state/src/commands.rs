@@ -6,6 +6,7 @@ mod autopilot;
 mod catalog;
 mod change_set;
 mod close;
+mod import;
 mod join_tokens;
 mod kv_consul;
 mod kv_etcd;
@@ -135,6 +136,9 @@ fn evaluate(
         Command::TokenRetire(id) => join_tokens::retire(change_set, *id),
         Command::Stage { id, offset, bytes } => restore::stage(change_set, *id, *offset, bytes),
         Command::Restore { id, lineage } => restore::restore(change_set, *id, *lineage),
+        Command::ImportEtcd { id, lineage, force } => {
+            import::import_etcd(change_set, *id, *lineage, *force)
+        }
         Command::Unstage(id) => Ok(restore::unstage(change_set, *id)),
         Command::Recover { survivor, lineage } => restore::recover(change_set, *survivor, *lineage),
         Command::EtcdTxn(txn) => txn_etcd::txn(change_set, txn),

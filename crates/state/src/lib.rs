@@ -14,8 +14,9 @@ mod change;
 mod command;
 mod commands;
 mod held_keys;
-mod mirror;
+mod import;
 pub mod interpolation;
+mod mirror;
 mod mvcc;
 pub mod names;
 mod prepared_query;
@@ -44,6 +45,7 @@ use catalog::recent_changes::RecentChanges;
 use catalog::sessions::Sessions;
 use catalog::user_events::Events;
 use held_keys::HeldRanges;
+use import::record::ImportRecord;
 use mvcc::recent_revisions::RecentRevisions;
 use names::Names;
 use prepared_query::Queries;
@@ -62,6 +64,9 @@ pub use command::{
     DeleteRange, Effect, KvCommand, OnBehalfOf, Outcome, Proposal, Put, TokenDef, TokenPut, Trust,
 };
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
+pub use import::IMPORT_LEVEL;
+pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, InvalidEtcdData};
+pub use import::summary::{ImportConflict, ImportCounts, ImportRejected, ImportSummary};
 pub use mirror::{IMPORT_MARK, MIRRORED};
 pub use mvcc::hash::KeyHash;
 pub use mvcc::history::{History, KeyEvent, RevisionLog};
@@ -149,6 +154,8 @@ pub struct State {
     secrets: OrdMap<AclId, EncryptedSecret>,
     /// Servers only: a backup that is being restored.
     staging: Option<Staging>,
+    /// Servers only: the last import of etcd's data.
+    import: Option<Arc<ImportRecord>>,
 }
 
 impl Default for State {
@@ -201,6 +208,7 @@ impl State {
             passwords: OrdMap::new(),
             secrets: OrdMap::new(),
             staging: None,
+            import: None,
         }
     }
 

@@ -12,8 +12,9 @@ use super::endpoints;
 use super::tests::{Harness, harness};
 
 /// Each endpoint with its methods and a request body.
-const ENDPOINTS: [(&str, &str, &str); 12] = [
+const ENDPOINTS: [(&str, &str, &str); 13] = [
     ("/admin/snapshot", "GET PUT", ""),
+    ("/admin/import/etcd", "PUT", ""),
     ("/admin/join-token", "POST", "{}"),
     ("/admin/join-tokens", "GET", ""),
     ("/admin/join-tokens/{id}", "DELETE", ""),

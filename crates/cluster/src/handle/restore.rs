@@ -20,7 +20,7 @@ use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::ProposeError;
 
 /// Maximum time for a server to apply the largest backup.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(1800);
+pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The reason why a backup was not restored. Only an unknown outcome may have changed anything.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -103,6 +103,13 @@ impl Cluster {
         Some(Restored { revision, keys })
     }
 
+    /// Deletes the pieces that were staged under this id, if that is possible now.
+    pub(super) async fn unstage(&self, id: u128) {
+        if let Err(error) = self.propose(Command::Unstage(id)).await {
+            tracing::debug!(%error, "cannot delete the staged backup yet");
+        }
+    }
+
     /// Begins to restore a backup. Must be called on a server.
     fn begin_restore(&self, requester: AuthenticatedCaller) -> RestoreSession {
         let (cluster, id) = (self.clone(), rng::random());
@@ -170,10 +177,8 @@ impl RestoreSession {
     /// Deletes the staged pieces, if that is possible now.
     async fn abandon(self) {
         // No other restore can have staged anything under this id.
-        if self.offset > 0
-            && let Err(error) = self.cluster.propose(Command::Unstage(self.id)).await
-        {
-            tracing::debug!(%error, "cannot delete the staged backup yet");
+        if self.offset > 0 {
+            self.cluster.unstage(self.id).await;
         }
     }
 

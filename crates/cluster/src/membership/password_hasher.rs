@@ -1,9 +1,11 @@
 //! Hashes and verifies passwords, a few at a time.
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use zeroize::Zeroizing;
 
-use remora_access::PasswordHash;
+use remora_access::{BCRYPT_COST_MAX, PasswordHash};
 use remora_lifecycle::{rng, run_blocking};
 use remora_model::limits;
 
@@ -11,15 +13,15 @@ use crate::peer::messages::auth::LoginError;
 
 /// Hashes passwords on blocking threads. All clients of this agent share its limits.
 pub struct PasswordHasher {
-    hashing: Semaphore,
-    waiting: Semaphore,
+    hashing: Arc<Semaphore>,
+    waiting: Arc<Semaphore>,
 }
 
 impl Default for PasswordHasher {
     fn default() -> PasswordHasher {
         PasswordHasher {
-            hashing: Semaphore::new(limits::HASHES_AT_ONCE),
-            waiting: Semaphore::new(limits::HASHES_AT_ONCE + limits::HASHES_WAITING),
+            hashing: Arc::new(Semaphore::new(limits::HASHES_AT_ONCE)),
+            waiting: Arc::new(Semaphore::new(limits::HASHES_AT_ONCE + limits::HASHES_WAITING)),
         }
     }
 }
@@ -48,17 +50,45 @@ impl PasswordHasher {
         password: Zeroizing<String>,
         hash: PasswordHash,
     ) -> Result<bool, LoginError> {
-        let _permit = self.hash_permit().await?;
-        let is_correct =
-            run_blocking(move || remora_identity::is_password(&password, &hash.0)).await;
-        is_correct.map_err(|error| LoginError::Failed(error.to_string()))
+        let permit = self.hash_permit().await?;
+        let verify = move || {
+            // The thread holds the permit, because it continues if the client disconnects.
+            let _permit = permit;
+            is_password(&password, &hash)
+        };
+        run_blocking(verify).await.map_err(|error| LoginError::Failed(error.to_string()))
     }
 
     /// Waits until a password may be hashed. The number of concurrent hashes is limited, because
     /// each takes a core and some memory.
-    async fn hash_permit(&self) -> Result<(SemaphorePermit<'_>, SemaphorePermit<'_>), LoginError> {
-        let waiting = self.waiting.try_acquire().map_err(|_| LoginError::Busy)?;
-        let hash_permit = self.hashing.acquire().await.map_err(|_| LoginError::Busy)?;
-        Ok((waiting, hash_permit))
+    async fn hash_permit(&self) -> Result<[OwnedSemaphorePermit; 2], LoginError> {
+        let waiting = self.waiting.clone().try_acquire_owned().map_err(|_| LoginError::Busy)?;
+        let hash_permit =
+            self.hashing.clone().acquire_owned().await.map_err(|_| LoginError::Busy)?;
+        Ok([waiting, hash_permit])
+    }
+}
+
+fn is_password(password: &str, hash: &PasswordHash) -> bool {
+    match hash.bcrypt_cost() {
+        Some(..=BCRYPT_COST_MAX) => remora_identity::is_bcrypt_password(password, &hash.0),
+        Some(_) => false,
+        None => remora_identity::is_password(password, &hash.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bcrypt_hashes_are_verified_up_to_the_maximum_cost() {
+        // A test vector of Openwall's crypt_blowfish.
+        let hash = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyoeW";
+        assert!(is_password("U*U", &PasswordHash(hash.into())));
+        assert!(!is_password("U*U*", &PasswordHash(hash.into())));
+        // Verifying this one would take days.
+        assert!(!is_password("U*U", &PasswordHash(hash.replace("$05$", "$31$").into())));
+        assert!(!is_password("U*U", &PasswordHash("$2a$05$".into())));
     }
 }

@@ -294,6 +294,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         | Command::Stage { .. }
         | Command::Unstage(_)
         | Command::Close(..)
+        | Command::ImportEtcd { .. }
         | Command::Restore { .. } => CommandPermission::Servers,
         Command::Bootstrap(_)
         | Command::LeaseExpire { .. }

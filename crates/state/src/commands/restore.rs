@@ -91,6 +91,9 @@ pub(super) fn restore(
     catalog(change_set, base, &backup);
     queries(change_set, base, &backup);
     sessions(change_set, base, &backup);
+    if base.import != backup.import {
+        change_set.push(Change::Imported(backup.import.clone()));
+    }
     change_set.push(Change::Rebased(revision));
     change_set.push(Change::Staged(None));
     Ok(Outcome::Restored { revision, keys: backup.keys.len() as u64 })

@@ -158,12 +158,20 @@ impl State {
         Ok(EventsPage { events: page.events, next: page.next, current })
     }
 
+    /// Returns the oldest revision at which a watch may start, or 0 if nothing was compacted. A
+    /// compaction keeps the events of its own revision, but an import has none to keep.
+    pub(crate) fn first_watchable(&self) -> Revision {
+        let compacted = match &self.history {
+            Some(history) => history.compacted(),
+            None => self.recent.compacted(),
+        };
+        let imported = self.import.as_ref().map(|record| record.head.rebased);
+        compacted.max(imported.filter(|revision| *revision > 0).map_or(0, |revision| revision + 1))
+    }
+
     /// Returns the compacted revision, or an error if the query starts below it.
     fn compacted_for(&self, query: &EventsQuery) -> Result<Revision, RangeError> {
-        let compacted = match (&self.history, &self.recent) {
-            (Some(history), _) => history.compacted(),
-            (None, recent) => recent.compacted(),
-        };
+        let compacted = self.first_watchable();
         let gone = RangeError::Compacted { asked: query.from, compacted };
         if self.identity.lineage != query.lineage {
             // A server's answer is authoritative. An agent without a history must ask a server

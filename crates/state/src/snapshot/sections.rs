@@ -16,6 +16,7 @@ use crate::State;
 use crate::alarms::{Alarm, RaisedBy};
 use crate::autopilot::AutopilotRow;
 use crate::catalog::user_events::EventDef;
+use crate::import::record::ImportRecord;
 use crate::mvcc::history::{History, KeyEvent};
 use crate::mvcc::quota_usage;
 use crate::mvcc::recent_revisions::RecentRevisions;
@@ -71,6 +72,9 @@ const SECRETS: u8 = 134;
 const TOKEN_POLICIES: u8 = 135;
 /// Absent if no join token limits services.
 const TOKEN_SERVICES: u8 = 136;
+/// The record of the last import, and its list of keys. Absent if nothing was imported.
+const IMPORT: u8 = 137;
+const IMPORT_OWN_KEYS: u8 = 138;
 
 /// A version of a key in the history. A row that is still current is stored in the shared part
 /// only.
@@ -125,6 +129,10 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
             state.tokens.iter().try_for_each(|row| out.row(TOKENS, &row))?;
             state.token_policies.iter().try_for_each(|row| out.row(TOKEN_POLICIES, &row))?;
             state.names.token_services.iter().try_for_each(|row| out.row(TOKEN_SERVICES, &row))?;
+            if let Some(record) = &state.import {
+                out.row(IMPORT, &record.head)?;
+                record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
+            }
             state.passwords.iter().try_for_each(|row| out.row(PASSWORDS, &row))?;
             state.secrets.iter().try_for_each(|row| out.row(SECRETS, &row))
         }
@@ -199,6 +207,7 @@ pub struct Tables {
     /// The revision whose events are being read.
     past: Option<(Revision, ClusterTime, Vec<KeyEvent>)>,
     strings: StringInterner,
+    import: Option<ImportRecord>,
 }
 
 impl Tables {
@@ -288,6 +297,10 @@ impl Tables {
             TOKEN_SERVICES => each(rows, |(id, services): (TokenId, ServiceNames)| {
                 self.state.names.token_services.insert(id, services);
             }),
+            IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
+            IMPORT_OWN_KEYS => each(rows, |key: Key| {
+                self.import.get_or_insert_default().own_keys.insert(key);
+            }),
             _ => self.take_history(kind, rows),
         }
     }
@@ -338,12 +351,13 @@ impl Tables {
     }
 
     pub fn finish(self, part: SnapshotScope) -> Result<State, SnapshotError> {
-        let Tables { mut state, head, mut history, past, .. } = self;
+        let Tables { mut state, head, mut history, past, import, .. } = self;
         head.ok_or(SnapshotError::Missing("shared"))?.apply_to(&mut state);
         if let (Some(history), Some((revision, at, events))) = (&mut history, past) {
             history.push(revision, at, events);
         }
         state.history = history;
+        state.import = import.map(Arc::new);
         if part == SnapshotScope::Server && state.history.is_none() {
             return Err(SnapshotError::Missing("server"));
         }

@@ -1,0 +1,138 @@
+//! Imports etcd's data: checks it against the current state, stages it in the log, then applies it
+//! with one command.
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use remora_lifecycle::{rng, run_blocking};
+use remora_model::limits;
+use remora_state::{
+    BackupError, BackupReader, Command, CommandRejected, IMPORT_LEVEL, ImportRejected,
+    ImportSummary, Outcome, State,
+};
+
+use super::Cluster;
+use super::restore::APPLY_TIMEOUT;
+use crate::membership::login::AuthenticatedCaller;
+use crate::peer::error::ProposeError;
+use crate::{Consistency, ReadError};
+
+/// The upper half of the ids under which imports are staged.
+const STAGING_TAG: u128 = u64::from_be_bytes(*b"etcd-imp") as u128;
+
+/// Why an import has failed. Only with `Unknown` may anything have changed.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    #[error("the data is not what `remora import etcd` sends: {0}")]
+    Encoding(#[from] BackupError),
+    #[error(transparent)]
+    Rejected(#[from] ImportRejected),
+    #[error("some agents run an older release: upgrade them first")]
+    Level,
+    #[error(transparent)]
+    Refused(CommandRejected),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Staging(ProposeError),
+    #[error("the result of the import is unknown, and it is safe to run it again: {0}")]
+    Unknown(String),
+}
+
+impl From<CommandRejected> for ImportError {
+    fn from(refusal: CommandRejected) -> ImportError {
+        match refusal {
+            CommandRejected::Import(rejected) => ImportError::Rejected(rejected),
+            CommandRejected::Restore(why) => ImportRejected::Invalid(why).into(),
+            refusal => ImportError::Refused(refusal),
+        }
+    }
+}
+
+impl Cluster {
+    /// Returns what the import of `EtcdData::into_backup`'s bytes would change. Writes nothing to
+    /// the log. Must be called on a server.
+    pub async fn preview_import(
+        &self,
+        data: Bytes,
+        force: bool,
+    ) -> Result<ImportSummary, ImportError> {
+        self.read(Consistency::Linearizable).await?;
+        let state = self.snapshot();
+        if state.identity().level < IMPORT_LEVEL {
+            return Err(ImportError::Level);
+        }
+        let preview = move || Ok(state.preview_import(&decode(&data)?, force)?);
+        run_blocking(preview).await.map_err(|error| ImportError::Unknown(error.to_string()))?
+    }
+
+    /// Imports `EtcdData::into_backup`'s bytes: all of them or nothing. Must be called on a server.
+    pub async fn import_etcd(
+        &self,
+        requester: &AuthenticatedCaller,
+        data: Bytes,
+        force: bool,
+    ) -> Result<ImportSummary, ImportError> {
+        // The command decides again, but data that would be refused need not enter the log.
+        let preview = self.preview_import(data.clone(), force).await?;
+        if preview.repeated {
+            return Ok(preview);
+        }
+        // The pieces of an interrupted import would block this one until they expire.
+        let staged = self.snapshot().staging().map(|staging| staging.id);
+        if let Some(id) = staged.filter(|id| id >> 64 == STAGING_TAG) {
+            self.unstage(id).await;
+        }
+        let id = (STAGING_TAG << 64) | u128::from(rng::random::<u64>());
+        let result = self.stage_and_import(requester, id, &data, force).await;
+        match &result {
+            Ok(ImportSummary { revision, keys, .. }) => {
+                let (added, replaced, deleted) = (keys.added, keys.replaced, keys.deleted);
+                tracing::info!(revision, added, replaced, deleted, "imported etcd's keys");
+            }
+            Err(_) => self.unstage(id).await,
+        }
+        result
+    }
+
+    async fn stage_and_import(
+        &self,
+        requester: &AuthenticatedCaller,
+        id: u128,
+        data: &[u8],
+        force: bool,
+    ) -> Result<ImportSummary, ImportError> {
+        let mut offset = 0;
+        for piece in data.chunks(limits::RESTORE_CHUNK) {
+            let command = Command::Stage { id, offset, bytes: Bytes::copy_from_slice(piece) };
+            let staged = self.propose_for(requester, command).await;
+            if let Outcome::Refused(refusal) = staged.map_err(ImportError::Staging)? {
+                return Err(refusal.into());
+            }
+            offset += piece.len() as u64;
+        }
+        let command = Command::ImportEtcd { id, lineage: rng::random(), force };
+        match self.propose_for(requester, command).await {
+            Ok(Outcome::Imported(summary)) => Ok(*summary),
+            Ok(Outcome::Refused(refusal)) => Err(refusal.into()),
+            Ok(_) => Err(ImportError::Unknown("an unexpected response type".to_owned())),
+            Err(error) => {
+                self.await_import(id).await.ok_or_else(|| ImportError::Unknown(error.to_string()))
+            }
+        }
+    }
+
+    /// Returns the result of an import whose proposal failed, if it was committed nevertheless.
+    /// Applying a large import takes longer than a proposal waits.
+    async fn await_import(&self, id: u128) -> Option<ImportSummary> {
+        let committed = self.cluster_status().committed;
+        timeout(APPLY_TIMEOUT, self.replica.wait_for(committed)).await.ok()?;
+        self.snapshot().import_summary(id).cloned()
+    }
+}
+
+fn decode(data: &[u8]) -> Result<State, BackupError> {
+    let mut reader = BackupReader::default();
+    data.chunks(limits::RESTORE_CHUNK).try_for_each(|piece| reader.push(piece))?;
+    reader.finish().map(|(_, state)| state)
+}

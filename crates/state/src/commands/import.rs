@@ -1,0 +1,38 @@
+//! Applies the import of etcd's data that was staged.
+
+use super::change_set::ChangeSet;
+use crate::change::Change;
+use crate::command::{CommandRejected, Outcome};
+use crate::import::IMPORT_LEVEL;
+use crate::import::plan::{Plan, plan};
+use crate::import::summary::ImportRejected;
+use crate::rows::Identity;
+
+pub(super) fn import_etcd(
+    change_set: &mut ChangeSet<'_>,
+    id: u128,
+    lineage: u64,
+    force: bool,
+) -> Result<Outcome, CommandRejected> {
+    let base = change_set.base();
+    if base.identity.level < IMPORT_LEVEL {
+        return Err(CommandRejected::Level { asked: IMPORT_LEVEL, current: base.identity.level });
+    }
+    let staging = base.staging.as_ref().filter(|staging| staging.id == id);
+    let staging = staging.ok_or_else(|| ImportRejected::Invalid("nothing was staged".into()))?;
+    let source = staging.read().map_err(|error| ImportRejected::Invalid(error.to_string()))?;
+    let Plan { summary, rows, rebase } = plan(base, &source, id, force)?;
+    for row in rows {
+        change_set.push(row);
+    }
+    // The imported keys are no events of one revision. As after a restore, a new lineage makes
+    // edges copy the state, and every watcher read again.
+    if let Some(revision) = rebase {
+        change_set.jump(base.index + 1, revision);
+        let identity = Identity { lineage, restored: revision, ..base.identity.clone() };
+        change_set.push(Change::Identity(identity));
+        change_set.push(Change::Rebased(revision));
+    }
+    change_set.push(Change::Staged(None));
+    Ok(Outcome::Imported(Box::new(summary)))
+}

@@ -1,0 +1,55 @@
+//! What servers remember of the last import.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use remora_model::{Index, Revision};
+
+use super::summary::ImportSummary;
+use crate::State;
+use crate::rows::{Key, KeyRow, LeaseRow};
+
+/// Lets the next import recognize the same data, and tell etcd's rows from the cluster's own.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportRecord {
+    pub(crate) head: ImportHead,
+    /// The keys that were created up to `head.rebased`, but not in etcd. They are listed instead of
+    /// the imported keys because most clusters are empty before an import.
+    pub(crate) own_keys: BTreeSet<Key>,
+}
+
+/// The part of the record whose size is bounded, and which is one row of a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ImportHead {
+    /// The id under which the data was staged.
+    pub id: u128,
+    /// The checksum of etcd's data.
+    pub checksum: u32,
+    /// The revision at which an import last restarted the history, or 0 if none did.
+    pub rebased: Revision,
+    /// The index of the import, which all of its leases have.
+    pub index: Index,
+    pub users: BTreeSet<Arc<str>>,
+    pub roles: BTreeSet<Arc<str>>,
+    pub summary: ImportSummary,
+}
+
+impl ImportRecord {
+    pub(super) fn has_key(&self, key: &Key, row: &KeyRow) -> bool {
+        row.create <= self.head.rebased && !self.own_keys.contains(key)
+    }
+
+    pub(super) fn has_lease(&self, lease: &LeaseRow) -> bool {
+        lease.index == self.head.index
+    }
+}
+
+impl State {
+    /// Returns the summary of the last import, if it was staged under this id.
+    pub fn import_summary(&self, id: u128) -> Option<&ImportSummary> {
+        let head = &self.import.as_ref()?.head;
+        (head.id == id).then_some(&head.summary)
+    }
+}

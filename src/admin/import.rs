@@ -1,0 +1,135 @@
+//! `/admin/import/etcd`: imports etcd's keys, leases, users and roles.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use http::{HeaderValue, Request, Response, StatusCode};
+
+use remora_cluster::{AuthenticatedCaller, ImportError};
+use remora_model::limits;
+use remora_net::http::{BodyError, pieces};
+use remora_state::{CommandRejected, ImportRejected, ImportSummary};
+
+use super::snapshot::{Limiter, admit, text_response};
+use super::{AdminParts, build_response};
+
+/// Imports the data in the body, either completely or not at all.
+pub async fn etcd(
+    State(parts): State<Arc<AdminParts>>,
+    Extension(limiter): Limiter,
+    Extension(requester): Extension<AuthenticatedCaller>,
+    request: Request<Body>,
+) -> Response<Body> {
+    let _permit = match admit(&parts, limiter) {
+        Ok(permit) => permit,
+        Err(refused) => return *refused,
+    };
+    let Some(Options { force, dry_run }) = Options::parse(request.uri().query()) else {
+        let text = "the parameters are `force` and `dry_run`, without a value or true or false";
+        return text_response(&parts, StatusCode::BAD_REQUEST, &text);
+    };
+    let max = parts.cluster.snapshot().size_limits().backup;
+    let data = match receive(request.into_body(), max).await {
+        Ok(data) => data,
+        Err((status, text)) => return text_response(&parts, status, &text),
+    };
+    let result = if dry_run {
+        parts.cluster.preview_import(data, force).await
+    } else {
+        parts.cluster.import_etcd(&requester, data, force).await
+    };
+    match result {
+        Ok(summary) => summary_response(&parts, StatusCode::OK, &summary),
+        Err(ImportError::Rejected(ImportRejected::Conflicts(summary))) => {
+            summary_response(&parts, StatusCode::CONFLICT, &summary)
+        }
+        Err(error) => text_response(&parts, status_of(&error), &error),
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Options {
+    force: bool,
+    dry_run: bool,
+}
+
+impl Options {
+    /// Returns `None` for an unknown parameter: a misspelled `dry_run` must not import anything.
+    fn parse(query: Option<&str>) -> Option<Options> {
+        let mut options = Options::default();
+        for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, "true"));
+            match name {
+                "force" => options.force = value.parse().ok()?,
+                "dry_run" => options.dry_run = value.parse().ok()?,
+                "token" => {}
+                _ => return None,
+            }
+        }
+        Some(options)
+    }
+}
+
+/// Reads a body of at most `max` bytes.
+async fn receive(body: Body, max: u64) -> Result<Bytes, (StatusCode, String)> {
+    let mut pieces = pin!(pieces(body, limits::HTTP_BODY_TIMEOUT));
+    let mut data = Vec::new();
+    while let Some(piece) = pieces.next().await {
+        let piece = piece.map_err(|error| match error {
+            BodyError::Slow(_) => (StatusCode::REQUEST_TIMEOUT, error.to_string()),
+            _ => (StatusCode::BAD_REQUEST, error.to_string()),
+        })?;
+        if (data.len() + piece.len()) as u64 > max {
+            let text = format!("an import has at most {max} bytes after compression");
+            return Err((StatusCode::PAYLOAD_TOO_LARGE, text));
+        }
+        data.extend_from_slice(&piece);
+    }
+    Ok(data.into())
+}
+
+fn status_of(error: &ImportError) -> StatusCode {
+    match error {
+        ImportError::Refused(CommandRejected::Denied(_)) => StatusCode::FORBIDDEN,
+        ImportError::Encoding(_)
+        | ImportError::Rejected(_)
+        | ImportError::Level
+        | ImportError::Refused(_) => StatusCode::BAD_REQUEST,
+        ImportError::Read(_) | ImportError::Staging(_) => StatusCode::SERVICE_UNAVAILABLE,
+        ImportError::Unknown(_) => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+fn summary_response(
+    parts: &AdminParts,
+    status: StatusCode,
+    summary: &ImportSummary,
+) -> Response<Body> {
+    let kind = HeaderValue::from_static("application/json");
+    build_response(parts, status, kind, serde_json::json!(summary).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_parameters_are_accepted() {
+        let options = |force, dry_run| Some(Options { force, dry_run });
+        for (query, expected) in [
+            ("", options(false, false)),
+            ("force", options(true, false)),
+            ("force=false&dry_run", options(false, true)),
+            ("token=t&dry_run=true&force", options(true, true)),
+            ("dry-run", None),
+            ("force=no", None),
+        ] {
+            assert_eq!(Options::parse(Some(query)), expected, "{query}");
+        }
+    }
+}
