@@ -28,6 +28,7 @@ mod etcd_auth;
 mod etcd_maintenance;
 mod examples;
 mod exposure;
+mod follow_consul;
 mod generated;
 mod grpc;
 mod health_checks;

@@ -1,0 +1,214 @@
+//! `--follow`: keeps keys and the catalog in step with Consul until the command is stopped.
+
+mod checkpoint;
+mod rights;
+mod rounds;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use http::Method;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::client::Consul;
+use super::target::{Target, field};
+use super::{catalog, keys};
+use crate::cli::Result;
+use crate::cli::import::report::Report;
+use crate::cli::output::printable;
+use crate::cli::signals::{Signals, interrupted};
+use checkpoint::{Checkpoint, Copied};
+use rounds::{Round, Rounds};
+
+/// How long a blocking query waits. The whole catalog is compared at this interval too, because
+/// Consul's index does not tell that a Remora agent has stopped.
+const WAIT: Duration = Duration::from_secs(10);
+/// Minimum time between two rounds. It bounds the load on Consul.
+const PAUSE: Duration = Duration::from_millis(200);
+const RETRY: Duration = Duration::from_secs(1);
+/// A short list whose index is that of all keys.
+const TOP_KEYS: &str = "/v1/kv/?keys&separator=/";
+
+#[derive(clap::Args)]
+pub(super) struct FollowArgs {
+    /// Also mirror the nodes of Consul's agents, and copy changes of keys and the catalog until
+    /// stopped
+    #[arg(long)]
+    pub(super) follow: bool,
+    /// File in which --follow records what it has copied, so that it continues after a restart
+    #[arg(long, value_name = "FILE", default_value = "remora-import.state", requires = "follow")]
+    state: PathBuf,
+    /// Remove the nodes and instances that --follow has mirrored, and copy nothing
+    #[arg(long, conflicts_with = "follow")]
+    pub(super) remove_mirror: bool,
+}
+
+pub(super) struct Follower<'a> {
+    consul: &'a Consul,
+    target: &'a Target,
+    path: &'a Path,
+    cluster: String,
+}
+
+impl<'a> Follower<'a> {
+    /// Returns `None` without `--follow`.
+    pub(super) async fn new(
+        args: &'a FollowArgs,
+        consul: &'a Consul,
+        target: &'a Target,
+    ) -> Result<Option<Follower<'a>>> {
+        if !args.follow {
+            return Ok(None);
+        }
+        checkpoint::check_writable(&args.state)?;
+        let status = target.api.send(Method::GET, "/status", Vec::new()).await?.success()?.json()?;
+        let cluster = field(&status, "/cluster/cluster_id").as_str().unwrap_or_default().to_owned();
+        Ok(Some(Follower { consul, target, path: &args.state, cluster }))
+    }
+
+    /// Returns where an earlier run has stopped.
+    pub(super) fn earlier_run(&self) -> Result<Option<Checkpoint>> {
+        let checkpoint = Checkpoint::load(self.path, &self.cluster)?;
+        if checkpoint.is_some() {
+            note!("continuing from {}; ACLs and queries are not copied again", self.path.display());
+        }
+        Ok(checkpoint)
+    }
+
+    /// Records the first copy.
+    pub(super) fn record(&self, keys: &keys::Snapshot, plan: catalog::Plan) -> Result<Checkpoint> {
+        let keys = Copied { index: keys.index, items: checkpoint::digests(&keys.keys) };
+        let checkpoint = Checkpoint::new(self.cluster.clone(), keys, plan.inventory);
+        checkpoint.save(self.path)?;
+        Ok(checkpoint)
+    }
+
+    /// Follows until a signal arrives, then copies once more and compares both sides.
+    pub(super) async fn run(&self, checkpoint: Checkpoint, report: &mut Report) -> Result {
+        let Follower { consul, target, path, .. } = *self;
+        let rounds = Rounds { consul, target, path, checkpoint: RefCell::new(checkpoint) };
+        let mut signals = Signals::listen()?;
+        let (stop, stopping) = watch::channel(false);
+        let abort = async {
+            signals.next().await;
+            note!("copying the last changes");
+            stop.send_replace(true);
+            interrupted(signals.next().await, "copying the last changes")
+        };
+        note!("following Consul until stopped");
+        tokio::select! {
+            error = abort => Err(error),
+            result = follow(&rounds, &stopping, report) => result,
+        }
+    }
+}
+
+async fn follow(rounds: &Rounds<'_>, stop: &watch::Receiver<bool>, report: &mut Report) -> Result {
+    let mut previous = None;
+    let mut compared = Instant::now();
+    let copy_catalog = async || {
+        if compared.elapsed() >= WAIT {
+            previous = None;
+            compared = Instant::now();
+        }
+        rounds.copy_catalog(&mut previous).await
+    };
+    let consul = rounds.consul;
+    let (last_keys, last_catalog) = futures::join!(
+        repeat(consul, "keys", TOP_KEYS, stop.clone(), async || rounds.copy_keys().await),
+        repeat(consul, "the catalog", catalog::ALL_NODES, stop.clone(), copy_catalog),
+    );
+    report.note(
+        "The health of mirrored nodes is frozen now. Continue with the same command, or remove \
+         them: remora import consul --remove-mirror",
+    );
+    let mut is_complete = true;
+    for (what, last) in [("keys", last_keys), ("the catalog", last_catalog)] {
+        match last {
+            Ok(round) => round.failures.into_iter().for_each(|(name, why)| report.differ(name, why)),
+            Err(failure) => {
+                is_complete = false;
+                report.differ(what, format!("the last changes are not copied: {:#}", failure.error));
+            }
+        }
+    }
+    if is_complete { compare_keys(rounds, report).await } else { Ok(()) }
+}
+
+/// Runs a round whenever the list at `path` changes. Returns the result of the last round, which
+/// starts after the request to stop.
+async fn repeat(
+    consul: &Consul,
+    what: &str,
+    path: &str,
+    mut stop: watch::Receiver<bool>,
+    mut round: impl AsyncFnMut() -> Result<Round>,
+) -> Result<Round> {
+    let mut reported = BTreeSet::new();
+    loop {
+        let is_last = *stop.borrow();
+        let result = round().await;
+        if is_last {
+            return result;
+        }
+        let problems: BTreeSet<String> = match &result {
+            Ok(round) => {
+                round.failures.iter().map(|(name, why)| format!("not copied: {name}: {why}")).collect()
+            }
+            Err(failure) => [format!("cannot follow {what}; retrying: {:#}", failure.error)].into(),
+        };
+        for problem in problems.difference(&reported) {
+            note!("{}", printable(problem));
+        }
+        if problems.is_empty() && !reported.is_empty() {
+            note!("following {what} again");
+        }
+        reported = problems;
+        let change = async {
+            match &result {
+                Ok(round) if round.is_contended => sleep(PAUSE).await,
+                Ok(round) => {
+                    sleep(PAUSE).await;
+                    // The next round reports a lasting failure.
+                    if wait_for_change(consul, path, round.index).await.is_err() {
+                        sleep(RETRY).await;
+                    }
+                }
+                Err(_) => sleep(RETRY).await,
+            }
+        };
+        tokio::select! {
+            () = change => {}
+            _ = stop.wait_for(|is_stopping| *is_stopping) => {}
+        }
+    }
+}
+
+/// The response is not used: Consul filters it by the rights that the token had before the wait.
+async fn wait_for_change(consul: &Consul, path: &str, index: u64) -> Result {
+    let path = format!("{path}&index={index}&wait={}s", WAIT.as_secs());
+    timeout(2 * WAIT, consul.send(&path)).await.map_err(|_| anyhow!("timed out"))??;
+    Ok(())
+}
+
+/// Reports the keys that differ. One that Consul has not changed since its copy is Remora's now.
+async fn compare_keys(rounds: &Rounds<'_>, report: &mut Report) -> Result {
+    let (source, present) =
+        futures::try_join!(keys::read_source(rounds.consul, ""), keys::read_target(rounds.target))?;
+    let now = Copied { index: source.index, items: checkpoint::digests(&source.keys) };
+    let copied = &rounds.checkpoint.borrow().keys;
+    let deleted = copied.deleted(&now);
+    let plan = keys::diff(&source, &present, |key| deleted.contains(key));
+    for key in plan.changes.iter().map(|change| &change.key).chain(&plan.locked) {
+        if copied.items.get(key) == now.items.get(key) {
+            report.skip(format!("key {key}"), "a client of Remora has changed it since");
+        } else {
+            report.differ(format!("key {key}"), "it still changes in Consul: stop its writers");
+        }
+    }
+    Ok(())
+}
