@@ -18,6 +18,7 @@ mod deregister;
 mod dev;
 mod drain;
 mod elect;
+mod etcd;
 mod examples;
 mod flags;
 mod force_leave;
@@ -167,6 +168,8 @@ enum Command {
     Render(render::Args),
     /// Copy the data of a running etcd or Consul into the cluster
     Import(import::Args),
+    /// Start a server from etcd's flags and variables
+    Etcd(etcd::Args),
     /// Convert a config of consul-template, confd or envconsul
     Migrate(migrate::Args),
     /// Prepare a cluster on Kubernetes, from inside a pod
@@ -248,7 +251,14 @@ impl Drop for FlushGuard {
 /// Parses the command line. clap ends the process after printing its help or an error.
 fn parse() -> Result<Command> {
     let tree = help::command_tree();
-    let line = consul_syntax::translate(&tree, std::env::args_os().collect());
+    let line: Vec<_> = std::env::args_os().collect();
+    let line = match etcd::arguments(&line) {
+        Some(flags) if flags.iter().any(|flag| matches!(&**flag, "-h" | "-help" | "--help")) => {
+            Ok(["remora", "etcd", "--help"].map(Into::into).to_vec())
+        }
+        Some(flags) => return Ok(Command::Etcd(etcd::Args { flags })),
+        None => consul_syntax::translate(&tree, line),
+    };
     let matches = tree.get_matches_from(line.map_err(CliError::usage)?);
     Ok(Cli::from_arg_matches(&matches).map_err(CliError::usage)?.command)
 }
@@ -264,6 +274,7 @@ fn run(command: Command) -> Result<Exit> {
     let done = match command {
         Command::Dev(args) => dev::run(args),
         Command::Agent(args) => return agent::run(args),
+        Command::Etcd(args) => return etcd::run(&args),
         Command::Run(args) => return run::run(args),
         Command::Ready(args) => ready::run(&args),
         Command::Drain(args) => drain::run(&args),

@@ -101,6 +101,14 @@ pub(super) fn run(args: Args) -> Result<Exit> {
     args.run(Flags::default())
 }
 
+/// Runs the agent until shutdown.
+pub(super) fn run_resolved(resolved: Resolved, source: ConfigSource) -> Result<Exit> {
+    let data_dir = resolved.cluster.data_dir.clone();
+    let code = agent::block_on(async move { agent::run(resolved, &source).await });
+    let hint = || data_dir.as_deref().and_then(data_dir_owner::access_hint);
+    code.map(Exit::Command).map_err(|error| agent_failure(error).with_hint(hint()))
+}
+
 /// Maps an error of the agent to an exit code: that of a shell if a command cannot be started, 2 if
 /// the error is permanent, else 1.
 fn agent_failure(error: anyhow::Error) -> CliError {
@@ -119,7 +127,7 @@ fn agent_failure(error: anyhow::Error) -> CliError {
 
 /// Maps a config error to an exit code. Code 2 tells a supervisor that a restart is useless, so a
 /// transient error gets 1.
-fn config_failure(error: ConfigError) -> CliError {
+pub(super) fn config_failure(error: ConfigError) -> CliError {
     if error.is_transient() { CliError::from(error) } else { CliError::usage(error) }
 }
 
@@ -150,10 +158,7 @@ impl Args {
     /// Runs the agent with these flags and `more`, and the app if one is configured.
     pub(super) fn run(self, more: Flags) -> Result<Exit> {
         let (resolved, source) = self.load(more)?;
-        let data_dir = resolved.cluster.data_dir.clone();
-        let code = agent::block_on(async move { agent::run(resolved, &source).await });
-        let hint = || data_dir.as_deref().and_then(data_dir_owner::access_hint);
-        code.map(Exit::Command).map_err(|error| agent_failure(error).with_hint(hint()))
+        run_resolved(resolved, source)
     }
 
     /// Initializes logging and reads the config.

@@ -11,6 +11,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "remora agent --config /etc/remora/remora.yaml",
     "remora agent --join s1:8300 --token-file join.token --service web:8080",
     "remora run --config remora.yaml --wait-for db -- ./server --port 8080",
+    "remora etcd --name s1 --data-dir /var/lib/etcd --listen-client-urls http://127.0.0.1:2379",
     "remora ready --wait 30s",
     "remora drain",
     "remora leave",

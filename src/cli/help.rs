@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Key, lock and template", &["kv", "lock", "elect", "render"]),
     ("Cluster", &["servers", "force-leave", "snapshot", "recover", "kubernetes"]),
     ("Security", &["join-token", "acl", "revoke"]),
-    ("Migration", &["import", "migrate"]),
+    ("Migration", &["import", "etcd", "migrate"]),
     ("Other", &["completion", "version"]),
 ];
 

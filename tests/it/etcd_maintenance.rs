@@ -225,8 +225,6 @@ fn three_servers_agree_and_members_change() {
     assert!(output.contains("removed from cluster"), "{output}");
     let gone = refused(&agents[first], &["member", "remove", &hex(ids[leader])]);
     assert!(gone.contains("member not found"), "{gone}");
-    let add = refused(&agents[first], &["member", "add", "n9", "--peer-urls=http://127.0.0.1:1"]);
-    assert!(add.contains("remora join-token"), "{add}");
 }
 
 #[test]

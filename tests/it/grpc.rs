@@ -190,8 +190,6 @@ fn etcdctl_locks_elects_and_lists_the_members() {
         assert!(member.starts_with(&line), "{members}");
         assert!(members.ends_with(", false\n"), "{members}");
     }
-    let refused = etcdctl(&server, &["member", "add", "x", "--peer-urls=http://127.0.0.1:1"]);
-    assert!(refused.unwrap_err().contains("remora join-token"));
 }
 
 /// Debian's etcdctl sends the whole URL as the `:authority` of these requests.

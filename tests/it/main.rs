@@ -25,6 +25,7 @@ mod durability;
 mod edge_policies;
 mod edge_routes;
 mod etcd_auth;
+mod etcd_flags;
 mod etcd_maintenance;
 mod examples;
 mod exposure;

@@ -74,6 +74,10 @@ impl CallContext {
         credential: Credential,
         request: &Extensions,
     ) -> Result<CallContext, EtcdError> {
+        let credential = match credential {
+            Credential::Name(_) if !frontend.config.certificate_login => Credential::Nothing,
+            credential => credential,
+        };
         let default_token = default_token(frontend, &credential, request);
         let credential = default_token.map_or(credential, Credential::Token);
         let entry = request.get().cloned();

@@ -52,9 +52,9 @@ use metrics::EtcdMetrics;
 pub use rpc::{GrpcRouter, Rpc};
 
 /// The etcd version whose API is served. Clients use it to detect features.
-const ETCD_VERSION: &str = "3.6.0";
+pub const ETCD_VERSION: &str = "3.6.0";
 
-/// The limits of the etcd API.
+/// The settings of the etcd API.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Most bytes of a request in protobuf encoding.
@@ -62,11 +62,18 @@ pub struct Config {
     /// Most operations in each part of a transaction. Those of a nested transaction count together
     /// with the outer ones.
     pub txn_ops: usize,
+    /// True if the common name of a client's certificate is its user, as with etcd's
+    /// `--client-cert-auth`.
+    pub certificate_login: bool,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Config { request_limit: limits::ETCD_REQUEST, txn_ops: limits::TXN_OPS }
+        Config {
+            request_limit: limits::ETCD_REQUEST,
+            txn_ops: limits::TXN_OPS,
+            certificate_login: true,
+        }
     }
 }
 

@@ -1,7 +1,11 @@
 //! etcd's Cluster service. It lists Remora's servers as etcd's members.
 //!
-//! Servers join by themselves, with a token, so `MemberAdd` always fails. `MemberRemove` and
-//! `MemberPromote` are admin requests, which only a server can handle.
+//! Servers join by themselves, with a token, and advertise their own addresses. So `MemberAdd` and
+//! `MemberUpdate` store nothing: they validate the change and return the members as they will be
+//! once that server has started. `MemberRemove` and `MemberPromote` are admin requests, which only
+//! a server can handle.
+
+mod provisional;
 
 use remora_cluster::{AdminError, AdminRequest, Consistency};
 use remora_model::{NodeId, Role};
@@ -84,11 +88,44 @@ fn not_found() -> EtcdError {
     EtcdError::new(Code::NotFound, "etcdserver: member not found")
 }
 
-/// Returns the server with that member id. An edge isn't a member in etcd's sense.
-async fn server(frontend: &EtcdContext, id: u64) -> Result<NodeId, EtcdError> {
-    let state = frontend.cluster.read(Consistency::Linearizable).await?;
-    let member = state.member(member_of(&state, id)).filter(|member| member.role == Role::Server);
-    member.map(|member| member.id).ok_or_else(not_found)
+/// Returns the server with that member id or provisional id. An edge isn't a member in etcd's
+/// sense.
+fn find_server(state: &State, id: u64) -> Option<NodeId> {
+    let mask = id_mask(state);
+    if !provisional::is_provisional(mask, id) {
+        let member = state.member(member_of(state, id));
+        return member.filter(|member| member.role == Role::Server).map(|member| member.id);
+    }
+    let mut matching = state.servers().filter(|server| {
+        let own = [server.peer_addr.ip().to_string(), server.name.to_string()];
+        let advertised = server.client_urls.iter().filter_map(|url| Some(host_and_port(url)?.0));
+        let mut hosts = own.iter().map(String::as_str).chain(advertised);
+        hosts.any(|host| provisional::id(mask, host, server.peer_addr.port()) == id)
+    });
+    // Servers may share the host of a client URL, and a guess could remove the wrong one.
+    matching.next().filter(|_| matching.next().is_none()).map(|server| server.id)
+}
+
+fn host_and_port(url: &str) -> Option<(&str, u16)> {
+    let (host, port) = address(url)?.rsplit_once(':')?;
+    Some((host, port.parse().ok()?))
+}
+
+/// Checks that the URLs are valid, and that no server but `owner` has one of them. Returns the host
+/// and port of the first.
+fn check_peer_urls<'a>(
+    state: &State,
+    urls: &'a [String],
+    owner: Option<NodeId>,
+) -> Result<(&'a str, u16), EtcdError> {
+    let invalid = || EtcdError::invalid("etcdserver: given member URLs are invalid");
+    let addresses: Option<Vec<&str>> = urls.iter().map(|url| address(url)).collect();
+    let addresses = addresses.ok_or_else(invalid)?;
+    let mut others = state.servers().filter(|server| Some(server.id) != owner);
+    if others.any(|server| addresses.contains(&server.peer_addr.to_string().as_str())) {
+        return Err(failed_precondition("etcdserver: Peer URLs already exists"));
+    }
+    urls.first().and_then(|url| host_and_port(url)).ok_or_else(invalid)
 }
 
 /// Returns the address in `http[s]://host:port`; none if the URL has anything else.
@@ -99,23 +136,28 @@ fn address(url: &str) -> Option<&str> {
     (fits && port.parse::<u16>().is_ok()).then_some(address)
 }
 
-/// Always fails: a server joins by itself, with a token. The error says how.
+/// Returns the members and the new one, from which etcdctl prints the new server's variables.
 pub(super) async fn add(
     ctx: CallContext,
     request: MemberAddRequest,
 ) -> Result<MemberAddResponse, EtcdError> {
-    let addresses: Option<Vec<&str>> = request.peer_ur_ls.iter().map(|url| address(url)).collect();
-    let addresses = addresses.filter(|addresses| !addresses.is_empty());
-    let addresses =
-        addresses.ok_or_else(|| EtcdError::invalid("etcdserver: given member URLs are invalid"))?;
     let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
-    if state.servers().any(|server| addresses.contains(&server.peer_addr.to_string().as_str())) {
-        return Err(failed_precondition("etcdserver: Peer URLs already exists"));
-    }
-    Err(failed_precondition(
-        "etcdserver: not capable: a server joins by itself, with a token: run \
-         `remora join-token --role server` and start the new agent with what it prints",
-    ))
+    let (host, port) = check_peer_urls(&state, &request.peer_ur_ls, None)?;
+    tracing::info!(
+        host,
+        port,
+        "member add: the server becomes a member when it starts with a token from \
+         `remora join-token --role server`"
+    );
+    let member = Member {
+        id: provisional::id(id_mask(&state), host, port),
+        peer_ur_ls: request.peer_ur_ls,
+        is_learner: request.is_learner,
+        ..Member::default()
+    };
+    let (header, mut members) = member_list(&ctx.frontend, &state);
+    members.push(member.clone());
+    Ok(MemberAddResponse { header, member: Some(member), members })
 }
 
 /// Removes a server, as `remora servers remove` does.
@@ -124,7 +166,8 @@ pub(super) async fn remove(
     request: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, EtcdError> {
     let frontend = &ctx.frontend;
-    let id = server(frontend, request.id).await?;
+    let state = frontend.cluster.read(Consistency::Linearizable).await?;
+    let id = find_server(&state, request.id).ok_or_else(not_found)?;
     admin_request(frontend, AdminRequest::RemoveServer(id), || {
         // etcd returns this error without a code.
         let text = "etcdserver: re-configuration failed due to not enough started members";
@@ -156,24 +199,18 @@ async fn admin_request(
     })
 }
 
-/// Accepts only the URLs that the server already has: a server advertises its own address.
+/// Validates new peer URLs. They take effect when the server restarts with them.
 pub(super) async fn update(
     ctx: CallContext,
     request: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, EtcdError> {
-    let frontend = &ctx.frontend;
-    server(frontend, request.id).await?;
-    let (header, members) = member_list(frontend, &frontend.cluster.snapshot());
-    let member = members.iter().find(|member| member.id == request.id).ok_or_else(not_found)?;
-    let known = |url: &String| {
-        let known = member.peer_ur_ls.iter().any(|known| address(known) == address(url));
-        known && address(url).is_some()
-    };
-    if request.peer_ur_ls.is_empty() || !request.peer_ur_ls.iter().all(known) {
-        return Err(failed_precondition(
-            "etcdserver: not capable: a server advertises its own address: set \
-             `cluster.advertise` in its config and start it again",
-        ));
+    let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
+    let id = find_server(&state, request.id).ok_or_else(not_found)?;
+    let (host, port) = check_peer_urls(&state, &request.peer_ur_ls, Some(id))?;
+    tracing::info!(server = %id, host, port, "member update: applies when the server restarts there");
+    let (header, mut members) = member_list(&ctx.frontend, &state);
+    if let Some(member) = members.iter_mut().find(|member| member.id == id_of(&state, id)) {
+        member.peer_ur_ls = request.peer_ur_ls;
     }
     Ok(MemberUpdateResponse { header, members })
 }
@@ -184,15 +221,20 @@ pub(super) async fn promote(
     request: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, EtcdError> {
     let frontend = &ctx.frontend;
-    let id = server(frontend, request.id).await?;
-    if frontend.cluster.cluster_status().voters.contains(&id) {
-        return Err(failed_precondition("etcdserver: can only promote a learner member"));
-    }
-    admin_request(frontend, AdminRequest::Promote(id), || {
+    let not_in_sync = || {
         let text = "etcdserver: can only promote a learner member which is in sync with leader";
         failed_precondition(text)
-    })
-    .await?;
+    };
+    let state = frontend.cluster.read(Consistency::Linearizable).await?;
+    let is_provisional = provisional::is_provisional(id_mask(&state), request.id);
+    let Some(id) = find_server(&state, request.id) else {
+        return Err(if is_provisional { not_in_sync() } else { not_found() });
+    };
+    // The leader may have promoted a new server already, which the tool that added it can't know.
+    if !is_provisional && frontend.cluster.cluster_status().voters.contains(&id) {
+        return Err(failed_precondition("etcdserver: can only promote a learner member"));
+    }
+    admin_request(frontend, AdminRequest::Promote(id), not_in_sync).await?;
     let (header, members) = member_list(frontend, &frontend.cluster.snapshot());
     Ok(MemberPromoteResponse { header, members })
 }

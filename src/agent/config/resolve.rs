@@ -135,7 +135,7 @@ fn etcd(section: &LimitsSection) -> Result<remora_etcd::Config, ConfigError> {
         return Err(ConfigError::setting("limits.txn_ops", message));
     }
     let request_limit = section.request.map_or(default.request_limit, |size| size.0);
-    Ok(remora_etcd::Config { request_limit, txn_ops })
+    Ok(remora_etcd::Config { request_limit, txn_ops, ..default })
 }
 
 /// Returns the paths of Consul's API that are blocked.

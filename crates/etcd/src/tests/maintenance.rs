@@ -212,13 +212,14 @@ async fn impossible_requests_have_etcds_errors() {
         assert!(same(&answer, expected), "{call} {body}: {answer:?}");
     }
     let add = r#"{"peerURLs":["http://127.0.0.1:1"],"isLearner":true}"#;
-    let (status, code, text) = refused(&api, "cluster/member/add", add).await;
-    assert_eq!((status, code), (400, 9));
-    assert!(text.contains("remora join-token --role server"), "{text}");
+    let (status, added) = ask(&api, "cluster/member/add", add).await;
+    assert_eq!((status, &added["members"][1]), (200, &added["member"]));
+    let promote = json!({"ID": added["member"]["ID"]}).to_string();
+    let (_, _, text) = refused(&api, "cluster/member/promote", &promote).await;
+    assert!(text.ends_with("in sync with leader"), "{text}");
     let elsewhere = r#"{"ID":"1","peerURLs":["http://127.0.0.1:1"]}"#;
-    let (status, code, text) = refused(&api, "cluster/member/update", elsewhere).await;
-    assert_eq!((status, code), (400, 9));
-    assert!(text.contains("cluster.advertise"), "{text}");
+    let (status, updated) = ask(&api, "cluster/member/update", elsewhere).await;
+    assert_eq!((status, &updated["members"][0]["peerURLs"]), (200, &json!(["http://127.0.0.1:1"])));
     let same_place = r#"{"ID":"1","peerURLs":["http://127.0.0.1:8300"]}"#;
     let (status, answer) = ask(&api, "cluster/member/update", same_place).await;
     assert_eq!((status, &answer["members"][0]["name"]), (200, &json!("n1")));
