@@ -14,6 +14,7 @@ COPY . .
 ARG REMORA_ORDER=yes
 RUN program=$(scripts/build) \
     && mkdir -p /image/data && mkdir -m 1777 /image/tmp \
+    && mkdir /image/bin && ln -s /remora /image/bin/etcd \
     && cp "$program" /image/remora
 
 FROM scratch
@@ -22,6 +23,15 @@ COPY --from=build /image/remora /remora
 COPY --from=build --chown=65534:65534 /image/data /var/lib/remora
 # `remora dev` keeps its data there.
 COPY --from=build --chown=65534:65534 /image/tmp /tmp
+# In place of etcd's image: its program, and the usual mount points of its data.
+COPY --from=build /image/bin /usr/local/bin
+COPY --from=build --chown=65534:65534 /image/data /bitnami/etcd
+COPY --from=build --chown=65534:65534 /image/data /data
+COPY --from=build --chown=65534:65534 /image/data /etcd
+COPY --from=build --chown=65534:65534 /image/data /etcd-data
+COPY --from=build --chown=65534:65534 /image/data /etcd_data
+COPY --from=build --chown=65534:65534 /image/data /var/etcd
+COPY --from=build --chown=65534:65534 /image/data /var/lib/etcd
 USER 65534:65534
 # HTTP (Consul's API, status), etcd's API, DNS, other agents
 EXPOSE 8500 2379 8600/udp 8600/tcp 8300
