@@ -24,14 +24,14 @@ use remora_net::ClientFiles;
 use super::{CliError, Result};
 use crate::units::human_bytes;
 use args::{Token, auth_headers};
-use endpoint::{Endpoint, parse_endpoint};
-use transport::TransportFailure;
 use user_login::UserLogin;
 
-pub(super) use args::ApiArgs;
+pub(super) use args::{ApiArgs, env_var, is_true, read_token_file};
+pub(super) use endpoint::{Endpoint, parse_endpoint};
 pub(super) use escape::{escape, escape_path, fits_in_url};
 pub(super) use line_stream::Lines;
 pub(super) use reply::Reply;
+pub(super) use transport::TransportFailure;
 pub(super) use visibility::Visibility;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -99,6 +99,13 @@ impl Api {
         self.exchange(self.request(method, path).await?.body(body)).await
     }
 
+    /// Sends a GET request for all data of a kind, whose size only the cluster's quota bounds.
+    pub(super) async fn get_all(&self, path: &str, timeout: Duration) -> Result<Reply> {
+        let request = self.request(Method::GET, path).await?.timeout(timeout);
+        let response = request.send().await.map_err(|error| self.failure(&error))?;
+        self.read_up_to(response, usize::MAX).await
+    }
+
     /// Sends a request and reads the response, whatever its status.
     async fn exchange(&self, request: RequestBuilder) -> Result<Reply> {
         self.read(request.send().await.map_err(|error| self.failure(&error))?).await
@@ -113,13 +120,17 @@ impl Api {
         Err(self.read(response).await?.error())
     }
 
-    async fn read(&self, mut response: Response) -> Result<Reply> {
+    async fn read(&self, response: Response) -> Result<Reply> {
+        self.read_up_to(response, limits::CLI_RESPONSE).await
+    }
+
+    async fn read_up_to(&self, mut response: Response, max: usize) -> Result<Reply> {
         let label = &self.endpoint.label;
         let mut reply = Reply::from_head(&response, label, self.has_token);
         while let Some(chunk) = response.chunk().await.map_err(|error| self.failure(&error))? {
             reply.body.extend_from_slice(&chunk);
-            if reply.body.len() > limits::CLI_RESPONSE {
-                let max = human_bytes(limits::CLI_RESPONSE as u64);
+            if reply.body.len() > max {
+                let max = human_bytes(max as u64);
                 let why = anyhow!("the response of {label} exceeds {max}: narrow the request");
                 return Err(why.into());
             }

@@ -41,10 +41,10 @@ pub use authorizer::{Authorizer, Caller, Denied, MissingPermission, RequiredPerm
 pub use catalog_rights::CatalogRights;
 pub use etcd_permissions::{Call, CallPermission};
 pub use initial_access::{AccessMismatch, InitialAccess, InitialAcl};
-pub use policy::RulesError;
+pub use policy::{RulesError, parse as parse_rules};
 pub use policy_check::check_rules;
 pub use route_permission::{Area, NameSource, RoutePermission};
-pub use rule::{Level, Resource};
+pub use rule::{Level, Resource, Rules};
 pub use user_commands::{BCRYPT_COST_MAX, PasswordHash, UserCommand, UserDecision, UserError};
 pub use users::{AuthSwitch, Kind, Permission, ROOT, Role, User, UserChange, UserTable};
 pub use visibility::Visibility;

@@ -30,7 +30,7 @@ use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
 use super::routes::Endpoint;
 
-pub use token::HIDDEN;
+pub use token::{HIDDEN, parse_rfc3339};
 
 /// The first feature level at which agents support auth methods.
 const AUTH_METHODS: u32 = 2;
@@ -122,11 +122,17 @@ fn id(text: &str, kind: &str) -> Result<AclId, ConsulError> {
 }
 
 /// Returns the id of the item to write: a new one, or on an update the id in the path, which the
-/// body may repeat.
-fn id_of(path: Option<&str>, given: &str, kind: &str) -> Result<AclId, ConsulError> {
+/// body may repeat. An imported item keeps its id.
+fn id_of(
+    call: &ConsulRequest<'_>,
+    path: Option<&str>,
+    given: &str,
+    kind: &str,
+) -> Result<AclId, ConsulError> {
     let lower = kind.to_ascii_lowercase();
     match path {
         None if given.is_empty() => Ok(draw()),
+        None if is_import(call) => id(given, &lower),
         None => {
             let why = format!("Bad request: Cannot specify the ID when creating a new {lower}");
             Err(ConsulError::bad(why))
@@ -136,6 +142,12 @@ fn id_of(path: Option<&str>, given: &str, kind: &str) -> Result<AclId, ConsulErr
             Err(ConsulError::bad(format!("Bad request: {kind} ID in URL and payload do not match")))
         }
     }
+}
+
+/// Returns whether the request creates a copy of an item of another cluster, which keeps the
+/// fields that clients cannot choose otherwise.
+pub fn is_import(call: &ConsulRequest<'_>) -> bool {
+    call.params.has("import")
 }
 
 /// Returns a random id, which also serves as a secret.

@@ -47,6 +47,7 @@ use agent::user_events::UserEvents;
 use blocking::cached_query::ResponseCache;
 use blocking::leader_loss::LeaderLossNotifier;
 
+pub use acl::{HIDDEN, parse_rfc3339};
 pub use attributes::{Attributes, NamedPort, RawLocality};
 pub use definition_file::{Definition, definitions, definitions_in};
 pub use http::decode::{DecodeError, UNKNOWN_KEY};

@@ -18,6 +18,7 @@ use remora_lifecycle::rng::Rng;
 use remora_model::{Folded, QueryId, limits};
 use remora_state::{Command, CommandRejected, Outcome, QueryRejected, QueryRow, State, Topic};
 
+use super::acl::is_import;
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
 use super::blocking::{self, Class, QueryIndex, View, respond};
 use super::catalog::json::HealthJson;
@@ -56,6 +57,9 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     check_write(&call)?;
     let body = whole(body, limits::HTTP_BODY).await?;
     let read = body::read(&body)?;
+    if is_import(&call) {
+        return import(&call, read).await;
+    }
     if !read.id.is_empty() {
         return Err(ConsulError::internal("ID must be empty when creating a new prepared query"));
     }
@@ -70,6 +74,21 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         }
     }
     Err(ConsulError::internal("cannot find an unused id for the prepared query"))
+}
+
+/// Creates a query with the id that it has in another cluster. An id takes precedence over the
+/// name of another query, so only a caller who manages ACLs may choose one.
+async fn import(call: &ConsulRequest<'_>, read: body::RawQuery) -> HttpResult {
+    let state = call.frontend.cluster.snapshot();
+    let permission = RequiredPermission::Rule(Resource::Acl, "", Level::Write);
+    if state.acl().enabled() {
+        state.authorize(&call.requester.caller, permission)?;
+    }
+    let id = known(&read.id)?;
+    let mut def = read.check(state.identity().level)?;
+    def.id = id;
+    call.propose(Command::QueryPut { def, new: true }).await?;
+    Ok(response::json(&Created { id: id.to_string() }, call.pretty()))
 }
 
 /// Handles `/v1/query/:id`, with `execute` and `explain` below it.

@@ -1,7 +1,7 @@
 //! The flags and environment variables that select an agent and authenticate to it.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 use http::header::AUTHORIZATION;
@@ -44,7 +44,7 @@ pub(in crate::cli) struct ApiArgs {
 
 /// Returns an environment variable without surrounding space and quotes. An empty one counts as
 /// unset.
-pub(super) fn env_var(name: &str) -> Option<String> {
+pub(in crate::cli) fn env_var(name: &str) -> Option<String> {
     let value = std::env::var(name).ok()?;
     Some(bare(&value).to_owned()).filter(|value| !value.is_empty())
 }
@@ -54,8 +54,26 @@ fn secret_in(text: &str) -> &str {
     text.lines().find_map(|line| line.strip_prefix("SecretID:")).map_or(text, str::trim)
 }
 
+/// Reads the token in a file. `from` is the flag or variable that has the path.
+pub(in crate::cli) fn read_token_file(from: &str, file: &Path) -> Result<String> {
+    let bytes = std::fs::read(file);
+    let bytes = bytes.with_context(|| format!("{from}: cannot read {}", file.display()));
+    let bytes = bytes.map_err(CliError::usage)?;
+    let text = decode_text(&bytes);
+    let text = text.ok_or_else(|| anyhow!("{from}: {}: the file is not text", file.display()));
+    Ok(bare(secret_in(&text.map_err(CliError::usage)?)).to_owned())
+}
+
+/// Looks up an environment variable.
+type Environment = fn(&str) -> Option<String>;
+
 /// Returns the file from the flag, or else from the first variable that is set.
-fn named_file(flag: &str, given: Option<&PathBuf>, variables: [&str; 2]) -> Option<NamedFile> {
+fn named_file(
+    env_var: Environment,
+    flag: &str,
+    given: Option<&PathBuf>,
+    variables: [&str; 2],
+) -> Option<NamedFile> {
     let from = |name: &str| env_var(name).map(|value| (name.to_owned(), PathBuf::from(value)));
     let given = given.map(|file| (flag.to_owned(), file.clone()));
     given.or_else(|| variables.into_iter().find_map(from))
@@ -66,15 +84,24 @@ type NamedFile = (String, PathBuf);
 
 impl ApiArgs {
     pub(in crate::cli) fn open(&self) -> Result<Api> {
+        self.open_in(env_var)
+    }
+
+    /// Ignores the `CONSUL_*` variables, for a command in which they describe a real Consul.
+    pub(in crate::cli) fn open_beside_consul(&self) -> Result<Api> {
+        self.open_in(|name| env_var(name).filter(|_| !name.starts_with("CONSUL_")))
+    }
+
+    fn open_in(&self, env_var: Environment) -> Result<Api> {
         let address = self
             .http_addr
             .clone()
             .or_else(|| env_var("REMORA_HTTP_ADDR"))
             .or_else(|| env_var("CONSUL_HTTP_ADDR"))
             .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
-        let files = self.client_files().map_err(|error| CliError::usage(anyhow!(error)))?;
+        let files = self.client_files(env_var).map_err(|error| CliError::usage(anyhow!(error)))?;
         let ssl = env_var("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
-        let token = self.resolve_token()?;
+        let token = self.resolve_token(env_var)?;
         let user = if token.is_none() { UserLogin::from_environment()? } else { None };
         let api = Api::open(&address, ssl, &files, token.as_ref())?;
         Ok(Api { has_token: api.has_token || user.is_some(), user, ..api })
@@ -97,7 +124,7 @@ impl ApiArgs {
 
     /// Returns the token. Flags take precedence over the environment, and a token over a token
     /// file.
-    fn resolve_token(&self) -> Result<Option<Token>> {
+    fn resolve_token(&self, env_var: Environment) -> Result<Option<Token>> {
         let token = |from: &str, text: &str| {
             let token = Token { from: from.to_owned(), secret: bare(text).to_owned() };
             Some(token).filter(|token| !token.secret.is_empty())
@@ -114,24 +141,21 @@ impl ApiArgs {
             }
         }
         let variables = ["REMORA_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE"];
-        let Some((from, file)) = named_file("--token-file", given, variables) else {
+        let Some((from, file)) = named_file(env_var, "--token-file", given, variables) else {
             return Ok(None);
         };
-        let bytes = std::fs::read(&file);
-        let bytes = bytes.with_context(|| format!("{from}: cannot read {}", file.display()));
-        let bytes = bytes.map_err(CliError::usage)?;
-        let text = decode_text(&bytes);
-        let text = text.ok_or_else(|| anyhow!("{from}: {}: the file is not text", file.display()));
-        Ok(token(&from, secret_in(&text.map_err(CliError::usage)?)))
+        Ok(token(&from, &read_token_file(&from, &file)?))
     }
 
-    fn client_files(&self) -> std::result::Result<ClientFiles, String> {
+    fn client_files(&self, env_var: Environment) -> std::result::Result<ClientFiles, String> {
         let ca = self.ca_file.as_ref();
-        let ca = named_file("--ca-file", ca, ["REMORA_CACERT", "CONSUL_CACERT"]);
+        let ca = named_file(env_var, "--ca-file", ca, ["REMORA_CACERT", "CONSUL_CACERT"]);
         let cert = self.cert_file.as_ref();
-        let cert = named_file("--cert-file", cert, ["REMORA_CLIENT_CERT", "CONSUL_CLIENT_CERT"]);
+        let cert =
+            named_file(env_var, "--cert-file", cert, ["REMORA_CLIENT_CERT", "CONSUL_CLIENT_CERT"]);
         let key = self.key_file.as_ref();
-        let key = named_file("--key-file", key, ["REMORA_CLIENT_KEY", "CONSUL_CLIENT_KEY"]);
+        let key =
+            named_file(env_var, "--key-file", key, ["REMORA_CLIENT_KEY", "CONSUL_CLIENT_KEY"]);
         let pair = match (cert, key) {
             (None, None) => None,
             (Some(cert), Some(key)) => Some([cert, key]),
@@ -163,6 +187,6 @@ pub(super) fn auth_headers(token: Option<&Token>) -> Result<HeaderMap> {
 }
 
 /// Returns whether Consul's clients parse the value as true.
-fn is_true(value: &str) -> bool {
+pub(in crate::cli) fn is_true(value: &str) -> bool {
     ["1", "t", "true"].iter().any(|word| value.eq_ignore_ascii_case(word))
 }

@@ -6,17 +6,17 @@ const DEFAULT_PORT: u16 = 8500;
 
 /// The parsed address of an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Endpoint {
+pub(in crate::cli) struct Endpoint {
     /// The base URL, without a trailing slash.
-    pub(super) base: String,
+    pub(in crate::cli) base: String,
     /// The address as error messages show it.
-    pub(super) label: String,
-    pub(super) socket: Option<PathBuf>,
+    pub(in crate::cli) label: String,
+    pub(in crate::cli) socket: Option<PathBuf>,
 }
 
 /// Parses `host:port`, with or without a scheme, or `unix:/path`. If `ssl` is true, the default
 /// scheme is https.
-pub(super) fn parse_endpoint(address: &str, ssl: bool) -> Result<Endpoint, String> {
+pub(in crate::cli) fn parse_endpoint(address: &str, ssl: bool) -> Result<Endpoint, String> {
     let Some(path) = address.trim().strip_prefix("unix:") else {
         let base = base(address, if ssl { "https" } else { "http" })?;
         return Ok(Endpoint { label: base.clone(), base, socket: None });

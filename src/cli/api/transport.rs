@@ -7,7 +7,7 @@ use remora_net::{is_not_http, is_not_tls, tls_error_text};
 
 /// Why a request got no response.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum TransportFailure {
+pub(in crate::cli) enum TransportFailure {
     Unresolved,
     Connect(ErrorKind),
     NotTls,
@@ -23,7 +23,7 @@ pub(super) enum TransportFailure {
 }
 
 impl TransportFailure {
-    pub(super) fn classify(error: &reqwest::Error) -> TransportFailure {
+    pub(in crate::cli) fn classify(error: &reqwest::Error) -> TransportFailure {
         let causes = || std::iter::successors(error.source(), |&cause| cause.source());
         if is_not_tls(error) {
             return TransportFailure::NotTls;

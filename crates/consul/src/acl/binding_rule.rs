@@ -9,7 +9,7 @@ use remora_auth_method::{Config, rule_error};
 use remora_cluster::Consistency;
 use remora_model::Index;
 
-use super::{change, delete, fields, id, id_of, listed, read, shown, undecoded};
+use super::{change, delete, fields, id, id_of, is_import, listed, read, shown, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::ConsulError;
@@ -96,11 +96,11 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
     let has_variables = has_bind_vars(&mut fields).map_err(wrong)?;
     fields.skip(&["CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
-    if path.is_none() && !given.is_empty() {
+    if path.is_none() && !given.is_empty() && !is_import(call) {
         let why = "Bad request: BindingRule ID in URL and payload do not match";
         return Err(ConsulError::bad(why));
     }
-    let id = id_of(path, &given, KIND)?;
+    let id = id_of(call, path, &given, KIND)?;
     // The rule is checked against its auth method, which this agent's own state may lack.
     let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
     let known = state.acl().auth_methods();

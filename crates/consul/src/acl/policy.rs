@@ -62,7 +62,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let datacenters = fields.strings(&["Datacenters"]).map_err(wrong)?;
     fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
-    let id = id_of(path, &given, KIND)?;
+    let id = id_of(call, path, &given, KIND)?;
     links::check_datacenters(call, &datacenters)?;
     let new = path.is_none();
     let put = PolicyPut { id, new, name, description, text: text.into(), datacenters };

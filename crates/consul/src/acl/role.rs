@@ -68,7 +68,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let links = links::take(&mut fields, call, call.frontend.cluster.snapshot().acl(), KIND)?;
     fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
-    let id = id_of(path, &given, KIND)?;
+    let id = id_of(call, path, &given, KIND)?;
     let put = RolePut { id, new: path.is_none(), name, description, links };
     let AclRow::Role(role) = change(call, AclCommand::RolePut(put)).await? else {
         return Err(ConsulError::internal(format!("unexpected outcome of writing role {id}")));

@@ -8,15 +8,15 @@ use futures::{StreamExt as _, stream};
 use http::Method;
 
 use remora_access::{
-    ANONYMOUS, ANONYMOUS_SECRET, AclCommand, AclRow, AclToken, AclTokenPut, Level, Links,
-    RequiredPermission, Resource, SecretId,
+    ANONYMOUS, ANONYMOUS_SECRET, AclCommand, AclRow, AclToken, AclTokenPut, AuthMethodCommand,
+    Level, Links, RequiredPermission, Resource, SecretId,
 };
 use remora_go::duration;
 use remora_model::{AclId, limits};
 use remora_state::{Outcome, State};
 
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};
-use super::{change, delete, draw, fields, id, links, missing, read, shown, undecoded};
+use super::{change, delete, draw, fields, id, is_import, links, missing, read, shown, undecoded};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult, whole};
@@ -39,6 +39,8 @@ struct TokenRequest {
     /// The requested TTL in nanoseconds. `ends` is the alternative: an expiration time.
     ttl: i64,
     ends: String,
+    /// The auth method whose login created the token. Only an import can set it.
+    auth_method: String,
 }
 
 /// Lists all tokens, or those that match one filter.
@@ -152,7 +154,11 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
         }
     };
     let created = now();
+    let is_copy = path.is_none() && is_import(call);
     let (secret, ttl) = match path {
+        None if is_copy => {
+            (Some(imported_secret(&wanted.secret)?), remaining_ttl(&wanted.ends, created)?)
+        }
         None => {
             let secret = own_secret(&wanted.secret)?;
             (Some(secret), requested_ttl(wanted.ttl, &wanted.ends, created)?)
@@ -172,7 +178,13 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
         created,
         ttl,
     };
-    respond(call, AclCommand::TokenPut(put), secret).await
+    let command = if is_copy && !wanted.auth_method.is_empty() {
+        let method = wanted.auth_method.into();
+        AclCommand::AuthMethod(AuthMethodCommand::Login { method, token: Box::new(put) })
+    } else {
+        AclCommand::TokenPut(put)
+    };
+    respond(call, command, secret).await
 }
 
 async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResult {
@@ -262,6 +274,24 @@ fn own_secret(given: &str) -> Result<Arc<str>, ConsulError> {
     }
 }
 
+/// Returns the secret of an imported token. Consul takes any text for legacy tokens and for the
+/// management token in its config.
+fn imported_secret(given: &str) -> Result<Arc<str>, ConsulError> {
+    if ["", HIDDEN, ANONYMOUS_SECRET].contains(&given) || given.len() > limits::ACCESS_TOKEN {
+        return Err(ConsulError::bad("Bad request: Invalid Token: SecretID cannot be imported"));
+    }
+    Ok(given.into())
+}
+
+/// Returns the time until an imported token expires. The bounds for new tokens do not apply.
+fn remaining_ttl(time: &str, created: u64) -> Result<Option<Duration>, ConsulError> {
+    if time.is_empty() {
+        return Ok(None);
+    }
+    let created = UNIX_EPOCH + Duration::from_nanos(created);
+    Ok(Some(date(time)?.duration_since(created).unwrap_or_default()))
+}
+
 fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
@@ -283,9 +313,10 @@ fn wanted(
     let ends = if ends == "0001-01-01T00:00:00Z" { String::new() } else { ends };
     let links = links::take(&mut fields, call, state.acl(), KIND)?;
     let roles = links::roles(&mut fields, state.acl())?;
-    fields.skip(&["CreateTime", "Hash", "CreateIndex", "ModifyIndex", "AuthMethod"]);
+    let auth_method = fields.string(&["AuthMethod"]).map_err(wrong)?;
+    fields.skip(&["CreateTime", "Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
-    Ok(TokenRequest { accessor, secret, description, links, roles, local, ttl, ends })
+    Ok(TokenRequest { accessor, secret, description, links, roles, local, ttl, ends, auth_method })
 }
 
 impl TokenRequest {
@@ -320,7 +351,8 @@ fn date(text: &str) -> Result<SystemTime, ConsulError> {
     })
 }
 
-fn parse_rfc3339(text: &str) -> Option<SystemTime> {
+/// Parses an RFC 3339 time with any offset.
+pub fn parse_rfc3339(text: &str) -> Option<SystemTime> {
     let (local, zone) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
     let Some(offset) = zone.strip_prefix(['+', '-']) else {
         return humantime::parse_rfc3339_weak(text).ok();

@@ -1,0 +1,121 @@
+//! Writes changes of keys in transactions that are within the agent's limits.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::{Method, StatusCode};
+use serde_json::json;
+
+use remora_model::limits;
+
+use super::super::target::{Settings, Target};
+use super::Change;
+use crate::cli::Result;
+use crate::cli::api::{escape_path, fits_in_url};
+use crate::cli::progress::{Progress, Unit};
+use crate::units::human_bytes;
+
+/// Number of transactions in flight, so that the cluster commits several with one disk sync.
+const CONCURRENCY: usize = 8;
+/// Upper bound of the JSON around the key and the value of one operation.
+const OPERATION_OVERHEAD: usize = 128;
+
+/// Returns the size of a change in a transaction, at most.
+fn encoded_size(change: &Change) -> usize {
+    let value = change.entry.as_ref().map_or(0, |entry| entry.value.len());
+    OPERATION_OVERHEAD + json!(change.key).to_string().len() + value.div_ceil(3) * 4
+}
+
+/// Returns the reason and the remedy if the agent would refuse the change for its size.
+pub(super) fn check_size(change: &Change, settings: &Settings) -> std::result::Result<(), String> {
+    let Change { key, entry: Some(entry), .. } = change else { return Ok(()) };
+    let size = |bytes: usize| human_bytes(bytes as u64);
+    if key.len() > limits::KEY {
+        let start: String = key.chars().take(40).collect();
+        return Err(format!("key {start}... has a name of more than {}", size(limits::KEY)));
+    }
+    if entry.value.len() > settings.max_value {
+        return Err(format!("key {key} has {}: raise `limits.value`", size(entry.value.len())));
+    }
+    let encoded = encoded_size(change);
+    if encoded > settings.max_txn && (!fits_in_url(key) || key.starts_with('/')) {
+        return Err(format!(
+            "key {key} needs a transaction of {}: raise `limits.txn`",
+            size(encoded)
+        ));
+    }
+    Ok(())
+}
+
+/// Splits changes into transactions. A change that exceeds `max_bytes` is alone in its batch.
+fn batches(mut changes: &[Change], max_bytes: usize) -> impl Iterator<Item = &[Change]> {
+    std::iter::from_fn(move || {
+        let mut total = 0;
+        let fitting = changes.iter().take(limits::TXN_OPS).take_while(|change| {
+            total += encoded_size(change);
+            total <= max_bytes
+        });
+        let (batch, rest) = changes.split_at_checked(fitting.count().max(1))?;
+        changes = rest;
+        Some(batch)
+    })
+}
+
+/// Applies the changes, and returns the keys that it left alone because a client of Remora has
+/// written them since they were read.
+pub(in crate::cli::import::consul) async fn apply(
+    target: &Target,
+    changes: &[Change],
+) -> Result<Vec<String>> {
+    let progress = Progress::new("copying", Unit::Keys, Some(changes.len() as u64));
+    let writes =
+        batches(changes, target.settings.max_txn).map(|batch| write(target, batch, &progress));
+    stream::iter(writes).buffer_unordered(CONCURRENCY).try_concat().await
+}
+
+/// Writes a batch. It is halved if it fails for one key, or exceeds a lowered `limits.txn_ops`.
+async fn write(target: &Target, batch: &[Change], progress: &Progress) -> Result<Vec<String>> {
+    let mut pending = vec![batch];
+    let mut contended = Vec::new();
+    while let Some(part) = pending.pop() {
+        let reply = match part {
+            // Base64 makes a value near the limit too large for a transaction.
+            [change @ Change { key, entry: Some(entry), expected_index }]
+                if encoded_size(change) > target.settings.max_txn =>
+            {
+                let key = escape_path(key);
+                let path = format!("/v1/kv/{key}?cas={expected_index}&flags={}", entry.flags);
+                target.api.send(Method::PUT, &path, entry.value.clone()).await?
+            }
+            _ => target.api.send(Method::PUT, "/v1/txn", transaction(part)?).await?,
+        };
+        let is_conflict = reply.status == StatusCode::CONFLICT;
+        let text = || String::from_utf8_lossy(&reply.body);
+        match part {
+            [_, _, ..] if is_conflict || reply.status == StatusCode::PAYLOAD_TOO_LARGE => {
+                let (first, second) = part.split_at(part.len() / 2);
+                pending.extend([second, first]);
+            }
+            [change]
+                if reply.body.trim_ascii() == b"false"
+                    || is_conflict && text().contains("stale") =>
+            {
+                contended.push(change.key.clone());
+            }
+            _ => drop(reply.success()?),
+        }
+    }
+    progress.add(batch.len());
+    Ok(contended)
+}
+
+fn transaction(changes: &[Change]) -> Result<Vec<u8>> {
+    let operation = |Change { key, entry, expected_index }: &Change| match entry {
+        Some(entry) => json!({ "KV": {
+            "Verb": "cas", "Key": key, "Index": expected_index,
+            "Value": STANDARD.encode(&entry.value), "Flags": entry.flags,
+        } }),
+        None => json!({ "KV": { "Verb": "delete-cas", "Key": key, "Index": expected_index } }),
+    };
+    Ok(serde_json::to_vec(&changes.iter().map(operation).collect::<Vec<_>>())?)
+}

@@ -1,0 +1,85 @@
+//! The Remora cluster that receives an import: its settings, and what stops an import.
+
+use anyhow::anyhow;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cli::Result;
+use crate::cli::api::Api;
+use crate::cli::output::printable;
+use crate::units::count;
+
+/// Maximum number of names in a refusal.
+const MAX_NAMES: usize = 10;
+
+/// The settings of an agent that an import depends on. Consul and Remora report them alike.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Settings {
+    #[serde(rename = "Datacenter")]
+    pub(super) datacenter: String,
+    #[serde(rename = "ACLsEnabled")]
+    pub(super) has_acls: bool,
+    #[serde(rename = "KVMaxValueSize")]
+    pub(super) max_value: usize,
+    #[serde(rename = "TxnMaxReqLen")]
+    pub(super) max_txn: usize,
+}
+
+pub(super) struct Target {
+    pub(super) api: Api,
+    pub(super) settings: Settings,
+    pub(super) allows_by_default: bool,
+    pub(super) node_id: Value,
+}
+
+impl Target {
+    pub(super) fn connect(api: Api) -> Result<Target> {
+        // Consul has no such route, so this also stops an import into Consul.
+        let acl: Value = api.get("/admin/acl")?.success()?.json()?;
+        let agent: Value = api.get("/v1/agent/self")?.success()?.json()?;
+        Ok(Target {
+            settings: Settings::deserialize(field(&agent, "/DebugConfig"))?,
+            allows_by_default: field(&acl, "/default_policy") == "allow",
+            node_id: field(&agent, "/Config/NodeID").clone(),
+            api,
+        })
+    }
+}
+
+/// Returns the value at a JSON pointer, or null.
+pub(super) fn field<'a>(value: &'a Value, pointer: &str) -> &'a Value {
+    value.pointer(pointer).unwrap_or(&Value::Null)
+}
+
+/// What the plans have found that stops the import before its first change.
+#[derive(Debug, Default)]
+pub(super) struct Obstacles {
+    /// The names of what Remora has with other content. `--force` overwrites these.
+    pub(super) conflicts: Vec<String>,
+    /// What no flag overrides, each with its cause and remedy.
+    pub(super) refusals: Vec<String>,
+}
+
+impl Obstacles {
+    pub(super) fn check(&self, force: bool) -> Result {
+        if !self.refusals.is_empty() {
+            return Err(anyhow!("nothing was imported:{}", lines(&self.refusals)).into());
+        }
+        if self.conflicts.is_empty() || force {
+            return Ok(());
+        }
+        Err(anyhow!(
+            "nothing was imported: Remora has {} with other content, which --force overwrites:{}",
+            count(self.conflicts.len(), "item"),
+            lines(&self.conflicts)
+        )
+        .into())
+    }
+}
+
+fn lines(items: &[String]) -> String {
+    let shown = items.iter().take(MAX_NAMES).map(|item| format!("\n  {}", printable(item)));
+    let more = items.len().saturating_sub(MAX_NAMES);
+    shown.chain((more > 0).then(|| format!("\n  and {more} more"))).collect()
+}
