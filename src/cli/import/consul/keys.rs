@@ -211,7 +211,7 @@ pub(super) async fn plan(
 async fn check_quota(target: &Target, plan: &Plan, present: &Keys) -> Result<Option<String>> {
     let reply = target.api.send(http::Method::GET, "/admin/servers", Vec::new()).await?;
     let servers: serde_json::Value = reply.success()?.json()?;
-    let quota = field(&servers, "/settings/quota").as_u64().unwrap_or(u64::MAX);
+    let quota = field(&servers, "/quota").as_u64().unwrap_or(u64::MAX);
     // An overwritten value stays in the history, so it frees nothing.
     let added =
         plan.changes.iter().filter_map(|change| Some((&change.key, change.entry.as_ref()?)));

@@ -1,0 +1,182 @@
+//! Copies ACL objects and prepared queries: reads both sides, plans, writes and compares.
+
+mod read;
+mod rights;
+mod select;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::Method;
+use serde_json::Value;
+
+use super::client::Consul;
+use super::items::{Action, Item, Kind, Present};
+use super::target::{Obstacles, Target};
+use crate::cli::api::{Reply, escape};
+use crate::cli::import::report::Report;
+use crate::cli::{Result, error_message};
+use read::Side;
+pub(super) use rights::check_access;
+use select::{Selection, select};
+
+/// Number of requests for single items that are in flight.
+const CONCURRENCY: usize = 16;
+
+/// What is copied, and from which datacenter.
+pub(super) struct Scope {
+    kinds: Vec<Kind>,
+    datacenter: String,
+}
+
+pub(super) struct Plan {
+    writes: Vec<(Item, Action)>,
+}
+
+/// Why Remora has rejected items, by kind and id.
+pub(super) type Rejections = BTreeMap<(Kind, String), String>;
+
+async fn read_both(
+    consul: &Consul,
+    target: &Target,
+    scope: &Scope,
+) -> Result<(Selection, Vec<Item>)> {
+    // Remora first: a token that expires between both reads is then missing from neither.
+    let present = Side::Remora(target).read(&scope.kinds).await?;
+    let source = Side::Consul(consul).read(&scope.kinds).await?;
+    Ok((select(source, &scope.datacenter, &target.settings.datacenter), present))
+}
+
+pub(super) async fn plan(
+    consul: &Consul,
+    target: &Target,
+    scope: &Scope,
+    force: bool,
+    obstacles: &mut Obstacles,
+    report: &mut Report,
+) -> Result<Plan> {
+    let (selection, items) = read_both(consul, target, scope).await?;
+    let present = Present::new(&items);
+    let own = if scope.kinds.contains(&Kind::Token) {
+        Side::Remora(target).own_token().await?
+    } else {
+        None
+    };
+    let is_own = |id: &str| own.as_ref().is_some_and(|own| own.id == id);
+    for (item, reason) in &selection.left_out {
+        if item.is_anonymous() {
+            obstacles.refusals.push(format!("the anonymous token cannot be copied: {reason}"));
+        } else if item.kind == Kind::Token && present.find(item).is_some() {
+            let label = item.label();
+            obstacles
+                .refusals
+                .push(format!("delete {label} in Remora: it is outdated, and {reason}"));
+        }
+        report.skip(item.label(), reason);
+    }
+    let matched = selection.copied.iter().filter_map(|item| present.find(item));
+    let matched: BTreeSet<_> = matched.map(|item| (item.kind, &item.id)).collect();
+    let extra = items.iter().filter(|item| !matched.contains(&(item.kind, &item.id)));
+    for item in extra.filter(|item| !item.is_builtin() && !is_own(&item.id)) {
+        report.skip(item.label(), "only Remora has it: delete it if it was deleted in Consul");
+    }
+
+    let mut writes = Vec::new();
+    let mut unchanged = Vec::new();
+    for item in selection.copied {
+        let action = match present.action(&item) {
+            // Whether the token of a query has changed is unknown.
+            Action::Keep(id) if force && !item.text("Token").is_empty() => Action::Update(id),
+            action => action,
+        };
+        match &action {
+            Action::Keep(_) => {
+                unchanged.push(item.kind);
+                continue;
+            }
+            Action::Update(id) | Action::Replace(id) if is_own(id) => {
+                let label = item.label();
+                obstacles
+                    .refusals
+                    .push(format!("{label} would change this command's token: use another"));
+            }
+            Action::Update(_) | Action::Replace(_) => obstacles.conflicts.push(item.label()),
+            Action::Create | Action::Fill => {}
+        }
+        writes.push((item, action));
+    }
+    for &kind in &scope.kinds {
+        let copied = writes.iter().filter(|(item, _)| item.kind == kind).count();
+        report.tally(kind.words().1, copied, unchanged.iter().filter(|of| **of == kind).count());
+    }
+    Ok(Plan { writes })
+}
+
+/// Writes the items, kind by kind.
+pub(super) async fn apply(target: &Target, plan: &Plan) -> Result<Rejections> {
+    let mut rejections = Rejections::new();
+    for kind in Kind::ACLS.into_iter().chain([Kind::Query]) {
+        let writes = plan.writes.iter().filter(|(item, _)| item.kind == kind);
+        let writes = writes
+            .map(async |(item, action)| Result::Ok((item, write(target, item, action).await?)));
+        let replies: Vec<_> = stream::iter(writes).buffered(CONCURRENCY).try_collect().await?;
+        for (item, reply) in replies {
+            let Err(failure) = reply.success() else { continue };
+            // Tokens would be linked to an older policy or role of that name.
+            if matches!(kind, Kind::Policy | Kind::Role) {
+                return Err(failure.with_hint(Some(format!("stopped at {}", item.label()))));
+            }
+            // A login by a method that lacks a rule could lack a policy that denies.
+            if kind == Kind::Rule {
+                delete(target, Kind::Method, item.text("AuthMethod")).await?;
+            }
+            rejections.insert((kind, item.id.clone()), error_message(&failure.error));
+        }
+    }
+    Ok(rejections)
+}
+
+async fn write(target: &Target, item: &Item, action: &Action) -> Result<Reply> {
+    let route = item.kind.routes().0;
+    let mut body = item.body.clone();
+    let (method, path) = match action {
+        Action::Update(id) | Action::Keep(id) => (Method::PUT, format!("{route}/{}", escape(id))),
+        Action::Fill => (Method::PUT, format!("{route}/{}", item.id)),
+        Action::Create | Action::Replace(_) => {
+            body.insert(item.kind.id_field().to_owned(), Value::from(item.id.as_str()));
+            let method = if item.kind == Kind::Query { Method::POST } else { Method::PUT };
+            (method, format!("{route}?import"))
+        }
+    };
+    if let Action::Replace(id) = action {
+        delete(target, item.kind, id).await?;
+    }
+    target.api.send(method, &path, serde_json::to_vec(&body)?).await
+}
+
+async fn delete(target: &Target, kind: Kind, id: &str) -> Result {
+    let path = format!("{}/{}", kind.routes().0, escape(id));
+    target.api.send(Method::DELETE, &path, Vec::new()).await?.success().map(drop)
+}
+
+/// Reads both sides again, and reports the items that differ.
+pub(super) async fn compare(
+    consul: &Consul,
+    target: &Target,
+    scope: &Scope,
+    rejections: &Rejections,
+    report: &mut Report,
+) -> Result {
+    let (selection, items) = read_both(consul, target, scope).await?;
+    let present = Present::new(&items);
+    for item in selection.copied {
+        if !matches!(present.action(&item), Action::Keep(_)) {
+            let reason = rejections.get(&(item.kind, item.id.clone())).map_or(
+                "it changed during the import, or depends on an item that Remora rejected",
+                String::as_str,
+            );
+            report.differ(item.label(), reason);
+        }
+    }
+    Ok(())
+}
