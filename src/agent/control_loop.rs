@@ -26,11 +26,18 @@ pub struct ConfigSource {
     watch: Option<ConfigWatch>,
 }
 
+fn log_warnings(file: &File) {
+    for warning in &file.warnings {
+        tracing::warn!("{warning}");
+    }
+}
+
 impl ConfigSource {
     /// Loads the config. Returns it with its source.
     pub fn load(origin: Origin, flags: Flags) -> Result<(ConfigSource, File), ConfigError> {
         let watch = flags.sidecar.then(|| ConfigWatch::new(&origin, &flags));
         let file = origin.load()?;
+        log_warnings(&file);
         Ok((ConfigSource { origin: Some(origin), file: file.clone(), flags, watch }, file))
     }
 
@@ -142,6 +149,7 @@ impl Agent {
         source: &ConfigSource,
     ) -> Result<String, String> {
         let file = origin.load().map_err(|error| error.to_string())?;
+        log_warnings(&file);
         let flags = Flags {
             // Standard input was read at the start. The address stays, even if the host's has
             // changed.
@@ -195,7 +203,7 @@ fn keys_changed(old: &File, new: &File) -> Vec<&'static str> {
     let keys = compare!(
         node, node_id, data_dir, datacenter, meta, locality, role, cluster, limits, sessions, acl,
         etcd, http, dns, traces, exec_checks, run;
-        reloaded: services, service_dir, upstreams, templates, files, reloads
+        reloaded: services, service_dir, upstreams, templates, files, reloads, warnings
     );
     keys.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| key).collect()
 }

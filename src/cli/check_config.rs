@@ -21,6 +21,9 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result {
     let file = config::load(&args.file).map_err(CliError::usage)?;
+    for warning in &file.warnings {
+        note!("remora: warning: {warning}");
+    }
     let invalid = |error: Error| CliError::usage(error.context(args.file.display().to_string()));
     let resolved = resolve(file).map_err(|error| invalid(error.into()))?;
     if let Some(files) = &resolved.http.tls {

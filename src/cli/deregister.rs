@@ -54,7 +54,8 @@ fn service_ids(file: &Path) -> Result<Vec<String>> {
         Definition::Service(def, _) => Some(def.id.to_string()),
         Definition::Check(_) => None,
     };
-    let ids: Vec<String> = register::read_definitions(file)?.into_iter().filter_map(id).collect();
+    let ids: Vec<String> =
+        register::read_definitions(file)?.definitions.into_iter().filter_map(id).collect();
     if ids.is_empty() {
         return Err(CliError::usage(anyhow!("{}: defines no service", file.display())));
     }

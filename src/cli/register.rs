@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use remora_consul::Definition;
+use remora_consul::{Definition, DefinitionFile};
 use remora_model::{
     CheckDef, CheckKind, Locality, NamedPort, ServiceDef, Target, TlsTarget, given_meta, limits,
 };
@@ -39,21 +39,25 @@ pub(super) struct Args {
 }
 
 /// Reads the definitions in a file. A file without any is an error.
-pub(super) fn read_definitions(file: &Path) -> Result<Vec<Definition>> {
+pub(super) fn read_definitions(file: &Path) -> Result<DefinitionFile> {
     let bytes = read_file(file, limits::HTTP_BODY)?;
     let text = config::decode(file, &bytes).map_err(CliError::usage)?;
-    let definitions = config::parse_definitions(file, &text).map_err(CliError::usage)?;
-    if definitions.is_empty() {
+    let parsed = config::parse_definitions(file, &text).map_err(CliError::usage)?;
+    if parsed.definitions.is_empty() {
         let why = format!("{}: defines no service and no check", file.display());
         return Err(CliError::usage(anyhow::Error::msg(why)));
     }
-    Ok(definitions)
+    Ok(parsed)
 }
 
 pub(super) fn run(args: &Args) -> Result {
     let mut definitions = Vec::from_iter(args.service.definition()?);
     for file in args.file.iter().chain(&args.files) {
-        definitions.extend(read_definitions(file)?);
+        let parsed = read_definitions(file)?;
+        for upstream in parsed.dropped_upstreams {
+            note!("remora: warning: {}: {upstream}", file.display());
+        }
+        definitions.extend(parsed.definitions);
     }
     let api = args.common.api.open()?;
     let existing = local_catalog::instances(&api).unwrap_or_default();
@@ -214,8 +218,8 @@ mod tests {
     use super::*;
 
     fn sent(file: &str, text: &str) -> Value {
-        let definitions = config::parse_definitions(Path::new(file), text).expect("a definition");
-        match &definitions[..] {
+        let parsed = config::parse_definitions(Path::new(file), text).expect("a definition");
+        match &parsed.definitions[..] {
             [Definition::Service(def, checks)] => service(def, checks),
             other => panic!("{other:?} is not one service"),
         }

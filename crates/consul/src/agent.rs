@@ -162,12 +162,15 @@ fn content_hash(row: &InstanceRow, datacenter: &str) -> String {
 pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     params::no_namespace(&call.params)?;
     let body = whole(body, limits::HTTP_BODY).await?;
-    let (def, checks) = definition::service(&body)?;
+    let (def, checks, dropped_upstreams) = definition::service(&body)?;
     let replace = call.params.get("replace-existing-checks");
     let replace = replace.is_some_and(|value| matches!(value, "" | "true"));
     // The ids are needed for authorization: a check may currently belong to another service.
     let checks = name_checks(&def, checks);
     call.may_run(&def, &checks)?;
+    for upstream in dropped_upstreams {
+        tracing::warn!("{upstream}");
+    }
     done(call.frontend.registration.register(def, checks, replace).await)
 }
 

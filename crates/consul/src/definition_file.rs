@@ -7,6 +7,7 @@ use remora_model::{CheckDef, ServiceDef, limits};
 
 use super::agent::definition::{self, DefinitionError};
 use super::http::decode::{self, DecodeError, Fields, Lines, UNKNOWN_KEY, item_path, member_path};
+use super::mesh_upstreams::DroppedUpstream;
 
 /// A definition in a file.
 #[derive(Debug, Clone, PartialEq)]
@@ -17,29 +18,44 @@ pub enum Definition {
     Check(CheckDef),
 }
 
+/// The contents of a file.
+#[derive(Debug, Default)]
+pub struct DefinitionFile {
+    /// Services come first.
+    pub definitions: Vec<Definition>,
+    /// The caller shows each of these as a warning.
+    pub dropped_upstreams: Vec<DroppedUpstream>,
+}
+
 /// The keys that define services and checks. All other keys configure Consul's agent.
 const KEYS: [&str; 4] = ["service", "services", "check", "checks"];
 
 /// Returns the definitions in a text, services first. A file that only configures Consul's agent
 /// has none.
-pub fn definitions(text: &str) -> Result<Vec<Definition>, DecodeError> {
+pub fn definitions(text: &str) -> Result<DefinitionFile, DecodeError> {
     let syntax = |SyntaxError { line, what, .. }| DecodeError { text: what, line: Some(line) };
-    let items = hcl::document(text).map_err(syntax)?;
+    definitions_of_items(&hcl::document(text).map_err(syntax)?)
+}
+
+/// Returns the definitions in the top-level items of an HCL or JSON file.
+pub fn definitions_of_items(items: &[Item]) -> Result<DefinitionFile, DecodeError> {
     let mut lines = Lines::new();
-    let root = object(&items, "", &mut lines)?;
+    let root = object(items, "", &mut lines)?;
     of(root, lines)
 }
 
 /// Returns the definitions in a file that was parsed already, for example as YAML. Errors have the
 /// key but no line.
-pub fn definitions_in(root: Map<String, Value>) -> Result<Vec<Definition>, DecodeError> {
+pub fn definitions_in(root: Map<String, Value>) -> Result<DefinitionFile, DecodeError> {
     of(root, Lines::new())
 }
 
-fn of(root: Map<String, Value>, lines: Lines) -> Result<Vec<Definition>, DecodeError> {
+fn of(root: Map<String, Value>, lines: Lines) -> Result<DefinitionFile, DecodeError> {
+    let mut file = DefinitionFile::default();
     let is_named = ["name", "id"].iter().any(|key| has(&root, key));
     if is_named {
-        return Ok(vec![service(decode::written(root, lines))?]);
+        add_service(&mut file, decode::written(root, lines))?;
+        return Ok(file);
     }
     if let Some((written, meant)) = root.keys().find_map(|key| Some((key, misspelt(key)?))) {
         let text = format!("{written}: {UNKNOWN_KEY}: write `{meant}`");
@@ -50,7 +66,13 @@ fn of(root: Map<String, Value>, lines: Lines) -> Result<Vec<Definition>, DecodeE
     services.append(&mut root.objects(&["Services"], "")?);
     let mut checks = root.objects(&["Check"], "")?;
     checks.append(&mut root.objects(&["Checks"], "")?);
-    services.into_iter().map(service).chain(checks.into_iter().map(check)).collect()
+    for fields in services {
+        add_service(&mut file, fields)?;
+    }
+    for fields in checks {
+        file.definitions.push(check(fields)?);
+    }
+    Ok(file)
 }
 
 fn has(root: &Map<String, Value>, name: &str) -> bool {
@@ -64,10 +86,13 @@ fn misspelt(key: &str) -> Option<&'static str> {
     (1..=2).contains(&near.0).then_some(near.1)
 }
 
-fn service(fields: Fields) -> Result<Definition, DecodeError> {
+fn add_service(file: &mut DefinitionFile, fields: Fields) -> Result<(), DecodeError> {
     let line = fields.line();
-    let defined = definition::service_of(fields).map_err(|error| placed(error, line))?;
-    Ok(Definition::Service(defined.0, defined.1))
+    let (def, checks, dropped_upstreams) =
+        definition::service_of(fields).map_err(|error| placed(error, line))?;
+    file.definitions.push(Definition::Service(def, checks));
+    file.dropped_upstreams.extend(dropped_upstreams);
+    Ok(())
 }
 
 fn check(fields: Fields) -> Result<Definition, DecodeError> {
@@ -164,14 +189,14 @@ mod tests {
     use super::*;
 
     fn names(text: &str) -> Vec<String> {
-        let definitions = definitions(text).unwrap_or_else(|error| panic!("{text}: {error}"));
+        let file = definitions(text).unwrap_or_else(|error| panic!("{text}: {error}"));
         let name = |definition: &Definition| match definition {
             Definition::Service(def, checks) => {
                 format!("{}:{}+{}", def.name, def.port, checks.len())
             }
             Definition::Check(def) => def.name.to_string(),
         };
-        definitions.iter().map(name).collect()
+        file.definitions.iter().map(name).collect()
     }
 
     #[test]
@@ -215,7 +240,9 @@ mod tests {
                 deregister_critical_service_after = "90m"
             }]
         }"#;
-        let [Definition::Service(def, checks)] = &definitions(text).unwrap()[..] else { panic!() };
+        let [Definition::Service(def, checks)] = &definitions(text).unwrap().definitions[..] else {
+            panic!()
+        };
         assert_eq!((&*def.id, def.port, def.weights.passing), ("web-1", 8080, 3));
         assert_eq!(def.tags, ["v1".into()]);
         assert_eq!((def.meta["version"].as_str(), def.enable_tag_override), ("2", true));

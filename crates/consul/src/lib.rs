@@ -11,6 +11,7 @@ mod definition_file;
 mod filter;
 mod http;
 mod kv;
+mod mesh_upstreams;
 mod operator;
 mod placement;
 mod prepared_query;
@@ -49,8 +50,11 @@ use blocking::leader_loss::LeaderLossNotifier;
 
 pub use acl::{HIDDEN, parse_rfc3339};
 pub use attributes::{Attributes, NamedPort, RawLocality};
-pub use definition_file::{Definition, definitions, definitions_in};
+pub use definition_file::{
+    Definition, DefinitionFile, definitions, definitions_in, definitions_of_items,
+};
 pub use http::decode::{DecodeError, UNKNOWN_KEY};
+pub use mesh_upstreams::DroppedUpstream;
 pub use template_data::{TemplateAgent, TemplateData, TemplateKey, TemplateService};
 
 /// The settings of the Consul API.

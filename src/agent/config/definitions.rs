@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use serde_json::{Map, Value};
 
-use remora_consul::{DecodeError, Definition, UNKNOWN_KEY};
+use remora_consul::{DecodeError, Definition, DefinitionFile, UNKNOWN_KEY};
 use remora_model::CheckDef;
 
 use super::error::ConfigError;
@@ -16,7 +16,7 @@ use super::yaml;
 const EXTENSIONS: [&str; 4] = ["hcl", "json", "yaml", "yml"];
 
 /// Parses the definitions in a file, in either form.
-pub fn parse_definitions(file: &Path, text: &str) -> Result<Vec<Definition>, ConfigError> {
+pub fn parse_definitions(file: &Path, text: &str) -> Result<DefinitionFile, ConfigError> {
     let wrong = |error: DecodeError| ConfigError::Invalid {
         file: file.to_owned(),
         place: error.line.map(|line| format!(":{line}")).unwrap_or_default(),
@@ -28,12 +28,15 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<Vec<Definition>, Con
         return consuls;
     }
     let own = match parse_service(file, text) {
-        Ok(Service { def, checks }) => return Ok(vec![Definition::Service(def, checks)]),
+        Ok(Service { def, checks }) => {
+            let definitions = vec![Definition::Service(def, checks)];
+            return Ok(DefinitionFile { definitions, dropped_upstreams: Vec::new() });
+        }
         Err(error) => error,
     };
     let is_json = text.trim_start().starts_with('{');
     let consuls = match consuls {
-        Ok(none) if none.is_empty() => return Err(own),
+        Ok(none) if none.definitions.is_empty() => return Err(own),
         Err(_) if !is_json => {
             // Consul's keys in YAML.
             let root = yaml::parse_as::<Map<String, Value>>(file, text);
@@ -57,15 +60,22 @@ fn known_extension(file: &Path) -> Option<&'static str> {
 }
 
 /// Returns the services that the files of a directory define, in the order of the files' names.
-/// Files with other extensions are ignored.
-pub(super) fn services_in(dir: &Path) -> Result<Vec<Service>, ConfigError> {
+/// Files with other extensions are ignored. Adds a warning for each dropped mesh upstream.
+pub(super) fn services_in(
+    dir: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Service>, ConfigError> {
     let mut files =
         list(dir).map_err(|source| ConfigError::Read { file: dir.to_owned(), source })?;
     files.sort();
     let (mut services, mut checks) = (Vec::new(), Vec::new());
     for file in files {
         let text = yaml::read(&file)?;
-        for definition in parse_definitions(&file, &text)? {
+        let parsed = parse_definitions(&file, &text)?;
+        for upstream in parsed.dropped_upstreams {
+            warnings.push(format!("{}: {upstream}", file.display()));
+        }
+        for definition in parsed.definitions {
             match definition {
                 Definition::Service(def, checks) => services.push(Service { def, checks }),
                 Definition::Check(def) => checks.push((file.clone(), def)),

@@ -69,6 +69,9 @@ pub struct File {
     pub reloads: BTreeMap<String, ReloadSection>,
     /// The app that runs beside the agent.
     pub run: Option<RunSection>,
+    /// Warnings about the files of `service_dir`. Not a key.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
 }
 
 impl File {

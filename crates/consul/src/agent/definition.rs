@@ -15,6 +15,7 @@ use crate::attributes::Attributes;
 use crate::catalog::register::{port, tagged_address};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::ConsulError;
+use crate::mesh_upstreams::{self, DroppedUpstream};
 
 /// The shortest interval of a check.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,18 +46,20 @@ impl From<DefinitionError> for ConsulError {
 }
 
 type DefinitionResult<T> = Result<T, DefinitionError>;
+type DecodedService = (ServiceDef, Vec<CheckDef>, Vec<DroppedUpstream>);
 
 /// Decodes the body of `agent/service/register`.
-pub fn service(body: &[u8]) -> DefinitionResult<(ServiceDef, Vec<CheckDef>)> {
+pub fn service(body: &[u8]) -> DefinitionResult<DecodedService> {
     let fields = decode::object_of_type(body, "", "structs.ServiceDefinition")?;
     service_of(fields.in_either_spelling())
 }
 
 /// Decodes the definition of a service. Checks without an id or name get one when the service is
 /// registered.
-pub fn service_of(mut fields: Fields) -> DefinitionResult<(ServiceDef, Vec<CheckDef>)> {
+pub fn service_of(mut fields: Fields) -> DefinitionResult<DecodedService> {
     let attributes = Attributes::read(&mut fields)?;
     let (mut def, weights, checks) = read_service(&mut fields)?;
+    let dropped_upstreams = mesh_upstreams::take(&mut fields, &def.name);
     fields.finish()?;
     if def.name.is_empty() {
         return Err(ConsulError::bad("Missing service name").into());
@@ -77,7 +80,7 @@ pub fn service_of(mut fields: Fields) -> DefinitionResult<(ServiceDef, Vec<Check
     }
     check_tagged(&def)?;
     fill_tagged(&mut def);
-    Ok((def, verified))
+    Ok((def, verified, dropped_upstreams))
 }
 
 type RawWeights = Option<(i64, i64)>;
@@ -111,7 +114,7 @@ fn read_service(
     for check in given.into_iter().filter(|check| !check.is_empty()) {
         checks.push(RawCheck::read(check)?);
     }
-    fields.skip(&["Kind", "Proxy", "Connect", "Token"]);
+    fields.skip(&["Kind", "Token"]);
     Ok((def, weights, checks))
 }
 
