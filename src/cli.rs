@@ -170,7 +170,7 @@ enum Command {
     Import(import::Args),
     /// Start a server from etcd's flags and variables
     Etcd(etcd::Args),
-    /// Convert a config of consul-template, confd or envconsul
+    /// Convert a config of Consul, consul-template, confd or envconsul
     Migrate(migrate::Args),
     /// Prepare a cluster on Kubernetes, from inside a pod
     Kubernetes(kubernetes::Args),

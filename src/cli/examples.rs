@@ -85,6 +85,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "remora acl role read --name ops",
     "remora acl role update --name ops --policy-name web --policy-name db",
     "remora acl role delete --name ops",
+    "remora migrate /etc/consul.d > remora.yaml",
     "remora migrate /etc/consul-template.d > remora.yaml",
     "remora completion bash > /etc/bash_completion.d/remora",
     "remora version",

@@ -1,4 +1,4 @@
-//! `remora migrate`: translates the settings of consul-template, confd and envconsul.
+//! `remora migrate`: translates the settings of Consul, consul-template, confd and envconsul.
 //!
 //! A setting is either translated with the meaning and the default that it has in its tool, or
 //! reported in a note. The same holds for each file of a config directory.
@@ -7,6 +7,7 @@ mod attributes;
 mod command;
 mod confd;
 mod confd_layout;
+mod consul;
 mod consul_template;
 mod envconsul;
 mod exec;
@@ -32,7 +33,7 @@ use settings::Block;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
-    /// Config file or directory of consul-template, confd or envconsul
+    /// Config file or directory of a Consul agent, consul-template, confd or envconsul
     #[arg(required = true)]
     path: Vec<PathBuf>,
 }
@@ -50,13 +51,31 @@ pub(super) fn run(args: &Args) -> Result {
 fn translate(paths: &[PathBuf]) -> anyhow::Result<Migrated> {
     let mut migrated = Migrated::default();
     let mut hcl_files = Vec::new();
+    let mut consul_files = Vec::new();
+    let has_agent = paths.iter().any(|path| consul::is_agent_config(path, false));
     for path in paths {
         if confd_layout::is_confd(path)? {
             let config = confd_layout::load(path, &mut migrated.notes)?;
             confd::translate(config, &mut migrated);
+        } else if has_agent && consul::is_agent_config(path, true) {
+            let mut of_tools = Vec::new();
+            consul_files.extend(consul::load(path, &mut of_tools, &mut migrated.notes)?);
+            for file in of_tools {
+                hcl_files.extend(load_hcl(&file, &mut migrated.notes)?);
+            }
         } else {
             hcl_files.extend(load_hcl(path, &mut migrated.notes)?);
         }
+    }
+    if let Some(file) = hcl_files.iter().find(|file| consul::configures_agent(file.items())) {
+        bail!(
+            "{} configures a Consul agent: specify it as a regular file, or its directory if it \
+             is a .hcl or .json file",
+            file.place.file
+        );
+    }
+    if !consul_files.is_empty() {
+        consul::translate(consul_files, &mut migrated);
     }
     if hcl_files.iter().any(envconsul::is_envconsul) {
         envconsul::translate(hcl_files, &mut migrated);

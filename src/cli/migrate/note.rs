@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 /// A setting, a block or a whole file.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     pub(super) file: String,
     /// From 1.

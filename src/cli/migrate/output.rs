@@ -8,7 +8,7 @@ use super::note::{Note, is_unprintable};
 use super::reloads::Reload;
 use super::template::Template;
 
-/// The start of every config. An agent needs cluster settings, which the other programs don't have.
+/// The cluster settings that an agent needs, for tools that have none.
 const HEAD: &str = "\
 # A first server. Beside others, name them: cluster: { join: [\"s1.example:8300\"] }
 data_dir: /var/lib/remora
@@ -32,6 +32,8 @@ pub(super) type Map = Vec<(&'static str, Yaml)>;
 /// The translated settings.
 #[derive(Default)]
 pub(super) struct Migrated {
+    /// The agent's own settings as YAML, if those of a Consul agent were translated.
+    pub(super) agent: Option<String>,
     pub(super) templates: Vec<Template>,
     /// The section `run`.
     pub(super) run: Map,
@@ -43,7 +45,7 @@ pub(super) struct Migrated {
 impl Migrated {
     /// Returns the config as YAML. Differences and notes become comments.
     pub(super) fn to_yaml(&self) -> String {
-        let mut yaml = HEAD.to_owned();
+        let mut yaml = if self.agent.is_some() { String::new() } else { HEAD.to_owned() };
         yaml.push_str("# Different in Remora:\n");
         for difference in &self.differences {
             let _ = writeln!(yaml, "# * {difference}");
@@ -54,6 +56,7 @@ impl Migrated {
         for note in &self.notes {
             let _ = writeln!(yaml, "# * {note}");
         }
+        yaml.push_str(self.agent.as_deref().unwrap_or_default());
         if !self.templates.is_empty() {
             yaml.push_str("templates:\n");
         }
@@ -137,7 +140,7 @@ fn is_block(text: &str) -> bool {
         && text.split('\n').all(is_clean)
 }
 
-fn scalar(text: &str) -> String {
+pub(super) fn scalar(text: &str) -> String {
     // A plain scalar that starts with a letter or slash can only be mistaken for a YAML keyword.
     let starts = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/');
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
@@ -150,7 +153,7 @@ fn scalar(text: &str) -> String {
 }
 
 /// Quotes a text as JSON does, which YAML reads too.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     let escaped = serde_json::Value::from(text).to_string();
     let escape = |c: char| {
         if is_unprintable(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }

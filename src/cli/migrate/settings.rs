@@ -38,6 +38,10 @@ impl Block {
         Ok(Block::new(Place::of_file(file), convert_table(table, text)))
     }
 
+    pub(super) fn items(&self) -> &[Item] {
+        &self.items
+    }
+
     fn last(&self, name: &str) -> Option<&Item> {
         self.items.iter().rfind(|item| is_named(item, name))
     }

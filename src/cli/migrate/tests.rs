@@ -1,5 +1,7 @@
 //! Tests of `remora migrate`.
 
+mod consul;
+mod consul_keys;
 mod directories;
 mod reloads;
 mod table;
@@ -19,6 +21,8 @@ struct Output {
     config: File,
     /// The lines of the config without comments, indentation and list markers.
     lines: Vec<String>,
+    /// The whole output.
+    yaml: String,
     notes: Vec<String>,
     /// The setting of each note, or its file if it is about a whole file. Sorted.
     noted: Vec<String>,
@@ -49,6 +53,11 @@ fn migrate(dir: &TempDir, paths: &[&str]) -> Output {
     };
     let resolved =
         config::resolve(config.clone(), &flags).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
+    resolved.registration.check().unwrap_or_else(|error| panic!("{error}\n{yaml}"));
+    resolved
+        .dns
+        .check(&resolved.registration.node)
+        .unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     if !yaml.contains("missing.ctmpl") {
         remora_files::check(&resolved.files).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     }
@@ -67,6 +76,7 @@ fn migrate(dir: &TempDir, paths: &[&str]) -> Output {
         lines: lines.map(|line| relative(line.trim_start_matches([' ', '-']))).collect(),
         notes: migrated.notes.iter().map(|note| relative(&note.to_string())).collect(),
         noted,
+        yaml: relative(&yaml),
     }
 }
 

@@ -1,0 +1,150 @@
+//! The Remora config that is being written. The agent's own validation decides whether a value of
+//! the user's may enter it, so that the result passes `check-config`.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::settings::Settings;
+use crate::agent::config::{self, ConfigError, Flags};
+use crate::cli::migrate::note::Place;
+use crate::cli::migrate::output::{quoted, scalar};
+
+/// Keys that are written first, in this order. Others follow alphabetically.
+const FIRST: [&str; 9] =
+    ["node", "name", "id", "datacenter", "role", "data_dir", "cluster", "enabled", "listen"];
+
+#[derive(Default)]
+pub(super) struct Config {
+    root: Value,
+}
+
+impl Config {
+    /// Sets a key, such as `dns.ttl.node`, to a value that is known to be valid.
+    pub(super) fn set(&mut self, key: &str, value: impl Into<Value>) {
+        *slot(&mut self.root, key) = value.into();
+    }
+
+    /// Sets a key if the agent accepts the value, and otherwise adds a note.
+    pub(super) fn copy(
+        &mut self,
+        settings: &mut Settings,
+        from: &Place,
+        key: &str,
+        value: impl Into<Value>,
+    ) {
+        self.try_edit(settings, from, key, |slot| *slot = value.into());
+    }
+
+    /// Like [`Self::copy`], for an entry of a map.
+    pub(super) fn copy_entry(
+        &mut self,
+        settings: &mut Settings,
+        from: &Place,
+        key: &str,
+        name: &str,
+        value: String,
+    ) {
+        self.try_edit(settings, from, key, |map| map[name] = value.into());
+    }
+
+    /// Like [`Self::copy`], for an item of a list.
+    pub(super) fn copy_item(
+        &mut self,
+        settings: &mut Settings,
+        from: &Place,
+        key: &str,
+        value: String,
+    ) {
+        self.try_edit(settings, from, key, |list| match list {
+            Value::Array(items) if items.iter().any(|item| *item == *value) => {}
+            Value::Array(items) => items.push(value.into()),
+            _ => *list = json!([value]),
+        });
+    }
+
+    fn try_edit(
+        &mut self,
+        settings: &mut Settings,
+        from: &Place,
+        key: &str,
+        edit: impl FnOnce(&mut Value),
+    ) {
+        let mut edited = self.root.clone();
+        edit(slot(&mut edited, key));
+        let section = key.split('.').next().unwrap_or(key);
+        match validate(section, edited[section].clone()) {
+            Ok(()) => self.root = edited,
+            Err(error) => settings.note(from, format!("ignored: {error}")),
+        }
+    }
+
+    pub(super) fn to_yaml(&self) -> String {
+        to_yaml(&self.root)
+    }
+}
+
+fn slot<'a>(root: &'a mut Value, key: &str) -> &'a mut Value {
+    key.split('.').fold(root, |value, name| &mut value[name])
+}
+
+/// Validates one top-level key, in a config that needs no file and no network of this host.
+pub(super) fn validate(key: &str, value: Value) -> Result<(), String> {
+    let mut root = json!({ "node": "n", "role": "edge", "cluster": { "join": ["localhost:1"] } });
+    root[key] = value;
+    let describe = |error: ConfigError| match error {
+        ConfigError::Invalid { key, message, .. } => format!("{key}{message}"),
+        error => error.to_string(),
+    };
+    let file = config::parse(Path::new(""), &to_yaml(&root)).map_err(describe)?;
+    let resolved = config::resolve(file, &Flags::default()).map_err(describe)?;
+    resolved.registration.check().map_err(|error| error.to_string())?;
+    resolved.dns.check(&resolved.registration.node).map_err(|error| error.to_string())
+}
+
+/// Formats sections and services as blocks, and everything below them in flow style.
+fn to_yaml(root: &Value) -> String {
+    let mut yaml = String::new();
+    for (key, value) in members(root) {
+        let blocks = match value {
+            Value::Object(_) => vec![("  ", "  ", value)],
+            Value::Array(items) => items.iter().map(|item| ("  - ", "    ", item)).collect(),
+            value => {
+                let _ = writeln!(yaml, "{key}: {}", flow(value));
+                continue;
+            }
+        };
+        let _ = writeln!(yaml, "{key}:");
+        for (first, rest, block) in blocks {
+            for (at, (key, value)) in members(block).into_iter().enumerate() {
+                let indent = if at == 0 { first } else { rest };
+                let _ = writeln!(yaml, "{indent}{key}: {}", flow(value));
+            }
+        }
+    }
+    yaml
+}
+
+/// Returns the members of an object in the order of the output, with their keys as YAML.
+fn members(object: &Value) -> Vec<(String, &Value)> {
+    let mut members: Vec<_> = object.as_object().into_iter().flatten().collect();
+    members.sort_by_key(|(key, _)| FIRST.iter().position(|it| it == key).unwrap_or(FIRST.len()));
+    members.into_iter().map(|(key, value)| (scalar(key), value)).collect()
+}
+
+fn flow(value: &Value) -> String {
+    match value {
+        Value::String(text) => scalar(text),
+        Value::Array(items) => {
+            let item = |item: &Value| item.as_str().map_or_else(|| flow(item), quoted);
+            format!("[{}]", items.iter().map(item).collect::<Vec<_>>().join(", "))
+        }
+        Value::Object(_) => {
+            let entry = |(key, value)| format!("{key}: {}", flow(value));
+            let entries: Vec<_> = members(value).into_iter().map(entry).collect();
+            format!("{{ {} }}", entries.join(", "))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
+    }
+}
