@@ -58,6 +58,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "remora snapshot save --dir /var/backups/remora --keep 14",
     "remora snapshot restore backup.snap",
     "remora snapshot inspect backup.snap",
+    "remora import etcd --from https://10.0.0.5:2379 --cacert ca.crt --dry-run",
     "remora recover --data-dir /var/lib/remora",
     "remora kubernetes secrets --server remora-server --edge remora-edge",
     "remora join-token --role edge --ttl 24h",

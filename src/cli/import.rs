@@ -1,7 +1,7 @@
 //! `remora import`: copies the data of a running etcd or Consul, and compares both sides.
 
 mod consul;
-mod etcd;
+pub(super) mod etcd;
 mod report;
 
 use super::Result;

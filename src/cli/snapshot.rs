@@ -2,6 +2,7 @@
 
 mod access;
 mod directory;
+mod etcd;
 mod user_data;
 
 use std::fs::{self, File};
@@ -20,6 +21,7 @@ use remora_state::{BackupHead, BackupReader};
 
 use super::advice::AgentFlags;
 use super::api::{Api, ApiArgs};
+use super::import::etcd::{MAGIC_END, Snapshot, has_magic};
 use super::output::{self, OutputArgs};
 use super::polling::{catch_up, retry};
 use super::progress::{Progress, Unit};
@@ -50,6 +52,8 @@ enum Command {
         api: ApiArgs,
     },
     /// Replace everything in the cluster with the content of a backup
+    ///
+    /// A snapshot of etcd is loaded as by `remora import etcd --force`.
     Restore {
         /// Backup to read, `-` for standard input, or a directory for its newest dated backup
         file: PathBuf,
@@ -62,7 +66,7 @@ enum Command {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Check a backup and show what is in it, without an agent
+    /// Check a backup or a snapshot of etcd and show what is in it, without an agent
     Inspect {
         /// Backup to read, `-` for standard input
         file: PathBuf,
@@ -139,16 +143,16 @@ fn restore(path: &Path, if_empty: bool, wait: Option<Duration>, api: &ApiArgs) -
     let file = if is_dir { directory::find_newest(path)? } else { path.to_owned() };
     // Verifies the backup first, so that a damaged file never reaches the cluster.
     let mut source = Source::open(&file)?;
-    // A pipe can be read only once, so its content is buffered in memory.
-    let mut copy = if source.is_stream { Some(in_memory()?) } else { None };
-    source.read(copy.as_mut())?;
-    let mut checked = copy.unwrap_or(source.file);
-    checked.rewind()?;
+    let checked = source.check()?;
     // Verifying a large backup takes minutes, in which clients may have written.
     let (api, found) = retry(api, wait.unwrap_or_default(), check)?;
     if let Some(kind) = found {
         return skip(kind);
     }
+    let checked = match checked {
+        Checked::Backup(file) => file,
+        Checked::Etcd(snapshot) => return etcd::restore(&api, snapshot, &source.name),
+    };
     check_may_restore(&api)?;
     let before = access::fetch(&api);
     let progress = Progress::new("restoring", Unit::Bytes, Some(checked.metadata()?.len()));
@@ -165,7 +169,7 @@ fn restore(path: &Path, if_empty: bool, wait: Option<Duration>, api: &ApiArgs) -
 
 /// Fails if the agent is not a server, or the caller is not an operator. The agent would reject the
 /// upload without reading it, and its reason would be lost with the connection.
-fn check_may_restore(api: &Api) -> Result {
+pub(super) fn check_may_restore(api: &Api) -> Result {
     let reply = api.get("/admin/servers")?;
     if [StatusCode::MISDIRECTED_REQUEST, StatusCode::FORBIDDEN].contains(&reply.status) {
         reply.success()?;
@@ -195,6 +199,9 @@ struct BackupSummary<'a> {
 
 fn inspect(file: &Path, output: OutputArgs) -> Result {
     let mut source = Source::open(file)?;
+    if has_magic(&source.start) {
+        return print_summary(&etcd::summarize(file, &etcd::read(&source)?), output);
+    }
     let head = source.read(None)?;
     let summary = BackupSummary {
         file,
@@ -212,9 +219,12 @@ fn inspect(file: &Path, output: OutputArgs) -> Result {
         checks: head.checks,
         checksum: "ok",
     };
-    let value = serde_json::to_value(&summary)?;
+    print_summary(&serde_json::to_value(&summary)?, output)
+}
+
+fn print_summary(value: &serde_json::Value, output: OutputArgs) -> Result {
     if output.json {
-        return output::print_json(&value);
+        return output::print_json(value);
     }
     let rows = value.as_object().into_iter().flatten().map(|(name, value)| {
         let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -223,9 +233,17 @@ fn inspect(file: &Path, output: OutputArgs) -> Result {
     output::print(&output::table(["FIELD", "VALUE"], rows.collect()))
 }
 
+/// A backup that has been verified.
+enum Checked {
+    Backup(File),
+    Etcd(Snapshot),
+}
+
 /// The file or stream that a backup is read from.
 struct Source {
     file: File,
+    /// The first bytes, which have been read from `file` to detect the format.
+    start: Vec<u8>,
     name: String,
     /// True if the source can be read only once, like a pipe.
     is_stream: bool,
@@ -235,13 +253,32 @@ impl Source {
     fn open(file: &Path) -> Result<Source> {
         if is_stdio(file) {
             let file = io::stdin().as_fd().try_clone_to_owned()?.into();
-            return Ok(Source { file, name: "standard input".to_owned(), is_stream: true });
+            return Source::new(file, "standard input".to_owned(), true);
         }
         let name = file.display().to_string();
         let opened = File::open(file).with_context(|| format!("cannot read {name}"));
         let file = opened.map_err(CliError::usage)?;
         let is_stream = !file.metadata()?.is_file();
-        Ok(Source { file, name, is_stream })
+        Source::new(file, name, is_stream)
+    }
+
+    fn new(file: File, name: String, is_stream: bool) -> Result<Source> {
+        let mut start = Vec::new();
+        let read = (&file).take(MAGIC_END).read_to_end(&mut start);
+        read.with_context(|| format!("cannot read {name}"))?;
+        Ok(Source { file, start, name, is_stream })
+    }
+
+    fn check(&mut self) -> Result<Checked> {
+        if has_magic(&self.start) {
+            return etcd::read(self).map(Checked::Etcd);
+        }
+        // A pipe can be read only once, so its content is buffered in memory.
+        let mut copy = if self.is_stream { Some(in_memory()?) } else { None };
+        self.read(copy.as_mut())?;
+        let mut file = copy.map_or_else(|| self.file.try_clone(), Ok)?;
+        file.rewind()?;
+        Ok(Checked::Backup(file))
     }
 
     /// Reads and verifies the whole backup. Also copies it into the given file, if any.
@@ -249,8 +286,9 @@ impl Source {
         let progress = Progress::new("checking", Unit::Bytes, None);
         let (mut stripper, mut reader) = (TrailerStripper::default(), BackupReader::default());
         let mut chunk = vec![0; 256 * 1024];
+        let mut input = self.start.as_slice().chain(&self.file);
         loop {
-            let len = match self.file.read(&mut chunk) {
+            let len = match input.read(&mut chunk) {
                 Ok(0) => break,
                 Ok(len) => len,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,

@@ -33,6 +33,7 @@ mod generated;
 mod grpc;
 mod health_checks;
 mod heartbeat;
+mod import_etcd;
 mod key_paths;
 mod keys;
 mod kill_while_writing;

@@ -47,6 +47,16 @@ impl UserLogin {
 }
 
 impl Api {
+    pub(in crate::cli) fn has_credentials(&self) -> bool {
+        self.has_token
+    }
+
+    /// Makes further requests as this user of etcd, if the cluster's authentication is enabled.
+    pub(in crate::cli) fn use_login(&mut self, name: String, password: Zeroizing<String>) {
+        self.user = Some(UserLogin { name, password, token: Mutex::default() });
+        self.has_token = true;
+    }
+
     /// Begins a request with the client's credentials. `path` is already percent-encoded.
     pub(super) async fn request(&self, method: Method, path: &str) -> Result<RequestBuilder> {
         let request = self.client.request(method, format!("{}{path}", self.endpoint.base));

@@ -1,17 +1,122 @@
-//! `remora import etcd`.
+//! `remora import etcd`: loads a snapshot of a running etcd, and compares both sides.
+
+mod bolt;
+mod compare;
+mod connection;
+mod grpc;
+mod member;
+mod snapshot;
+mod upload;
+
+use std::fs::File;
+use std::io;
+
+use remora_state::{ImportCounts, ImportSummary};
 
 use super::ImportArgs;
 use super::report::Report;
-use crate::cli::Result;
+use crate::cli::api::Api;
+use crate::cli::target::in_memory;
+use crate::cli::{CliError, Result};
+use crate::units::count;
+use compare::Baseline;
+use connection::{ConnectionArgs, Login};
+
+pub(in crate::cli) use bolt::{MAGIC_END, has_magic};
+pub(in crate::cli) use snapshot::Snapshot;
+pub(in crate::cli) use upload::{Mode, upload};
 
 #[derive(clap::Args)]
+#[group(skip)]
 pub(super) struct Args {
     #[command(flatten)]
     import: ImportArgs,
+    #[command(flatten)]
+    etcd: ConnectionArgs,
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let mut report = Report::default();
-    report.differ("etcd", "not implemented");
+    let connection = args.etcd.resolve().map_err(CliError::usage)?;
+    let mut api = args.import.common.api.open()?;
+    let (mut member, snapshot) = member::fetch_snapshot(&connection)?;
+    let keys = count(snapshot.keys.len(), "key");
+    note!("read {keys} at revision {} from {}", snapshot.revision, member.url());
+
+    // The import enables authentication, after which only etcd's users are known to work. That may
+    // have happened in an earlier run.
+    let login = connection.login.as_ref().filter(|_| snapshot.auth_enabled);
+    if !api.has_credentials() {
+        use_login(&mut api, login);
+    }
+    let baseline = Baseline::of(&snapshot);
+    let mode = Mode { force: args.import.force, dry_run: args.import.dry_run };
+    let summary = upload(&api, snapshot, mode)?;
+    let mut report = describe(&summary);
+    if !mode.dry_run {
+        note!("imported; comparing both sides");
+        use_login(&mut api, login);
+        // etcd's token may have expired during a large upload.
+        let compared = member
+            .log_in(login)
+            .and_then(|()| compare::compare(&member, &api, &baseline, &summary, &mut report));
+        let hint = "the data is imported, but not compared: run the command again";
+        compared.map_err(|error| error.with_hint(Some(hint.to_owned())))?;
+    }
     report.finish(&args.import)
+}
+
+fn use_login(api: &mut Api, login: Option<&Login>) {
+    if let Some(Login { name, password }) = login.cloned() {
+        api.use_login(name, password);
+    }
+}
+
+/// Returns the counts of each kind of data, with its name in the plural.
+fn kinds(summary: &ImportSummary) -> [(&'static str, ImportCounts); 4] {
+    let ImportSummary { keys, leases, users, roles, .. } = *summary;
+    [("keys", keys), ("leases", leases), ("users", users), ("roles", roles)]
+}
+
+fn describe(summary: &ImportSummary) -> Report {
+    let mut report = Report::default();
+    for (kind, counts) in kinds(summary) {
+        report.tally(kind, (counts.added + counts.replaced) as usize, counts.unchanged as usize);
+    }
+    report.skip(
+        format!("history before revision {}", summary.source_revision),
+        "it counts as compacted",
+    );
+    notes(summary).into_iter().for_each(|note| report.note(note));
+    report
+}
+
+/// Returns what the operator has to know about the result of an import.
+pub(in crate::cli) fn notes(summary: &ImportSummary) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (kind, ImportCounts { deleted, kept, .. }) in kinds(summary) {
+        if deleted > 0 {
+            notes.push(format!("Deleted {kind}, which etcd no longer has: {deleted}."));
+        }
+        if kept > 0 {
+            notes.push(format!("The cluster's own {kind}, which stay: {kept}."));
+        }
+    }
+    if summary.repeated {
+        let text =
+            "This data was imported before. --force would overwrite later changes in Remora.";
+        notes.push(text.to_owned());
+    } else if !summary.continues_watches {
+        let revision = summary.revision;
+        notes.push(format!("The revision is {revision}: all of etcd's watchers get ErrCompacted."));
+    }
+    if summary.auth_enabled {
+        notes.push("Authentication is enabled: set REMORA_USER and REMORA_PASSWORD.".to_owned());
+    }
+    notes
+}
+
+/// Returns a file without a name, for a snapshot. That includes history and free pages, so it is
+/// kept out of memory if there is a temporary directory.
+pub(in crate::cli) fn spool_file() -> io::Result<File> {
+    tempfile::tempfile().or_else(|_| in_memory())
 }

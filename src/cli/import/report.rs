@@ -22,6 +22,9 @@ pub(super) struct Report {
     differences: BTreeMap<String, Vec<String>>,
     /// What the operator has to know or do next.
     notes: Vec<String>,
+    /// True if the cluster could not be read for the comparison.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    not_compared: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -51,6 +54,12 @@ impl Report {
         self.notes.push(text.into());
     }
 
+    /// Records that the cluster could not be read for the comparison, and why.
+    pub(super) fn omit_comparison(&mut self, reason: &str) {
+        self.not_compared = true;
+        self.note(reason);
+    }
+
     /// Prints the report, and fails if there is a difference.
     pub(super) fn finish(&self, args: &ImportArgs) -> Result {
         if args.common.output.json {
@@ -75,7 +84,7 @@ impl Report {
         let mut closing: Vec<String> = self.notes.iter().map(|note| printable(note)).collect();
         if is_dry_run {
             closing.push("Dry run: nothing was changed.".to_owned());
-        } else if self.differences.is_empty() {
+        } else if self.differences.is_empty() && !self.not_compared {
             closing.push("Compared both sides: no differences.".to_owned());
         }
         parts.extend((!closing.is_empty()).then(|| closing.join("\n")));

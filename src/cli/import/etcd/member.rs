@@ -1,0 +1,143 @@
+//! A running member of etcd, and the download of a snapshot that has every acknowledged write.
+
+use std::io::Write as _;
+
+use anyhow::{Context as _, anyhow};
+use http::HeaderValue;
+use prost::Message;
+
+use remora_etcd_proto::{
+    AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, RangeRequest,
+    RangeResponse, SnapshotRequest, SnapshotResponse,
+};
+use remora_model::limits;
+
+use super::connection::{Connection, Login};
+use super::grpc::{self, Channel};
+use super::snapshot::Snapshot;
+use super::spool_file;
+use crate::cli::progress::{Progress, Unit};
+use crate::cli::{Result, error_message};
+use crate::units::human_bytes;
+
+pub(super) struct Member {
+    channel: Channel,
+}
+
+/// Returns the first member that supplies a current snapshot, and that snapshot.
+pub(super) fn fetch_snapshot(connection: &Connection) -> Result<(Member, Snapshot)> {
+    let mut failures = Vec::new();
+    for url in &connection.endpoints {
+        let mut member = Member { channel: Channel::new(url, &connection.files)? };
+        match member.log_in(connection.login.as_ref()).and_then(|()| member.snapshot()) {
+            Ok(snapshot) => return Ok((member, snapshot)),
+            Err(failure) => failures.push(error_message(&failure.error)),
+        }
+    }
+    Err(anyhow!(failures.join("\n")).into())
+}
+
+impl Member {
+    pub(super) fn url(&self) -> &str {
+        &self.channel.url
+    }
+
+    fn label(&self) -> String {
+        format!("etcd at {}", self.url())
+    }
+
+    pub(super) fn call<R: Message + Default>(
+        &self,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<R> {
+        Ok(self.channel.call(method, request).with_context(|| self.label())?)
+    }
+
+    /// Gets a new token. Like etcdctl, succeeds if authentication is disabled.
+    pub(super) fn log_in(&mut self, login: Option<&Login>) -> Result {
+        let Some(Login { name, password }) = login else { return Ok(()) };
+        let request = AuthenticateRequest { name: name.clone(), password: password.to_string() };
+        self.channel.token = None;
+        let response: AuthenticateResponse = match self.channel.call("Auth/Authenticate", &request)
+        {
+            Err(grpc::Error::Status { message, .. }) if message.ends_with("not enabled") => {
+                return Ok(());
+            }
+            response => response.with_context(|| self.label())?,
+        };
+        let token = HeaderValue::from_str(&response.token).map_err(|_| grpc::Error::NotEtcd);
+        self.channel.token = Some(token.with_context(|| self.label())?);
+        Ok(())
+    }
+
+    /// Returns the cluster's revision. The read is linearizable, so the member has then applied
+    /// everything that any member has acknowledged.
+    pub(super) fn revision(&self) -> Result<i64> {
+        let request = RangeRequest { key: vec![0].into(), count_only: true, ..Default::default() };
+        let response: RangeResponse = self.call("KV/Range", &request)?;
+        Ok(response.header.ok_or(grpc::Error::NotEtcd).with_context(|| self.label())?.revision)
+    }
+
+    /// Returns whether authentication is enabled, and the revision of users and roles.
+    pub(super) fn auth_status(&self) -> Result<(bool, u64)> {
+        match self.channel.call("Auth/AuthStatus", &AuthStatusRequest {}) {
+            // etcd 3.4 has both only in its snapshot.
+            Err(grpc::Error::Status { code: grpc::UNIMPLEMENTED, .. }) => {
+                self.snapshot().map(|snapshot| (snapshot.auth_enabled, snapshot.auth_revision))
+            }
+            response => {
+                let status: AuthStatusResponse = response.with_context(|| self.label())?;
+                Ok((status.enabled, status.auth_revision))
+            }
+        }
+    }
+
+    fn snapshot(&self) -> Result<Snapshot> {
+        // A member sends its own database, however far it lags behind the leader.
+        let acknowledged = self.revision()?;
+        let mut file = spool_file()?;
+        let mut received = 0_u64;
+        let progress = Progress::new("downloading", Unit::Bytes, None);
+        let receive = |part: SnapshotResponse| {
+            progress.add(part.blob.len());
+            received += part.blob.len() as u64;
+            let max = limits::BACKUP as u64;
+            if received.saturating_add(part.remaining_bytes) > max {
+                let max = human_bytes(max);
+                return Err(anyhow!("the snapshot exceeds {max}: compact and defragment etcd"));
+            }
+            file.write_all(&part.blob).context("cannot store the snapshot in TMPDIR")
+        };
+        let result = self.channel.stream("Maintenance/Snapshot", &SnapshotRequest {}, receive);
+        result.with_context(|| self.label())?;
+        let snapshot = Snapshot::read(&file).with_context(|| self.label())?;
+        check_current(&snapshot, acknowledged).with_context(|| self.label())?;
+        Ok(snapshot)
+    }
+}
+
+/// A proxy may pass the read and the download to different members.
+fn check_current(snapshot: &Snapshot, acknowledged: i64) -> anyhow::Result<()> {
+    anyhow::ensure!(snapshot.has_checksum, "the snapshot ends before its checksum; try again");
+    anyhow::ensure!(
+        snapshot.revision >= acknowledged,
+        "the snapshot is at revision {}, behind the cluster's {acknowledged}; specify a member \
+         in --from, not a proxy",
+        snapshot.revision
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stale_or_unverified_snapshot_is_refused() {
+        let snapshot = |has_checksum| Snapshot { has_checksum, revision: 7, ..Default::default() };
+        assert!(check_current(&snapshot(true), 7).is_ok());
+        assert!(check_current(&snapshot(true), 8).is_err());
+        assert!(check_current(&snapshot(false), 7).is_err());
+    }
+}

@@ -1,0 +1,62 @@
+//! Restores and inspects etcd's snapshot files.
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow};
+use serde_json::{Value, json};
+
+use remora_model::limits;
+
+use super::Source;
+use crate::cli::Result;
+use crate::cli::api::Api;
+use crate::cli::import::etcd::{Mode, Snapshot, notes, spool_file, upload};
+use crate::cli::output;
+use crate::units::{count, human_bytes};
+
+pub(super) fn read(source: &Source) -> Result<Snapshot> {
+    let name = &source.name;
+    if !source.is_stream {
+        return Ok(Snapshot::read(&source.file).with_context(|| name.clone())?);
+    }
+    // The pages of a snapshot are not in order, so a pipe is copied first.
+    let max = limits::BACKUP as u64;
+    let mut copy = spool_file()?;
+    let mut stream = source.start.as_slice().chain(&source.file).take(max + 1);
+    let copied = io::copy(&mut stream, &mut copy);
+    if copied.with_context(|| format!("cannot copy {name} to TMPDIR"))? > max {
+        let max = human_bytes(max);
+        return Err(anyhow!("{name} exceeds {max}: compact and defragment etcd").into());
+    }
+    Ok(Snapshot::read(&copy).with_context(|| name.clone())?)
+}
+
+pub(super) fn restore(api: &Api, snapshot: Snapshot, name: &str) -> Result {
+    if !snapshot.has_checksum {
+        note!(
+            "remora: warning: {name} has no checksum, and lacks the last writes unless etcd was \
+             stopped cleanly; prefer a file of `etcdctl snapshot save`"
+        );
+    }
+    let keys = count(snapshot.keys.len(), "key");
+    let summary = upload(api, snapshot, Mode { force: true, dry_run: false })?;
+    for text in notes(&summary) {
+        note!("{text}");
+    }
+    output::print(&format!("restored {name}: {keys}, now at revision {}", summary.revision))
+}
+
+pub(super) fn summarize(file: &Path, snapshot: &Snapshot) -> Value {
+    json!({
+        "file": file.to_string_lossy(),
+        "format": "etcd",
+        "revision": snapshot.revision,
+        "keys": snapshot.keys.len(),
+        "leases": snapshot.leases.len(),
+        "users": snapshot.users.len(),
+        "roles": snapshot.roles.len(),
+        "auth_enabled": snapshot.auth_enabled,
+        "checksum": if snapshot.has_checksum { "ok" } else { "none" },
+    })
+}

@@ -1,0 +1,156 @@
+//! `remora import etcd` and the restore of etcd's snapshots, against the real etcd.
+
+mod switch;
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use serde_json::Value;
+
+use remora_testkit::{Agent, AgentSpec, Process, eventually, fails, run_ok};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const ETCD_TLS: &str =
+    "--cert-file server.pem --key-file server.key --trusted-ca-file ca.pem --client-cert-auth";
+const CLIENT_TLS: &str = "--cacert ca.pem --cert app.pem --key app.key";
+
+/// Starts a command in the agent's directory. Its output goes to the file `log`.
+fn spawn(agent: &Agent, command: &str, log: &str) -> Process {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("exec {command} >> {log} 2>&1")]).current_dir(agent.path(""));
+    Process::spawn(shell.stdin(Stdio::null()))
+}
+
+fn start_etcd(agent: &Agent, url: &str, flags: &str) -> Process {
+    let peer = format!("http://{}:2380", agent.spec.loopback.0);
+    let command = format!(
+        "etcd --data-dir etcd --listen-client-urls {url} --advertise-client-urls {url} \
+         --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} \
+         --initial-cluster default={peer} --heartbeat-interval 20 --election-timeout 100 {flags}"
+    );
+    let etcd = spawn(agent, &command, "etcd.log");
+    let tls = if url.starts_with("https") { CLIENT_TLS } else { "" };
+    wait_for(agent, &format!("etcdctl --endpoints {url} {tls} --dial-timeout 1s member list"));
+    etcd
+}
+
+fn wait_for(agent: &Agent, script: &str) {
+    eventually(script, TIMEOUT, || {
+        let output = run_ok(agent, &format!("{{ {script}; }} 2>&1 && echo succeeded; true"));
+        if output.ends_with("succeeded\n") { Ok(()) } else { Err(output) }
+    });
+}
+
+/// Writes a CA, and certificates for the server and for the users root and app.
+fn write_certificates(agent: &Agent) {
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new(Vec::new()).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    fs::write(agent.path("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+    let issuer = Issuer::new(params, key);
+    for name in ["server", "root", "app"] {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new([agent.spec.loopback.0.to_string()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        let pem = params.signed_by(&key, &issuer).unwrap().pem();
+        fs::write(agent.path(&format!("{name}.pem")), pem).unwrap();
+        fs::write(agent.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
+    }
+}
+
+/// Returns all keys with their values, revisions, versions and leases.
+fn read_keys(agent: &Agent, etcdctl: &str) -> Value {
+    let output = run_ok(agent, &format!("{etcdctl} get '' --prefix -w json"));
+    serde_json::from_str::<Value>(&output).unwrap()["kvs"].take()
+}
+
+fn assert_fails(agent: &Agent, script: &str, expected: &str) {
+    let (code, message) = fails(agent, &format!("{script} >&2"));
+    assert!(code != Some(0) && message.contains(expected), "{script}: {code:?}: {message}");
+}
+
+/// Starts an etcd whose history has updates, deletions, a compaction, and branch and overflow
+/// pages. Returns the etcdctl commands for etcd and for the agent.
+fn start_filled_etcd(agent: &Agent) -> (Process, String, String) {
+    let url = format!("http://{}:2379", agent.spec.loopback.0);
+    let etcd = start_etcd(agent, &url, "");
+    let old = format!("etcdctl --endpoints {url}");
+    let script = format!(
+        "set -e; {old} put a 1; {old} put a 2; {old} put again 1; {old} del again
+         {old} put again 2; {old} compaction --physical 4
+         {{ echo
+            for n in $(seq 120); do echo put many/$n $(printf %0100d $n); done; echo; echo; }} |
+            {old} txn
+         head -c 20000 /dev/urandom | {old} put $'binary\\xff'
+         {old} put leased 1 --lease $({old} lease grant 600 | cut -d' ' -f2)
+         {old} del --prefix many/2"
+    );
+    run_ok(agent, &script);
+    (etcd, old, format!("etcdctl --endpoints {}", agent.spec.loopback.http()))
+}
+
+#[test]
+fn an_import_keeps_keys_and_overwrites_only_with_force() {
+    let agent = Agent::start(AgentSpec::server("one"));
+    let ip = agent.spec.loopback.0;
+    let (_etcd, old, new) = start_filled_etcd(&agent);
+    // Nothing listens on the first endpoint.
+    let import = format!("remora import etcd --from {ip}:2479,{ip}:2379");
+
+    assert!(run_ok(&agent, &format!("{import} --dry-run")).contains("nothing was changed"));
+    assert_eq!(read_keys(&agent, &new), Value::Null);
+
+    for _ in 0..2 {
+        assert!(run_ok(&agent, &import).contains("no differences"));
+        assert_eq!(read_keys(&agent, &new), read_keys(&agent, &old));
+    }
+
+    run_ok(&agent, &format!("{old} put a 3 && {old} del again"));
+    let before = read_keys(&agent, &new);
+    assert_fails(&agent, &import, "--force");
+    assert_fails(&agent, &format!("{import} --dry-run"), "--force");
+    assert_eq!(read_keys(&agent, &new), before);
+    run_ok(&agent, &format!("{import} --force"));
+    assert_eq!(read_keys(&agent, &new), read_keys(&agent, &old));
+
+    let writer = format!("sh -c 'while {old} put busy 1; do :; done'");
+    let _writer = spawn(&agent, &writer, "writer.log");
+    wait_for(&agent, "grep OK writer.log");
+    // The difference exists only if a write falls between the snapshot and the comparison.
+    wait_for(&agent, &format!("! {import} --force > report && grep 'after the snapshot' report"));
+}
+
+#[test]
+fn snapshot_files_of_etcd_are_restored_unless_damaged() {
+    let agent = Agent::start(AgentSpec::server("one"));
+    let (_etcd, old, new) = start_filled_etcd(&agent);
+    run_ok(&agent, &format!("{old} snapshot save saved.db && cp etcd/member/snap/db member.db"));
+
+    let saved = fs::read(agent.path("saved.db")).unwrap();
+    let mut flipped = saved.clone();
+    flipped[saved.len() / 2] ^= 1;
+    for damaged in [&flipped[..], &saved[..saved.len() - 1], &saved[..3 * 4096], &saved[..100]] {
+        fs::write(agent.path("damaged.db"), damaged).unwrap();
+        assert_fails(&agent, "remora snapshot restore damaged.db", "is damaged");
+        assert_fails(&agent, "remora snapshot inspect - < damaged.db", "is damaged");
+    }
+    assert_eq!(read_keys(&agent, &new), Value::Null);
+
+    let expected = read_keys(&agent, &old);
+    for (file, checksum) in [("saved.db", "ok"), ("member.db", "none")] {
+        let summary = run_ok(&agent, &format!("remora snapshot inspect --json {file}"));
+        let summary: Value = serde_json::from_str(&summary).unwrap();
+        assert_eq!(summary["keys"], expected.as_array().unwrap().len());
+        assert_eq!(summary["checksum"], checksum);
+    }
+    run_ok(&agent, "cat saved.db | remora snapshot restore -");
+    assert_eq!(read_keys(&agent, &new), expected);
+
+    run_ok(&agent, &format!("{new} put a later"));
+    let output = run_ok(&agent, "remora snapshot restore --if-empty saved.db");
+    assert!(output.contains("nothing was restored"), "{output}");
+    run_ok(&agent, "remora snapshot restore member.db");
+    assert_eq!(read_keys(&agent, &new), expected);
+}
