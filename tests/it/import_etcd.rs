@@ -123,6 +123,17 @@ fn an_import_keeps_keys_and_overwrites_only_with_force() {
 }
 
 #[test]
+fn a_member_that_cannot_confirm_that_it_is_current_is_refused() {
+    let agent = Agent::start(AgentSpec::server("one"));
+    let ip = agent.spec.loopback.0;
+    let (_etcd, old, new) = start_filled_etcd(&agent);
+    // The second member never starts. Without a quorum, etcd still sends snapshots.
+    run_ok(&agent, &format!("{old} member add absent --peer-urls http://{ip}:2480"));
+    assert_fails(&agent, &format!("remora import etcd --from {ip}:2379"), "quorum");
+    assert_eq!(read_keys(&agent, &new), Value::Null);
+}
+
+#[test]
 fn snapshot_files_of_etcd_are_restored_unless_damaged() {
     let agent = Agent::start(AgentSpec::server("one"));
     let (_etcd, old, new) = start_filled_etcd(&agent);

@@ -42,7 +42,7 @@ fn writers_watchers_and_lock_holders_continue_across_the_switch() {
     let holder = spawn(&agent, &format!("{app} lock --ttl 60 app/held"), "held");
     fs::write(agent.path("writer.sh"), WRITER).unwrap();
     let _writer = spawn(&agent, &format!("sh writer.sh {app} --command-timeout 1s"), "writes");
-    let crashed = spawn(&agent, &format!("{app} lock --ttl 10 app/crashed"), "crashed");
+    let crashed = spawn(&agent, &format!("{app} lock --ttl 15 app/crashed"), "crashed");
     wait_for(&agent, "grep app/held held && grep app/crashed crashed && grep app/w/ events");
 
     // Moving etcd to another port stops all writes. One holder ends without releasing its lock.

@@ -51,6 +51,8 @@ fn remedy(message: &str) -> &'static str {
         "; specify a user with the role root in --user"
     } else if is_about(&["authentication failed"]) {
         "; check --user and --password"
+    } else if is_about(&["timed out", "no leader", "leader changed"]) {
+        "; check that the member has a quorum"
     } else {
         ""
     }
