@@ -63,7 +63,7 @@ const TABLE: &[(Handling, &str)] = &[
         "peer-cert-file peer-key-file peer-client-cert-file peer-client-key-file \
          peer-client-cert-auth? peer-trusted-ca-file peer-auto-tls? peer-crl-file \
          peer-cert-allowed-cn peer-cert-allowed-hostname peer-skip-client-san-verification? \
-         self-signed-cert-validity",
+         peer-ca-file self-signed-cert-validity",
     ),
     (
         Warned("the server connects neither to itself nor to a discovery service"),
@@ -82,6 +82,7 @@ const TABLE: &[(Handling, &str)] = &[
         Refused("list the members in --initial-cluster"),
         "discovery discovery-srv discovery-token discovery-endpoints",
     ),
+    (Refused("etcd 3.4 replaced it by --trusted-ca-file"), "ca-file"),
     (Refused("run an edge instead: `remora agent --join HOST:PORT`"), "proxy=off"),
     (Refused("run `remora recover` on the stopped server instead"), "force-new-cluster?"),
     (Refused("the JSON gateway cannot be disabled; remove the flag"), "enable-grpc-gateway?=true"),

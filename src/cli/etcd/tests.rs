@@ -113,6 +113,7 @@ fn settings_become_a_valid_config() {
 #[test]
 fn invalid_and_weakened_settings_are_refused() {
     for (line, expected) in [
+        ("ETCD_CA_FILE=ca", "--trusted-ca-file"),
         ("--nmae a", "no flag --nmae"),
         ("--name", "needs a value"),
         ("--client-cert-auth false", "--flag=false"),
