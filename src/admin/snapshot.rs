@@ -10,6 +10,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use remora_cluster::{AuthenticatedCaller, Backup, ProposeError, RestoreError, Restored};
+use remora_consul::{UploadError, unpack_upload};
 use remora_model::limits;
 use remora_net::http::{BodyError, pieces};
 
@@ -55,7 +56,7 @@ pub async fn restore(
         Ok(permit) => permit,
         Err(refused) => return *refused,
     };
-    let pieces = pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT);
+    let pieces = unpack_upload(pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT));
     match parts.cluster.restore(&requester, pieces).await {
         Ok(Ok(Restored { revision, keys })) => {
             let body = serde_json::json!({ "revision": revision, "keys": keys });
@@ -63,7 +64,7 @@ pub async fn restore(
             build_response(&parts, StatusCode::OK, kind, body.to_string())
         }
         Ok(Err(error)) => failed(&parts, &error),
-        Err(error @ BodyError::Slow(_)) => {
+        Err(UploadError::Body(error @ BodyError::Slow(_))) => {
             text_response(&parts, StatusCode::REQUEST_TIMEOUT, &error)
         }
         Err(error) => text_response(&parts, StatusCode::BAD_REQUEST, &error),

@@ -17,6 +17,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use remora_cluster::TrailerStripper;
+use remora_consul::Unpacker;
 use remora_state::{BackupHead, BackupReader};
 
 use super::advice::AgentFlags;
@@ -285,8 +286,9 @@ impl Source {
     fn read(&mut self, mut copy: Option<&mut File>) -> Result<BackupHead> {
         let progress = Progress::new("checking", Unit::Bytes, None);
         let (mut stripper, mut reader) = (TrailerStripper::default(), BackupReader::default());
-        let mut chunk = vec![0; 256 * 1024];
         let mut input = self.start.as_slice().chain(&self.file);
+        let mut unpacker = Unpacker::default();
+        let mut chunk = vec![0; Unpacker::PIECE];
         loop {
             let len = match input.read(&mut chunk) {
                 Ok(0) => break,
@@ -299,8 +301,11 @@ impl Source {
             if let Some(copy) = &mut copy {
                 copy.write_all(chunk).context("cannot buffer the backup in memory")?;
             }
-            reader.push(&stripper.push(chunk)).with_context(|| self.name.clone())?;
+            let backup = unpacker.push(chunk).with_context(|| self.name.clone())?;
+            reader.push(&stripper.push(&backup)).with_context(|| self.name.clone())?;
         }
+        let backup = unpacker.finish().with_context(|| self.name.clone())?;
+        reader.push(&stripper.push(&backup)).with_context(|| self.name.clone())?;
         let last = stripper.finish().with_context(|| self.name.clone())?;
         reader.push(&last).with_context(|| self.name.clone())?;
         Ok(reader.finish().with_context(|| self.name.clone())?.0)

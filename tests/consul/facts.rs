@@ -1,8 +1,10 @@
 //! Recomputes facts: values that the recorder derived from responses that are not in the
 //! transcripts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 use std::ops::Range;
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -95,9 +97,14 @@ pub fn derive_fact(player: &mut Player, block: &Block, raw: Option<&Raw>, name: 
             let records: BTreeSet<&str> = records.filter(|line| line.contains(" IN A ")).collect();
             records.len().to_string()
         }
-        "it is a gzip tar with" | "SHA256SUMS names" | "meta.json keys" => {
-            let gzip = raw.is_some_and(|raw| raw.body.starts_with(&[0x1f, 0x8b]));
-            if gzip { "a gzip archive" } else { "another format" }.to_owned()
+        "it is a gzip tar with" => python_list(tar(raw, &["-tz"]).lines()),
+        "SHA256SUMS names" => {
+            python_list(tar(raw, &["-xzO", "SHA256SUMS"]).split_whitespace().skip(1).step_by(2))
+        }
+        "meta.json keys" => {
+            let meta: BTreeMap<String, Value> =
+                serde_json::from_str(&tar(raw, &["-xzO", "meta.json"])).unwrap_or_default();
+            python_list(meta.keys().map(String::as_str))
         }
         "a blocking query during the restore came back" => match &player.restored {
             Some(raw) if raw.took < Duration::from_secs(15) => {
@@ -187,4 +194,17 @@ fn newest_event(player: &mut Player) -> String {
 fn bodies(player: &Player, times: usize, options: &str) -> BTreeSet<String> {
     let asked = format!("DIG five.service.consul. A{options}");
     (0..times).map(|_| dns::ask(player.agent_group.dns(None), &asked, TIMEOUT).body).collect()
+}
+
+/// Returns the output of `tar` for the archive in a response.
+fn tar(raw: Option<&Raw>, args: &[&str]) -> String {
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(raw.map_or(&[], |raw| &raw.body)).unwrap();
+    let output = Command::new("tar").arg("-f").arg(file.path()).args(args).output().unwrap();
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Formats a list as the recorder did.
+fn python_list<'a>(items: impl Iterator<Item = &'a str>) -> String {
+    format!("['{}']", items.collect::<Vec<_>>().join("', '"))
 }

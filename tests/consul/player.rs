@@ -108,10 +108,7 @@ impl Player {
             None => block.clone(),
         };
         for (name, known) in &mut updated.answer.facts {
-            // Facts about the contents of the snapshot archive stay as recorded.
-            if !name.contains("gzip") && !name.contains("SHA256") && !name.contains("meta.json") {
-                *known = facts::derive_fact(self, block, raw.as_ref(), name);
-            }
+            *known = facts::derive_fact(self, block, raw.as_ref(), name);
         }
         updated
     }

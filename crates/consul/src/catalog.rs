@@ -82,7 +82,8 @@ impl CacheableQuery for Nodes {
     }
 }
 
-/// Returns the names of all services, each with the tags of all its instances.
+/// Returns the names of all services, each with the tags of all its instances. As in Consul, the
+/// index advances whenever an instance changes: gateways read the instances again only then.
 pub async fn services(call: &ConsulRequest<'_>) -> HttpResult {
     cached_query::of_catalog(call, "", || {
         Ok(Box::new(Services {
@@ -107,19 +108,42 @@ impl Services {
     fn is_unrestricted(&self) -> bool {
         self.meta.is_empty() && !self.filter.is_any()
     }
+
+    /// Returns the instances that the parameters select and the caller may read.
+    fn select<'a>(
+        &self,
+        acl_filter: &'a AclFilter<'_>,
+    ) -> Result<Vec<&'a InstanceRow>, ConsulError> {
+        let state = acl_filter.state;
+        let datacenter = &*self.datacenter;
+        self.filter.apply(|filter| {
+            let mut selected: Vec<&InstanceRow> = Vec::new();
+            for (name, node) in state.nodes().filter(|(_, node)| matches_meta(node, &self.meta)) {
+                for instance in state.instances_on_node(name) {
+                    // Rows that the caller may not read cost no matching.
+                    if acl_filter.service(&instance.def.name)
+                        && filter.keeps(&ServiceNode { instance, node, datacenter })
+                    {
+                        selected.push(instance);
+                    }
+                }
+            }
+            selected
+        })
+    }
 }
 
 impl CacheableQuery for Services {
     fn topics(&self) -> Vec<Topic> {
         match self.is_unrestricted() {
-            true => vec![Topic::Services],
+            true => vec![Topic::Services, Topic::Instances],
             false => vec![Topic::Instances, Topic::Nodes],
         }
     }
 
     fn mark(&self, state: &State) -> QueryIndex {
         let index = match self.is_unrestricted() {
-            true => state.services_index(),
+            true => state.registrations_index(),
             false => state.instances_index().max(state.nodes_index()),
         };
         QueryIndex { index, found: true }
@@ -130,17 +154,9 @@ impl CacheableQuery for Services {
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
-        let datacenter = &*self.datacenter;
         let services: BTreeMap<Arc<str>, Vec<Arc<str>>> = match self.is_unrestricted() {
             true => acl_filter.state.services().into_iter().collect(),
-            false => self.filter.apply(|filter| {
-                services_of(acl_filter.state, |node, instance| {
-                    // Rows that the caller may not read cost no matching.
-                    acl_filter.service(&instance.def.name)
-                        && matches_meta(node, &self.meta)
-                        && filter.keeps(&ServiceNode { instance, node, datacenter })
-                })
-            })?,
+            false => services_of(&self.select(acl_filter)?),
         };
         let shown: BTreeMap<&str, Vec<&str>> = services
             .iter()
@@ -149,19 +165,22 @@ impl CacheableQuery for Services {
             .collect();
         Ok(CachedBody::json(&shown, self.pretty))
     }
+
+    fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64, ConsulError> {
+        if self.is_unrestricted() {
+            return Ok(acl_filter.state.registrations_index());
+        }
+        // The sum changes when a selected instance is added, changed or removed.
+        Ok(self.select(acl_filter)?.iter().map(|row| row.modified).fold(0, u64::wrapping_add))
+    }
 }
 
 /// Returns the services of the selected instances, with the tags of only those.
-fn services_of(
-    state: &State,
-    wanted: impl Fn(&NodeRow, &InstanceRow) -> bool,
-) -> BTreeMap<Arc<str>, Vec<Arc<str>>> {
+fn services_of(instances: &[&InstanceRow]) -> BTreeMap<Arc<str>, Vec<Arc<str>>> {
     let mut services: BTreeMap<Arc<str>, BTreeSet<Arc<str>>> = BTreeMap::new();
-    for (name, node) in state.nodes() {
-        for row in state.instances_on_node(name).filter(|row| wanted(node, row)) {
-            let tags = services.entry(row.def.name.clone()).or_default();
-            tags.extend(row.def.tags.iter().cloned());
-        }
+    for row in instances {
+        let tags = services.entry(row.def.name.clone()).or_default();
+        tags.extend(row.def.tags.iter().cloned());
     }
     services.into_iter().map(|(name, tags)| (name, tags.into_iter().collect())).collect()
 }

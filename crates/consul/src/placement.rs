@@ -12,7 +12,7 @@ use super::agent::AgentEndpoint as Agent;
 use super::http::request::ConsulRequest;
 use super::operator::Operator;
 use super::routes::Endpoint as E;
-use super::{kv, prepared_query, template_data, watch_stream};
+use super::{kv, prepared_query, snapshot, template_data, watch_stream};
 
 /// Where a request is served.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,6 +50,7 @@ pub fn placement(call: &ConsulRequest<'_>) -> Placement {
         },
         E::TemplateData => return template_data::placement(&call.params),
         E::AgentDeregister => return Placement::LocalFirst,
+        E::Snapshot if snapshot::is_forwardable(call) => return Placement::LocalFirst,
         // Every agent holds the tables of ACLs, queries and events, and knows the servers.
         E::Acl(_)
         | E::Queries

@@ -1,20 +1,31 @@
 //! `/v1/snapshot`: downloads and restores backups.
 
+mod archive;
+mod format;
+mod members;
+#[cfg(test)]
+mod tests;
+mod unpack;
+
 use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Method, Response, StatusCode};
 
-use remora_cluster::{Backup, Consistency, ExportError, RestoreError};
+use remora_cluster::{Consistency, ExportError, RestoreError};
 use remora_model::limits;
 use remora_net::http::pieces;
 use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex};
 use super::http::error::ConsulError;
+use super::http::forward::ForwardedRequest;
 use super::http::params::{self, Mode};
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
 use super::operator;
+
+pub use format::BackupFileError;
+pub use unpack::{Unpacker, UploadError, unpack_upload};
 
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     match *call.method {
@@ -23,8 +34,14 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
 }
 
-/// Returns the same backup as `remora snapshot save`. With `stale`, it has the local state of this
-/// server, even if another one leads.
+/// Returns whether a request is a restore that an edge passes on to a server. Only with ACLs does a
+/// token authorize it; without them, the certificate of any edge would suffice to replace all data.
+pub fn is_forwardable(call: &ConsulRequest<'_>) -> bool {
+    call.method == Method::PUT && call.frontend.cluster.snapshot().acl().enabled()
+}
+
+/// Returns the backup of `remora snapshot save` in Consul's archive. With `stale`, it has the local
+/// state of this server, even if another one leads.
 async fn save(call: ConsulRequest<'_>) -> HttpResult {
     let mut options = call.options()?;
     options.index = 0;
@@ -35,12 +52,13 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
         Mode::Default | Mode::Consistent => Consistency::Linearizable,
     };
     let backup = call.frontend.cluster.back_up_at(consistency, &call.requester).await;
-    let Backup { len, pieces } = backup.map_err(save_failure)?;
+    let term = view.state.applied().term;
+    let (len, pieces) = archive::pack(backup.map_err(save_failure)?, term, view.state.index());
     let mut response = Response::new(Body::from_stream(pieces));
     let headers = response.headers_mut();
     response::add_vary(headers);
     response::add_freshness(headers, &view.freshness);
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-gzip"));
     // With the length, a client detects an incomplete download.
     headers.insert(CONTENT_LENGTH, HeaderValue::from(len));
     Ok(response)
@@ -58,16 +76,30 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
     params::no_namespace(&call.params)?;
     let cluster = &call.frontend.cluster;
-    cluster.require_server().map_err(operator::failed)?;
+    if let Err(error) = cluster.require_server() {
+        if !is_forwardable(&call) {
+            return Err(operator::failed(error));
+        }
+        return ForwardedRequest::new(&call).send(body).await;
+    }
     let Ok(_permit) = call.frontend.limits.restores.try_acquire() else {
         return Err(ConsulError::new(
             StatusCode::TOO_MANY_REQUESTS,
             "too many snapshots are being restored through this agent",
         ));
     };
-    let pieces = pieces(body, limits::HTTP_BODY_TIMEOUT);
+    let pieces = unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT));
     cluster.restore(&call.requester, pieces).await?.map_err(restore_failure)?;
     Ok(response::empty(StatusCode::OK))
+}
+
+impl From<UploadError> for ConsulError {
+    fn from(error: UploadError) -> ConsulError {
+        match error {
+            UploadError::Body(error) => error.into(),
+            UploadError::File(_) => ConsulError::internal(error.to_string()),
+        }
+    }
 }
 
 /// Converts an error. A file that is not a snapshot gets Consul's status too, which its clients

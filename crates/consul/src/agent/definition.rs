@@ -22,6 +22,8 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The default timeout of a check. Scripts have a longer one.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
+/// The fields of a check that are durations.
+const DURATIONS: [&str; 4] = ["Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter"];
 
 fn undecodable(error: DecodeError) -> ConsulError {
     ConsulError::bad(format!("Request decode failed: {error}"))
@@ -111,7 +113,7 @@ fn read_service(
     let mut given = fields.objects(&["Checks"], "structs.CheckType")?;
     given.extend(fields.object_or_blocks(&["Check"], "structs.CheckType")?);
     let mut checks = Vec::new();
-    for check in given.into_iter().filter(|check| !check.is_empty()) {
+    for check in given.into_iter().filter(|check| !check.is_blank(&DURATIONS)) {
         checks.push(RawCheck::read(check)?);
     }
     fields.skip(&["Kind", "Token"]);

@@ -181,13 +181,13 @@ impl CacheEntry {
     ) -> Result<Arc<QueryResult>, ConsulError> {
         let hidden = AtomicBool::new(false);
         let mark = self.query.mark(state);
-        let content = AclFilter::new(state, self.caller(), &hidden)
+        let (content, signal) = AclFilter::new(state, self.caller(), &hidden)
             .and_then(|acl_filter| {
                 self.query.admit(&acl_filter)?;
-                self.query.answer(&acl_filter)
+                Ok((self.query.answer(&acl_filter)?, self.query.signal(&acl_filter)?))
             })
             .inspect_err(|_| self.deny(state))?;
-        let digest = digest(&content);
+        let digest = digest(&content) ^ signal;
         let (stamp, hidden) = (self.stamp(state), hidden.into_inner());
         let evaluated = Arc::new(QueryResult { mark, content, hidden, digest, stamp });
         self.latest.lock().sent = Arc::downgrade(&evaluated);

@@ -35,4 +35,10 @@ pub trait CacheableQuery: Send + Sync {
 
     /// Encodes the rows that the caller may see. [`Self::admit`] has succeeded before.
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError>;
+
+    /// Returns a number whose change wakes the waiters even if the response is the same. Clients
+    /// watch some queries only to learn when to read others.
+    fn signal(&self, _acl_filter: &AclFilter<'_>) -> Result<u64, ConsulError> {
+        Ok(0)
+    }
 }

@@ -303,6 +303,24 @@ async fn a_filter_over_all_services_wakes_for_the_fields_that_it_reads() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_moved_instance_wakes_the_lists_that_gateways_watch() {
+    let api = Api::new();
+    put(&api, "a", "web", 80, "passing", "").await;
+    let paths =
+        ["catalog/services", "catalog/services?filter=ServiceName==web", "health/state/any"];
+    for (port, path) in (81..).zip(paths) {
+        let query = waiting(&api, &format!("/v1/{path}")).await;
+        put(&api, "a", "web", port, "passing", "").await;
+        run_until_idle().await;
+        assert!(query.is_finished(), "{path}");
+    }
+    let query = waiting(&api, "/v1/catalog/services").await;
+    put(&api, "a", "web", 83, "critical", "").await;
+    run_until_idle().await;
+    assert!(!query.is_finished(), "a check is no change of an instance");
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_evaluated_for_disconnected_clients() {
     let api = Api::new();
     put(&api, "a", "web", 80, "passing", "").await;

@@ -191,6 +191,7 @@ impl CacheableQuery for NodeChecksQuery {
 }
 
 /// Handles `health/state/:state`: returns all checks in that state. An unknown state matches none.
+/// The index also advances when an instance changes, because Consul's agents then write its checks.
 pub async fn state(call: &ConsulRequest<'_>) -> HttpResult {
     cached_query::of_catalog(call, "", || {
         call.required("Missing check state")?;
@@ -211,8 +212,8 @@ struct StateChecksQuery {
 impl CacheableQuery for StateChecksQuery {
     fn topics(&self) -> Vec<Topic> {
         match self.which.meta.is_empty() {
-            true => vec![Topic::Checks],
-            false => vec![Topic::Checks, Topic::Nodes],
+            true => vec![Topic::Checks, Topic::Instances],
+            false => vec![Topic::Checks, Topic::Instances, Topic::Nodes],
         }
     }
 
@@ -224,7 +225,7 @@ impl CacheableQuery for StateChecksQuery {
 
     /// The rows contain the names of nodes.
     fn stamp(&self, state: &State) -> [u64; 2] {
-        [state.checks_index(), state.nodes_index()]
+        [state.checks_index().max(state.registrations_index()), state.nodes_index()]
     }
 
     fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
@@ -242,5 +243,11 @@ impl CacheableQuery for StateChecksQuery {
             Some(status) => status.is_none_or(|status| row.status == status) && of_node(row),
         });
         self.which.content(acl_filter, checks)
+    }
+
+    fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64, ConsulError> {
+        let is_unrestricted =
+            self.wanted == Some(None) && self.which.meta.is_empty() && !self.which.filter.is_any();
+        Ok(if is_unrestricted { acl_filter.state.registrations_index() } else { 0 })
     }
 }

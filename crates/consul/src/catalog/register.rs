@@ -124,7 +124,7 @@ impl Entry {
             service: service.map(|(def, _)| def),
             checks: checks.into_iter().map(check).collect::<Result<_, _>>()?,
         };
-        fields.skip(&["WriteRequest"]);
+        fields.skip(&["WriteRequest", "Token"]);
         fields.finish()?;
         Ok(entry)
     }
@@ -265,7 +265,7 @@ fn definition_of(def: &mut CheckDef, mut fields: Fields) -> Result<(), DecodeErr
         CheckRequest::Alias { node, service } => def.kind = CheckKind::Alias { node, service },
         CheckRequest::Nothing | CheckRequest::Unsupported(_) => {}
     }
-    fields.skip(&["SessionName", "TTL"]);
+    fields.skip(&["SessionName", "TTL", "OutputMaxSize"]);
     fields.finish()
 }
 
@@ -278,7 +278,7 @@ pub fn deregister(body: &[u8], datacenter: &str) -> Result<CatalogOp, ConsulErro
     let (node, asked) = (text(&["Node"])?, text(&["Datacenter"])?);
     let (service, check) = (text(&["ServiceID"])?, text(&["CheckID"])?);
     text(&["Address"])?;
-    fields.skip(&["WriteRequest"]);
+    fields.skip(&["WriteRequest", "Token"]);
     fields.finish().map_err(undecodable)?;
     if !asked.is_empty() && asked != datacenter {
         return Err(ConsulError::internal("No path to datacenter"));

@@ -459,8 +459,22 @@ impl Fields {
         self.members.is_empty()
     }
 
-    /// Returns an error if a member is left, because it is unknown.
-    pub fn finish(self) -> Result<()> {
+    /// Returns whether every member has Go's zero value, so that Consul cannot tell the object from
+    /// a missing one. `durations` are the members whose zero may be written as `"0s"`.
+    pub fn is_blank(&self, durations: &[&str]) -> bool {
+        self.members.iter().all(|(written, value)| {
+            let is_duration = durations.iter().any(|name| self.source.names(written, name));
+            let is_zero_duration = |text| duration::parse(text).is_ok_and(|nanos| nanos == 0);
+            is_zero(value) || (is_duration && value.as_str().is_some_and(is_zero_duration))
+        })
+    }
+
+    /// Returns an error if a member is left, because it is unknown. A registration may have unknown
+    /// members without a value: clients for .NET and Java write out every field that they know.
+    pub fn finish(mut self) -> Result<()> {
+        if matches!(self.source, Source::Registration) {
+            self.members.retain(|(_, value)| !is_zero(value));
+        }
         match self.members.first() {
             None => Ok(()),
             Some((name, _)) if self.source.is_file() => {
@@ -528,6 +542,17 @@ fn number_to_nanoseconds(number: &Number) -> std::result::Result<i64, DurationEr
         Some(seconds @ 1..1_000) => Ok(seconds * 1_000_000_000),
         Some(1_000..1_000_000) | None => Err(DurationError::MissingUnit(number.to_string())),
         Some(nanoseconds) => Ok(nanoseconds),
+    }
+}
+
+fn is_zero(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(value) => !value,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(members) => members.is_empty(),
     }
 }
 

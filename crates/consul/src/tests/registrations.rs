@@ -139,3 +139,35 @@ async fn rows_above_the_limits_that_are_stored_can_be_read_and_deleted() {
     assert_eq!(api.put("/v1/catalog/deregister", deregistration).await.status, 200);
     assert_eq!(api.get(&path).await.json(), json!([]));
 }
+
+#[tokio::test]
+async fn blank_fields_count_as_missing() {
+    let api = Api::with_presence().await;
+    for check in [
+        json!({"TLSSkipVerify": false, "GRPCUseTLS": false}),
+        json!({"HTTP": null, "TTL": null, "Interval": null}),
+        json!({"Name": "", "Args": [], "Header": {}, "SuccessBeforePassing": 0}),
+        json!({"Interval": "0s", "deregister_critical_service_after": "0", "Script": ""}),
+    ] {
+        let body = json!({"Name": "shop", "Namespace": null, "Check": check, "Checks": [check]});
+        assert_eq!(api.put(REGISTER, body.to_string()).await.status, 200, "{check}");
+        assert_eq!(api.get("/v1/agent/checks").await.json(), json!({}), "{check}");
+    }
+    for check in [json!({"Name": "0"}), json!({"Interval": "10s"}), json!({"Script": "true"})] {
+        let body = json!({"Name": "shop", "Check": check});
+        assert_eq!(api.put(REGISTER, body.to_string()).await.status, 400, "{check}");
+    }
+    let check = json!({"Name": "c", "Definition": {"Notes": null, "OutputMaxSize": 0}});
+    let node = json!({"Node": "x", "Address": "10.0.0.1", "Token": "", "Check": check});
+    assert_eq!(api.put("/v1/catalog/register", node.to_string()).await.status, 200);
+    assert_eq!(api.put("/v1/catalog/deregister", r#"{"Node":"x","Token":null}"#).await.status, 200);
+}
+
+#[tokio::test]
+async fn an_instance_may_have_a_long_tag_for_each_of_its_endpoints() {
+    let api = Api::with_presence().await;
+    let tags: Vec<String> = (0..500).map(|number| format!("e-{number:0400}")).collect();
+    let body = json!({"Name": "rpc", "Tags": tags});
+    assert_eq!(api.put(REGISTER, body.to_string()).await.status, 200);
+    assert_eq!(api.get("/v1/agent/service/rpc").await.json()["Tags"], json!(tags));
+}
