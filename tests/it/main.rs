@@ -16,6 +16,7 @@ mod clients;
 mod closed;
 mod commands;
 mod consul_commands;
+mod consul_snapshots;
 mod definitions;
 mod discovery;
 mod dns;
