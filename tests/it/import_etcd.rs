@@ -58,6 +58,7 @@ fn write_certificates(agent: &Agent) {
         fs::write(agent.path(&format!("{name}.pem")), pem).unwrap();
         fs::write(agent.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     }
+    run_ok(agent, "chmod 600 *.key");
 }
 
 /// Returns all keys with their values, revisions, versions and leases.
