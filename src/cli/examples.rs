@@ -59,6 +59,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "remora snapshot restore backup.snap",
     "remora snapshot inspect backup.snap",
     "remora import etcd --from https://10.0.0.5:2379 --cacert ca.crt --dry-run",
+    "remora import consul --from https://10.0.0.5:8501 --follow",
     "remora recover --data-dir /var/lib/remora",
     "remora kubernetes secrets --server remora-server --edge remora-edge",
     "remora join-token --role edge --ttl 24h",

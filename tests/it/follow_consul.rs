@@ -45,7 +45,9 @@ fn a_host_moves_while_its_clients_keep_running() {
     assert!(acquire(consul, "leader").is_some());
 
     let follower = setup.follow(TOKEN);
-    wait_until("all is mirrored", || ["web", "api", "unmoved"].map(|it| passing(remora, it)) == [1; 3]);
+    wait_until("all is mirrored", || {
+        ["web", "api", "unmoved"].map(|it| passing(remora, it)) == [1; 3]
+    });
     assert_eq!(passing(remora, "consul"), 1);
     let clients = Clients::new(consul.clone(), remora.clone());
     thread::scope(|scope| {
@@ -65,7 +67,9 @@ fn a_host_moves_while_its_clients_keep_running() {
         put(&old, "/v1/agent/maintenance?enable=true", "");
         wait_until("the failure is mirrored", || passing(remora, "unmoved") == 0);
         put(&old, "/v1/agent/leave", "");
-        wait_until("the old node is gone", || !consul.get("/v1/catalog/nodes").unwrap().text().contains("\"vm\""));
+        wait_until("the old node is gone", || {
+            !consul.get("/v1/catalog/nodes").unwrap().text().contains("\"vm\"")
+        });
 
         // The copy of a lock is free. Once Remora's client holds it, Consul cannot take it away.
         let holder = acquire(remora, "leader").unwrap();
@@ -80,7 +84,10 @@ fn a_host_moves_while_its_clients_keep_running() {
         drop(side);
         println!("the writers paused for {:?}", paused.elapsed());
         clients.wait_for_progress();
-        assert_eq!(dig(server.spec.loopback.0, "web.service.consul", "A"), [new_agent.spec.loopback.0.to_string()]);
+        assert_eq!(
+            dig(server.spec.loopback.0, "web.service.consul", "A"),
+            [new_agent.spec.loopback.0.to_string()]
+        );
         running.finish();
     });
 }
@@ -101,17 +108,23 @@ fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
     };
     let policy = create_token();
     let set_rules = |rules: &str| {
-        put(consul, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "import", "Rules": rules }));
+        put(
+            consul,
+            &format!("/v1/acl/policy/{policy}"),
+            json!({ "Name": "import", "Rules": rules }),
+        );
     };
-    let external = |port: u16| json!({
-        "Node": "db1", "Address": "127.0.0.77", "NodeMeta": { "rack": "a" },
-        "TaggedAddresses": { "wan": "127.0.0.78" },
-        "Service": { "Service": "db", "Port": port, "Weights": { "Passing": 7, "Warning": 2 } },
-        "Check": {
-            "Name": "port", "ServiceID": "db", "Status": "warning",
-            "Definition": { "TCP": "127.0.0.77:1", "Interval": "5s" },
-        },
-    });
+    let external = |port: u16| {
+        json!({
+            "Node": "db1", "Address": "127.0.0.77", "NodeMeta": { "rack": "a" },
+            "TaggedAddresses": { "wan": "127.0.0.78" },
+            "Service": { "Service": "db", "Port": port, "Weights": { "Passing": 7, "Warning": 2 } },
+            "Check": {
+                "Name": "port", "ServiceID": "db", "Status": "warning",
+                "Definition": { "TCP": "127.0.0.77:1", "Interval": "5s" },
+            },
+        })
+    };
     put(consul, "/v1/catalog/register", external(1));
     let web = json!({ "Name": "web", "Port": 1, "Connect": { "SidecarService": { "Check": { "TTL": "1m" } } } });
     put(consul, "/v1/agent/service/register", web);
@@ -120,7 +133,10 @@ fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
     }
 
     let report = setup.import(SECRET, &[]).finish().unwrap();
-    assert!(report.contains("a Consul agent runs there") && passing(remora, "web") == 0, "{report}");
+    assert!(
+        report.contains("a Consul agent runs there") && passing(remora, "web") == 0,
+        "{report}"
+    );
     let db = &remora.get("/v1/health/service/db").unwrap().json()[0];
     assert_eq!(db["Node"]["Meta"]["rack"], "a");
     assert_eq!(db["Node"]["TaggedAddresses"]["wan"], "127.0.0.78");

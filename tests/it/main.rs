@@ -30,6 +30,7 @@ mod etcd_flags;
 mod etcd_maintenance;
 mod examples;
 mod exposure;
+mod follow_consul;
 mod generated;
 mod grpc;
 mod health_checks;

@@ -73,14 +73,19 @@ impl Report {
         }
     }
 
+    /// Returns the sections on what was not copied and what differs.
+    pub(super) fn findings(&self) -> Vec<String> {
+        let not_copied = section("Not copied:", &self.not_copied);
+        not_copied.into_iter().chain(section("Differences:", &self.differences)).collect()
+    }
+
     fn text(&self, is_dry_run: bool) -> String {
         let row = |tally: &Tally| {
             [tally.kind.to_owned(), tally.copied.to_string(), tally.unchanged.to_string()]
         };
         let titles = ["DATA", if is_dry_run { "TO COPY" } else { "COPIED" }, "UNCHANGED"];
         let mut parts = vec![output::table(titles, self.kinds.iter().map(row).collect())];
-        parts.extend(section("Not copied:", &self.not_copied));
-        parts.extend(section("Differences:", &self.differences));
+        parts.extend(self.findings());
         let mut closing: Vec<String> = self.notes.iter().map(|note| printable(note)).collect();
         if is_dry_run {
             closing.push("Dry run: nothing was changed.".to_owned());

@@ -60,7 +60,9 @@ impl Setup {
         let ip = format!("-additional-ipaddress={}", address.0);
         for args in [&["ca", "create"][..], &["cert", "create", "-server", &ip]] {
             let mut command = Command::new(consul_program());
-            assert!(command.arg("tls").args(args).current_dir(&dir).output().unwrap().status.success());
+            assert!(
+                command.arg("tls").args(args).current_dir(&dir).output().unwrap().status.success()
+            );
         }
         let acl = "acl: { enabled: true, default_policy: deny }";
         let server = Agent::start(AgentSpec::server("server").with(acl));
@@ -114,7 +116,7 @@ impl Setup {
             ("CONSUL_CACERT", "consul-agent-ca.pem"),
             ("CONSUL_CLIENT_CERT", "dc1-server-consul-0.pem"),
             ("CONSUL_CLIENT_KEY", "dc1-server-consul-0-key.pem"),
-            ("REMORA_HTTP_ADDR", &self.server.spec.loopback.http()),
+            ("REMORA_HTTP_ADDR", self.server.spec.loopback.http().as_str()),
             ("REMORA_TOKEN", REMORA_TOKEN),
         ]);
         command.stderr(output.try_clone().unwrap()).stdout(output);

@@ -7,12 +7,16 @@ mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::anyhow;
+
 use remora_state::MIRRORED;
 
 use super::client::Consul;
 use super::target::{Obstacles, Target};
 use crate::cli::Result;
+use crate::cli::import::ImportArgs;
 use crate::cli::import::report::Report;
+use crate::cli::output::{self, printable};
 use diff::{Diff, Overwrite};
 use read::Nodes;
 pub(super) use read::{ALL_NODES, Source, read_source};
@@ -45,7 +49,9 @@ fn diff_nodes<'a>(
 ) -> Diff {
     let mut diff = Diff::default();
     for name in names {
-        diff.add(source.get(name), present.get(name), overwrite, |id| contains(removable, name, id));
+        diff.add(source.get(name), present.get(name), overwrite, |id| {
+            contains(removable, name, id)
+        });
     }
     diff
 }
@@ -150,18 +156,26 @@ pub(super) async fn synchronize(
 }
 
 /// Removes all mirrored nodes and instances. Copies of external nodes stay.
-pub(super) async fn remove_mirror(target: &Target, is_dry_run: bool) -> Result<Report> {
+pub(super) async fn remove_mirror(target: &Target, args: &ImportArgs) -> Result {
     let present = mirrored_part(read::read_all(target).await?);
     let removable = inventory(&present);
     let diff = diff_nodes(present.keys(), &Nodes::new(), &present, Overwrite::Mirrored, &removable);
-    let mut report = Report::default();
-    let failures = if is_dry_run { Vec::new() } else { write::apply(target, &diff.writes).await? };
-    for write in &diff.writes {
-        match failures.iter().find(|failure| failure.name == write.name) {
-            Some(failure) => report.differ(&write.name, failure.reason()),
-            None if is_dry_run => report.note(format!("Would remove {}.", write.name)),
-            None => report.note(format!("Removed {}.", write.name)),
-        }
+    if !args.dry_run
+        && let Some(failure) = write::apply(target, &diff.writes).await?.first()
+    {
+        let why = printable(&format!("{}: {}", failure.name, failure.reason()));
+        return Err(anyhow!("cannot remove {why}; stop the follower, and try again").into());
     }
-    Ok(report)
+    let names: Vec<&str> = diff.writes.iter().map(|write| write.name.as_str()).collect();
+    if args.common.output.json {
+        return output::print_json(&serde_json::json!({ "removed": names }));
+    }
+    let verb = if args.dry_run { "Would remove" } else { "Removed" };
+    let lines: Vec<String> =
+        names.iter().map(|name| format!("{verb} {}", printable(name))).collect();
+    output::print(&if lines.is_empty() {
+        "Nothing is mirrored.".to_owned()
+    } else {
+        lines.join("\n")
+    })
 }

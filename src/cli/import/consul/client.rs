@@ -186,7 +186,15 @@ impl Consul {
 
     /// Returns the response, whatever its status. One that ACLs have filtered is an error.
     pub(super) async fn send(&self, path: &str) -> Result<Response> {
-        let mut request = self.client.get(format!("{}{path}", self.base));
+        self.exchange(path, self.client.get(format!("{}{path}", self.base))).await
+    }
+
+    /// Like [`Consul::send`], for a route that takes its question as a body.
+    pub(super) async fn post(&self, path: &str, body: Vec<u8>) -> Result<Response> {
+        self.exchange(path, self.client.post(format!("{}{path}", self.base)).body(body)).await
+    }
+
+    async fn exchange(&self, path: &str, mut request: reqwest::RequestBuilder) -> Result<Response> {
         if let Some(auth) = &self.basic_auth {
             let (user, password) = auth.split_once(':').unwrap_or((auth, ""));
             request = request.basic_auth(user, Some(password));

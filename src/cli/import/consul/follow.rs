@@ -65,7 +65,8 @@ impl<'a> Follower<'a> {
             return Ok(None);
         }
         checkpoint::check_writable(&args.state)?;
-        let status = target.api.send(Method::GET, "/status", Vec::new()).await?.success()?.json()?;
+        let status =
+            target.api.send(Method::GET, "/status", Vec::new()).await?.success()?.json()?;
         let cluster = field(&status, "/cluster/cluster_id").as_str().unwrap_or_default().to_owned();
         Ok(Some(Follower { consul, target, path: &args.state, cluster }))
     }
@@ -129,10 +130,13 @@ async fn follow(rounds: &Rounds<'_>, stop: &watch::Receiver<bool>, report: &mut 
     let mut is_complete = true;
     for (what, last) in [("keys", last_keys), ("the catalog", last_catalog)] {
         match last {
-            Ok(round) => round.failures.into_iter().for_each(|(name, why)| report.differ(name, why)),
+            Ok(round) => {
+                round.failures.into_iter().for_each(|(name, why)| report.differ(name, why))
+            }
             Err(failure) => {
                 is_complete = false;
-                report.differ(what, format!("the last changes are not copied: {:#}", failure.error));
+                report
+                    .differ(what, format!("the last changes are not copied: {:#}", failure.error));
             }
         }
     }
@@ -156,9 +160,11 @@ async fn repeat(
             return result;
         }
         let problems: BTreeSet<String> = match &result {
-            Ok(round) => {
-                round.failures.iter().map(|(name, why)| format!("not copied: {name}: {why}")).collect()
-            }
+            Ok(round) => round
+                .failures
+                .iter()
+                .map(|(name, why)| format!("not copied: {name}: {why}"))
+                .collect(),
             Err(failure) => [format!("cannot follow {what}; retrying: {:#}", failure.error)].into(),
         };
         for problem in problems.difference(&reported) {

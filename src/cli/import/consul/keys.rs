@@ -23,8 +23,8 @@ const ALL_KEYS: &str = "/v1/kv/?recurse&consistent";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Entry {
-    value: Vec<u8>,
-    flags: u64,
+    pub(super) value: Vec<u8>,
+    pub(super) flags: u64,
     /// The session that holds the key.
     session: Option<String>,
     modify_index: u64,
@@ -137,6 +137,8 @@ pub(super) struct Plan {
     unchanged: usize,
     /// The keys that differ and that a session holds in Remora. They are never written.
     pub(super) locked: Vec<String>,
+    /// What [`plan`] has read from Consul.
+    pub(super) source: Snapshot,
 }
 
 /// Returns the changes that make `target` equal to `source`. A key that only `target` has is
@@ -204,7 +206,7 @@ pub(super) async fn plan(
         let extra = count(source.missing_of(&present).count(), "key");
         report.note(format!("Only Remora has {extra}, such as {example}; see --prune."));
     }
-    Ok(plan)
+    Ok(Plan { source, ..plan })
 }
 
 /// Returns a refusal if the keys and values alone exceed the cluster's quota.

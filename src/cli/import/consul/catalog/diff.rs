@@ -87,7 +87,8 @@ impl Diff {
         let is_gone = |id: &str, instance: &Subject| {
             instance.row.mark().is_some() && !wanted.contains_key(id) && may_remove(id)
         };
-        let agent = target.filter(|target| target.own.row.mark().is_none() && target.has_heartbeat());
+        let agent =
+            target.filter(|target| target.own.row.mark().is_none() && target.has_heartbeat());
         match (source, target, agent) {
             (Some(source), _, Some(agent)) => self.add_beside_agent(source, agent),
             (Some(source), _, None) => {
@@ -121,7 +122,8 @@ impl Diff {
         let is_served = source.own.row.mark() == Some(MIRRORED) && !source.own.is_critical();
         let subjects = agent.instances.values().chain([&agent.own]);
         let own: Vec<&Subject> = subjects.filter(|subject| subject.row.mark().is_none()).collect();
-        let is_taken = |check: &String| own.iter().any(|subject| subject.checks.contains_key(check));
+        let is_taken =
+            |check: &String| own.iter().any(|subject| subject.checks.contains_key(check));
         for (id, instance) in &source.instances {
             let place = Place { node, instance: Some(id) };
             match agent.instances.get(id) {
@@ -187,9 +189,7 @@ mod tests {
     /// Returns the node `vm` with a heartbeat and these instances, each with its mark.
     fn node(mark: Option<&str>, heartbeat: &str, instances: &[(&str, Option<&str>)]) -> Node {
         let meta = |mark: Option<&str>| mark.map(|mark| json!({ "remora-import": mark }));
-        let instance = |(id, mark): &(&str, Option<&str>)| {
-            json!({ "ID": id, "Service": id, "Meta": meta(*mark), "ModifyIndex": 7 })
-        };
+        let instance = |(id, mark): &(&str, Option<&str>)| json!({ "ID": id, "Service": id, "Meta": meta(*mark), "ModifyIndex": 7 });
         let dump = json!({
             "Node": "vm", "Meta": meta(mark), "ModifyIndex": 5,
             "Services": instances.iter().map(instance).collect::<Vec<_>>(),

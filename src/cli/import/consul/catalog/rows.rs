@@ -181,7 +181,12 @@ impl Node {
     pub(super) fn check_limits(&self) -> anyhow::Result<()> {
         let row = &self.own.row;
         let tagged = row.strings("TaggedAddresses");
-        catalog_limits::check_node(self.name(), row.text("Address"), &tagged, &row.strings("Meta"))?;
+        catalog_limits::check_node(
+            self.name(),
+            row.text("Address"),
+            &tagged,
+            &row.strings("Meta"),
+        )?;
         for Subject { row, .. } in self.instances.values() {
             let mut def = ServiceDef::new(row.text("ID"), row.text("Service"));
             let tags = row.fields.get("Tags").and_then(Value::as_array).into_iter().flatten();

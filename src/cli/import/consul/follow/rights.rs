@@ -34,8 +34,11 @@ pub(super) fn missing<'a>(before: &'a Inventory, now: &Inventory) -> Vec<Item<'a
     let mut items = Vec::new();
     for (node, instances) in before {
         let present = now.get(node);
-        let gone = instances.iter().filter(|(id, _)| present.is_none_or(|it| !it.contains_key(*id)));
-        items.extend(gone.map(|(id, name)| (if id.is_empty() { "node" } else { "service" }, name.as_str())));
+        let gone =
+            instances.iter().filter(|(id, _)| present.is_none_or(|it| !it.contains_key(*id)));
+        items.extend(
+            gone.map(|(id, name)| (if id.is_empty() { "node" } else { "service" }, name.as_str())),
+        );
     }
     items
 }

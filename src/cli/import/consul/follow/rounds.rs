@@ -33,7 +33,9 @@ pub(super) struct Round {
 }
 
 fn note_lost_history(what: &str) {
-    note!("Consul's index went backwards, as after a restore: Remora keeps the {what} that it lost");
+    note!(
+        "Consul's index went backwards, as after a restore: Remora keeps the {what} that it lost"
+    );
 }
 
 impl Rounds<'_> {
@@ -54,7 +56,9 @@ impl Rounds<'_> {
                     continue;
                 }
                 if entry.value.len() > self.target.settings.max_value || key.len() > limits::KEY {
-                    round.failures.insert(format!("key {key}"), "it exceeds Remora's limits".into());
+                    round
+                        .failures
+                        .insert(format!("key {key}"), "it exceeds Remora's limits".into());
                     // No value has this digest, so the key stays due.
                     now.items.insert(key, 0);
                 } else {
@@ -71,7 +75,9 @@ impl Rounds<'_> {
             // In both cases a client of Remora uses the key now, and its write is the later one.
             let contended = keys::apply(self.target, &plan.changes).await?;
             for key in contended.iter().chain(&plan.locked) {
-                round.failures.insert(format!("key {key}"), "a client of Remora uses it too".into());
+                round
+                    .failures
+                    .insert(format!("key {key}"), "a client of Remora uses it too".into());
             }
         }
         let mut checkpoint = self.checkpoint.borrow_mut();
@@ -83,7 +89,10 @@ impl Rounds<'_> {
     }
 
     /// Copies the catalog. `previous` is the last source that was copied completely, if any.
-    pub(super) async fn copy_catalog(&self, previous: &mut Option<catalog::Source>) -> Result<Round> {
+    pub(super) async fn copy_catalog(
+        &self,
+        previous: &mut Option<catalog::Source>,
+    ) -> Result<Round> {
         let previous_source = previous.take();
         let source = catalog::read_source(self.consul, true).await?;
         let mut items = source.inventory();
@@ -98,7 +107,8 @@ impl Rounds<'_> {
         };
         rights::check_readable(self.consul, &rights::missing(&removable, &items)).await?;
         let failures =
-            catalog::synchronize(self.target, &source, previous_source.as_ref(), &removable).await?;
+            catalog::synchronize(self.target, &source, previous_source.as_ref(), &removable)
+                .await?;
         let round = Round {
             index: source.index,
             failures: failures.iter().map(|it| (it.name.clone(), it.reason().to_owned())).collect(),
