@@ -95,7 +95,7 @@ pub(in crate::cli) fn notes(summary: &ImportSummary) -> Vec<String> {
     let mut notes = Vec::new();
     for (kind, ImportCounts { deleted, kept, .. }) in kinds(summary) {
         if deleted > 0 {
-            notes.push(format!("Deleted {kind}, which etcd no longer has: {deleted}."));
+            notes.push(format!("Deletions of {kind} that etcd no longer has: {deleted}."));
         }
         if kept > 0 {
             notes.push(format!("The cluster's own {kind}, which stay: {kept}."));
@@ -110,7 +110,7 @@ pub(in crate::cli) fn notes(summary: &ImportSummary) -> Vec<String> {
         notes.push(format!("The revision is {revision}: all of etcd's watchers get ErrCompacted."));
     }
     if summary.auth_enabled {
-        notes.push("Authentication is enabled: set REMORA_USER and REMORA_PASSWORD.".to_owned());
+        notes.push("With this data, commands need REMORA_USER and REMORA_PASSWORD.".to_owned());
     }
     notes
 }
