@@ -71,6 +71,9 @@ pub(super) fn services_in(
     let (mut services, mut checks) = (Vec::new(), Vec::new());
     for file in files {
         let text = yaml::read(&file)?;
+        if has_only_agent_settings(&text) {
+            continue;
+        }
         let parsed = parse_definitions(&file, &text)?;
         for upstream in parsed.dropped_upstreams {
             warnings.push(format!("{}: {upstream}", file.display()));
@@ -84,6 +87,15 @@ pub(super) fn services_in(
     }
     checks.into_iter().try_for_each(|(file, check)| attach(&mut services, &file, check))?;
     Ok(services)
+}
+
+/// Returns whether a text is JSON that only configures Consul's agent. A file with a key of a
+/// service is more likely one whose name is missing, which is an error.
+fn has_only_agent_settings(text: &str) -> bool {
+    let Ok(root) = serde_json::from_str::<Map<String, Value>>(text) else { return false };
+    let of_service = ["port", "address", "tags", "meta"];
+    !root.keys().any(|key| of_service.contains(&key.to_ascii_lowercase().as_str()))
+        && remora_consul::definitions(text).is_ok_and(|file| file.definitions.is_empty())
 }
 
 fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {

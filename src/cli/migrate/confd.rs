@@ -15,7 +15,7 @@ use super::template::{Source, Template};
 /// Settings of `confd.toml` without a counterpart, each with the reason.
 const GLOBAL: &[(&str, &str)] = &[
     ("backend", "templates read Remora's own keys: copy the keys of this backend into it"),
-    ("interval", "a change is written at once, without polling"),
+    ("interval", "a change is written immediately, without polling"),
     ("log-level", "start the agent with `--log LEVEL`"),
     ("noop", "not applied: the agent writes the files; `remora render` only shows them"),
     // The flag's name, the usual form of a key, and the name of the field, which confd decodes.

@@ -69,12 +69,12 @@ const APP_ONLY: &str = "ignored: consul-template does not apply it to a template
 
 /// What differs whatever the settings are.
 const DIFFERENCES: [&str; 2] = [
-    "A template or a reload that fails does not end the agent: `remora status` shows it.",
+    "A template or a reload that fails does not stop the agent: `remora status` shows it.",
     "Templates and reloads do not get CONSUL_HTTP_TOKEN.",
 ];
 
 pub(super) const APP_DIFFERENCES: [&str; 2] = [
-    "A change reaches the app after 1s of quiet, and after 5s at the latest.",
+    "Changes reach the app with a debounce of 1s, and a maximum delay of 5s.",
     "SIGTERM and SIGINT both stop the app with `run.stop_signal`. SIGHUP goes to the app.",
 ];
 
@@ -235,7 +235,7 @@ fn wait(block: &mut Block, defaults: &Defaults, notes: &mut Vec<Note>) -> Yaml {
     wait.merge(block, notes);
     let (min, max) = match wait.bounds().or_else(|| defaults.wait.clone()) {
         Some(Bounds { min, max, place }) => {
-            notes.push(place.note("the first change after a quiet period is written at once"));
+            notes.push(place.note("the first change after a quiet period is written immediately"));
             (min, max)
         }
         None => (Duration::ZERO, Duration::ZERO),

@@ -57,7 +57,7 @@ pub(super) fn translate(files: Vec<Block>, migrated: &mut Migrated) {
         settings.merge(file, notes);
     }
     let Settings { place, prefixes, mut exec, wait, pristine, upcase, sanitize } = settings;
-    let reason = "not applied: the app restarts after 1s of quiet, and after 5s at the latest";
+    let reason = "not applied: the app restarts with a debounce of 1s, and a maximum delay of 5s";
     notes.extend(wait.bounds().map(|bounds| bounds.place.note(reason)));
     let reason = "ignored, as by envconsul: a change restarts the app";
     notes.extend(exec.reload_signal.take().map(|(_, place)| place.note(reason)));

@@ -10,7 +10,7 @@ use super::template::Template;
 
 /// The cluster settings that an agent needs, for tools that have none.
 const HEAD: &str = "\
-# A first server. Beside others, name them: cluster: { join: [\"s1.example:8300\"] }
+# Bootstraps a new cluster. To join an existing one, add cluster: { join: [\"s1.example:8300\"] }
 data_dir: /var/lib/remora
 ";
 
