@@ -32,7 +32,7 @@ const TRANSLATED: &[(&str, &str, &str)] = &[
     ("ports.http", "81", "127.0.0.1:81"),
     ("ports.https", "82", "https://127.0.0.1:82"),
     ("ports.dns", "53", "127.0.0.1:53"),
-    ("ports.server", "83", "0.0.0.0:83"),
+    ("ports.server", "84", "0.0.0.0:84"),
     ("domain", "\"corp.\"", "domains: [\"corp\"]"),
     ("alt_domain", "\"corp\"", "domains: [\"consul\", \"corp\"]"),
     ("recursors", "[\"10.0.0.1\"]", "forward: [\"10.0.0.1\"]"),
