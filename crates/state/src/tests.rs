@@ -9,6 +9,7 @@ mod commands;
 mod compaction;
 mod held_keys;
 mod housekeeping;
+mod import;
 mod indexes;
 mod members;
 mod model;

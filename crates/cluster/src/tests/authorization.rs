@@ -118,6 +118,7 @@ fn commands() -> [(&'static str, Vec<Command>); 5] {
         Command::Unstage(1),
         Command::Close(remora_state::CloseOn::Start, Box::default()),
         Command::Restore { id: 1, lineage: 1 },
+        Command::ImportEtcd { id: 1, lineage: 1, force: true },
     ];
     let leader = vec![
         Command::Bootstrap(ClusterBootstrap {

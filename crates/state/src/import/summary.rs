@@ -128,7 +128,8 @@ pub enum ImportRejected {
     #[error("{} changes to existing data need `--force`", .0.conflict_count)]
     Conflicts(Box<ImportSummary>),
     #[error(
-        "keys and leases would take {needed} bytes, and the quota is {quota}: raise `limits.quota`"
+        "keys and leases would take {needed} bytes, and the quota is {quota}: raise it with \
+         `remora servers set --quota`"
     )]
     Quota { needed: u64, quota: u64 },
     #[error("an alarm is raised: see `etcdctl alarm list`, and disarm it first")]

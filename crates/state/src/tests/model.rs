@@ -190,6 +190,7 @@ impl Model {
             Command::ConsulTxn(ops) => Ok(super::txn_consul::decide(self, ops)),
             Command::Stage { .. }
             | Command::Restore { .. }
+            | Command::ImportEtcd { .. }
             | Command::Unstage(_)
             | Command::Recover { .. }
             | Command::Alarm { .. }
