@@ -1,7 +1,7 @@
 //! The catalog of `remora import consul`, and `--follow`, against real Consul agents.
 
 mod clients;
-mod setup;
+pub(super) mod setup;
 
 use std::fs;
 use std::net::TcpListener;

@@ -35,6 +35,7 @@ mod generated;
 mod grpc;
 mod health_checks;
 mod heartbeat;
+mod import_consul;
 mod import_etcd;
 mod key_paths;
 mod keys;

@@ -119,3 +119,36 @@ fn transaction(changes: &[Change]) -> Result<Vec<u8>> {
     };
     Ok(serde_json::to_vec(&changes.iter().map(operation).collect::<Vec<_>>())?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::Entry;
+    use super::*;
+
+    fn change(key: &str, size: usize) -> Change {
+        let entry = Entry { value: vec![0; size], flags: u64::MAX, ..Entry::default() };
+        Change { key: key.to_owned(), entry: Some(entry), expected_index: u64::MAX }
+    }
+
+    #[test]
+    fn transactions_stay_within_the_limits() {
+        let sizes = [0; 130].into_iter().chain([30_000, 30_000, 90_000, 1]);
+        let changes: Vec<_> = sizes.map(|size| change("\n", size)).collect();
+        let batches: Vec<_> = batches(&changes, 65_536).collect();
+        assert_eq!(batches.iter().map(|batch| batch.len()).collect::<Vec<_>>(), [128, 3, 1, 1, 1]);
+        for batch in batches {
+            let actual = transaction(batch).ok().unwrap().len();
+            assert!(actual <= batch.iter().map(encoded_size).sum());
+        }
+    }
+
+    #[test]
+    fn an_oversized_key_is_refused_with_its_remedy() {
+        let settings = Settings { max_value: 1000, max_txn: 1000, ..Settings::default() };
+        let check = |key: &str, size| check_size(&change(key, size), &settings);
+        assert_eq!(check("k", 1000), Ok(()));
+        assert!(check("k", 1001).unwrap_err().contains("`limits.value`"));
+        assert!(check("a/../k", 1000).unwrap_err().contains("`limits.txn`"));
+        assert!(check(&"k".repeat(limits::KEY + 1), 0).unwrap_err().contains("a name of more"));
+    }
+}
