@@ -33,6 +33,13 @@ pub(super) struct Plan {
     writes: Vec<(Item, Action)>,
 }
 
+impl Plan {
+    fn creates_method(&self, name: &str) -> bool {
+        let mut created = self.writes.iter().filter(|(_, action)| *action == Action::Create);
+        created.any(|(item, _)| item.kind == Kind::Method && item.id == name)
+    }
+}
+
 /// Why Remora has rejected items, by kind and id.
 pub(super) type Rejections = BTreeMap<(Kind, String), String>;
 
@@ -106,6 +113,12 @@ pub(super) async fn plan(
         writes.push((item, action));
     }
     for &kind in &scope.kinds {
+        let created = writes.iter().filter(|(_, action)| *action == Action::Create);
+        let all = created.map(|(item, _)| item).chain(&items);
+        if all.filter(|item| item.kind == kind).count() > kind.max_count() {
+            let plural = kind.words().1;
+            obstacles.refusals.push(format!("Remora holds at most {} {plural}", kind.max_count()));
+        }
         let copied = writes.iter().filter(|(item, _)| item.kind == kind).count();
         report.tally(kind.words().1, copied, unchanged.iter().filter(|of| **of == kind).count());
     }
@@ -127,7 +140,7 @@ pub(super) async fn apply(target: &Target, plan: &Plan) -> Result<Rejections> {
                 return Err(failure.with_hint(Some(format!("stopped at {}", item.label()))));
             }
             // A login by a method that lacks a rule could lack a policy that denies.
-            if kind == Kind::Rule {
+            if kind == Kind::Rule && plan.creates_method(item.text("AuthMethod")) {
                 delete(target, Kind::Method, item.text("AuthMethod")).await?;
             }
             rejections.insert((kind, item.id.clone()), error_message(&failure.error));

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use remora_model::limits;
+
 use super::target::field;
 
 /// The accessor of the anonymous token.
@@ -52,6 +54,17 @@ impl Kind {
             Kind::Rule => ("/v1/acl/binding-rule", "/v1/acl/binding-rules"),
             Kind::Token => ("/v1/acl/token", "/v1/acl/tokens"),
             Kind::Query => ("/v1/query", "/v1/query"),
+        }
+    }
+
+    pub(super) fn max_count(self) -> usize {
+        match self {
+            Kind::Policy => limits::ACL_POLICIES,
+            Kind::Role => limits::ACL_ROLES,
+            Kind::Method => limits::ACL_AUTH_METHODS,
+            Kind::Rule => limits::ACL_BINDING_RULES,
+            Kind::Token => limits::ACL_TOKENS,
+            Kind::Query => limits::QUERIES,
         }
     }
 

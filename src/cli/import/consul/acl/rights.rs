@@ -62,6 +62,10 @@ pub(in crate::cli::import::consul) async fn check_access(
     if allows && !target.allows_by_default {
         report.note("Consul's default policy is allow, and Remora's is deny: tokens may do less.");
     }
+    if field(agent, "/DebugConfig/ACLEnableKeyListPolicy") == true {
+        report
+            .note("Remora has no `enable_key_list_policy`: a token can list the keys it may read.");
+    }
     scope.kinds.splice(..0, Kind::ACLS);
     Ok(scope)
 }

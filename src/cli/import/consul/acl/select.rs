@@ -10,7 +10,7 @@ use serde_json::Value;
 use remora_access::{check_rules, parse_rules};
 use remora_model::limits;
 
-use super::super::items::{Item, Kind, text_at};
+use super::super::items::{Item, Kind, LINKS, text_at};
 use super::super::target::field;
 
 #[derive(Default)]
@@ -123,6 +123,9 @@ impl Selector<'_> {
     fn check_links(&self, item: &mut Item) -> Result<(), String> {
         if item.body.contains_key("TemplatedPolicies") {
             return Err("Remora has no templated policies".to_owned());
+        }
+        if let Some(list) = LINKS.iter().find(|list| item.list(list).len() > limits::ACL_LINKS) {
+            return Err(format!("it has more than {} {list}", limits::ACL_LINKS));
         }
         for (list, kind) in [("Policies", Kind::Policy), ("Roles", Kind::Role)] {
             item.list(list)
