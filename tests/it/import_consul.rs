@@ -83,6 +83,15 @@ fn keys_are_copied_and_nothing_is_overwritten_without_force() {
     import(&setup, &["--force", "--prune"]).unwrap();
     assert_eq!(value(remora, "extra"), None);
 
+    let set_quota = |bytes: u64| {
+        let answer = remora.post("/admin/servers/set", json!({ "quota": bytes }).to_string());
+        assert_eq!(answer.unwrap().status, 200);
+    };
+    set_quota(1 << 20);
+    put(consul, "/v1/kv/second", "x".repeat(512 * 1024));
+    assert_has(&import(&setup, &["--force"]).unwrap_err(), &["nothing was imported", "quota"]);
+    set_quota(1 << 30);
+
     lock(remora, "leader", "release");
     lock(remora, "new", "release");
     assert_has(&import(&setup, &["--force"]).unwrap_err(), &["key new is locked in Remora"]);
@@ -184,6 +193,10 @@ fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
     get(remora, &format!("/v1/acl/policy/{app}"));
     get(remora, &format!("/v1/acl/binding-rule/{}", rule["ID"].as_str().unwrap()));
     assert_eq!(get(remora, "/v1/query/geo-web/explain")["Query"]["ID"], query["ID"]);
+
+    let unmapped = json!({ "AuthMethod": "ci", "BindType": "role", "BindName": "x", "Selector": "value.x == a" });
+    put(consul, "/v1/acl/binding-rule", unmapped);
+    assert_has(&import(&setup, &[]).unwrap_err(), &["maps no claim", "1 difference"]);
 
     // Consul's bounds are configurable, and the time has run on since a token was created.
     let now = std::time::SystemTime::now();
