@@ -23,7 +23,7 @@ const LEAF: u16 = 2;
 pub(in crate::cli) enum Error {
     #[error("etcd's snapshot is damaged ({0}): take another with `etcdctl snapshot save`")]
     Damaged(&'static str),
-    #[error("this bbolt database is not etcd's: take a snapshot with `etcdctl snapshot save`")]
+    #[error("this is not a database of etcd v3: check that it comes from etcd")]
     Foreign,
     #[error("cannot read etcd's snapshot: {0}")]
     Io(#[from] io::Error),

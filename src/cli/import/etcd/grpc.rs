@@ -26,7 +26,7 @@ pub(super) const UNIMPLEMENTED: u32 = 12;
 pub(super) enum Error {
     #[error("{}{}", printable(.message), remedy(.message))]
     Status { code: u32, message: String },
-    #[error("cannot connect; check --from, and that etcd runs")]
+    #[error("cannot connect; check the address and the scheme in --from, and that etcd runs")]
     Connect,
     #[error("the port does not use TLS; use http:// in --from")]
     NotTls,

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 use remora_etcd_proto::KeyValue;
 use remora_etcd_proto::authpb::{Permission, UserAddOptions};
 
-use super::bolt::{Bucket, Database, Error, read_at};
+use super::bolt::{Bucket, Database, Error, MAGIC_END, has_magic, read_at};
 
 const CHECKSUM: u64 = 32;
 /// A database's size is a multiple of this, which is how etcd detects a checksum after it.
@@ -66,6 +66,9 @@ pub(in crate::cli) struct Role {
 
 impl Snapshot {
     pub(in crate::cli) fn read(file: &File) -> Result<Snapshot, Error> {
+        if !has_magic(&read_at(file, 0, MAGIC_END as usize)?) {
+            return Err(Error::Foreign);
+        }
         let size = file.metadata()?.len();
         let len = size - size % SECTOR;
         match size - len {

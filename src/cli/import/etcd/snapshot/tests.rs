@@ -78,6 +78,11 @@ fn the_last_change_of_each_key_counts() {
 }
 
 #[test]
+fn another_format_is_not_called_damaged() {
+    assert!(matches!(read(&[1; 4 * PAGE]), Err(Error::Foreign)));
+}
+
+#[test]
 fn cycles_and_misplaced_pages_are_damage() {
     for children in [[3, 3], [4, 4], [5, 4], [4, 2], [4, 0], [4, 6], [4, u64::MAX]] {
         assert!(matches!(read(&database(children, 2)), Err(Error::Damaged(_))), "{children:?}");
