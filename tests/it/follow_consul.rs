@@ -20,7 +20,7 @@ const READ_CATALOG: &str =
 
 #[test]
 fn a_host_moves_while_its_clients_keep_running() {
-    let Some(setup) = Setup::new() else { return };
+    let setup = Setup::new();
     let Setup { consul, remora, server, .. } = &setup;
     let _consul = setup.start_consul();
     let anonymous = json!({ "Policies": [{ "ID": setup.create_policy("dns", READ_CATALOG) }] });
@@ -95,7 +95,7 @@ fn a_host_moves_while_its_clients_keep_running() {
 #[test]
 fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
     const SECRET: &str = "22222222-2222-3333-4444-555555555555";
-    let Some(setup) = Setup::new() else { return };
+    let setup = Setup::new();
     let Setup { consul, remora, server, .. } = &setup;
     let process = setup.start_consul();
     let own_rules = r#"acl = "write" operator = "read" agent_prefix "" { policy = "read" }

@@ -43,7 +43,7 @@ fn lock(client: &Client, key: &str, behavior: &str) {
 
 #[test]
 fn keys_are_copied_and_nothing_is_overwritten_without_force() {
-    let Some(setup) = Setup::new() else { return };
+    let setup = Setup::new();
     let _consul = setup.start_consul();
     let Setup { consul, remora, .. } = &setup;
     let set = |key: &str| json!({ "KV": { "Verb": "set", "Key": key, "Value": "AP8=", "Flags": u64::MAX } });
@@ -111,7 +111,7 @@ fn rights(client: &Client, secret: &str) -> Vec<bool> {
 
 #[test]
 fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
-    let Some(setup) = Setup::new() else { return };
+    let setup = Setup::new();
     let _consul = setup.start_consul();
     let Setup { consul, remora, .. } = &setup;
     let all = r#"key_prefix "" { policy = "write" }"#;

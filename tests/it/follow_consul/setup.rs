@@ -49,12 +49,9 @@ fn consul_program() -> PathBuf {
 }
 
 impl Setup {
-    /// Starts Remora. Returns `None` if Consul is not installed.
-    pub fn new() -> Option<Setup> {
-        if !consul_program().exists() {
-            eprintln!("skipped: {} is missing", consul_program().display());
-            return None;
-        }
+    /// Starts Remora.
+    pub fn new() -> Setup {
+        assert!(consul_program().exists(), "{:?}: scripts/test installs it", consul_program());
         let dir = tempfile::tempdir().unwrap();
         let address = Loopback::new();
         let ip = format!("-additional-ipaddress={}", address.0);
@@ -69,7 +66,7 @@ impl Setup {
         put(&server.client(), "/v1/acl/bootstrap", json!({ "BootstrapSecret": REMORA_TOKEN }));
         let remora = server.client().with_token(REMORA_TOKEN);
         let consul = Client::new(&address.http()).with_token(TOKEN);
-        Some(Setup { dir, address, server, consul, remora })
+        Setup { dir, address, server, consul, remora }
     }
 
     /// Starts Consul's server, without any data.

@@ -12,10 +12,10 @@ use remora_state::{
 };
 
 use super::Cluster;
+use super::Consistency;
 use super::restore::APPLY_TIMEOUT;
 use crate::membership::login::AuthenticatedCaller;
-use crate::peer::error::ProposeError;
-use crate::{Consistency, ReadError};
+use crate::peer::error::{ProposeError, ReadError};
 
 /// The upper half of the ids under which imports are staged.
 const STAGING_TAG: u128 = u64::from_be_bytes(*b"etcd-imp") as u128;
