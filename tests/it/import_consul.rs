@@ -64,7 +64,7 @@ fn keys_are_copied_and_nothing_is_overwritten_without_force() {
     assert_has(&setup.import(&partial, &[]).finish().unwrap_err(), &["read access to every key"]);
     assert_has(&setup.import("", &[]).finish().unwrap_err(), &["management token"]);
     assert_has(&import(&setup, &["--dry-run"]).unwrap(), &["nothing was changed"]);
-    assert_eq!(remora.get("/v1/kv/?keys").unwrap().status, 404);
+    assert_eq!(value(remora, "empty"), None);
 
     let report = import(&setup, &["--from-server-name", "server.dc1.consul"]).unwrap();
     assert_has(&report, &["lock on leader", "key ephemeral", "session ", "no differences"]);
