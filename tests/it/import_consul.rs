@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use remora_testkit::{Client, run};
+use remora_testkit::{Client, eventually, run};
 
 use crate::follow_consul::setup::{Setup, TOKEN, put, value};
 
@@ -133,6 +133,11 @@ fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
     let legacy =
         json!({ "ID": "legacy", "Type": "client", "Rules": r#"key "app/" { policy = "read" }"# });
     put(consul, "/v1/acl/create", legacy);
+    eventually("Consul gives the legacy token an accessor", Duration::from_secs(60), || {
+        let tokens = get(consul, "/v1/acl/tokens");
+        let is_done = tokens.as_array().unwrap().iter().all(|token| token["AccessorID"] != "");
+        if is_done { Ok(()) } else { Err(tokens.to_string()) }
+    });
     let web = |datacenter| json!([{ "ServiceName": "web", "Datacenters": [datacenter] }]);
     let brief = create_token(&setup, json!({ "Policies": links(&["app"]), "ExpirationTTL": "1h" }));
     let mut secrets = [

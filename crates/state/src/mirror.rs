@@ -7,6 +7,7 @@
 use remora_model::{CheckDef, Folded, Health, Meta, Source};
 
 use super::State;
+use super::names::ServiceNames;
 use super::rows::{InstanceRow, NodeRow};
 
 /// The key in the metadata of a node or an instance that an import has written.
@@ -28,11 +29,11 @@ impl State {
         self.has_claims() && row.source == Source::Catalog && has_mark(&row.def.meta)
     }
 
-    /// Returns true if the member with the node's name may take it over. It decides the node's
+    /// Returns true if an agent that is limited to `services` may take the node over. It decides the
     /// address, so its join token must allow every service there.
-    pub(crate) fn may_take_over(&self, row: &NodeRow) -> bool {
+    pub(crate) fn may_take_over(&self, row: &NodeRow, services: Option<&ServiceNames>) -> bool {
         let node = Folded::new(&row.def.name);
-        let is_allowed = |name: &str| self.check_service_on(&node, name).is_ok();
+        let is_allowed = |name: &str| services.is_none_or(|all| all.contains(&Folded::new(name)));
         self.is_mirrored_node(row)
             && self.instances_on_node(&node).all(|instance| is_allowed(&instance.def.name))
     }

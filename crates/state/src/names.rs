@@ -190,8 +190,18 @@ impl State {
     /// Fails if a node with this name was registered through the catalog API, and has no agent.
     /// A mirror of a Consul agent's node is the exception.
     pub fn check_not_external(&self, name: &str) -> Result<(), CommandRejected> {
+        let services = self.member_named(name).and_then(|member| self.member_services(member.id));
+        self.check_not_external_for(name, services)
+    }
+
+    /// Like [`State::check_not_external`], for an agent that is limited to `services`, if any.
+    pub(crate) fn check_not_external_for(
+        &self,
+        name: &str,
+        services: Option<&ServiceNames>,
+    ) -> Result<(), CommandRejected> {
         match self.node(name) {
-            Some(row) if row.def.agent.is_none() && !self.may_take_over(row) => {
+            Some(row) if row.def.agent.is_none() && !self.may_take_over(row, services) => {
                 Err(CommandRejected::ExternalNode(row.def.name.clone()))
             }
             _ => Ok(()),

@@ -83,12 +83,12 @@ mod tests {
 
     #[test]
     fn bcrypt_hashes_are_verified_up_to_the_maximum_cost() {
-        // A test vector of Openwall's crypt_blowfish.
-        let hash = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyoeW";
-        assert!(is_password("U*U", &PasswordHash(hash.into())));
-        assert!(!is_password("U*U*", &PasswordHash(hash.into())));
+        // From the C library's crypt(3).
+        let hash = "$2a$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
+        assert!(is_password("secret", &PasswordHash(hash.into())));
+        assert!(!is_password("secret2", &PasswordHash(hash.into())));
         // Verifying this one would take days.
-        assert!(!is_password("U*U", &PasswordHash(hash.replace("$05$", "$31$").into())));
-        assert!(!is_password("U*U", &PasswordHash("$2a$05$".into())));
+        assert!(!is_password("secret", &PasswordHash(hash.replace("$04$", "$31$").into())));
+        assert!(!is_password("secret", &PasswordHash("$2a$05$".into())));
     }
 }

@@ -475,6 +475,11 @@ impl Fields {
         if matches!(self.source, Source::Registration) {
             self.members.retain(|(_, value)| !is_zero(value));
         }
+        self.finish_exactly()
+    }
+
+    /// Returns an error if any member is left, also a blank one.
+    pub fn finish_exactly(self) -> Result<()> {
         match self.members.first() {
             None => Ok(()),
             Some((name, _)) if self.source.is_file() => {

@@ -58,7 +58,7 @@ pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<Decode
     let count = objects.len();
     for mut object in objects.into_iter().map(Fields::in_either_spelling) {
         wanted.extend(operation(&mut object).map_err(unread)?);
-        object.finish().map_err(unread)?;
+        object.finish_exactly().map_err(unread)?;
     }
     if count > most {
         let text = format!("Transaction contains too many operations ({count} > {most})");

@@ -66,8 +66,9 @@ fn join(
     if is_retry {
         return Ok(admitted);
     }
-    // The new state has the limit of the agent's services.
-    change_set.state().check_not_external(admission.name.as_str())?;
+    // Not the new state: there, admission has removed the instances that the token does not allow.
+    let services = admission.token.and_then(|token| base.token_services(token));
+    base.check_not_external_for(admission.name.as_str(), services)?;
     let Some(holder) = holder else { return Ok(admitted) };
     if let Some((row, outcome)) = contest(base, holder, term, rival) {
         change_set.discard();

@@ -67,7 +67,7 @@ impl<'a> Follower<'a> {
         checkpoint::check_writable(&args.state)?;
         let status =
             target.api.send(Method::GET, "/status", Vec::new()).await?.success()?.json()?;
-        let cluster = field(&status, "/cluster/cluster_id").as_str().unwrap_or_default().to_owned();
+        let cluster = field(&status, "/cluster_id").as_str().unwrap_or_default().to_owned();
         Ok(Some(Follower { consul, target, path: &args.state, cluster }))
     }
 
