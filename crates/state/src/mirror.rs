@@ -8,7 +8,7 @@ use remora_model::{CheckDef, Folded, Health, Meta, Source};
 
 use super::State;
 use super::names::ServiceNames;
-use super::rows::{InstanceRow, NodeRow};
+use super::rows::{CheckRow, InstanceRow, NodeRow};
 
 /// The key in the metadata of a node or an instance that an import has written.
 pub const IMPORT_MARK: &str = "remora-import";
@@ -17,6 +17,11 @@ pub const MIRRORED: &str = "mirror";
 
 fn has_mark(meta: &Meta) -> bool {
     meta.get(IMPORT_MARK).is_some_and(|value| value == MIRRORED)
+}
+
+/// Returns true for a check that the checks of the host's new agent replace.
+pub(crate) fn is_copied_result(row: &CheckRow) -> bool {
+    row.source == Source::Catalog && !row.def.is_maintenance()
 }
 
 // Servers of older releases apply the same log, and do not know the mark: hence `has_claims`.
@@ -47,7 +52,7 @@ impl State {
         };
         self.instance(node, id).filter(|row| self.is_mirrored_instance(row))?;
         let checks = self.checks_of(node, id).iter().chain(self.checks_of(node, ""));
-        let mirrored = checks.filter(|row| row.source == Source::Catalog);
+        let mirrored = checks.filter(|row| is_copied_result(row));
         Some(mirrored.map(|row| row.status).max().unwrap_or(Health::Passing))
     }
 }
