@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use remora_testkit::{Agent, AgentSpec, Loopback, dig};
+use remora_testkit::{Agent, AgentSpec, Client, Loopback, dig};
 
 use clients::{Clients, acquire};
 use setup::{Setup, TOKEN, passing, put, value, wait_until};
@@ -90,6 +90,53 @@ fn a_host_moves_while_its_clients_keep_running() {
         );
         running.finish();
     });
+}
+
+#[test]
+fn a_host_keeps_its_maintenance_mode_and_can_be_backed_out() {
+    let setup = Setup::new();
+    let Setup { consul, remora, server, .. } = &setup;
+    let _consul = setup.start_consul();
+    let host = Loopback::new();
+    let join = setup.address.0.to_string();
+    let _old_agent = setup.start_agent("vm", host, &["-data-dir", "vm", "-retry-join", &join]);
+    let old = consul.at(&host.http());
+    let checks = |side: &Client| side.get("/v1/health/node/vm").unwrap().text();
+    wait_until("the host has joined", || checks(consul).contains("serfHealth"));
+    let web = json!({ "Name": "web" });
+    put(&old, "/v1/agent/service/register", &web);
+    put(&old, "/v1/agent/service/register", json!({ "Name": "unmoved" }));
+    let modes = ["/v1/agent/maintenance", "/v1/agent/service/maintenance/web"];
+    let switch = |agent: &Client, mode, enable| put(agent, &format!("{mode}?enable={enable}"), "");
+    for mode in modes {
+        switch(&old, mode, true);
+    }
+    let follower = setup.follow(TOKEN);
+    wait_until("both are mirrored", || checks(remora).matches("_maintenance").count() == 2);
+
+    let mut agent = Agent::start(AgentSpec::edge("vm", vec![server.spec.loopback.peer()]));
+    let new = remora.at(&agent.spec.loopback.http());
+    put(&new, "/v1/agent/service/register", &web);
+    assert_eq!(checks(remora).matches("_maintenance").count(), 2);
+    for mode in modes {
+        assert_eq!(passing(remora, "web"), 0);
+        switch(&new, mode, false);
+        switch(&old, mode, false);
+    }
+    let is_served = || ["web", "unmoved"].map(|it| passing(remora, it)) == [1; 2];
+    wait_until("maintenance has ended", is_served);
+
+    // The node has a registration that the agent needs if it only restarts.
+    agent.stop();
+    assert!(follower.stop().unwrap_err().contains("remora force-leave vm"));
+    agent.start_again();
+    wait_until("the agent is back", is_served);
+
+    put(&new, "/v1/agent/service/deregister/web", "");
+    agent.stop();
+    let follower = setup.follow(TOKEN);
+    wait_until("the mirror is back", is_served);
+    follower.stop().unwrap();
 }
 
 #[test]

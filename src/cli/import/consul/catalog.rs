@@ -152,6 +152,13 @@ pub(super) async fn synchronize(
         name,
         refusal: Some("a client has registered it with other content".to_owned()),
     }));
+    failures.extend(diff.stranded.iter().map(|node| Failure {
+        name: format!("node {node}"),
+        refusal: Some(format!(
+            "it is up in Consul, but its Remora agent is down, so its services get no traffic. \
+             Start that agent, or mirror the node again: remora force-leave {node}"
+        )),
+    }));
     Ok(failures)
 }
 

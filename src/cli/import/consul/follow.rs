@@ -112,7 +112,7 @@ async fn follow(rounds: &Rounds<'_>, stop: &watch::Receiver<bool>, report: &mut 
     let mut previous = None;
     let mut compared = Instant::now();
     let copy_catalog = async || {
-        if compared.elapsed() >= WAIT {
+        if compared.elapsed() >= WAIT || *stop.borrow() {
             previous = None;
             compared = Instant::now();
         }

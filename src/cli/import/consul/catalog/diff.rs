@@ -35,6 +35,8 @@ pub(super) struct Diff {
     pub(super) conflicts: Vec<String>,
     /// What a Remora agent has registered.
     pub(super) moved: Vec<String>,
+    /// The nodes that are up in Consul, but out of service because their Remora agent is down.
+    pub(super) stranded: Vec<String>,
 }
 
 /// A node, or one of its instances.
@@ -90,7 +92,16 @@ impl Diff {
         let agent =
             target.filter(|target| target.own.row.mark().is_none() && target.has_heartbeat());
         match (source, target, agent) {
-            (Some(source), _, Some(agent)) => self.add_beside_agent(source, agent),
+            (Some(source), _, Some(agent)) => {
+                let is_up = source.own.row.mark() == Some(MIRRORED) && !source.is_down();
+                if is_up && agent.is_vacated() {
+                    return self.mirror_again(source, agent);
+                }
+                if is_up && agent.is_down() && !wanted.is_empty() {
+                    self.stranded.push(agent.name().to_owned());
+                }
+                self.add_beside_agent(source, agent);
+            }
             (Some(source), _, None) => {
                 if self.put(place, &source.own, target.map(|target| &target.own), overwrite) {
                     for (id, instance) in wanted {
@@ -114,12 +125,30 @@ impl Diff {
         }
     }
 
+    /// Replaces the node of an agent that has left with the mirror. If the agent only restarts, it
+    /// takes the node over again. Its return changes the heartbeat, which fails this write.
+    fn mirror_again(&mut self, source: &Node, agent: &Node) {
+        let place = Place { node: agent.name(), instance: None };
+        let guard = agent.heartbeat().map(|check| place.check_op("delete-cas", check, check.index));
+        let removal = place.op("delete-cas", &agent.own.row, agent.own.row.index);
+        let mut mirror = Diff::default();
+        mirror.add(Some(source), None, Overwrite::Mirrored, |_| false);
+        if let Some(node) = mirror.writes.first_mut() {
+            node.ops.splice(..0, guard.into_iter().chain([removal]));
+        }
+        self.writes.append(&mut mirror.writes);
+    }
+
     /// Mirrors the instances that the host's new agent has not registered yet. The node's checks
     /// would affect the agent's instances too, so a critical one withdraws the mirrored instances.
+    /// One in maintenance stays, so that it is still in maintenance when the agent registers it.
     fn add_beside_agent(&mut self, source: &Node, agent: &Node) {
         let node = agent.name();
         self.moved.push(Place { node, instance: None }.name());
-        let is_served = source.own.row.mark() == Some(MIRRORED) && !source.own.is_critical();
+        let is_served = |instance: &Subject| {
+            source.own.row.mark() == Some(MIRRORED)
+                && (!source.own.is_critical() || instance.is_in_maintenance())
+        };
         let subjects = agent.instances.values().chain([&agent.own]);
         let own: Vec<&Subject> = subjects.filter(|subject| subject.row.mark().is_none()).collect();
         let is_taken =
@@ -128,7 +157,7 @@ impl Diff {
             let place = Place { node, instance: Some(id) };
             match agent.instances.get(id) {
                 Some(present) if present.row.mark().is_none() => self.moved.push(place.name()),
-                present if is_served && !instance.checks.keys().any(is_taken) => {
+                present if is_served(instance) && !instance.checks.keys().any(is_taken) => {
                     self.put(place, instance, present, Overwrite::Imported);
                 }
                 Some(present) => self.remove(place, present),
@@ -218,6 +247,37 @@ mod tests {
         assert!(writes(Some(&consul("passing")), &moved, true).is_empty());
         for source in [Some(&consul("critical")), None] {
             assert_eq!(writes(source, &moved, true), ["delete-cas instance db on vm"]);
+        }
+    }
+
+    #[test]
+    fn a_host_whose_agent_is_down_is_mirrored_again_or_reported() {
+        let consul = |heartbeat| node(MARK, heartbeat, &[("web", MARK), ("db", MARK)]);
+        let down = |output: &str, instances| {
+            let mut node = node(None, "critical", instances);
+            for check in node.own.checks.values_mut() {
+                check.fields.insert("Output".to_owned(), output.into());
+            }
+            node
+        };
+        let compare = |heartbeat, target: &Node| {
+            let mut diff = Diff::default();
+            diff.add(Some(&consul(heartbeat)), Some(target), Overwrite::Imported, |_| true);
+            diff
+        };
+        let vacated = down(remora_state::LEFT, &[("db", MARK)]);
+        let diff = compare("passing", &vacated);
+        assert_eq!((diff.writes.len(), diff.stranded.len()), (3, 0));
+        assert_eq!(diff.writes[0].ops[0]["Check"]["Check"]["ModifyIndex"], 6);
+        assert_eq!(diff.writes[0].ops[1]["Node"]["Verb"], "delete-cas");
+        for kept in [
+            down(remora_state::ABSENT, &[("db", MARK)]),
+            down(remora_state::LEFT, &[("db", MARK), ("web", None)]),
+        ] {
+            let diff = compare("passing", &kept);
+            assert_eq!(diff.stranded, ["vm"]);
+            assert!(diff.writes.iter().all(|write| write.name != "node vm"));
+            assert!(compare("critical", &kept).stranded.is_empty());
         }
     }
 

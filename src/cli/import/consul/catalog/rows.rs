@@ -6,7 +6,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use remora_model::{CheckDef, CheckKind, Meta, ServiceDef, catalog_limits, limits};
-use remora_state::{IMPORT_MARK, PRESENCE_CHECK};
+use remora_state::{IMPORT_MARK, LEFT, PRESENCE_CHECK};
+
+use crate::cli::health_entries::is_maintenance;
 
 const NODE_FIELDS: [&str; 6] = ["ID", "Node", "Address", "TaggedAddresses", "Meta", "Locality"];
 const INSTANCE_FIELDS: [&str; 12] = [
@@ -142,6 +144,10 @@ impl Subject {
     pub(super) fn is_critical(&self) -> bool {
         self.checks.values().any(|check| check.text("Status") == "critical")
     }
+
+    pub(super) fn is_in_maintenance(&self) -> bool {
+        self.checks.keys().any(|id| is_maintenance(id))
+    }
 }
 
 impl Node {
@@ -169,6 +175,22 @@ impl Node {
 
     pub(super) fn has_heartbeat(&self) -> bool {
         self.own.checks.contains_key(PRESENCE_CHECK)
+    }
+
+    pub(super) fn heartbeat(&self) -> Option<&Row> {
+        self.own.checks.get(PRESENCE_CHECK)
+    }
+
+    pub(super) fn is_down(&self) -> bool {
+        self.heartbeat().is_some_and(|check| check.text("Status") == "critical")
+    }
+
+    /// Returns true if a Remora agent has left the node, and keeps nothing there for its next run.
+    /// One with sessions leaves a second check.
+    pub(super) fn is_vacated(&self) -> bool {
+        self.heartbeat().is_some_and(|check| check.text("Output") == LEFT)
+            && self.own.checks.len() == 1
+            && self.instances.values().all(|instance| instance.row.mark().is_some())
     }
 
     /// Returns true for the node of a Consul agent. The leader adds the check some time after the
