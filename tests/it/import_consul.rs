@@ -1,5 +1,7 @@
 //! `remora import consul` against the real Consul, with TLS and default-deny ACLs.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use remora_testkit::{Client, eventually, run};
