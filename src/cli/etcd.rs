@@ -34,6 +34,8 @@ use translate::{Host, Translation};
 const BITNAMI_CONFIG: &str = "/opt/bitnami/etcd/conf/etcd.yaml";
 /// The directory that the user of Remora's image can write to.
 const IMAGE_DATA: &str = "/var/lib/remora";
+/// A client address that etcd's clients do not know, for the time until its data is restored.
+const PRIVATE_ADDRESS: &str = "127.0.0.1:22379";
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -88,7 +90,8 @@ fn load(flags: Settings) -> anyhow::Result<(Resolved, ConfigSource)> {
     check_data_dir(&translation.data_dir)?;
 
     let origin = Origin::Text { name: "etcd's flags", text: translation.config.to_string() };
-    let (source, file) = ConfigSource::load(origin, Flags::default())?;
+    let (source, file) =
+        ConfigSource::load(origin, Flags::default()).map_err(translate::blame_flag)?;
     let mut resolved = config::resolve(file, &Flags::default())?;
     if !translation.data_dir.join("identity").exists() {
         check_first_start(translation.start, resolved.cluster.token.is_some())?;
@@ -122,10 +125,17 @@ fn check_data_dir(dir: &Path) -> anyhow::Result<()> {
     }
     let member = member.display();
     bail!(
-        "{member} holds etcd's data, which must be imported: save it with `etcdctl snapshot save \
-         etcd.db` while etcd runs (or copy {member}/snap/db), move {member} out of the data \
-         directory, start this server, and run `remora snapshot restore etcd.db`. \
-         `remora import etcd --from URL` copies from a running etcd"
+        "{member} holds etcd's data, which must be imported. Until then, the store is empty and \
+         has none of etcd's users and locks, so no client may reach it:\n  \
+         1. Stop all members of etcd cleanly. Copy {member}/snap/db of the last one to etcd.db.\n  \
+         2. On every server, move {member} out of the data directory.\n  \
+         3. Start every server with http://{PRIVATE_ADDRESS} as its only client URL, in \
+         --listen-client-urls or the variable or config file that sets it.\n  \
+         4. On one, run `remora snapshot restore etcd.db --wait 1m --http-addr \
+         {PRIVATE_ADDRESS}`.\n  \
+         5. Once that has succeeded, restart the servers with their usual client URLs.\n\
+         A file of `etcdctl snapshot save` also works. `remora import etcd` copies from a running \
+         etcd, and compares both sides"
     )
 }
 

@@ -54,7 +54,8 @@ enum Command {
     },
     /// Replace everything in the cluster with the content of a backup
     ///
-    /// A snapshot of etcd is loaded as by `remora import etcd --force`.
+    /// A snapshot of etcd is loaded as by `remora import etcd --force`, but at a far higher
+    /// revision.
     Restore {
         /// Backup to read, `-` for standard input, or a directory for its newest dated backup
         file: PathBuf,
@@ -64,6 +65,11 @@ enum Command {
         /// Wait until the cluster has a quorum, but no longer than this
         #[arg(long, value_name = "TIME", value_parser = super::flags::duration)]
         wait: Option<Duration>,
+        /// Add N to the revision of etcd's snapshot, 1000000000 by default. Use 0 only if etcd took
+        /// no write after the snapshot: its watchers can then continue
+        #[arg(long, value_name = "N")]
+        #[arg(value_parser = clap::value_parser!(i64).range(0..=etcd::MAX_BUMP))]
+        bump_revision: Option<i64>,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -80,7 +86,9 @@ pub(super) fn run(args: Args) -> Result {
     match args.command {
         Command::Save { dir: Some(dir), keep, api, .. } => save_dated(&dir, keep, &api),
         Command::Save { file, api, .. } => save(&file.unwrap_or_default(), &api),
-        Command::Restore { file, if_empty, wait, api } => restore(&file, if_empty, wait, &api),
+        Command::Restore { file, if_empty, wait, bump_revision, api } => {
+            restore(&file, if_empty, wait, bump_revision, &api)
+        }
         Command::Inspect { file, output } => inspect(&file, output),
     }
 }
@@ -128,7 +136,13 @@ struct RestoreResponse {
     keys: u64,
 }
 
-fn restore(path: &Path, if_empty: bool, wait: Option<Duration>, api: &ApiArgs) -> Result {
+fn restore(
+    path: &Path,
+    if_empty: bool,
+    wait: Option<Duration>,
+    bump: Option<i64>,
+    api: &ApiArgs,
+) -> Result {
     let flags = AgentFlags::of(api);
     let check = |api: &Api| match (if_empty, wait) {
         (true, _) => user_data::fetch(api),
@@ -145,6 +159,10 @@ fn restore(path: &Path, if_empty: bool, wait: Option<Duration>, api: &ApiArgs) -
     // Verifies the backup first, so that a damaged file never reaches the cluster.
     let mut source = Source::open(&file)?;
     let checked = source.check()?;
+    if bump.is_some() && matches!(checked, Checked::Backup(_)) {
+        let error = anyhow!("{} is not a snapshot of etcd: remove --bump-revision", source.name);
+        return Err(CliError::usage(error));
+    }
     // Verifying a large backup takes minutes, in which clients may have written.
     let (api, found) = retry(api, wait.unwrap_or_default(), check)?;
     if let Some(kind) = found {
@@ -152,7 +170,7 @@ fn restore(path: &Path, if_empty: bool, wait: Option<Duration>, api: &ApiArgs) -
     }
     let checked = match checked {
         Checked::Backup(file) => file,
-        Checked::Etcd(snapshot) => return etcd::restore(&api, snapshot, &source.name),
+        Checked::Etcd(snapshot) => return etcd::restore(&api, snapshot, bump, &source.name),
     };
     check_may_restore(&api)?;
     let before = access::fetch(&api);

@@ -157,8 +157,26 @@ fn snapshot_files_of_etcd_are_restored_unless_damaged() {
         assert_eq!(summary["keys"], expected.as_array().unwrap().len());
         assert_eq!(summary["checksum"], checksum);
     }
-    run_ok(&agent, "cat saved.db | remora snapshot restore -");
+    let revision = |etcdctl: &str| {
+        let output = run_ok(&agent, &format!("{etcdctl} get a -w json"));
+        serde_json::from_str::<Value>(&output).unwrap()["header"]["revision"].as_i64().unwrap()
+    };
+    let saved_at = revision(&old);
+    run_ok(&agent, "remora snapshot restore saved.db --bump-revision 0");
+    assert_eq!(revision(&new), saved_at);
+
+    let output = run_ok(&agent, "cat saved.db | remora snapshot restore - 2>&1");
+    assert!(output.contains("advanced by 1000000000"), "{output}");
+    assert_eq!(revision(&new), saved_at + 1_000_000_000);
     assert_eq!(read_keys(&agent, &new), expected);
+    // A watcher that saw later writes in etcd must not wait for their revisions to come again.
+    let watch = format!("timeout 20 {new} watch a --rev {}", saved_at + 5);
+    assert_fails(&agent, &watch, "compacted");
+
+    let own = "remora snapshot save own.snap && remora snapshot restore own.snap --bump-revision 1";
+    assert_fails(&agent, own, "not a snapshot of etcd");
+    let import = format!("remora import etcd --from {}", agent.spec.loopback.http());
+    assert_fails(&agent, &import, "is Remora, not etcd");
 
     run_ok(&agent, &format!("{new} put a later"));
     let output = run_ok(&agent, "remora snapshot restore --if-empty saved.db");

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use serde_json::{Value, json};
 
 use super::settings::Settings;
-use crate::agent::config::Listen;
+use crate::agent::config::{HttpListen, Listen};
 
 const TLS_FLAGS: [&str; 8] = [
     "cert-file",
@@ -59,14 +59,19 @@ pub(super) fn section(settings: &Settings, warnings: &mut Vec<String>) -> Result
             "http://localhost:2379"
         });
     }
-    urls.extend(settings.list("listen-client-http-urls"));
+    let http_urls = settings.list("listen-client-http-urls");
+    let urls = urls.into_iter().map(|url| ("--listen-client-urls", url));
+    let http_urls = http_urls.into_iter().map(|url| ("--listen-client-http-urls", url));
     let mut listen = Vec::new();
     let mut insecure = false;
-    for url in urls {
+    for (flag, url) in urls.chain(http_urls) {
         let listener = match url.strip_prefix("unix://") {
-            Some(path) => format!("unix:{path}"),
+            Some(path) if url.parse::<HttpListen>().is_ok() => format!("unix:{path}"),
+            Some(_) => bail!(
+                "{flag}: {url:?}: a socket needs a short absolute path, like unix:///run/etcd.sock"
+            ),
             None => {
-                let address = listen_address(url).context("--listen-client-urls")?;
+                let address = listen_address(url).context(flag)?;
                 let (scheme, _) = split_url(url)?;
                 insecure |= scheme == "http" && !remora_net::is_loopback(address);
                 format!("{scheme}://{address}")

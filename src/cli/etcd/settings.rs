@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde_json::Value;
 
+use super::PRIVATE_ADDRESS;
 use super::flags::{self, Flag};
 
 pub(super) type Variables = BTreeMap<String, String>;
@@ -61,7 +62,12 @@ impl Settings {
             bail!("set {ROOT_PASSWORD}, or {ALLOW_NONE}=yes to run without authentication");
         }
         if let Some(name) = RESTORE.into_iter().find(|name| is_yes(name)) {
-            bail!("{name} is not supported: unset it, and run `remora snapshot restore FILE`");
+            bail!(
+                "{name} is not supported: unset it, start with `ETCD_LISTEN_CLIENT_URLS=\
+                 http://{PRIVATE_ADDRESS}` so that no client reaches the empty store, run \
+                 `remora snapshot restore FILE --http-addr {PRIVATE_ADDRESS}`, and restart with \
+                 the usual client URLs"
+            );
         }
         // With a command, Bitnami's image skips its setup.
         self.is_bitnami = self.values.is_empty() && (has_password || has_allow_none);

@@ -120,17 +120,38 @@ fn invalid_and_weakened_settings_are_refused() {
         ("ETCD_CLIENT_CERT_AUTH=yes", "neither true nor false"),
         ("ALLOW_NONE_AUTHENTICATION=no", "set ETCD_ROOT_PASSWORD"),
         ("ETCD_START_FROM_SNAPSHOT=yes", "remora snapshot restore"),
+        ("ETCD_DISASTER_RECOVERY=yes", "no client reaches the empty store"),
         ("--listen-client-urls http://etcd:1", "IP address or localhost"),
         ("--listen-client-urls https://0.0.0.0:1 --auto-tls", "needs --cert-file"),
         (&format!("{TLS} --client-cert-auth"), "needs --trusted-ca-file"),
         (&format!("{TLS} --tls-min-version TLS1.3"), "cannot be disabled"),
         (&format!("{TLS} --cipher-suites TLS_AES_128_GCM_SHA256"), "cannot disable"),
+        ("--listen-client-urls unix://localhost:0", "--listen-client-urls: \"unix://localhost:0"),
+        ("--listen-client-http-urls unix://s", "--listen-client-http-urls: "),
+        ("--listen-client-http-urls http://etcd:1", "--listen-client-http-urls: "),
         ("--auth-token jwt,ttl=1m", "shorter lifetime"),
         ("--initial-cluster a=http://a:1", "no member \"default\""),
     ] {
         let error = translated(line).err().unwrap_or_default();
         assert!(error.contains(expected), "{line}: {error}");
     }
+}
+
+#[test]
+fn an_invalid_translation_names_the_flag_and_no_position() {
+    let error = config::parse(Path::new("flags"), r#"{"limits": {"txn_ops": "x"}}"#).err().unwrap();
+    let message = translate::blame_flag(error).to_string();
+    assert!(message.starts_with("--max-txn-ops: "), "{message}");
+}
+
+#[test]
+fn the_data_of_etcd_is_restored_where_no_client_reaches_it() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("member")).unwrap();
+    let message = check_data_dir(dir.path()).unwrap_err().to_string();
+    let steps =
+        ["http://127.0.0.1:22379 as its only", "--http-addr 127.0.0.1:22379", "usual client URLs"];
+    assert!(steps.map(|step| message.find(step).unwrap()).is_sorted(), "{message}");
 }
 
 #[test]

@@ -12,8 +12,20 @@ use super::cluster::{self, Start};
 use super::flags::{self, Handling};
 use super::settings::Settings;
 use super::{limits, listeners};
+use crate::agent::config::ConfigError;
 
 const BITNAMI_DATA: &str = "/bitnami/etcd/data";
+/// The keys of the config whose values come from a flag without being validated first.
+const FLAG_OF_KEY: [(&str, &str); 8] = [
+    ("node", "--name"),
+    ("data_dir", "--data-dir"),
+    ("cluster.join", "--initial-cluster"),
+    ("http.advertise", "--advertise-client-urls"),
+    ("http.hosts", "--advertise-client-urls"),
+    ("limits.quota", "--quota-backend-bytes"),
+    ("limits.request", "--max-request-bytes"),
+    ("limits.txn_ops", "--max-txn-ops"),
+];
 
 /// What the translation needs to know about the machine.
 pub(super) trait Host {
@@ -58,6 +70,15 @@ pub(super) fn translate(settings: &Settings, host: &impl Host) -> Result<Transla
     let log_format = if is_json { LogFormat::Json } else { LogFormat::Text };
     let log_level = log_level(settings)?;
     Ok(Translation { config, data_dir, start, log_level, log_format, ignored, warnings })
+}
+
+/// Replaces a position in the translated config, which the user never sees, with etcd's flag.
+pub(super) fn blame_flag(error: ConfigError) -> ConfigError {
+    let ConfigError::Invalid { key, message, .. } = error else { return error };
+    let key = key.trim_end_matches([':', ' ']);
+    let flag = FLAG_OF_KEY.iter().find(|(prefix, _)| key.starts_with(prefix));
+    let unknown = if key.is_empty() { "etcd's flags" } else { key };
+    ConfigError::setting(flag.map_or(unknown, |(_, flag)| flag), message)
 }
 
 /// Returns the ignored settings and the warnings, or the first refusal.

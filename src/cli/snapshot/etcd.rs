@@ -15,6 +15,11 @@ use crate::cli::import::etcd::{Mode, Snapshot, notes, spool_file, upload};
 use crate::cli::output;
 use crate::units::{count, human_bytes};
 
+/// More writes than etcd is likely to have taken after a snapshot: a week at 1,500 per second.
+const DEFAULT_BUMP: i64 = 1_000_000_000;
+/// Keeps revisions exact for clients that read them as floating-point numbers.
+pub(super) const MAX_BUMP: i64 = 1_000_000_000_000_000;
+
 pub(super) fn read(source: &Source) -> Result<Snapshot> {
     let name = &source.name;
     if !source.is_stream {
@@ -32,7 +37,9 @@ pub(super) fn read(source: &Source) -> Result<Snapshot> {
     Ok(Snapshot::read(&copy).with_context(|| name.clone())?)
 }
 
-pub(super) fn restore(api: &Api, snapshot: Snapshot, name: &str) -> Result {
+/// Restores the snapshot `bump` revisions ahead. A file cannot tell how far etcd went, and a
+/// revision that is used twice makes watchers miss writes and fencing tokens decrease.
+pub(super) fn restore(api: &Api, mut snapshot: Snapshot, bump: Option<i64>, name: &str) -> Result {
     if !snapshot.has_checksum {
         note!(
             "remora: warning: {name} has no checksum, and lacks the last writes unless etcd was \
@@ -40,7 +47,16 @@ pub(super) fn restore(api: &Api, snapshot: Snapshot, name: &str) -> Result {
         );
     }
     let keys = count(snapshot.keys.len(), "key");
+    let bump = bump.unwrap_or(DEFAULT_BUMP);
+    let saved = snapshot.revision;
+    snapshot.revision = saved.saturating_add(bump);
     let summary = upload(api, snapshot, Mode { force: true, dry_run: false })?;
+    if bump > 0 {
+        note!(
+            "The file's revision {saved} was advanced by {bump} (--bump-revision), because etcd \
+             may have gone further. etcd's watchers get ErrCompacted and must read again."
+        );
+    }
     for text in notes(&summary) {
         note!("{text}");
     }

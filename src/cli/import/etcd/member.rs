@@ -1,5 +1,6 @@
 //! A running member of etcd, and the download of a snapshot that has every acknowledged write.
 
+use std::fs::File;
 use std::io::Write as _;
 
 use anyhow::{Context as _, anyhow};
@@ -11,7 +12,9 @@ use remora_etcd_proto::{
     RangeResponse, SnapshotRequest, SnapshotResponse,
 };
 use remora_model::limits;
+use remora_state::BackupReader;
 
+use super::bolt::read_at;
 use super::connection::{Connection, Login};
 use super::grpc::{self, Channel};
 use super::snapshot::Snapshot;
@@ -19,6 +22,9 @@ use super::spool_file;
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::{Result, error_message};
 use crate::units::human_bytes;
+
+/// The number of bytes that is enough for the head of a backup.
+const BACKUP_START: u64 = 4096;
 
 pub(super) struct Member {
     channel: Channel,
@@ -111,10 +117,27 @@ impl Member {
         };
         let result = self.channel.stream("Maintenance/Snapshot", &SnapshotRequest {}, receive);
         result.with_context(|| self.label())?;
+        if is_backup(&file, received) {
+            let url = self.url();
+            return Err(anyhow!(
+                "{url} is Remora, not etcd: specify etcd in --from, and Remora in --http-addr. \
+                 Between clusters of Remora, use `remora snapshot save` and `restore`"
+            )
+            .into());
+        }
         let snapshot = Snapshot::read(&file).with_context(|| self.label())?;
         check_current(&snapshot, acknowledged).with_context(|| self.label())?;
         Ok(snapshot)
     }
+}
+
+/// Returns whether a download starts as a backup does, which Remora sends as its snapshot.
+fn is_backup(file: &File, len: u64) -> bool {
+    let start = read_at(file, 0, len.min(BACKUP_START) as usize).unwrap_or_default();
+    let mut reader = BackupReader::default();
+    // Only the head matters: the padding after a small backup is an error for the reader.
+    let _ = reader.push(&start);
+    reader.head().is_some()
 }
 
 /// A proxy may pass the read and the download to different members.
