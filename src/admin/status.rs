@@ -71,6 +71,8 @@ struct Agent<'a> {
 struct Cluster {
     /// 32 hexadecimal digits.
     cluster_id: String,
+    /// Changes with a restore or a forced recovery, which can undo acknowledged writes.
+    history_id: String,
     leader: Option<u64>,
     leader_address: Option<SocketAddr>,
     term: u64,
@@ -199,6 +201,7 @@ fn date(at: SystemTime) -> String {
 fn cluster(state: &remora_state::State, cluster_status: &ClusterStatus) -> Cluster {
     Cluster {
         cluster_id: format!("{:032x}", state.identity().cluster),
+        history_id: format!("{:016x}", state.identity().lineage),
         leader: cluster_status.leader.map(|id| id.0),
         leader_address: cluster_status.leader_addr,
         term: cluster_status.term,

@@ -76,6 +76,8 @@ fn a_host_moves_while_its_clients_keep_running() {
         consul.delete("/v1/kv/leader").unwrap();
         follower.wait_for("key leader: a client of Remora uses it too");
         assert_eq!(remora.get("/v1/kv/leader").unwrap().json()[0]["Session"], holder);
+        // A later write in Remora settles the key.
+        put(remora, "/v1/kv/leader", "moved");
 
         let mut side = clients.side.write();
         let paused = Instant::now();
@@ -234,7 +236,8 @@ fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
     create_token();
     follower.wait_for("Remora keeps the keys");
     follower.wait_for("Remora keeps the nodes");
-    assert!(follower.stop().unwrap().contains("frozen"));
+    let report = follower.stop().unwrap_err();
+    assert!(report.contains("frozen") && report.contains("Consul has lost it"), "{report}");
     assert_intact();
 
     setup.import(SECRET, &["--remove-mirror"]).finish().unwrap();

@@ -220,3 +220,47 @@ fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
         403
     );
 }
+
+#[test]
+fn what_consul_has_changed_and_remora_lacks_is_a_difference() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let policy = setup.create_policy("app", r#"key_prefix "" { policy = "write" }"#);
+    let fields = json!({ "Policies": [{ "Name": "app" }] });
+    let revoked = put(consul, "/v1/acl/token", &fields);
+    let revoked = format!("/v1/acl/token/{}", revoked["AccessorID"].as_str().unwrap());
+    put(consul, "/v1/kv/locked", "old");
+    let follower = setup.follow(TOKEN);
+    follower.wait_for("dns.token_file");
+    let ours = put(remora, "/v1/acl/token", &fields);
+    consul.delete(&revoked).unwrap();
+    put(consul, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "app" }));
+    let query = json!({ "Name": "new", "Service": { "Service": "web" } });
+    consul.post("/v1/query", query.to_string()).unwrap();
+    lock(remora, "locked", "release");
+    put(consul, "/v1/kv/locked", "acknowledged");
+    let drift = ["policy app", "query new", "--only-acls", "key locked", "4 differences"];
+    assert_has(&follower.stop().unwrap_err(), &drift);
+    assert_has(&setup.follow(TOKEN).stop().unwrap_err(), &drift);
+
+    let report = import(&setup, &["--only-acls", "--force"]).unwrap_err();
+    assert_has(&report, &["came from Consul", "1 difference"]);
+    import(&setup, &["--only-acls", "--force", "--prune"]).unwrap();
+    assert_ne!(remora.get(&revoked).unwrap().status, 200);
+    get(remora, &format!("/v1/acl/token/{}", ours["AccessorID"].as_str().unwrap()));
+    put(remora, "/v1/kv/locked", "acknowledged");
+
+    let snapshot = remora.get("/v1/snapshot").unwrap().body;
+    let follower = setup.follow(TOKEN);
+    put(consul, "/v1/kv/after", "1");
+    assert_has(&follower.stop().unwrap(), &["key changes while following  1", "no differences"]);
+    assert_eq!(remora.put("/v1/snapshot", snapshot).unwrap().status, 200);
+    assert_has(&setup.follow(TOKEN).stop().unwrap_err(), &["was restored", "key after"]);
+
+    import(&setup, &[]).unwrap();
+    consul.delete("/v1/kv/after").unwrap();
+    assert_has(&import(&setup, &[]).unwrap_err(), &["deleted there", "key after"]);
+    let elsewhere = import(&setup, &["--only-acls", "--state", "other"]).unwrap_err();
+    assert_has(&elsewhere, &["record of the earlier import is missing"]);
+}

@@ -79,14 +79,19 @@ impl Report {
         not_copied.into_iter().chain(section("Differences:", &self.differences)).collect()
     }
 
+    pub(super) fn notes(&self) -> Vec<String> {
+        self.notes.iter().map(|note| printable(note)).collect()
+    }
+
     fn text(&self, is_dry_run: bool) -> String {
         let row = |tally: &Tally| {
             [tally.kind.to_owned(), tally.copied.to_string(), tally.unchanged.to_string()]
         };
         let titles = ["DATA", if is_dry_run { "TO COPY" } else { "COPIED" }, "UNCHANGED"];
-        let mut parts = vec![output::table(titles, self.kinds.iter().map(row).collect())];
+        let table = output::table(titles, self.kinds.iter().map(row).collect());
+        let mut parts = Vec::from_iter((!self.kinds.is_empty()).then_some(table));
         parts.extend(self.findings());
-        let mut closing: Vec<String> = self.notes.iter().map(|note| printable(note)).collect();
+        let mut closing = self.notes();
         if is_dry_run {
             closing.push("Dry run: nothing was changed.".to_owned());
         } else if self.differences.is_empty() && !self.not_compared {

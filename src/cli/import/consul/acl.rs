@@ -1,10 +1,11 @@
 //! Copies ACL objects and prepared queries: reads both sides, plans, writes and compares.
 
+mod extra;
 mod read;
 mod rights;
 mod select;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
@@ -12,6 +13,7 @@ use serde_json::Value;
 
 use super::client::Consul;
 use super::items::{Action, Item, Kind, Present};
+use super::origins::Origins;
 use super::target::{Obstacles, Target};
 use crate::cli::api::{Reply, escape};
 use crate::cli::import::report::Report;
@@ -23,6 +25,15 @@ use select::{Selection, select};
 /// Number of requests for single items that are in flight.
 const CONCURRENCY: usize = 16;
 
+const CHANGED: &str = "it is new or changed in Consul, changed in Remora, or depends on a rejected \
+                       item: run `remora import consul --only-acls --force --prune`";
+const GONE: &str = "it came from Consul, where it is deleted or can no longer be copied: run \
+                    `remora import consul --only-acls --force --prune` with a token that does not \
+                    depend on it";
+const UNKNOWN: &str = "only Remora has it, and the record of the earlier import is missing (see \
+                       --state): delete it if it was deleted in Consul. From now on, it counts as \
+                       created in Remora";
+
 /// What is copied, and from which datacenter.
 pub(super) struct Scope {
     kinds: Vec<Kind>,
@@ -31,6 +42,8 @@ pub(super) struct Scope {
 
 pub(super) struct Plan {
     writes: Vec<(Item, Action)>,
+    /// What came from Consul and is gone there, in the order of deleting.
+    deletions: Vec<Item>,
 }
 
 impl Plan {
@@ -58,7 +71,8 @@ pub(super) async fn plan(
     consul: &Consul,
     target: &Target,
     scope: &Scope,
-    force: bool,
+    args: &super::Args,
+    origins: &mut Origins,
     obstacles: &mut Obstacles,
     report: &mut Report,
 ) -> Result<Plan> {
@@ -70,10 +84,29 @@ pub(super) async fn plan(
         None
     };
     let is_own = |id: &str| own.as_ref().is_some_and(|own| own.id == id);
+    let extra = extra::only_in_remora(&items, &selection.copied);
+    let is_unknown = !origins.has_items() && extra::shows_earlier_import(&items, &selection.copied);
+    let mut deletions = Vec::new();
+    for item in extra.into_iter().filter(|item| !is_own(&item.id)) {
+        let is_needed = || own.as_ref().is_some_and(|own| extra::supports(item, own, &items));
+        if is_unknown {
+            report.differ(item.label(), UNKNOWN);
+        } else if !origins.has(item) {
+            report.skip(item.label(), "it was created in Remora");
+        } else if args.prune && !is_needed() {
+            report.note(format!("--prune deletes {}.", item.label()));
+            deletions.push(item.clone());
+        } else if args.import.dry_run {
+            report.skip(item.label(), GONE);
+        }
+    }
+    deletions.sort_by_key(|item| std::cmp::Reverse(item.kind));
     for (item, reason) in &selection.left_out {
+        let is_kept =
+            |old: &Item| !deletions.iter().any(|it| it.kind == old.kind && it.id == old.id);
         if item.is_anonymous() {
             obstacles.refusals.push(format!("the anonymous token cannot be copied: {reason}"));
-        } else if item.kind == Kind::Token && present.find(item).is_some() {
+        } else if item.kind == Kind::Token && present.find(item).is_some_and(is_kept) {
             let label = item.label();
             obstacles
                 .refusals
@@ -81,19 +114,26 @@ pub(super) async fn plan(
         }
         report.skip(item.label(), reason);
     }
-    let matched = selection.copied.iter().filter_map(|item| present.find(item));
-    let matched: BTreeSet<_> = matched.map(|item| (item.kind, &item.id)).collect();
-    let extra = items.iter().filter(|item| !matched.contains(&(item.kind, &item.id)));
-    for item in extra.filter(|item| !item.is_builtin() && !is_own(&item.id)) {
-        report.skip(item.label(), "only Remora has it: delete it if it was deleted in Consul");
+    if scope.kinds.contains(&Kind::Token)
+        && !target.allows_by_default
+        && !rights::allows_anonymous_lookups(&selection.copied)
+    {
+        report.note(
+            "The anonymous token cannot read all services and nodes. Before you point DNS at \
+             Remora, put the token of Consul's DNS (`acl.tokens.default` or `acl.tokens.dns`) in \
+             `dns.token_file` or `acl.token_file`.",
+        );
     }
 
     let mut writes = Vec::new();
     let mut unchanged = Vec::new();
     for item in selection.copied {
+        origins.add(&item);
         let action = match present.action(&item) {
             // Whether the token of a query has changed is unknown.
-            Action::Keep(id) if force && !item.text("Token").is_empty() => Action::Update(id),
+            Action::Keep(id) if args.import.force && !item.text("Token").is_empty() => {
+                Action::Update(id)
+            }
             action => action,
         };
         match &action {
@@ -122,10 +162,10 @@ pub(super) async fn plan(
         let copied = writes.iter().filter(|(item, _)| item.kind == kind).count();
         report.tally(kind.words().1, copied, unchanged.iter().filter(|of| **of == kind).count());
     }
-    Ok(Plan { writes })
+    Ok(Plan { writes, deletions })
 }
 
-/// Writes the items, kind by kind.
+/// Writes the items, kind by kind, and then deletes.
 pub(super) async fn apply(target: &Target, plan: &Plan) -> Result<Rejections> {
     let mut rejections = Rejections::new();
     for kind in Kind::ACLS.into_iter().chain([Kind::Query]) {
@@ -145,6 +185,10 @@ pub(super) async fn apply(target: &Target, plan: &Plan) -> Result<Rejections> {
             }
             rejections.insert((kind, item.id.clone()), error_message(&failure.error));
         }
+    }
+    // Last, because a policy may deny something to a token that was not yet updated.
+    for item in &plan.deletions {
+        delete(target, item.kind, &item.id).await?;
     }
     Ok(rejections)
 }
@@ -178,16 +222,20 @@ pub(super) async fn compare(
     target: &Target,
     scope: &Scope,
     rejections: &Rejections,
+    origins: &Origins,
     report: &mut Report,
 ) -> Result {
     let (selection, items) = read_both(consul, target, scope).await?;
     let present = Present::new(&items);
+    for item in extra::only_in_remora(&items, &selection.copied) {
+        if origins.has(item) {
+            report.differ(item.label(), GONE);
+        }
+    }
     for item in selection.copied {
         if !matches!(present.action(&item), Action::Keep(_)) {
-            let reason = rejections.get(&(item.kind, item.id.clone())).map_or(
-                "it changed during the import, or depends on an item that Remora rejected",
-                String::as_str,
-            );
+            let reason =
+                rejections.get(&(item.kind, item.id.clone())).map_or(CHANGED, String::as_str);
             report.differ(item.label(), reason);
         }
     }

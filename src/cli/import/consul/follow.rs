@@ -1,22 +1,23 @@
 //! `--follow`: keeps keys and the catalog in step with Consul until the command is stopped.
 
 mod checkpoint;
+mod compare;
 mod rights;
 mod rounds;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use http::Method;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::client::Consul;
-use super::target::{Target, field};
-use super::{catalog, keys};
+use super::origins::Origins;
+use super::target::{Identity, Target};
+use super::{acl, catalog, keys, state_file};
 use crate::cli::Result;
 use crate::cli::import::report::Report;
 use crate::cli::output::printable;
@@ -39,9 +40,10 @@ pub(super) struct FollowArgs {
     /// stopped
     #[arg(long)]
     pub(super) follow: bool,
-    /// File in which --follow records what it has copied, so that it continues after a restart
-    #[arg(long, value_name = "FILE", default_value = "remora-import.state", requires = "follow")]
-    state: PathBuf,
+    /// File in which --follow records what it has copied, so that it continues after a restart.
+    /// Every import records in FILE.origins what came from Consul
+    #[arg(long, value_name = "FILE", default_value = "remora-import.state")]
+    pub(super) state: PathBuf,
     /// Remove the nodes and instances that --follow has mirrored, and copy nothing
     #[arg(long, conflicts_with = "follow")]
     pub(super) remove_mirror: bool,
@@ -51,31 +53,29 @@ pub(super) struct Follower<'a> {
     consul: &'a Consul,
     target: &'a Target,
     path: &'a Path,
-    cluster: String,
+    identity: Identity,
 }
 
 impl<'a> Follower<'a> {
     /// Returns `None` without `--follow`.
-    pub(super) async fn new(
+    pub(super) fn new(
         args: &'a FollowArgs,
         consul: &'a Consul,
         target: &'a Target,
+        identity: Identity,
     ) -> Result<Option<Follower<'a>>> {
         if !args.follow {
             return Ok(None);
         }
-        checkpoint::check_writable(&args.state)?;
-        let status =
-            target.api.send(Method::GET, "/status", Vec::new()).await?.success()?.json()?;
-        let cluster = field(&status, "/cluster_id").as_str().unwrap_or_default().to_owned();
-        Ok(Some(Follower { consul, target, path: &args.state, cluster }))
+        state_file::check_writable(&args.state)?;
+        Ok(Some(Follower { consul, target, path: &args.state, identity }))
     }
 
     /// Returns where an earlier run has stopped.
     pub(super) fn earlier_run(&self) -> Result<Option<Checkpoint>> {
-        let checkpoint = Checkpoint::load(self.path, &self.cluster)?;
+        let checkpoint = Checkpoint::load(self.path, &self.identity.cluster)?;
         if checkpoint.is_some() {
-            note!("continuing from {}; ACLs and queries are not copied again", self.path.display());
+            note!("continuing from {}; ACLs and queries are only compared", self.path.display());
         }
         Ok(checkpoint)
     }
@@ -83,15 +83,29 @@ impl<'a> Follower<'a> {
     /// Records the first copy.
     pub(super) fn record(&self, keys: &keys::Snapshot, plan: catalog::Plan) -> Result<Checkpoint> {
         let keys = Copied { index: keys.index, items: checkpoint::digests(&keys.keys) };
-        let checkpoint = Checkpoint::new(self.cluster.clone(), keys, plan.inventory);
+        let mut checkpoint = Checkpoint::new(self.identity.cluster.clone(), keys, plan.inventory);
+        checkpoint.history.clone_from(&self.identity.history);
         checkpoint.save(self.path)?;
         Ok(checkpoint)
     }
 
     /// Follows until a signal arrives, then copies once more and compares both sides.
-    pub(super) async fn run(&self, checkpoint: Checkpoint, report: &mut Report) -> Result {
+    pub(super) async fn run(
+        &self,
+        checkpoint: Checkpoint,
+        scope: &acl::Scope,
+        rejections: &acl::Rejections,
+        origins: &mut Origins,
+        report: &mut Report,
+    ) -> Result {
         let Follower { consul, target, path, .. } = *self;
-        let rounds = Rounds { consul, target, path, checkpoint: RefCell::new(checkpoint) };
+        let rounds = Rounds {
+            consul,
+            target,
+            path,
+            checkpoint: RefCell::new(checkpoint),
+            written: Cell::new(0),
+        };
         let mut signals = Signals::listen()?;
         let (stop, stopping) = watch::channel(false);
         let abort = async {
@@ -100,15 +114,28 @@ impl<'a> Follower<'a> {
             stop.send_replace(true);
             interrupted(signals.next().await, "copying the last changes")
         };
+        let work = async {
+            follow(&rounds, &stopping, origins, report).await?;
+            let compared = acl::compare(consul, target, scope, rejections, origins, report).await;
+            if let Err(failure) = compared {
+                report.differ("ACLs and queries", format!("not compared: {:#}", failure.error));
+            }
+            Ok(())
+        };
         note!("following Consul until stopped");
         tokio::select! {
             error = abort => Err(error),
-            result = follow(&rounds, &stopping, report) => result,
+            result = work => result,
         }
     }
 }
 
-async fn follow(rounds: &Rounds<'_>, stop: &watch::Receiver<bool>, report: &mut Report) -> Result {
+async fn follow(
+    rounds: &Rounds<'_>,
+    stop: &watch::Receiver<bool>,
+    origins: &mut Origins,
+    report: &mut Report,
+) -> Result {
     let mut previous = None;
     let mut compared = Instant::now();
     let copy_catalog = async || {
@@ -127,20 +154,22 @@ async fn follow(rounds: &Rounds<'_>, stop: &watch::Receiver<bool>, report: &mut 
         "The health of mirrored nodes is frozen now. Continue with the same command, or remove \
          them: remora import consul --remove-mirror",
     );
-    let mut is_complete = true;
+    report.tally("key changes while following", rounds.written.get(), 0);
+    if let Ok(round) = &last_keys {
+        compare::compare_keys(rounds, &round.failures, origins, report).await?;
+    }
     for (what, last) in [("keys", last_keys), ("the catalog", last_catalog)] {
         match last {
             Ok(round) => {
                 round.failures.into_iter().for_each(|(name, why)| report.differ(name, why))
             }
             Err(failure) => {
-                is_complete = false;
                 report
                     .differ(what, format!("the last changes are not copied: {:#}", failure.error));
             }
         }
     }
-    if is_complete { compare_keys(rounds, report).await } else { Ok(()) }
+    Ok(())
 }
 
 /// Runs a round whenever the list at `path` changes. Returns the result of the last round, which
@@ -198,23 +227,5 @@ async fn repeat(
 async fn wait_for_change(consul: &Consul, path: &str, index: u64) -> Result {
     let path = format!("{path}&index={index}&wait={}s", WAIT.as_secs());
     timeout(2 * WAIT, consul.send(&path)).await.map_err(|_| anyhow!("timed out"))??;
-    Ok(())
-}
-
-/// Reports the keys that differ. One that Consul has not changed since its copy is Remora's now.
-async fn compare_keys(rounds: &Rounds<'_>, report: &mut Report) -> Result {
-    let (source, present) =
-        futures::try_join!(keys::read_source(rounds.consul, ""), keys::read_target(rounds.target))?;
-    let now = Copied { index: source.index, items: checkpoint::digests(&source.keys) };
-    let copied = &rounds.checkpoint.borrow().keys;
-    let deleted = copied.deleted(&now);
-    let plan = keys::diff(&source, &present, |key| deleted.contains(key));
-    for key in plan.changes.iter().map(|change| &change.key).chain(&plan.locked) {
-        if copied.items.get(key) == now.items.get(key) {
-            report.skip(format!("key {key}"), "a client of Remora has changed it since");
-        } else {
-            report.differ(format!("key {key}"), "it still changes in Consul: stop its writers");
-        }
-    }
     Ok(())
 }

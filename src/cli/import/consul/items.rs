@@ -136,6 +136,21 @@ impl Item {
         }
     }
 
+    /// Returns a token's roles among `items`, and the policies of the token and of those roles.
+    pub(super) fn linked<'a>(&self, items: &'a [Item]) -> Vec<&'a Item> {
+        let links = |owner: &Item, list: &str, item: &Item| {
+            owner.list(list).iter().any(|link| {
+                field(link, "/Name") == item.text("Name") || field(link, "/ID") == &item.id
+            })
+        };
+        let of_kind = |kind| items.iter().filter(move |item| item.kind == kind);
+        let roles: Vec<_> = of_kind(Kind::Role).filter(|role| links(self, "Roles", role)).collect();
+        let policies = of_kind(Kind::Policy).filter(|policy| {
+            roles.iter().copied().chain([self]).any(|owner| links(owner, "Policies", policy))
+        });
+        policies.chain(roles.iter().copied()).collect()
+    }
+
     pub(super) fn is_anonymous(&self) -> bool {
         self.kind == Kind::Token && self.id == ANONYMOUS
     }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::client::{Consul, REQUEST_TIMEOUT};
+use super::origins::Origins;
 use super::target::{Obstacles, Target, field};
 use crate::cli::Result;
 use crate::cli::import::report::Report;
@@ -175,11 +176,14 @@ pub(super) async fn plan(
     consul: &Consul,
     target: &Target,
     prune: bool,
+    origins: &mut Origins,
     obstacles: &mut Obstacles,
     report: &mut Report,
 ) -> Result<Plan> {
     let (source, present) = futures::try_join!(read_source(consul, ""), read_target(target))?;
     let plan = diff(&source, &present, |_| prune);
+    origins.keys.retain(|key| present.contains_key(key));
+    origins.keys.extend(source.keys.keys().cloned());
     for change in &plan.changes {
         if change.entry.is_some() && change.expected_index != 0 {
             obstacles.conflicts.push(format!("key {}", change.key));
@@ -230,12 +234,17 @@ pub(super) async fn compare(
     consul: &Consul,
     target: &Target,
     prune: bool,
+    origins: &Origins,
     report: &mut Report,
 ) -> Result {
     let (source, present) = futures::try_join!(read_source(consul, ""), read_target(target))?;
     let plan = diff(&source, &present, |_| prune);
     for key in plan.changes.iter().map(|change| &change.key).chain(&plan.locked) {
         let reason = "the key changed during the import: stop its writers, or use --follow";
+        report.differ(format!("key {key}"), reason);
+    }
+    for key in source.missing_of(&present).filter(|key| !prune && origins.keys.contains(*key)) {
+        let reason = "the key came from Consul and is deleted there: delete it, or see --prune";
         report.differ(format!("key {key}"), reason);
     }
     Ok(())

@@ -33,7 +33,20 @@ pub(super) struct Target {
     pub(super) node_id: Value,
 }
 
+pub(super) struct Identity {
+    pub(super) cluster: String,
+    /// Changes with a restore or a forced recovery.
+    pub(super) history: String,
+}
+
 impl Target {
+    pub(super) async fn identity(&self) -> Result<Identity> {
+        let reply = self.api.send(http::Method::GET, "/status", Vec::new()).await?;
+        let status: Value = reply.success()?.json()?;
+        let text = |pointer| field(&status, pointer).as_str().unwrap_or_default().to_owned();
+        Ok(Identity { cluster: text("/cluster_id"), history: text("/history_id") })
+    }
+
     pub(super) fn connect(api: Api) -> Result<Target> {
         // Consul has no such route, so this also stops an import into Consul.
         let acl: Value = api.get("/admin/acl")?.success()?.json()?;

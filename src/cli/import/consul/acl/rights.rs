@@ -90,19 +90,8 @@ async fn own_rules(consul: &Consul) -> Result<Vec<Rules>> {
     let token = Side::Consul(consul).own_token().await?;
     let token = token.ok_or_else(|| anyhow!("Consul does not know the token: {USE_MANAGEMENT}"))?;
     let items = Side::Consul(consul).read(&[Kind::Policy, Kind::Role]).await?;
-    let linked = |owner: &Item, list: &str, item: &Item| {
-        let mut links = owner.list(list).iter();
-        links
-            .any(|link| field(link, "/Name") == item.text("Name") || field(link, "/ID") == &item.id)
-    };
-    let roles =
-        items.iter().filter(|role| role.kind == Kind::Role && linked(&token, "Roles", role));
-    let owners: Vec<&Item> = roles.chain([&token]).collect();
-    let policies = items.iter().filter(|policy| {
-        policy.kind == Kind::Policy && owners.iter().any(|owner| linked(owner, "Policies", policy))
-    });
     let mut all = Vec::new();
-    for policy in policies {
+    for policy in token.linked(&items).into_iter().filter(|item| item.kind == Kind::Policy) {
         let rules = parse_rules(policy.text("Rules"))?;
         // A policy for some datacenters may not apply here: only its denials count.
         if policy.list("Datacenters").is_empty() || FILTERED.iter().any(|of| denies(&rules, *of)) {
@@ -110,6 +99,18 @@ async fn own_rules(consul: &Consul) -> Result<Vec<Rules>> {
         }
     }
     Ok(all)
+}
+
+/// Returns true if the anonymous token among `items` has rules to read all services and nodes.
+pub(super) fn allows_anonymous_lookups(items: &[Item]) -> bool {
+    let linked = items.iter().filter(|item| item.is_anonymous()).flat_map(|it| it.linked(items));
+    let policies: Vec<_> = linked.filter_map(|item| parse_rules(item.text("Rules")).ok()).collect();
+    [Resource::Node, Resource::Service].into_iter().all(|resource| {
+        // As in `missing_permission`, only the empty prefix matches this name.
+        let levels: Vec<_> =
+            policies.iter().filter_map(|it| level(it, resource, b"\xff")).collect();
+        !levels.is_empty() && !levels.contains(&Level::Deny)
+    })
 }
 
 fn level(rules: &Rules, resource: Resource, name: &[u8]) -> Option<Level> {

@@ -2,15 +2,14 @@
 //! other difference between the two sides comes from Remora's clients.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::super::catalog::Inventory;
-use super::super::keys::Keys;
+use super::super::keys::{Entry, Keys};
+use super::super::state_file;
 use crate::cli::Result;
 
 const VERSION: u32 = 1;
@@ -25,21 +24,36 @@ pub(super) struct Copied<T> {
     pub(super) items: T,
 }
 
+/// Why a key in Remora lacks its last change in Consul.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Miss {
+    /// A client of Remora held or wrote the key, which had this digest there.
+    InUse(Option<u64>),
+    /// Consul has lost the key, and Remora keeps it.
+    Lost,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::cli::import::consul) struct Checkpoint {
     version: u32,
     /// The id of the Remora cluster. To another one, nothing has been copied.
     cluster: String,
+    /// The id of Remora's history when it last had all that was copied.
+    #[serde(default)]
+    pub(super) history: String,
+    #[serde(default)]
+    pub(super) misses: BTreeMap<String, Miss>,
     pub(super) keys: Copied<Digests>,
     pub(super) catalog: Copied<Inventory>,
 }
 
+pub(super) fn digest(entry: &Entry) -> u64 {
+    let hash = Sha256::new().chain_update(entry.flags.to_be_bytes()).chain_update(&entry.value);
+    hash.finalize().iter().take(8).fold(0, |digest, byte| digest << 8 | u64::from(*byte))
+}
+
 pub(super) fn digests(keys: &Keys) -> Digests {
-    let digest = |value: &[u8], flags: u64| {
-        let hash = Sha256::new().chain_update(flags.to_be_bytes()).chain_update(value).finalize();
-        hash.iter().take(8).fold(0, |digest, byte| digest << 8 | u64::from(*byte))
-    };
-    keys.iter().map(|(key, entry)| (key.clone(), digest(&entry.value, entry.flags))).collect()
+    keys.iter().map(|(key, entry)| (key.clone(), digest(entry))).collect()
 }
 
 impl Copied<Digests> {
@@ -52,50 +66,27 @@ impl Copied<Digests> {
 
 impl Checkpoint {
     pub(super) fn new(cluster: String, keys: Copied<Digests>, catalog: Inventory) -> Checkpoint {
-        Checkpoint { version: VERSION, cluster, keys, catalog: Copied { index: 0, items: catalog } }
+        Checkpoint {
+            version: VERSION,
+            cluster,
+            history: String::new(),
+            misses: BTreeMap::new(),
+            keys,
+            catalog: Copied { index: 0, items: catalog },
+        }
     }
 
     /// Returns the checkpoint of an earlier run for this cluster, if there is one.
     pub(super) fn load(path: &Path, cluster: &str) -> Result<Option<Checkpoint>> {
-        let name = path.display();
-        let bytes = match std::fs::read(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.with_context(|| format!("cannot read {name}"))?,
-        };
-        let checkpoint = serde_json::from_slice::<Checkpoint>(&bytes).ok();
-        let checkpoint = checkpoint.filter(|it| it.version == VERSION).ok_or_else(|| {
-            anyhow!("{name} is not a state file of this release: specify another with --state")
-        })?;
-        Ok((checkpoint.cluster == cluster).then_some(checkpoint))
+        match state_file::load::<Checkpoint>(path)? {
+            Some(it) if it.version != VERSION => Err(state_file::foreign(path).into()),
+            checkpoint => Ok(checkpoint.filter(|it| it.cluster == cluster)),
+        }
     }
 
-    /// Replaces the file atomically.
     pub(super) fn save(&self, path: &Path) -> Result {
-        let write = || -> anyhow::Result<()> {
-            let mut file = tempfile::NamedTempFile::new_in(directory_of(path)?)?;
-            file.write_all(&serde_json::to_vec(self)?)?;
-            file.as_file().sync_all()?;
-            file.persist(path)?;
-            Ok(())
-        };
-        Ok(write().with_context(|| unwritable(path))?)
+        state_file::save(path, self)
     }
-}
-
-/// Fails if the file cannot be saved.
-pub(super) fn check_writable(path: &Path) -> Result {
-    directory_of(path).and_then(tempfile::tempfile_in).with_context(|| unwritable(path))?;
-    Ok(())
-}
-
-fn directory_of(path: &Path) -> std::io::Result<std::path::PathBuf> {
-    let mut directory = std::path::absolute(path)?;
-    directory.pop();
-    Ok(directory)
-}
-
-fn unwritable(path: &Path) -> String {
-    format!("cannot write {}; specify another file with --state", path.display())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! One round of copying, for keys and for the catalog. A round that fails has removed nothing that
 //! Consul has, and the next one repeats it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use remora_model::limits;
 use super::super::client::Consul;
 use super::super::target::Target;
 use super::super::{catalog, keys};
-use super::checkpoint::{Checkpoint, Copied, digests};
+use super::checkpoint::{Checkpoint, Copied, Miss, digest, digests};
 use super::rights;
 use crate::cli::Result;
 
@@ -19,6 +19,8 @@ pub(super) struct Rounds<'a> {
     pub(super) target: &'a Target,
     pub(super) path: &'a Path,
     pub(super) checkpoint: RefCell<Checkpoint>,
+    /// Number of keys that the rounds have written or deleted.
+    pub(super) written: Cell<usize>,
 }
 
 /// The result of a round.
@@ -45,10 +47,13 @@ impl Rounds<'_> {
         let mut now = Copied { index: source.index, items: digests(&source.keys) };
         let mut round = Round { index: source.index, ..Round::default() };
         let mut changed = keys::Snapshot::default();
+        let mut misses = BTreeMap::new();
         let deleted = {
             let before = &self.checkpoint.borrow().keys;
             if now.index < before.index {
                 note_lost_history("keys");
+                let lost = before.items.keys().filter(|key| !now.items.contains_key(*key));
+                misses.extend(lost.map(|key| (key.clone(), Miss::Lost)));
             }
             for (key, entry) in source.keys {
                 let old = before.items.get(&key);
@@ -72,9 +77,10 @@ impl Rounds<'_> {
         if !changed.keys.is_empty() || !deleted.is_empty() {
             let present = keys::read_target(self.target).await?;
             let plan = keys::diff(&changed, &present, |key| deleted.contains(key));
-            // In both cases a client of Remora uses the key now, and its write is the later one.
             let contended = keys::apply(self.target, &plan.changes).await?;
+            self.written.set(self.written.get() + plan.changes.len() - contended.len());
             for key in contended.iter().chain(&plan.locked) {
+                misses.insert(key.clone(), Miss::InUse(present.get(key).map(digest)));
                 round
                     .failures
                     .insert(format!("key {key}"), "a client of Remora uses it too".into());
@@ -82,6 +88,10 @@ impl Rounds<'_> {
         }
         let mut checkpoint = self.checkpoint.borrow_mut();
         if checkpoint.keys != now {
+            checkpoint
+                .misses
+                .retain(|key, _| !changed.keys.contains_key(key) && !deleted.contains(key));
+            checkpoint.misses.extend(misses);
             checkpoint.keys = now;
             checkpoint.save(self.path)?;
         }

@@ -1,0 +1,38 @@
+//! Decides about the items that only Remora has.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use super::super::items::{Item, Kind, Present};
+
+/// Returns Remora's items that match none of those to copy.
+pub(super) fn only_in_remora<'a>(items: &'a [Item], copied: &[Item]) -> Vec<&'a Item> {
+    let present = Present::new(items);
+    let matched = copied.iter().filter_map(|item| present.find(item));
+    let matched: BTreeSet<_> = matched.map(|item| (item.kind, &item.id)).collect();
+    let now = SystemTime::now();
+    let is_extra = |item: &&Item| {
+        let end = remora_consul::parse_rfc3339(item.text("ExpirationTime"));
+        !matched.contains(&(item.kind, &item.id))
+            && !item.is_builtin()
+            && end.is_none_or(|end| end > now)
+    };
+    items.iter().filter(is_extra).collect()
+}
+
+/// Returns true if Remora has an item under Consul's random id, which only an import does.
+pub(super) fn shows_earlier_import(items: &[Item], copied: &[Item]) -> bool {
+    let present = Present::new(items);
+    let mut random = copied.iter().filter(|item| item.kind != Kind::Method && !item.is_anonymous());
+    random.any(|item| present.find(item).is_some_and(|old| old.id == item.id))
+}
+
+/// Returns true if deleting the item would delete `token` or change its rights.
+pub(super) fn supports(item: &Item, token: &Item, items: &[Item]) -> bool {
+    match item.kind {
+        Kind::Token => item.id == token.id,
+        Kind::Method => item.id == token.text("AuthMethod"),
+        Kind::Policy | Kind::Role => token.linked(items).iter().any(|it| std::ptr::eq(*it, item)),
+        Kind::Rule | Kind::Query => false,
+    }
+}
