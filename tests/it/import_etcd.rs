@@ -173,7 +173,8 @@ fn snapshot_files_of_etcd_are_restored_unless_damaged() {
     let watch = format!("timeout 20 {new} watch a --rev {}", saved_at + 5);
     assert_fails(&agent, &watch, "compacted");
 
-    let own = "remora snapshot save own.snap && remora snapshot restore own.snap --bump-revision 1";
+    run_ok(&agent, "remora snapshot save own.snap");
+    let own = "remora snapshot restore own.snap --bump-revision 1";
     assert_fails(&agent, own, "not a snapshot of etcd");
     let import = format!("remora import etcd --from {}", agent.spec.loopback.http());
     assert_fails(&agent, &import, "is Remora, not etcd");
