@@ -238,6 +238,7 @@ fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
     follower.wait_for("Remora keeps the nodes");
     let report = follower.stop().unwrap_err();
     assert!(report.contains("frozen") && report.contains("Consul has lost it"), "{report}");
+    assert!(report.contains("key kept") && report.contains("service web"), "{report}");
     assert_intact();
 
     setup.import(SECRET, &["--remove-mirror"]).finish().unwrap();

@@ -208,7 +208,7 @@ fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
     // Consul's bounds are configurable, and the time has run on since a token was created.
     let now = std::time::SystemTime::now();
     for seconds in [30, 30 * 24 * 3600] {
-        let ends = now + std::time::Duration::from_secs(seconds);
+        let ends = now + Duration::from_secs(seconds);
         let ends = humantime::format_rfc3339_nanos(ends).to_string();
         let fields = json!({ "SecretID": ends, "ExpirationTime": ends, "AuthMethod": "ci" });
         let token = put(remora, "/v1/acl/token?import", fields);

@@ -105,6 +105,7 @@ impl<'a> Follower<'a> {
             path,
             checkpoint: RefCell::new(checkpoint),
             written: Cell::new(0),
+            lost: RefCell::default(),
         };
         let mut signals = Signals::listen()?;
         let (stop, stopping) = watch::channel(false);
@@ -157,6 +158,11 @@ async fn follow(
     report.tally("key changes while following", rounds.written.get(), 0);
     if let Ok(round) = &last_keys {
         compare::compare_keys(rounds, &round.failures, origins, report).await?;
+    }
+    for (kind, name) in
+        rights::missing(&rounds.lost.borrow(), &rounds.checkpoint.borrow().catalog.items)
+    {
+        report.differ(format!("{kind} {name}"), compare::LOST);
     }
     for (what, last) in [("keys", last_keys), ("the catalog", last_catalog)] {
         match last {

@@ -13,7 +13,7 @@ use crate::cli::import::report::Report;
 const CHANGING: &str = "it still changes in Consul: stop its writers";
 const LOCKED: &str = "Consul changed it while a client of Remora used it: write the right value in \
                       Remora";
-const LOST: &str = "Consul has lost it: restore Consul, or delete it in Remora";
+pub(super) const LOST: &str = "Consul has lost it: restore Consul, or delete it in Remora";
 const RESTORED: &str = "Remora was restored or recovered since the copy: `remora import consul \
                         --force --prune` makes all keys equal to Consul's";
 

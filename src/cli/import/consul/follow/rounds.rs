@@ -21,6 +21,8 @@ pub(super) struct Rounds<'a> {
     pub(super) checkpoint: RefCell<Checkpoint>,
     /// Number of keys that the rounds have written or deleted.
     pub(super) written: Cell<usize>,
+    /// The nodes and instances that Consul had whenever it lost its history during this run.
+    pub(super) lost: RefCell<catalog::Inventory>,
 }
 
 /// The result of a round.
@@ -110,6 +112,10 @@ impl Rounds<'_> {
             let before = &self.checkpoint.borrow().catalog;
             if source.index < before.index {
                 note_lost_history("nodes and instances");
+                let mut lost = self.lost.borrow_mut();
+                for (node, instances) in &before.items {
+                    lost.entry(node.clone()).or_default().extend(instances.clone());
+                }
                 catalog::Inventory::new()
             } else {
                 before.items.clone()
