@@ -20,11 +20,13 @@ pub struct DroppedUpstream {
     destination: String,
     /// The entry of `upstreams`, or the reason why there is none.
     entry: Result<String, &'static str>,
+    /// The datacenter or peer of the destination, or empty.
+    remote: String,
 }
 
 impl fmt::Display for DroppedUpstream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let DroppedUpstream { service, destination, entry } = self;
+        let DroppedUpstream { service, destination, entry, remote } = self;
         write!(f, "the mesh upstream {destination:?} of the service {service:?} is ignored: ")?;
         match entry {
             Ok(entry) => write!(
@@ -33,7 +35,11 @@ impl fmt::Display for DroppedUpstream {
                  mesh's mutual TLS and intentions"
             ),
             Err(reason) => f.write_str(reason),
+        }?;
+        if entry.is_ok() && !remote.is_empty() {
+            write!(f, ", and to the instances of this cluster, not those of {remote:?}")?;
         }
+        Ok(())
     }
 }
 
@@ -49,6 +55,7 @@ pub fn take(fields: &mut Fields, service: &str) -> Vec<DroppedUpstream> {
         service: service.chars().take(MAX_NAME).collect(),
         destination: text(upstream, "destinationname"),
         entry: entry(upstream),
+        remote: text(upstream, "datacenter") + &text(upstream, "destinationpeer"),
     };
     upstreams.filter(|upstream| upstream.is_object()).take(MAX_REPORTED).map(dropped).collect()
 }
@@ -107,6 +114,7 @@ mod tests {
             ("local_bind_port = 91 local_bind_address = \"::\"", r#""[::]:91", insecure: true }"#),
             ("local_bind_socket_path = \"/run/db\"", r#"listen: "unix:/run/db" }"#),
             ("local_bind_port = 91 config { protocol = \"grpc\" }", "protocol: http }"),
+            ("local_bind_port = 91 datacenter = \"dc2\"", r#"not those of "dc2""#),
             ("destination_type = \"prepared_query\"", "not a prepared query"),
             ("", "it has no local port"),
         ] {

@@ -49,9 +49,15 @@ pub(super) fn run(args: &Args) -> Result {
         use_login(&mut api, login);
     }
     let baseline = Baseline::of(&snapshot);
+    let is_etcd_open = !snapshot.auth_enabled;
     let mode = Mode { force: args.import.force, dry_run: args.import.dry_run };
     let summary = upload(&api, snapshot, mode)?;
     let mut report = describe(&summary);
+    if is_etcd_open && summary.auth_enabled {
+        report.note(
+            "Authentication is disabled in etcd, but stays enabled here: clients need a login.",
+        );
+    }
     if !mode.dry_run {
         note!("imported; comparing both sides");
         use_login(&mut api, login);

@@ -105,7 +105,8 @@ fn plan_keys(plan: &mut Plan, base: &State, source: &State, last: &ImportRecord)
         let flags = old.map_or(0, |old| old.flags);
         let lock = old.and_then(|old| old.lock.clone());
         let row = KeyRow { flags, lock, ..KeyRow::clone(row) };
-        let action = Action::for_source_row(old.map(|old| **old == row));
+        let was_imported = row.create <= last.head.summary.source_revision;
+        let action = Action::for_source_row(old.map(|old| **old == row)).or_revive(was_imported);
         plan.summary.count(Table::Keys, key, action);
         if action != Action::Match {
             plan.rows.push(Change::Key(key.clone(), Some(Arc::new(row))));

@@ -66,7 +66,8 @@ impl Merge<'_> {
     fn plan_roles(&self, plan: &mut Plan, imported: &Names) -> Names {
         let accounts = &self.base.accounts;
         for (name, role) in self.source.accounts.roles().filter(|it| imported.contains(it.0)) {
-            let action = Action::for_source_row(accounts.role(name).map(|old| old == role));
+            let action = Action::for_source_row(accounts.role(name).map(|old| old == role))
+                .or_revive(self.last.roles.contains(name));
             plan.summary.count(Table::Roles, name.as_bytes(), action);
             if action != Action::Match {
                 plan.rows.push(Change::Account(UserChange::Role(name.clone(), Some(role.clone()))));
@@ -96,7 +97,7 @@ impl Merge<'_> {
             let user = User { generation, ..User::clone(user) };
             let action = match Action::for_source_row(old.map(|old| **old == user)) {
                 Action::Add if self.activates_users() => Action::Activate,
-                action => action,
+                action => action.or_revive(self.last.users.contains(name)),
             };
             plan.summary.count(Table::Users, name.as_bytes(), action);
             if action != Action::Match {

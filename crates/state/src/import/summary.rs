@@ -68,6 +68,8 @@ pub(super) enum Action {
     Add,
     /// Adds a user that can't log in to etcd, where authentication is disabled, but could here.
     Activate,
+    /// Adds a row that an earlier import brought, and that was deleted here since.
+    Revive,
     Replace,
     Delete,
     /// Both sides have the same row.
@@ -85,13 +87,19 @@ impl Action {
         }
     }
 
+    /// Turns an addition into a revival if an earlier import had the row.
+    pub(super) fn or_revive(self, was_imported: bool) -> Action {
+        if self == Action::Add && was_imported { Action::Revive } else { self }
+    }
+
     /// Returns why the action needs `force`, if it does.
     fn conflict(self) -> Option<&'static str> {
         match self {
             Action::Add | Action::Match | Action::Keep => None,
             Action::Activate => Some("would gain access: authentication is disabled in etcd"),
+            Action::Revive => Some("was deleted here after the last import"),
             Action::Replace => Some("exists and differs from etcd's"),
-            Action::Delete => Some("was imported earlier, and etcd no longer has it"),
+            Action::Delete => Some("came from an earlier import, and this etcd does not have it"),
         }
     }
 }
@@ -105,7 +113,7 @@ impl ImportSummary {
             Table::Roles => ("role", &mut self.roles),
         };
         match action {
-            Action::Add | Action::Activate => counts.added += 1,
+            Action::Add | Action::Activate | Action::Revive => counts.added += 1,
             Action::Replace => counts.replaced += 1,
             Action::Delete => counts.deleted += 1,
             Action::Match => counts.unchanged += 1,

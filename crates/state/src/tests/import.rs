@@ -106,6 +106,21 @@ fn keys_and_leases_are_kept_as_they_were() {
 }
 
 #[test]
+fn what_was_deleted_here_comes_back_only_with_force() {
+    let mut store = cluster();
+    import(&mut store, etcd(), false).unwrap();
+    store.apply(NOW, Command::LeaseRevoke(LEASE));
+    let later = || {
+        let mut data = EtcdData { revision: 101, ..etcd() };
+        data.keys.push(EtcdKey { create: 101, version: 1, ..key("new", 101, LeaseId::NONE) });
+        data
+    };
+    assert_eq!(conflicts(import(&mut store, later(), false)), ["key lock"]);
+    import(&mut store, later(), true).unwrap();
+    assert_eq!(names(&store.state), ["a", "b", "lock", "new"]);
+}
+
+#[test]
 fn a_watch_continues_or_is_told_of_the_compaction() {
     // The cluster's revision before and after the import of revision 100.
     for (before, after) in [(1, 100), (99, 100), (100, 101), (150, 151)] {

@@ -161,7 +161,8 @@ pub(super) fn compare(
     let etcd = Side::Etcd(member);
     if summary.auth_enabled && !api.has_credentials() {
         report.omit_comparison(
-            "Remora was not read for comparison: it now requires a login, and there is no --user.",
+            "Remora was not read for comparison: it now requires a login, and there is no --user. \
+             A certificate does not log this command in: use a user with a password and the role root.",
         );
     } else {
         compare_sides(&etcd, &Side::Remora(api), &baseline.bounds, summary, report)?;

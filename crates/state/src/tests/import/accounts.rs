@@ -45,6 +45,15 @@ fn add_user(name: &str, role: &str) -> [UserCommand; 2] {
 }
 
 #[test]
+fn a_user_that_was_deleted_here_comes_back_only_with_force() {
+    let mut store = cluster();
+    import(&mut store, etcd(true), false).unwrap();
+    change(&mut store, [UserCommand::UserDelete("bob".into())]);
+    let later = EtcdData { revision: 2, ..etcd(true) };
+    assert_eq!(conflicts(import(&mut store, later, false)), ["user bob"]);
+}
+
+#[test]
 fn users_and_roles_are_kept_as_they_were() {
     for auth_enabled in [false, true] {
         let mut store = cluster();
