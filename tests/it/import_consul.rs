@@ -264,3 +264,40 @@ fn what_consul_has_changed_and_remora_lacks_is_a_difference() {
     let elsewhere = import(&setup, &["--only-acls", "--state", "other"]).unwrap_err();
     assert_has(&elsewhere, &["record of the earlier import is missing"]);
 }
+
+#[test]
+fn neither_a_reused_name_nor_pruning_lifts_a_denial() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let denial = r#"key "app/secret" { policy = "deny" }"#;
+    setup.create_policy("all", r#"key_prefix "" { policy = "write" }"#);
+    let guard = format!("/v1/acl/policy/{}", setup.create_policy("guard", denial));
+    let fields = json!({ "Policies": [{ "Name": "all" }, { "Name": "guard" }] });
+    let theirs = create_token(&setup, fields.clone());
+    let role = put(consul, "/v1/acl/role", json!({ "Name": "r", "Policies": fields["Policies"] }));
+    import(&setup, &[]).unwrap();
+    let ours = put(remora, "/v1/acl/token", json!({ "Roles": [{ "Name": "r" }] }));
+    let secret = ours["SecretID"].as_str().unwrap();
+    let accessor = ours["AccessorID"].as_str().unwrap();
+    let is_denied =
+        |secret: &str| remora.with_token(secret).get("/v1/kv/app/secret").unwrap().status == 403;
+    let prune = || import(&setup, &["--only-acls", "--force", "--prune"]);
+
+    put(consul, &guard, json!({ "Name": "old", "Rules": denial }));
+    setup.create_policy("guard", r#"key "other" { policy = "deny" }"#);
+    assert_has(&prune().unwrap_err(), &["nothing was imported", "give policy guard"]);
+    assert!(is_denied(&theirs) && is_denied(secret));
+    put(remora, &guard, json!({ "Name": "unused", "Rules": denial }));
+    prune().unwrap();
+    assert!(is_denied(&theirs) && is_denied(secret));
+
+    consul.delete(&format!("/v1/acl/role/{}", role["ID"].as_str().unwrap())).unwrap();
+    consul.delete(&guard).unwrap();
+    let holder = format!("role r, linked by token {accessor}");
+    assert_has(&prune().unwrap_err(), &[&holder, "policy old, linked by role r", "2 differences"]);
+    assert!(is_denied(secret));
+    remora.delete(&format!("/v1/acl/token/{accessor}")).unwrap();
+    prune().unwrap();
+    assert_ne!(remora.get(&guard).unwrap().status, 200);
+}

@@ -1,6 +1,7 @@
 //! Copies ACL objects and prepared queries: reads both sides, plans, writes and compares.
 
 mod extra;
+mod names;
 mod read;
 mod rights;
 mod select;
@@ -30,6 +31,9 @@ const CHANGED: &str = "it is new or changed in Consul, changed in Remora, or dep
 const GONE: &str = "it came from Consul, where it is deleted or can no longer be copied: run \
                     `remora import consul --only-acls --force --prune` with a token that does not \
                     depend on it";
+const LINKED: &str = "it came from Consul, where it is deleted or can no longer be copied, and it \
+                      may deny something: `remora import consul --only-acls --force --prune` \
+                      deletes it only once no token or role links it";
 const UNKNOWN: &str = "only Remora has it, and the record of the earlier import is missing (see \
                        --state): delete it if it was deleted in Consul. From now on, it counts as \
                        created in Remora";
@@ -42,7 +46,7 @@ pub(super) struct Scope {
 
 pub(super) struct Plan {
     writes: Vec<(Item, Action)>,
-    /// What came from Consul and is gone there, in the order of deleting.
+    /// What came from Consul and is gone there.
     deletions: Vec<Item>,
 }
 
@@ -86,21 +90,30 @@ pub(super) async fn plan(
     let is_own = |id: &str| own.as_ref().is_some_and(|own| own.id == id);
     let extra = extra::only_in_remora(&items, &selection.copied);
     let is_unknown = !origins.has_items() && extra::shows_earlier_import(&items, &selection.copied);
-    let mut deletions = Vec::new();
-    for item in extra.into_iter().filter(|item| !is_own(&item.id)) {
+    obstacles.refusals.extend(names::refusals(&items, &selection));
+    let mut gone = Vec::new();
+    for item in extra.iter().copied().filter(|item| !is_own(&item.id)) {
         let is_needed = || own.as_ref().is_some_and(|own| extra::supports(item, own, &items));
         if is_unknown {
             report.differ(item.label(), UNKNOWN);
         } else if !origins.has(item) {
             report.skip(item.label(), "it was created in Remora");
         } else if args.prune && !is_needed() {
-            report.note(format!("--prune deletes {}.", item.label()));
-            deletions.push(item.clone());
+            gone.push(item);
         } else if args.import.dry_run {
             report.skip(item.label(), GONE);
         }
     }
-    deletions.sort_by_key(|item| std::cmp::Reverse(item.kind));
+    let (deleted, kept) = extra::split_linked(gone, &extra);
+    let deletions: Vec<Item> = deleted.into_iter().cloned().collect();
+    for item in &deletions {
+        report.note(format!("--prune deletes {}.", item.label()));
+    }
+    if args.import.dry_run {
+        for label in kept.iter().filter_map(|item| extra::label_with_holders(item, &items)) {
+            report.skip(label, LINKED);
+        }
+    }
     for (item, reason) in &selection.left_out {
         let is_kept =
             |old: &Item| !deletions.iter().any(|it| it.kind == old.kind && it.id == old.id);
@@ -165,8 +178,10 @@ pub(super) async fn plan(
     Ok(Plan { writes, deletions })
 }
 
-/// Writes the items, kind by kind, and then deletes.
+/// Writes the items, kind by kind, and deletes those that are gone.
 pub(super) async fn apply(target: &Target, plan: &Plan) -> Result<Rejections> {
+    // First, because a revoked token must not get the new rights of its policies.
+    prune(target, plan, Kind::Token).await?;
     let mut rejections = Rejections::new();
     for kind in Kind::ACLS.into_iter().chain([Kind::Query]) {
         let writes = plan.writes.iter().filter(|(item, _)| item.kind == kind);
@@ -187,10 +202,27 @@ pub(super) async fn apply(target: &Target, plan: &Plan) -> Result<Rejections> {
         }
     }
     // Last, because a policy may deny something to a token that was not yet updated.
-    for item in &plan.deletions {
-        delete(target, item.kind, &item.id).await?;
+    for kind in [Kind::Query, Kind::Rule, Kind::Method, Kind::Role, Kind::Policy] {
+        prune(target, plan, kind).await?;
     }
     Ok(rejections)
+}
+
+/// Makes the plan's deletions of one kind, except of what a token or role still links.
+async fn prune(target: &Target, plan: &Plan, kind: Kind) -> Result {
+    let gone: Vec<_> = plan.deletions.iter().filter(|item| item.kind == kind).collect();
+    // Read again: a token's update may have been rejected, or a token created since the plan.
+    let holders = if matches!(kind, Kind::Policy | Kind::Role) && !gone.is_empty() {
+        Side::Remora(target).read(&[Kind::Role, Kind::Token]).await?
+    } else {
+        Vec::new()
+    };
+    for item in gone {
+        if !holders.iter().any(|holder| holder.links(item)) {
+            delete(target, kind, &item.id).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn write(target: &Target, item: &Item, action: &Action) -> Result<Reply> {
@@ -229,7 +261,10 @@ pub(super) async fn compare(
     let present = Present::new(&items);
     for item in extra::only_in_remora(&items, &selection.copied) {
         if origins.has(item) {
-            report.differ(item.label(), GONE);
+            match extra::label_with_holders(item, &items) {
+                Some(label) => report.differ(label, LINKED),
+                None => report.differ(item.label(), GONE),
+            }
         }
     }
     for item in selection.copied {

@@ -136,18 +136,23 @@ impl Item {
         }
     }
 
+    /// Returns true if this token or role has a direct link to the policy or role.
+    pub(super) fn links(&self, item: &Item) -> bool {
+        let links = match item.kind {
+            Kind::Policy => self.list("Policies"),
+            Kind::Role => self.list("Roles"),
+            _ => return false,
+        };
+        let name = item.text("Name");
+        links.iter().any(|link| field(link, "/Name") == name || field(link, "/ID") == &item.id)
+    }
+
     /// Returns a token's roles among `items`, and the policies of the token and of those roles.
     pub(super) fn linked<'a>(&self, items: &'a [Item]) -> Vec<&'a Item> {
-        let links = |owner: &Item, list: &str, item: &Item| {
-            owner.list(list).iter().any(|link| {
-                field(link, "/Name") == item.text("Name") || field(link, "/ID") == &item.id
-            })
-        };
         let of_kind = |kind| items.iter().filter(move |item| item.kind == kind);
-        let roles: Vec<_> = of_kind(Kind::Role).filter(|role| links(self, "Roles", role)).collect();
-        let policies = of_kind(Kind::Policy).filter(|policy| {
-            roles.iter().copied().chain([self]).any(|owner| links(owner, "Policies", policy))
-        });
+        let roles: Vec<_> = of_kind(Kind::Role).filter(|role| self.links(role)).collect();
+        let policies = of_kind(Kind::Policy)
+            .filter(|policy| roles.iter().copied().chain([self]).any(|owner| owner.links(policy)));
         policies.chain(roles.iter().copied()).collect()
     }
 
@@ -231,7 +236,12 @@ impl<'a> Present<'a> {
 
     pub(super) fn find(&self, item: &Item) -> Option<&'a Item> {
         let by_id = self.by_id.get(&(item.kind, item.id.as_str()));
-        by_id.or_else(|| self.by_second_key.get(&(item.kind, item.second_key()?))).copied()
+        by_id.copied().or_else(|| self.namesake(item))
+    }
+
+    /// Returns the item with the same name or secret, whatever its id.
+    pub(super) fn namesake(&self, item: &Item) -> Option<&'a Item> {
+        self.by_second_key.get(&(item.kind, item.second_key()?)).copied()
     }
 
     pub(super) fn action(&self, item: &Item) -> Action {

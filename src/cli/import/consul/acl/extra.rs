@@ -1,6 +1,6 @@
 //! Decides about the items that only Remora has.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use super::super::items::{Item, Kind, Present};
@@ -35,4 +35,38 @@ pub(super) fn supports(item: &Item, token: &Item, items: &[Item]) -> bool {
         Kind::Policy | Kind::Role => token.linked(items).iter().any(|it| std::ptr::eq(*it, item)),
         Kind::Rule | Kind::Query => false,
     }
+}
+
+/// Splits `gone` into what to delete and what a remaining item of `extra` links.
+pub(super) fn split_linked<'a>(
+    mut gone: Vec<&'a Item>,
+    extra: &[&'a Item],
+) -> (Vec<&'a Item>, Vec<&'a Item>) {
+    // Holders come first, so that a role that stays keeps its policies.
+    gone.sort_by_key(|item| std::cmp::Reverse(item.kind));
+    let mut remaining: BTreeMap<_, _> = extra.iter().map(|it| ((it.kind, &it.id), *it)).collect();
+    let mut deleted = Vec::new();
+    let mut kept = Vec::new();
+    for item in gone {
+        if item.kind <= Kind::Role && remaining.values().any(|holder| holder.links(item)) {
+            kept.push(item);
+        } else {
+            remaining.remove(&(item.kind, &item.id));
+            deleted.push(item);
+        }
+    }
+    (deleted, kept)
+}
+
+/// Returns the item's label with the tokens and roles that link it, or none if there are none.
+pub(super) fn label_with_holders(item: &Item, items: &[Item]) -> Option<String> {
+    if item.kind > Kind::Role {
+        return None;
+    }
+    let mut holders = items.iter().filter(|holder| holder.links(item));
+    let label = format!("{}, linked by {}", item.label(), holders.next()?.label());
+    Some(match holders.count() {
+        0 => label,
+        more => format!("{label} and {more} more"),
+    })
 }
