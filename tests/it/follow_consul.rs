@@ -246,3 +246,21 @@ fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
     let names: Vec<_> = nodes.as_array().unwrap().iter().map(|node| &node["Node"]).collect();
     assert_eq!(names, ["db1", "server"]);
 }
+
+#[test]
+fn a_key_deleted_before_the_first_checkpoint_is_a_difference() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    put(&setup.consul, "/v1/kv/gone", "1");
+    // Like a follower that is stopped during its first copy, this leaves origins and no checkpoint.
+    setup.import(TOKEN, &[]).finish().unwrap();
+    assert_eq!(setup.consul.delete("/v1/kv/gone").unwrap().status, 200);
+    put(&setup.remora, "/v1/kv/own", "1");
+
+    for run in ["first", "continued"] {
+        let log = setup.follow(TOKEN).stop().expect_err(run);
+        assert!(log.contains("key gone") && log.contains("is deleted there"), "{run}: {log}");
+    }
+    assert_eq!(setup.remora.delete("/v1/kv/gone").unwrap().status, 200);
+    setup.follow(TOKEN).stop().unwrap();
+}

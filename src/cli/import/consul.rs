@@ -107,7 +107,7 @@ async fn import(args: &Args, consul: &Consul, target: &Target) -> Result<Report>
     let rejections = acl::apply(target, &acls).await?;
     keys::apply(target, &keys.changes).await?;
     catalog::apply(target, &nodes, &mut report).await?;
-    let checkpoint = follower.as_ref().map(|it| it.record(&keys.source, nodes)).transpose()?;
+    let checkpoint = follower.as_ref().map(|it| it.record(&keys, nodes)).transpose()?;
     drop(keys);
 
     note!("comparing both sides");

@@ -22,7 +22,7 @@ use crate::cli::Result;
 use crate::cli::import::report::Report;
 use crate::cli::output::printable;
 use crate::cli::signals::{Signals, interrupted};
-use checkpoint::{Checkpoint, Copied};
+use checkpoint::{Checkpoint, Copied, Miss};
 use rounds::{Round, Rounds};
 
 /// How long a blocking query waits. The whole catalog is compared at this interval too, because
@@ -81,9 +81,11 @@ impl<'a> Follower<'a> {
     }
 
     /// Records the first copy.
-    pub(super) fn record(&self, keys: &keys::Snapshot, plan: catalog::Plan) -> Result<Checkpoint> {
-        let keys = Copied { index: keys.index, items: checkpoint::digests(&keys.keys) };
-        let mut checkpoint = Checkpoint::new(self.identity.cluster.clone(), keys, plan.inventory);
+    pub(super) fn record(&self, keys: &keys::Plan, plan: catalog::Plan) -> Result<Checkpoint> {
+        let source = &keys.source;
+        let copied = Copied { index: source.index, items: checkpoint::digests(&source.keys) };
+        let mut checkpoint = Checkpoint::new(self.identity.cluster.clone(), copied, plan.inventory);
+        checkpoint.misses.extend(keys.left_over.iter().map(|key| (key.clone(), Miss::LeftOver)));
         checkpoint.history.clone_from(&self.identity.history);
         checkpoint.save(self.path)?;
         Ok(checkpoint)

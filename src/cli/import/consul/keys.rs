@@ -138,6 +138,8 @@ pub(super) struct Plan {
     unchanged: usize,
     /// The keys that differ and that a session holds in Remora. They are never written.
     pub(super) locked: Vec<String>,
+    /// The keys that an earlier import has copied, that Consul has deleted since, and that stay.
+    pub(super) left_over: Vec<String>,
     /// What [`plan`] has read from Consul.
     pub(super) source: Snapshot,
 }
@@ -168,6 +170,11 @@ impl Snapshot {
         target
             .keys()
             .filter(|key| !self.keys.contains_key(*key) && !self.left_out.contains_key(*key))
+    }
+
+    /// Returns the keys of `target` that came from Consul and are deleted there.
+    fn left_over(&self, target: &Keys, origins: &Origins) -> Vec<String> {
+        self.missing_of(target).filter(|key| origins.keys.contains(*key)).cloned().collect()
     }
 }
 
@@ -210,7 +217,8 @@ pub(super) async fn plan(
         let extra = count(source.missing_of(&present).count(), "key");
         report.note(format!("Only Remora has {extra}, such as {example}; see --prune."));
     }
-    Ok(Plan { source, ..plan })
+    let left_over = if prune { Vec::new() } else { source.left_over(&present, origins) };
+    Ok(Plan { left_over, source, ..plan })
 }
 
 /// Returns a refusal if the keys and values alone exceed the cluster's quota.
@@ -243,7 +251,7 @@ pub(super) async fn compare(
         let reason = "the key changed during the import: stop its writers, or use --follow";
         report.differ(format!("key {key}"), reason);
     }
-    for key in source.missing_of(&present).filter(|key| !prune && origins.keys.contains(*key)) {
+    for key in source.left_over(&present, origins).iter().filter(|_| !prune) {
         let reason = "the key came from Consul and is deleted there: delete it, or see --prune";
         report.differ(format!("key {key}"), reason);
     }

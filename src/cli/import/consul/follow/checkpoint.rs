@@ -31,6 +31,8 @@ pub(super) enum Miss {
     InUse(Option<u64>),
     /// Consul has lost the key, and Remora keeps it.
     Lost,
+    /// An earlier import has copied the key, and Consul deleted it before the first checkpoint.
+    LeftOver,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

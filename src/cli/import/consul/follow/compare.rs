@@ -14,6 +14,7 @@ const CHANGING: &str = "it still changes in Consul: stop its writers";
 const LOCKED: &str = "Consul changed it while a client of Remora used it: write the right value in \
                       Remora";
 pub(super) const LOST: &str = "Consul has lost it: restore Consul, or delete it in Remora";
+const LEFT_OVER: &str = "it came from Consul and is deleted there: delete it in Remora";
 const RESTORED: &str = "Remora was restored or recovered since the copy: `remora import consul \
                         --force --prune` makes all keys equal to Consul's";
 
@@ -32,6 +33,7 @@ fn difference(key: Evidence) -> Option<&'static str> {
     match key.miss {
         _ if key.copied != key.in_consul => Some(CHANGING),
         Some(Miss::Lost) => Some(LOST),
+        Some(Miss::LeftOver) => Some(LEFT_OVER),
         _ if key.is_restored => Some(RESTORED),
         Some(Miss::InUse(digest)) if digest == key.in_remora => Some(LOCKED),
         _ => None,
@@ -112,6 +114,7 @@ mod tests {
             (Evidence { is_restored: true, ..deleted }, Some(RESTORED)),
             (Evidence { is_restored: true, ..extra }, Some(RESTORED)),
             (Evidence { miss: Some(Miss::Lost), ..extra }, Some(LOST)),
+            (Evidence { miss: Some(Miss::LeftOver), ..extra }, Some(LEFT_OVER)),
         ]
         .into_iter()
         .enumerate()
