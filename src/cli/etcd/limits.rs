@@ -43,7 +43,8 @@ pub(super) fn section(settings: &Settings, warnings: &mut Vec<String>) -> Result
     } else if settings.text("auto-compaction-retention").is_some() {
         let age = humantime::format_duration(limits::HISTORY_AGE);
         warnings.push(format!(
-            "--auto-compaction-retention has no effect: history is compacted by age, after {age}"
+            "--auto-compaction-retention has no effect: history is compacted by age, after {age}; \
+             to keep it longer, specify a duration in the periodic mode"
         ));
     }
     Ok(section.into())

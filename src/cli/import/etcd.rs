@@ -113,7 +113,9 @@ pub(in crate::cli) fn notes(summary: &ImportSummary) -> Vec<String> {
         notes.push(text.to_owned());
     } else if !summary.continues_watches {
         let revision = summary.revision;
-        notes.push(format!("The revision is {revision}: all of etcd's watchers get ErrCompacted."));
+        notes.push(format!(
+            "With this data, the revision is {revision}: all of etcd's watchers get ErrCompacted."
+        ));
     }
     if summary.auth_enabled {
         notes.push("With this data, commands need REMORA_USER and REMORA_PASSWORD.".to_owned());

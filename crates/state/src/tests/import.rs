@@ -184,7 +184,8 @@ fn a_second_import_deletes_only_what_the_first_one_brought() {
     store.apply(NOW, Command::Put(Put { lease: shared, ..put("later", "") }));
     store.apply(NOW, Command::LeaseGrant { id: LeaseId(8), ttl: Duration::from_secs(60) });
 
-    let keys = vec![key("b", 150, LeaseId::NONE), key("c", 160, LeaseId::NONE)];
+    let new = EtcdKey { create: 155, ..key("c", 160, LeaseId::NONE) };
+    let keys = vec![key("b", 150, LeaseId::NONE), new];
     let second = EtcdData { revision: 200, keys, ..EtcdData::default() };
     let refused = import(&mut store, second.clone(), false);
     assert_eq!(conflicts(refused), ["key b", "key a", "key lock", "lease 694d"]);

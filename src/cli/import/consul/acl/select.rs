@@ -106,6 +106,9 @@ impl Selector<'_> {
             Kind::Query if item.body.contains_key("Session") => {
                 Err("it ends with its session, which stays in Consul".to_owned())
             }
+            Kind::Query if item.body.get("Service").is_some_and(|it| it["Connect"] == true) => {
+                Err("it selects instances of the service mesh, which Remora lacks".to_owned())
+            }
             Kind::Rule | Kind::Query => Ok(()),
         }
     }

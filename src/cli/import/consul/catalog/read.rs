@@ -64,8 +64,12 @@ impl Source {
     fn add(&mut self, mut dump: NodeDump, mirrors: bool) {
         let is_peered = dump.node.get("PeerName").is_some_and(|peer| peer != "");
         let mut omitted = Vec::new();
+        let mut natives = Vec::new();
         dump.services.get_or_insert_default().retain(|service| {
             let reason = reason_to_leave_out(service);
+            if service["Connect"]["Native"] == true {
+                natives.push(text(service, "ID").to_owned());
+            }
             omitted.extend(reason.map(|reason| (text(service, "ID").to_owned(), reason)));
             reason.is_none()
         });
@@ -81,6 +85,9 @@ impl Source {
         }
         let describe = |(id, reason)| (format!("instance {id} on {name}"), reason);
         self.left_out.extend(omitted.into_iter().map(describe));
+        let reason = "Remora has no service mesh: only ordinary lookups find the instance";
+        let describe = |id| (format!("Connect.Native of instance {id} on {name}"), reason);
+        self.left_out.extend(natives.into_iter().map(describe));
         if has_agent {
             // A reinstalled agent has another ID, and a live node may not change its ID.
             node.own.row.fields.remove("ID");
@@ -133,4 +140,21 @@ async fn read_node(target: &Target, name: &str) -> Result<Option<(String, Node)>
     let node = Node::new(NodeDump { services, checks, node });
     // The route also finds a node by the start of its ID.
     Ok((fold(node.name()) == name).then(|| (name.to_owned(), node)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_native_mesh_service_is_copied_and_its_flag_is_reported() {
+        let service = json!({ "ID": "web", "Service": "web", "Connect": { "Native": true } });
+        let dump = json!({ "Node": "vm", "Address": "10.0.0.1", "Services": [service] });
+        let mut source = Source::default();
+        source.add(serde_json::from_value(dump).unwrap(), false);
+        assert_eq!(source.nodes["vm"].instances.len(), 1);
+        assert_eq!(source.left_out[0].0, "Connect.Native of instance web on vm");
+    }
 }
