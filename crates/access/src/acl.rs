@@ -166,6 +166,27 @@ pub enum AclChange {
     AuthMethod(AuthMethodChange),
 }
 
+/// The ids of rows by their names. While the changes of a restore are applied, two rows may have the
+/// same name.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct NameIndex(OrdSet<(Arc<str>, AclId)>);
+
+impl NameIndex {
+    fn find(&self, name: &str) -> Option<AclId> {
+        let (found, id) = self.0.range((Arc::from(name), AclId(0))..).next()?;
+        (**found == *name).then_some(*id)
+    }
+
+    fn rename(&mut self, id: AclId, old: Option<Arc<str>>, new: Option<&Arc<str>>) {
+        if let Some(old) = old {
+            self.0.remove(&(old, id));
+        }
+        if let Some(new) = new {
+            self.0.insert((new.clone(), id));
+        }
+    }
+}
+
 /// All tokens, roles and policies. A clone shares its data with the original.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Acl {
@@ -176,6 +197,9 @@ pub struct Acl {
     pub(super) auth_methods: AuthMethods,
     /// Derived: the parsed rules of the policies.
     rules: OrdMap<AclId, Arc<Rules>>,
+    /// Derived: the policies and the roles by name.
+    policy_names: NameIndex,
+    role_names: NameIndex,
     /// Derived: the token of each secret, by the secret's digest.
     pub(super) digests: OrdMap<Digest, AclId>,
     /// Derived: tokens that expire, the earliest first.
@@ -200,7 +224,7 @@ impl Acl {
     }
 
     pub fn policy_named(&self, name: &str) -> Option<&Arc<AclPolicy>> {
-        self.policies.values().find(|policy| *policy.name == *name)
+        self.policy(self.policy_names.find(name)?)
     }
 
     pub fn policies(&self) -> impl Iterator<Item = &Arc<AclPolicy>> {
@@ -212,7 +236,7 @@ impl Acl {
     }
 
     pub fn role_named(&self, name: &str) -> Option<&Arc<AclRole>> {
-        self.roles.values().find(|role| *role.name == *name)
+        self.role(self.role_names.find(name)?)
     }
 
     pub fn roles(&self) -> impl Iterator<Item = &Arc<AclRole>> {
@@ -303,17 +327,21 @@ impl Acl {
             AclChange::Switch(switch) => self.switch = *switch,
             AclChange::Policy(id, Some(policy)) => {
                 self.rules.insert(*id, Arc::new(read(policy)));
-                self.policies.insert(*id, policy.clone());
+                let old = self.policies.insert(*id, policy.clone());
+                self.policy_names.rename(*id, old.map(|old| old.name.clone()), Some(&policy.name));
             }
             AclChange::Policy(id, None) => {
                 self.rules.remove(id);
-                self.policies.remove(id);
+                let old = self.policies.remove(id);
+                self.policy_names.rename(*id, old.map(|old| old.name.clone()), None);
             }
             AclChange::Role(id, Some(role)) => {
-                self.roles.insert(*id, role.clone());
+                let old = self.roles.insert(*id, role.clone());
+                self.role_names.rename(*id, old.map(|old| old.name.clone()), Some(&role.name));
             }
             AclChange::Role(id, None) => {
-                self.roles.remove(id);
+                let old = self.roles.remove(id);
+                self.role_names.rename(*id, old.map(|old| old.name.clone()), None);
             }
             AclChange::Token(id, token) => self.apply_token(*id, token.as_ref()),
             AclChange::AuthMethod(change) => self.auth_methods.apply_change(change),

@@ -335,7 +335,7 @@ fn look_up<'a>(state: &'a State, asked: &str) -> Option<(&'a Folded, &'a Arc<Nod
     if asked.len() < MIN_ID_PREFIX {
         return None;
     }
-    let mut with_id = state.nodes().filter(|(_, row)| row.def.uuid.starts_with(asked));
+    let mut with_id = state.nodes_with_id_prefix(asked);
     let found = with_id.next()?;
     with_id.next().is_none().then_some(found)
 }

@@ -158,8 +158,8 @@ pub fn failed(error: AdminError) -> ConsulError {
 fn usage(call: &ConsulRequest<'_>) -> HttpResult {
     let state = call.frontend.cluster.snapshot();
     let services = state.service_names().count();
-    let instances: usize = state.service_names().map(|s| state.instances(s.as_str()).count()).sum();
-    let consul = state.instances("consul").count();
+    let instances: usize = state.service_names().map(|s| state.instance_count(s.as_str())).sum();
+    let consul = state.instance_count("consul");
     let usage = json!({
         "Nodes": state.nodes().count(),
         "Services": services,

@@ -2,9 +2,12 @@
 
 pub mod address_index;
 pub mod agent_health;
+pub mod catalog_rows;
 pub mod health_view;
+pub mod liveness_rows;
 pub mod recent_changes;
 pub mod sessions;
+pub mod summaries;
 pub mod user_events;
 
 use std::sync::Arc;
@@ -17,6 +20,7 @@ use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 use super::topic::{Topic, Touch};
 use address_index::AddressIndex;
 use agent_health::PRESENCE_CHECK;
+use summaries::Summaries;
 
 /// The checks of one node or instance, ordered by id. When many change together, the vector is
 /// copied once.
@@ -34,6 +38,8 @@ pub(super) struct Catalog {
     pub(super) agents: OrdSet<(NodeId, Folded)>,
     /// Derived: nodes and instances by address.
     pub(super) address_index: AddressIndex,
+    /// Derived: tags by service, and checks by status.
+    pub(super) summaries: Summaries,
     pub(super) indexes: TableIndexes,
 }
 
@@ -148,6 +154,7 @@ impl Catalog {
         let has_checks = checks.as_ref().is_some_and(|checks| !checks.is_empty());
         let old = old.map(|old| old.row);
         self.address_index.move_instance(key, old.as_ref(), row);
+        self.summaries.move_instance(old.as_deref(), row.map(Arc::as_ref));
         match row {
             Some(row) => {
                 let checks = checks.unwrap_or_else(|| self.checks_awaiting(key));
@@ -222,6 +229,7 @@ impl Catalog {
             Some(row) => self.checks.insert(key.clone(), row.clone()),
             None => self.checks.remove(key),
         };
+        self.summaries.move_check(key, old.as_deref(), row.map(Arc::as_ref));
         let status = |row: &Arc<CheckRow>| row.status;
         if key.id.as_ref() == PRESENCE_CHECK && old.as_ref().map(status) != row.map(status) {
             touch.topics.insert(Topic::Presences);

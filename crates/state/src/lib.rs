@@ -56,7 +56,9 @@ pub use autopilot::{Autopilot, AutopilotRow};
 pub use catalog::agent_health::{
     ABSENT, AgentHealth, LEFT, PRESENCE_CHECK, PRESENT, presence_check,
 };
+pub use catalog::catalog_rows::CatalogRows;
 pub use catalog::health_view::InstanceView;
+pub use catalog::liveness_rows::LivenessRows;
 pub use catalog::user_events::EventDef;
 pub use change::{Change, Changes};
 pub use command::{

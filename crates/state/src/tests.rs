@@ -23,6 +23,7 @@ mod restore;
 mod scan_budget;
 mod sessions;
 mod snapshots;
+mod summaries;
 mod table;
 mod tokens;
 mod txn_consul;

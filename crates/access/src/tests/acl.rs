@@ -353,3 +353,19 @@ fn rows_rebuild_the_same_tables() {
     let name = acl.policy(MANAGEMENT).map(|policy| policy.name.clone());
     assert_eq!(name, Some(Arc::from("global-management")));
 }
+
+#[test]
+fn a_name_finds_its_row_after_a_rename_and_not_after_a_deletion() {
+    let mut acl = enabled_acl(DefaultPolicy::Deny);
+    let find = |acl: &Acl, name| acl.policy_named(name).map(|policy| policy.id);
+    assert_eq!((find(&acl, "app"), find(&acl, "ap")), (Some(AclId(100)), None));
+    let renamed = PolicyPut { new: false, ..PolicyPut::made(AclId(100), "other", "") };
+    apply(&mut acl, &C::PolicyPut(renamed)).unwrap();
+    assert_eq!((find(&acl, "app"), find(&acl, "other")), (None, Some(AclId(100))));
+    apply(&mut acl, &C::PolicyDelete(AclId(100))).unwrap();
+    apply(&mut acl, &policy(101, "other", "")).unwrap();
+    assert_eq!(find(&acl, "other"), Some(AclId(101)));
+    assert_eq!(acl.role_named("reader").map(|role| role.id), Some(AclId(200)));
+    apply(&mut acl, &C::RoleDelete(AclId(200))).unwrap();
+    assert_eq!(acl.role_named("reader"), None);
+}

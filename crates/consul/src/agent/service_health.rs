@@ -163,14 +163,11 @@ impl Default for EmptyDefinition {
 /// Returns the checks that determine an instance's health: its own and those of the node. Those for
 /// maintenance mode come last.
 fn checks<'a>(state: &'a State, instance: &InstanceRow) -> Vec<&'a CheckRow> {
-    let of_it = |row: &&CheckRow| match &row.def.service_id {
-        None => true,
-        Some(id) => *id == instance.def.id,
-    };
-    let rows = state.checks_on_node(&instance.node).map(|row| &**row);
-    let rows = rows.filter(|row| is_registered(row.source)).filter(of_it);
-    let mut rows: Vec<&CheckRow> = rows.collect();
-    rows.sort_by_key(|row| row.def.is_maintenance());
+    let of_node = state.checks_of(&instance.node, "");
+    let rows = of_node.iter().chain(state.checks_of(&instance.node, &instance.def.id));
+    let mut rows: Vec<&CheckRow> =
+        rows.map(|row| &**row).filter(|row| is_registered(row.source)).collect();
+    rows.sort_by_key(|row| (row.def.is_maintenance(), &row.def.id));
     rows
 }
 

@@ -238,11 +238,12 @@ impl CacheableQuery for StateChecksQuery {
             self.which.meta.is_empty()
                 || node.is_some_and(|node| matches_meta(node, &self.which.meta))
         };
-        let checks = acl_filter.state.checks().filter(|row| match self.wanted {
-            None => false,
-            Some(status) => status.is_none_or(|status| row.status == status) && of_node(row),
-        });
-        self.which.content(acl_filter, checks)
+        let checks = match self.wanted {
+            None => Vec::new(),
+            Some(None) => acl_filter.state.checks().collect(),
+            Some(Some(status)) => acl_filter.state.checks_with_status(status),
+        };
+        self.which.content(acl_filter, checks.into_iter().filter(|row| of_node(row)))
     }
 
     fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64, ConsulError> {

@@ -97,6 +97,19 @@ impl State {
             .collect()
     }
 
+    /// Returns the nodes whose ID starts with the prefix, in the same case.
+    pub fn nodes_with_id_prefix<'a>(
+        &'a self,
+        prefix: &str,
+    ) -> impl Iterator<Item = (&'a Folded, &'a Arc<NodeRow>)> {
+        let folded = Folded::new(prefix);
+        let found = self.catalog.address_index.node_ids.range((folded.clone(), Folded::new(""))..);
+        found
+            .take_while(move |(id, _)| id.as_str().starts_with(folded.as_str()))
+            .filter_map(|(_, name)| self.node_named(name))
+            .filter(move |(_, row)| row.def.uuid.starts_with(prefix))
+    }
+
     /// Returns the instances that have this address as their own, ordered by node and id.
     pub fn instances_at(&self, ip: IpAddr) -> impl Iterator<Item = &Arc<InstanceRow>> {
         let first = (ip, InstanceKey::new(&Folded::new(""), ""));

@@ -41,13 +41,19 @@ impl State {
     /// Returns every agent with a node, then every edge without one. The result changes only when
     /// `Topic::Presences` or `Topic::Members` wakes its subscribers.
     pub fn agent_health(&self) -> impl Iterator<Item = AgentHealth<'_>> {
-        self.agents_with_a_node().chain(self.edges_without_a_node())
+        let edges = self.members().filter_map(|member| self.health_without_a_node(member));
+        self.agents_with_a_node().chain(edges)
+    }
+
+    /// Returns the entries of [`State::agent_health`] for one agent.
+    pub fn health_of_agent(&self, agent: NodeId) -> impl Iterator<Item = AgentHealth<'_>> {
+        let nodes = self.nodes_of_agent(agent).filter_map(move |node| self.health_on(agent, node));
+        nodes.chain(self.member(agent).and_then(|member| self.health_without_a_node(member)))
     }
 
     /// Returns the health of one agent, if it has a node that doesn't count as failed.
     pub fn living_agent(&self, agent: NodeId) -> Option<AgentHealth<'_>> {
-        let health = self.nodes_of_agent(agent).filter_map(|node| self.health_on(agent, node));
-        health.filter(|health| !health.silent).last()
+        self.health_of_agent(agent).filter(|health| !health.silent).last()
     }
 
     fn agents_with_a_node(&self) -> impl Iterator<Item = AgentHealth<'_>> {
@@ -59,17 +65,10 @@ impl State {
         Some(AgentHealth { agent, node: Some(node), ttl, silent: self.is_failed(node) })
     }
 
-    fn edges_without_a_node(&self) -> impl Iterator<Item = AgentHealth<'_>> {
-        self.members
-            .values()
-            .filter(|member| member.role.follows())
-            .filter(|member| self.nodes_of_agent(member.id).next().is_none())
-            .map(|member| AgentHealth {
-                agent: member.id,
-                node: None,
-                ttl: Duration::ZERO,
-                silent: true,
-            })
+    fn health_without_a_node(&self, member: &Member) -> Option<AgentHealth<'_>> {
+        let health =
+            AgentHealth { agent: member.id, node: None, ttl: Duration::ZERO, silent: true };
+        (member.role.follows() && self.nodes_of_agent(member.id).next().is_none()).then_some(health)
     }
 
     /// Returns true if the node's agent counts as failed.

@@ -125,6 +125,11 @@ impl State {
         self.catalog.services.keys().filter(|name| self.holds_service(name.as_str()))
     }
 
+    /// Returns the number of a service's instances.
+    pub fn instance_count(&self, service: &str) -> usize {
+        self.service_entry(service).map_or(0, |entry| entry.instances.len())
+    }
+
     /// Returns true if the service has any instance.
     pub fn has_service(&self, service: &str) -> bool {
         self.service_entry(service).is_some()
@@ -135,16 +140,9 @@ impl State {
         let mut services = Vec::new();
         let all = self.catalog.services.iter();
         for (folded, entry) in all.filter(|(name, _)| self.holds_service(name.as_str())) {
-            let rows = entry.instances.iter().filter_map(|key| self.catalog.instances.get(key));
-            let mut name = None;
-            let mut tags: Vec<Arc<str>> = Vec::new();
-            for entry in rows {
-                name.get_or_insert_with(|| entry.row.def.name.clone());
-                tags.extend(entry.row.def.tags.iter().cloned());
-            }
-            tags.sort();
-            tags.dedup();
-            services.push((name.unwrap_or_else(|| folded.as_str().into()), tags));
+            let first = entry.instances.get_min().and_then(|key| self.catalog.instances.get(key));
+            let name = first.map_or_else(|| folded.as_str().into(), |it| it.row.def.name.clone());
+            services.push((name, self.catalog.summaries.tags_of(folded)));
         }
         services
     }
@@ -189,6 +187,14 @@ impl State {
         self.catalog.checks.values()
     }
 
+    /// Returns the checks with this status, ordered by node and id.
+    pub fn checks_with_status(&self, status: Health) -> Vec<&Arc<CheckRow>> {
+        match self.catalog.summaries.checks_with(status) {
+            Some(keys) => keys.iter().filter_map(|key| self.catalog.checks.get(key)).collect(),
+            None => self.checks().filter(|row| row.status == status).collect(),
+        }
+    }
+
     /// Returns the index of `catalog/nodes`.
     pub fn nodes_index(&self) -> Index {
         self.catalog.indexes.nodes
@@ -204,6 +210,11 @@ impl State {
     pub fn registrations_index(&self) -> Index {
         // The index of the names covers removed instances.
         let mut newest = self.services_index();
+        if let Some(written) = self.catalog.summaries.newest_instance()
+            && self.holds_catalog()
+        {
+            return newest.max(written);
+        }
         for (name, entry) in &self.catalog.services {
             if entry.catalog_index > newest {
                 let changes = self.instances(name.as_str()).map(|view| view.instance.modified);

@@ -8,7 +8,7 @@ use remora_model::{Folded, Index, SessionId};
 
 use crate::State;
 use crate::mvcc::quota_usage;
-use crate::rows::{Key, LockDelay, SessionRow};
+use crate::rows::{CheckKey, Key, LockDelay, SessionRow};
 use crate::topic::{Topic, Touch};
 
 /// The tables of sessions and lock delays.
@@ -22,6 +22,8 @@ pub struct Sessions {
     held: OrdMap<SessionId, OrdSet<Key>>,
     /// Derived: the sessions of each node.
     on_nodes: OrdSet<(Folded, SessionId)>,
+    /// Derived: the sessions that depend on each check.
+    on_checks: OrdSet<(CheckKey, SessionId)>,
     /// Derived: the bytes of sessions and lock delays, as the quota counts them.
     weight: u64,
 }
@@ -39,11 +41,19 @@ impl Sessions {
             None => self.rows.remove(&id),
         };
         if let Some(old) = old {
-            self.on_nodes.remove(&(Folded::new(&old.def.node), id));
+            let node = Folded::of(&old.def.node);
+            for check in old.def.all_checks() {
+                self.on_checks.remove(&(CheckKey::new(&node, check), id));
+            }
+            self.on_nodes.remove(&(node, id));
             self.weight -= quota_usage::session(&old);
         }
         if let Some(row) = row {
-            self.on_nodes.insert((Folded::new(&row.def.node), id));
+            let node = Folded::of(&row.def.node);
+            for check in row.def.all_checks() {
+                self.on_checks.insert((CheckKey::new(&node, check), id));
+            }
+            self.on_nodes.insert((node, id));
             self.weight += quota_usage::session(row);
         }
     }
@@ -102,6 +112,12 @@ impl State {
             .range((node.clone(), SessionId::NOBODY)..)
             .take_while(move |(of, _)| of == node)
             .filter_map(|(_, id)| self.session(*id))
+    }
+
+    /// Returns the sessions that end when this check turns critical, in order.
+    pub fn sessions_of_check(&self, check: CheckKey) -> impl Iterator<Item = SessionId> {
+        let from_check = self.sessions.on_checks.range((check.clone(), SessionId::NOBODY)..);
+        from_check.take_while(move |(of, _)| *of == check).map(|(_, id)| *id)
     }
 
     /// Returns the keys that the session holds, in order.

@@ -11,7 +11,7 @@ use super::kv_etcd::{Content, written};
 use crate::State;
 use crate::change::Change;
 use crate::command::{CommandRejected, Outcome};
-use crate::rows::{Behavior, Key, KeyRow, LockDelay, SessionDef, SessionRow};
+use crate::rows::{Behavior, CheckKey, Key, KeyRow, LockDelay, SessionDef, SessionRow};
 
 pub(super) fn create(
     change_set: &mut ChangeSet<'_>,
@@ -80,15 +80,14 @@ pub(super) fn end_unbound_after(change_set: &mut ChangeSet<'_>, earlier: usize) 
         return;
     }
     let mut nodes: Vec<Folded> = Vec::new();
-    // By node, so that a node's sessions are examined once, however many of its checks changed.
-    let mut checks: BTreeMap<Folded, BTreeSet<Arc<str>>> = BTreeMap::new();
+    let mut checks: Vec<CheckKey> = Vec::new();
     for row in change_set.rows().get(earlier..).unwrap_or_default() {
         match row {
             Change::Node(name, None) => nodes.push(name.clone()),
             Change::Check(key, row)
                 if row.as_ref().is_none_or(|row| row.status == Health::Critical) =>
             {
-                checks.entry(key.node.clone()).or_default().insert(key.id.clone());
+                checks.push(key.clone());
             }
             // The restore has replaced everything, and has already ended sessions itself.
             Change::Rebased(_) => return,
@@ -100,11 +99,8 @@ pub(super) fn end_unbound_after(change_set: &mut ChangeSet<'_>, earlier: usize) 
     }
     let state = change_set.state();
     let of_nodes = nodes.iter().flat_map(|node| state.sessions_on(node));
-    let of_checks = checks.iter().flat_map(|(node, ids)| {
-        let bound = state.sessions_on(node);
-        bound.filter(move |session| session.def.all_checks().any(|id| ids.contains(id)))
-    });
-    let ended = of_nodes.chain(of_checks).map(|session| session.def.id).collect();
+    let of_checks = checks.into_iter().flat_map(|check| state.sessions_of_check(check));
+    let ended = of_nodes.map(|session| session.def.id).chain(of_checks).collect();
     end(change_set, &ended);
 }
 

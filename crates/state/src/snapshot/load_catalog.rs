@@ -75,6 +75,7 @@ impl Catalog {
         let service = Folded::of(&row.def.name);
         self.services.entry(service).or_default().instances.insert(key.clone());
         self.address_index.move_instance(&key, None, Some(&row));
+        self.summaries.move_instance(None, Some(&row));
         self.instances.insert(key, InstanceEntry { row, checks: Default::default() });
     }
 
@@ -102,6 +103,7 @@ impl Catalog {
             // Checks are loaded in order of their ids, which is the order of this list.
             Arc::make_mut(checks).push(row.clone());
         }
+        self.summaries.move_check(&key, None, Some(&row));
         self.checks.insert(key, row);
     }
 

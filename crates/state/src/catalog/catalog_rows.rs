@@ -1,0 +1,35 @@
+//! Finds the instances and checks of a node that changed between two states.
+
+use std::sync::Arc;
+
+use remora_access::table_diff::changed;
+use remora_model::Folded;
+
+use super::Catalog;
+use crate::State;
+
+/// One version of the catalog. It keeps every row that changes later in memory, on any node, so it
+/// should be held only briefly.
+///
+/// The time of each comparison depends on the changes between the versions, not on their size.
+#[derive(Clone)]
+pub struct CatalogRows(Catalog);
+
+impl State {
+    /// Returns the catalog, in constant time.
+    pub fn catalog_rows(&self) -> CatalogRows {
+        CatalogRows(self.catalog.clone())
+    }
+
+    /// Returns the ids of the node's instances that were added, changed or removed since `old`.
+    pub fn instances_changed_since(&self, old: &CatalogRows, node: &Folded) -> Vec<Arc<str>> {
+        let keys = changed(&old.0.instances, &self.catalog.instances).map(|(key, _)| key);
+        keys.filter(|key| key.node == *node).map(|key| key.id.clone()).collect()
+    }
+
+    /// Returns the ids of the node's checks that were added, changed or removed since `old`.
+    pub fn checks_changed_since(&self, old: &CatalogRows, node: &Folded) -> Vec<Arc<str>> {
+        let keys = changed(&old.0.checks, &self.catalog.checks).map(|(key, _)| key);
+        keys.filter(|key| key.node == *node).map(|key| key.id.clone()).collect()
+    }
+}
