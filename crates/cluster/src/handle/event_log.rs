@@ -1,21 +1,19 @@
 //! Logs each change of the cluster once: leader, quorum, silent members.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Level, StatusBoard, TaskContext};
 use remora_model::{Member, NodeId, Role};
-use remora_state::{State, Topic};
+use remora_state::{LivenessRows, State};
 
 use super::Cluster;
 use crate::backend::Backend;
 use crate::peer::status::{ClusterStatus, LEADERLESS};
 use crate::server::Server;
-use crate::server::liveness::silent;
+use crate::server::liveness::silent_among;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of names in one log line. The rest are only counted.
@@ -31,8 +29,19 @@ struct ClusterView {
     /// Why there is no leader, if there is none.
     outage: Outage,
     servers: BTreeMap<NodeId, LastView>,
-    /// The edges and relays; `None` if they have not changed.
-    followers: Option<BTreeMap<NodeId, LastView>>,
+    /// The edges and relays that may have changed.
+    followers: MemberChanges,
+}
+
+/// Members as they are now, or `None` for those that are gone.
+type MemberChanges = BTreeMap<NodeId, Option<LastView>>;
+
+/// What the last view of the edges and relays was based on.
+#[derive(Default)]
+struct FollowersSeen {
+    rows: LivenessRows,
+    /// Without a leader, a member can fall silent although none of its rows changes.
+    was_leaderless: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -98,27 +107,38 @@ impl Members {
     /// Returns the events since the last view. With `include_unseen`, they include silent members
     /// that this agent has never seen answer.
     fn compare(&mut self, now: BTreeMap<NodeId, LastView>, include_unseen: bool) -> Vec<Event> {
-        let before = std::mem::replace(&mut self.seen, now);
-        let (mut left, mut back) = (Vec::new(), Vec::new());
+        let mut changes: MemberChanges = self.seen.keys().map(|id| (*id, None)).collect();
+        changes.extend(now.into_iter().map(|(id, seen)| (id, Some(seen))));
+        self.update(changes, include_unseen)
+    }
+
+    /// Like `compare`, for a view of only some members.
+    fn update(&mut self, changes: MemberChanges, include_unseen: bool) -> Vec<Event> {
+        let (mut left, mut back, mut gone) = (Vec::new(), Vec::new(), Vec::new());
         let (mut silent, mut reasons) = (Vec::new(), BTreeSet::new());
-        for (id, seen) in &self.seen {
-            let answered = before.get(id).is_some_and(|before| before.silent.is_none());
+        for (id, seen) in changes {
+            let before = self.seen.remove(&id);
+            let Some(seen) = seen else {
+                gone.extend(before.map(|before| named(id, &before.name)));
+                self.reported.remove(&id);
+                continue;
+            };
+            let answered = before.is_some_and(|before| before.silent.is_none());
             match &seen.silent {
-                Some(why) if (include_unseen || answered) && self.reported.insert(*id) => match why
-                {
-                    Silence::Left => left.push(named(*id, &seen.name)),
-                    Silence::Because(why) => {
-                        silent.push(named(*id, &seen.name));
-                        reasons.insert(why.clone());
+                Some(why) if (include_unseen || answered) && self.reported.insert(id) => {
+                    match why {
+                        Silence::Left => left.push(named(id, &seen.name)),
+                        Silence::Because(why) => {
+                            silent.push(named(id, &seen.name));
+                            reasons.insert(why.clone());
+                        }
                     }
-                },
-                None if self.reported.remove(id) => back.push(named(*id, &seen.name)),
+                }
+                None if self.reported.remove(&id) => back.push(named(id, &seen.name)),
                 _ => {}
             }
+            self.seen.insert(id, seen);
         }
-        let gone = before.iter().filter(|(id, _)| !self.seen.contains_key(id));
-        let gone: Vec<String> = gone.map(|(id, seen)| named(*id, &seen.name)).collect();
-        self.reported.retain(|id| self.seen.contains_key(id));
         let reasons: Vec<String> = reasons.into_iter().collect();
         let news = [
             (!silent.is_empty()).then(|| Event::Silent(list(&silent), list(&reasons))),
@@ -134,9 +154,7 @@ impl EventLog {
     fn compare(&mut self, view: ClusterView, now: Instant) -> Vec<Event> {
         let mut events: Vec<Event> = self.leadership(&view, now).into_iter().collect();
         events.extend(self.servers.compare(view.servers, true));
-        if let Some(followers) = view.followers {
-            events.extend(self.followers.compare(followers, false));
-        }
+        events.extend(self.followers.update(view.followers, false));
         events
     }
 
@@ -223,7 +241,7 @@ pub fn watch(cluster: &Cluster, context: &TaskContext) {
 
 /// Logs the events of the cluster. Runs on every agent once it has joined.
 async fn run(cluster: Cluster, status_board: StatusBoard) {
-    let mut watch = cluster.watch([Topic::Members, Topic::Presences]);
+    let mut followers_seen = FollowersSeen::default();
     let mut event_log = EventLog::default();
     loop {
         sleep(INTERVAL).await;
@@ -231,11 +249,10 @@ async fn run(cluster: Cluster, status_board: StatusBoard) {
             // There are no names of members yet.
             continue;
         }
-        let changed = watch.changed().now_or_never().is_some();
         let view = match cluster.backend_slot.backend() {
             None => continue,
             Some(Backend::Server(server)) => {
-                let view = server_view(&server, changed);
+                let view = server_view(&server, &mut followers_seen);
                 show(&view, &status_board);
                 view
             }
@@ -258,24 +275,15 @@ fn leader(state: &State, cluster_status: &ClusterStatus) -> Option<(NodeId, Stri
     Some((id, state.member(id).map(|member| member.name.to_string()).unwrap_or_default()))
 }
 
-/// Returns the view of a server. `changed`: the state has changes of members or of their
-/// heartbeats.
-fn server_view(server: &Server, changed: bool) -> ClusterView {
+/// Returns the view of a server.
+fn server_view(server: &Server, followers_seen: &mut FollowersSeen) -> ClusterView {
     let (state, cluster_status) = (server.replica.snapshot(), server.cluster_status());
     let servers = state.servers().map(|member| {
         let silent = server.contacts.silence_of(member.id).map(Silence::Because);
         (member.id, LastView { name: member.name.to_string(), silent })
     });
     let servers: BTreeMap<NodeId, LastView> = servers.collect();
-    let followers = (changed || cluster_status.leader.is_none()).then(|| {
-        let silent = silent(server);
-        let followers = state.members().filter(|member| member.role != Role::Server);
-        let seen = |member: &Arc<Member>| {
-            let silent = silent.contains(&member.id).then(|| silence(&state, member));
-            (member.id, LastView { name: member.name.to_string(), silent })
-        };
-        followers.map(seen).collect()
-    });
+    let followers = followers_seen.changes(server, &state, cluster_status.leader.is_none());
     let answers = |id: &&NodeId| servers.get(id).is_some_and(|seen| seen.silent.is_none());
     let (voters, answer) =
         (cluster_status.voters.len(), cluster_status.voters.iter().filter(answers).count());
@@ -285,6 +293,25 @@ fn server_view(server: &Server, changed: bool) -> ClusterView {
         Outage::QuorumLost { answer, voters }
     };
     ClusterView { leader: leader(&state, &cluster_status), outage, servers, followers }
+}
+
+impl FollowersSeen {
+    /// Returns the edges and relays that may have changed since the last call.
+    fn changes(&mut self, server: &Server, state: &State, is_leaderless: bool) -> MemberChanges {
+        let mut ids = state.agents_changed_since(&self.rows);
+        if is_leaderless || self.was_leaderless {
+            ids.extend(state.members().map(|member| member.id));
+        }
+        *self = FollowersSeen { rows: state.liveness_rows(), was_leaderless: is_leaderless };
+        let follower = |id: &NodeId| state.member(*id).filter(|member| member.role != Role::Server);
+        let silent = silent_among(server, state, ids.iter().filter_map(follower));
+        let view = |id: &NodeId| {
+            let member = follower(id)?;
+            let silent = silent.contains(id).then(|| silence(state, member));
+            Some(LastView { name: member.name.to_string(), silent })
+        };
+        ids.iter().map(|id| (*id, view(id))).collect()
+    }
 }
 
 /// Returns why a member is silent. An agent that stops gracefully reports it.
@@ -377,6 +404,16 @@ mod tests {
         assert_eq!(members.compare(one(None), false), []);
         let silent = Event::Silent("a (1)".to_owned(), NO_HEARTBEAT.to_owned());
         assert_eq!(members.compare(one(none), false), [silent]);
+    }
+
+    #[test]
+    fn an_update_leaves_other_members_as_they_were() {
+        let mut members = Members::default();
+        members.compare(seen(&[(1, "a", None), (2, "b", None)]), false);
+        let gone = |id| MemberChanges::from([(NodeId(id), None)]);
+        assert_eq!(members.update(gone(9), false), [], "it was never seen");
+        assert_eq!(members.update(gone(1), false), [Event::Removed("a (1)".to_owned())]);
+        assert_eq!(members.seen, seen(&[(2, "b", None)]));
     }
 
     #[test]

@@ -102,8 +102,8 @@ fn conflicts(state: &State, attempts: &mut Attempts, now: Instant) -> Vec<String
     let before = std::mem::take(attempts);
     let mut found = Vec::new();
     for (id, claim) in state.claims().filter(|(_, claim)| !claim.released) {
-        let rival = claim.rivals.iter().rfind(|rival| rival.refused);
-        let Some((rival, holder)) = rival.zip(state.member(id)) else { continue };
+        let Some(rival) = claim.rivals.iter().rfind(|rival| rival.refused) else { continue };
+        let Some(holder) = state.member(id) else { continue };
         let known = before.get(&id).filter(|(seen, _)| *seen == rival.seen);
         let since = known.map_or(now, |(_, since)| *since);
         attempts.insert(id, (rival.seen, since));

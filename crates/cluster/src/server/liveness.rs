@@ -110,12 +110,21 @@ impl LivenessCheck<'_> {
 
 /// Returns the members that do not answer, as this server sees it.
 pub fn silent(server: &Server) -> BTreeSet<NodeId> {
-    let (state, cluster_status) = (server.replica.snapshot(), server.cluster_status());
+    let state = server.replica.snapshot();
+    silent_among(server, &state, state.members())
+}
+
+/// Returns those of the members that do not answer, as this server sees it.
+pub fn silent_among<'a>(
+    server: &Server,
+    state: &State,
+    members: impl Iterator<Item = &'a Arc<Member>>,
+) -> BTreeSet<NodeId> {
+    let cluster_status = server.cluster_status();
     let undecided = cluster_status.leader.is_none().then_some(cluster_status.last_contact);
-    let check = LivenessCheck { me: server.id(), state: &state, undecided, now: Instant::now() };
-    let table = server.contacts.lock().clone();
-    let answers = |member: &Arc<Member>| check.answers(member, table.get(&member.id));
-    state.members().filter(|member| !answers(member)).map(|member| member.id).collect()
+    let check = LivenessCheck { me: server.id(), state, undecided, now: Instant::now() };
+    let answers = |member: &Member| check.answers(member, server.contacts.of(member.id).as_ref());
+    members.filter(|member| !answers(member)).map(|member| member.id).collect()
 }
 
 /// Returns whether a quorum of voters answers, as soon as the remaining calls cannot change the

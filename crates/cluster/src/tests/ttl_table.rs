@@ -1,11 +1,14 @@
 //! TTLs, session ends and other deadlines, against a clock that the test moves.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use remora_model::{Health, LeaseId, NodeId, NodeName, SessionId, Source, limits};
+use proptest::prelude::*;
+
+use remora_model::{Health, LeaseId, NodeId, NodeName, Role, SessionId, Source, limits};
 use remora_state::{
-    Behavior, CatalogOp, Command, KvCommand, NodeDef, Outcome, PRESENCE_CHECK, PRESENT, Put,
-    SessionDef, presence_check,
+    Admission, Behavior, CatalogOp, Command, KvCommand, NodeDef, Outcome, PRESENCE_CHECK, PRESENT,
+    Put, SessionDef, Settings, presence_check,
 };
 
 use crate::Cluster;
@@ -164,15 +167,15 @@ async fn a_lease_is_revoked_and_granted_between_two_ticks() {
     let (now, heartbeat) = (secs(1), Heartbeat::Lease(LEASE));
     let mut deadlines = TtlTable::begin(&cluster.snapshot(), secs(0));
     done(&cluster, Command::LeaseRevoke(LEASE)).await;
-    deadlines.sync_subject(heartbeat, &cluster.snapshot(), now);
+    deadlines.sync(&cluster.snapshot(), now);
     assert_eq!(deadlines.answer(heartbeat, now), TtlVerdict::Gone);
     done(&cluster, Command::LeaseGrant { id: LEASE, ttl: TTL * 2 }).await;
-    deadlines.sync_subject(heartbeat, &cluster.snapshot(), now);
+    deadlines.sync(&cluster.snapshot(), now);
     assert_eq!(
         deadlines.answer(Heartbeat::LeaseLeft(LEASE), secs(2)),
         TtlVerdict::For(TTL * 2 - secs(1))
     );
-    deadlines.sync_subject(heartbeat, &cluster.snapshot(), secs(3));
+    deadlines.sync(&cluster.snapshot(), secs(3));
     let left = deadlines.answer(Heartbeat::LeaseLeft(LEASE), secs(3));
     assert_eq!(left, TtlVerdict::For(TTL * 2 - secs(2)), "a query does not renew the lease");
 }
@@ -264,7 +267,7 @@ async fn a_session_that_was_destroyed_is_not_renewed_though_no_tick_has_seen_it(
     let (now, heartbeat) = (secs(1), Heartbeat::Session(SESSION));
     let mut deadlines = TtlTable::begin(&cluster.snapshot(), now);
     done(&cluster, Command::SessionDestroy(SESSION)).await;
-    deadlines.sync_subject(heartbeat, &cluster.snapshot(), now);
+    deadlines.sync(&cluster.snapshot(), now);
     assert_eq!(deadlines.answer(heartbeat, now), TtlVerdict::Gone);
 }
 
@@ -314,4 +317,123 @@ async fn leases_that_expire_together_get_a_revision_each() {
     }
     let state = cluster.snapshot();
     assert_eq!((state.leases().count(), state.revision()), (0, before + 2));
+}
+
+fn join(nth: u64) -> Command {
+    Command::AddMember(Admission {
+        name: NodeName::new(&format!("edge-{nth}")).unwrap(),
+        nonce: u128::from(nth) + 100,
+        role: Role::Edge,
+        peer_addr: ([127, 0, 0, 1], 0).into(),
+        client_urls: Vec::new(),
+        version: String::new(),
+        level: remora_state::LEVEL,
+        token: None,
+    })
+}
+
+#[tokio::test]
+async fn the_work_of_a_tick_follows_the_changes_not_the_table() {
+    let cluster = world().await;
+    let mut deadlines = TtlTable::begin(&cluster.snapshot(), secs(0));
+    for nth in 100..600 {
+        assert!(matches!(cluster.propose(join(nth)).await, Ok(Outcome::Admitted { .. })));
+        done(&cluster, Command::LeaseGrant { id: LeaseId(nth as i64), ttl: TTL }).await;
+        done(&cluster, session(SessionId(nth.into()), Some(TTL))).await;
+    }
+    let mut now = secs(0);
+    let mut tick = || {
+        now += TICK;
+        deadlines.sync(&cluster.snapshot(), now);
+        assert_eq!(deadlines.tick(now), Due::default());
+        std::mem::take(&mut deadlines.visits)
+    };
+    assert!(tick() >= 1500);
+    assert_eq!(tick(), 0, "an idle leader");
+    for (command, visits) in [
+        (join(1), 2),
+        (Command::LeaseGrant { id: LeaseId(1), ttl: TTL }, 1),
+        (Command::LeaseRevoke(LEASE), 1),
+        (session(SESSION, Some(TTL)), 1),
+    ] {
+        cluster.propose(command).await.unwrap();
+        assert_eq!(tick(), visits);
+    }
+}
+
+#[tokio::test]
+async fn a_failed_agent_does_not_wait_behind_many_leases() {
+    let cluster = world().await;
+    for id in 100..2200 {
+        done(&cluster, Command::LeaseGrant { id: LeaseId(id), ttl: TTL - TICK }).await;
+    }
+    let mut now = secs(0);
+    let mut deadlines = TtlTable::begin(&cluster.snapshot(), now);
+    assert_eq!(run(&mut deadlines, &mut now, secs(6)).expired.len(), 1024);
+    assert_eq!(run(&mut deadlines, &mut now, secs(6)).silent, [AGENT]);
+}
+
+#[tokio::test]
+async fn changed_settings_change_the_ttls_that_depend_on_them() {
+    let cluster = world().await;
+    done(&cluster, session(SESSION, Some(TTL))).await;
+    let mut deadlines = TtlTable::begin(&cluster.snapshot(), secs(0));
+    let settings = Settings { session_factor: 3, ..cluster.snapshot().identity().settings.clone() };
+    done(&cluster, Command::Settings(settings)).await;
+    deadlines.sync(&cluster.snapshot(), secs(1));
+    assert_eq!(deadlines.answer(Heartbeat::Session(SESSION), secs(1)), TtlVerdict::For(TTL * 3));
+    let left = deadlines.answer(Heartbeat::LeaseLeft(LEASE), secs(1));
+    assert_eq!(left, TtlVerdict::For(TTL - secs(1)));
+}
+
+/// Applies one step per tick to a lease, and compares the expirations with those of a plain map of
+/// deadlines.
+async fn follow_leases(steps: Vec<(u8, i64, u32)>) {
+    let cluster = Cluster::solo(NodeName::new("n1").unwrap());
+    let mut now = secs(0);
+    let mut deadlines = TtlTable::begin(&cluster.snapshot(), now);
+    let mut model: BTreeMap<LeaseId, (Duration, Moment)> = BTreeMap::new();
+    for (kind, id, ticks) in steps {
+        now += TICK;
+        let id = LeaseId(id);
+        match (kind, model.get(&id).copied()) {
+            (_, None) => {
+                let ttl = TICK * ticks;
+                done(&cluster, Command::LeaseGrant { id, ttl }).await;
+                model.insert(id, (ttl, now + ttl));
+            }
+            (0, Some(_)) => {
+                done(&cluster, Command::LeaseRevoke(id)).await;
+                model.remove(&id);
+            }
+            (_, Some((ttl, _))) => {
+                assert_eq!(deadlines.renew(TtlOwner::Lease(id), now), TtlVerdict::For(ttl));
+                model.insert(id, (ttl, now + ttl));
+            }
+        }
+        deadlines.sync(&cluster.snapshot(), now);
+        let due = deadlines.tick(now);
+        let over = model.iter().filter(|(_, (_, at))| *at <= now).map(|(id, _)| *id);
+        assert_eq!(due.expired, Vec::from_iter(over));
+        // An expiration that is not applied gives the lease its full TTL again.
+        for id in &due.expired {
+            let (ttl, _) = model.remove(id).unwrap();
+            if kind == 1 {
+                model.insert(*id, (ttl, now + ttl));
+            } else {
+                done(&cluster, Command::LeaseRevoke(*id)).await;
+            }
+        }
+        deadlines.settle(&due, &cluster.snapshot(), now);
+    }
+}
+
+proptest! {
+    #[test]
+    fn the_queue_expires_what_a_scan_of_all_deadlines_would(
+        steps in prop::collection::vec((0..4_u8, 1..6_i64, 1..12_u32), 0..60),
+    ) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        runtime.block_on(follow_leases(steps));
+    }
 }

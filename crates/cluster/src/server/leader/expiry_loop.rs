@@ -12,7 +12,7 @@ use remora_access::AclCommand;
 use remora_model::{AclId, ClusterTime, limits};
 use remora_raft::{ProposeError, RaftHandle, Role};
 use remora_replica::Replica;
-use remora_state::{Command, Proposal, State, Topic};
+use remora_state::{Command, Proposal, State};
 use remora_telemetry::Metrics;
 
 use super::consistency_check::ChecksumReports;
@@ -30,9 +30,6 @@ const CONCURRENT_EXPIRATIONS: usize = 256;
 /// Once no leader has been heard for this long, time does not count towards TTLs: no heartbeat can
 /// be acknowledged meanwhile.
 const LEADER_SILENCE: Duration = Duration::from_secs(1);
-/// Interval at which a server that is not the leader updates its TTL table from the state.
-const SYNC: Duration = Duration::from_secs(1);
-const TOPICS: [Topic; 4] = [Topic::Leases, Topic::Sessions, Topic::Presences, Topic::Members];
 
 /// The leader's background work: renews and expires TTLs, and compacts history. Every server has
 /// one, and keeps its TTL table up to date.
@@ -96,8 +93,8 @@ impl LeaderTasks {
     fn prepare(&self, heartbeats: &[Heartbeat]) -> Option<(u64, Vec<Command>)> {
         let term = self.leading()?;
         let (mut deadlines, now) = (self.deadlines(), self.now());
-        let state = self.replica.snapshot();
-        heartbeats.iter().for_each(|heartbeat| deadlines.sync_subject(*heartbeat, &state, now));
+        // A lease that was revoked since the last tick must not be renewed.
+        deadlines.sync(&self.replica.snapshot(), now);
         (deadlines.logging_term() == Some(term))
             .then(|| (term, deadlines.first_heartbeats(heartbeats)))
     }
@@ -120,8 +117,6 @@ impl LeaderTasks {
     /// Expires agents, leases and sessions while this server leads. Keeps the TTL table up to date
     /// while it does not.
     pub async fn run(&self) {
-        let mut watch = self.replica.watch(TOPICS);
-        let (mut changed, mut synced) = (false, Instant::now());
         let mut lineage = self.lineage();
         while self.raft.status().borrow().role != Role::Stopped {
             if std::mem::replace(&mut lineage, self.lineage()) != lineage {
@@ -131,16 +126,9 @@ impl LeaderTasks {
             if let Some(term) = self.leading() {
                 self.lead(term, lineage).await;
             }
-            if changed && synced.elapsed() >= SYNC {
-                (changed, synced) = (false, Instant::now());
-                self.deadlines().sync(&self.replica.snapshot(), self.now());
-            }
+            self.deadlines().sync(&self.replica.snapshot(), self.now());
             self.advance_clock();
-            let tick = sleep(TICK);
-            tokio::select! {
-                () = watch.changed(), if !changed => changed = true,
-                () = tick => {}
-            }
+            sleep(TICK).await;
         }
     }
 
@@ -174,33 +162,27 @@ impl LeaderTasks {
         if !self.begin(number).await {
             return;
         }
-        let mut watch = self.replica.watch(TOPICS);
-        let mut changed = false;
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut forgotten, mut old) = (Instant::now(), None);
         while self.leading() == Some(number) && self.lineage() == lineage {
-            tokio::select! {
-                () = watch.changed(), if !changed => changed = true,
-                _ = tick.tick() => {
-                    let due = self.take_due(std::mem::take(&mut changed));
-                    if old.is_none() && forgotten.elapsed() >= PRUNE_INTERVAL {
-                        (forgotten, old) = (Instant::now(), Some(self.raft.now()));
-                    }
-                    let work = async {
-                        self.expire(number, due).await;
-                        self.compact_for_quota().await;
-                        self.expire_tokens().await;
-                        match old {
-                            Some(now) => self.prune(now).await,
-                            None => false,
-                        }
-                    };
-                    let Some(more) = self.while_leading(number, work).await else { return };
-                    if !more {
-                        old = None;
-                    }
+            tick.tick().await;
+            let due = self.take_due();
+            if old.is_none() && forgotten.elapsed() >= PRUNE_INTERVAL {
+                (forgotten, old) = (Instant::now(), Some(self.raft.now()));
+            }
+            let work = async {
+                self.expire(number, due).await;
+                self.compact_for_quota().await;
+                self.expire_tokens().await;
+                match old {
+                    Some(now) => self.prune(now).await,
+                    None => false,
                 }
+            };
+            let Some(more) = self.while_leading(number, work).await else { return };
+            if !more {
+                old = None;
             }
         }
     }
@@ -223,11 +205,9 @@ impl LeaderTasks {
         }
     }
 
-    fn take_due(&self, changed: bool) -> Due {
+    fn take_due(&self) -> Due {
         let (mut deadlines, now) = (self.deadlines(), self.now());
-        if changed {
-            deadlines.sync(&self.replica.snapshot(), now);
-        }
+        deadlines.sync(&self.replica.snapshot(), now);
         deadlines.tick(now)
     }
 

@@ -7,12 +7,12 @@
 //! leaders follow. A TTL is a lower bound: if anything is uncertain (a pause, time without a
 //! leader, a changed TTL), the deadline moves later.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use remora_model::{Index, LeaseId, NodeId, SessionId};
 use remora_raft::StatusSignal;
-use remora_state::{Command, Key, LeaseRow, SessionRow, State};
+use remora_state::{Command, Key, LivenessRows, State};
 
 use crate::peer::messages::{Heartbeat, TtlVerdict};
 
@@ -59,7 +59,10 @@ struct TtlEntry {
 #[derive(Debug, Clone, Copy)]
 struct Deadline {
     entry: TtlEntry,
+    /// It only ever moves later.
     at: Moment,
+    /// Its place in `TtlTable::queue`: an earlier value of `at`.
+    queued: Moment,
     /// The last term in which it may have been renewed.
     term: u64,
     /// The expiration has been proposed.
@@ -142,9 +145,20 @@ pub fn prologue() -> Command {
 }
 
 /// The deadline of each agent, lease, session and lock delay.
-#[derive(Debug)]
 pub struct TtlTable {
     table: BTreeMap<TtlOwner, Deadline>,
+    /// When to look at each subject next. A heartbeat does not reorder the queue: the subject moves
+    /// when its turn comes.
+    queue: BTreeSet<(Moment, TtlOwner)>,
+    /// The subjects whose turn has come, and that are no longer in the queue. Agents come first, so
+    /// that their failure does not wait behind many leases.
+    overdue: BTreeSet<TtlOwner>,
+    /// The rows and the settings that the table was last updated from.
+    rows: LivenessRows,
+    settings: (Duration, u32),
+    /// The number of subjects that `sync` and `tick` have looked at.
+    #[cfg(test)]
+    pub visits: usize,
     last_tick: Moment,
     /// The term that the log has reached.
     term: u64,
@@ -156,8 +170,18 @@ impl TtlTable {
     /// Returns a table in which everything has its full TTL.
     pub fn begin(state: &State, now: Moment) -> TtlTable {
         let term = state.applied().term;
-        let mut deadlines =
-            TtlTable { table: BTreeMap::new(), last_tick: now, term, logs_heartbeats: false };
+        let mut deadlines = TtlTable {
+            table: BTreeMap::new(),
+            queue: BTreeSet::new(),
+            overdue: BTreeSet::new(),
+            rows: LivenessRows::default(),
+            settings: ttl_settings(state),
+            #[cfg(test)]
+            visits: 0,
+            last_tick: now,
+            term,
+            logs_heartbeats: false,
+        };
         deadlines.sync(state, now);
         deadlines
     }
@@ -167,17 +191,39 @@ impl TtlTable {
         self.logs_heartbeats.then_some(self.term)
     }
 
-    fn fresh(&self, entry: TtlEntry, now: Moment) -> Deadline {
-        Deadline { entry, at: now + entry.ttl, term: self.term, ending: false }
+    /// Updates the table from the state. New and changed subjects get their full TTL from now on.
+    /// Only what has changed since the last call is looked at.
+    pub fn sync(&mut self, state: &State, now: Moment) {
+        let old = std::mem::replace(&mut self.rows, state.liveness_rows());
+        let mut subjects = changed_subjects(state, &old);
+        if self.settings != ttl_settings(state) {
+            self.settings = ttl_settings(state);
+            subjects.extend(self.table.keys().cloned());
+        }
+        #[cfg(test)]
+        {
+            self.visits += subjects.len();
+        }
+        for subject in subjects {
+            let entry = ttl_entry(state, &subject);
+            self.set(subject, entry, now);
+        }
     }
 
-    /// Updates the table from the state. New and changed subjects get their full TTL from now on.
-    pub fn sync(&mut self, state: &State, now: Moment) {
-        let ttl_entries = ttl_entries(state);
-        self.table.retain(|subject, deadline| ttl_entries.get(subject) == Some(&deadline.entry));
-        for (subject, entry) in ttl_entries {
-            let fresh = self.fresh(entry, now);
-            self.table.entry(subject).or_insert(fresh);
+    /// Adds, replaces or removes the deadline of a subject, unless its entry is unchanged.
+    fn set(&mut self, subject: TtlOwner, entry: Option<TtlEntry>, now: Moment) {
+        if self.table.get(&subject).map(|deadline| deadline.entry) == entry {
+            return;
+        }
+        if let Some(old) = self.table.remove(&subject) {
+            self.queue.remove(&(old.queued, subject.clone()));
+            self.overdue.remove(&subject);
+        }
+        if let Some(entry) = entry {
+            let at = now + entry.ttl;
+            self.queue.insert((at, subject.clone()));
+            let deadline = Deadline { entry, at, queued: at, term: self.term, ending: false };
+            self.table.insert(subject, deadline);
         }
     }
 
@@ -265,33 +311,6 @@ impl TtlTable {
         }
     }
 
-    /// Updates the subject of one heartbeat from the state, without waiting for the sync of the
-    /// next tick. So a revoked lease is not renewed.
-    pub fn sync_subject(&mut self, heartbeat: Heartbeat, state: &State, now: Moment) {
-        let (subject, entry) = match heartbeat {
-            Heartbeat::Lease(id) | Heartbeat::LeaseLeft(id) => {
-                (TtlOwner::Lease(id), state.lease(id).map(lease_entry))
-            }
-            Heartbeat::Session(id) => {
-                let session = state.session(id);
-                (TtlOwner::Session(id), session.and_then(|session| session_entry(state, session)))
-            }
-            Heartbeat::Presence(id) if self.table.contains_key(&TtlOwner::Presence(id)) => return,
-            Heartbeat::Presence(id) => {
-                let Some(agent) = state.living_agent(id) else { return };
-                self.table.remove(&TtlOwner::Grace(id));
-                (TtlOwner::Presence(id), Some(TtlEntry { ttl: agent.ttl, since: 0 }))
-            }
-        };
-        let Some(entry) = entry else {
-            self.table.remove(&subject);
-            return;
-        };
-        if self.table.get(&subject).is_none_or(|deadline| deadline.entry != entry) {
-            self.table.insert(subject, self.fresh(entry, now));
-        }
-    }
-
     /// Advances the table's clock. The caller must do so every [`TICK`], whatever else it waits
     /// for: a later call indicates a pause. All deadlines then move by the length of the pause,
     /// because no heartbeat could be handled. None moves beyond its full TTL: it may have been set
@@ -309,11 +328,33 @@ impl TtlTable {
     /// Advances the clock, marks the expired subjects as ending, and returns them.
     pub fn tick(&mut self, now: Moment) -> Due {
         self.advance_clock(now);
+        while self.queue.first().is_some_and(|(queued, _)| *queued <= now) {
+            self.overdue.extend(self.queue.pop_first().map(|(_, subject)| subject));
+        }
         let mut due = Due::default();
-        let over = self.table.iter_mut().filter(|(_, d)| !d.ending && d.at <= now);
-        for (subject, deadline) in over.take(MAX_EXPIRATIONS) {
-            deadline.ending = true;
-            due.push(subject.clone(), deadline.entry);
+        let mut expirations = 0;
+        let mut renewed = Vec::new();
+        for subject in &self.overdue {
+            if expirations == MAX_EXPIRATIONS {
+                break;
+            }
+            #[cfg(test)]
+            {
+                self.visits += 1;
+            }
+            let Some(deadline) = self.table.get_mut(subject) else { continue };
+            if deadline.at > now {
+                deadline.queued = deadline.at;
+                renewed.push((deadline.at, subject.clone()));
+            } else if !deadline.ending {
+                deadline.ending = true;
+                due.push(subject.clone(), deadline.entry);
+                expirations += 1;
+            }
+        }
+        for (at, subject) in renewed {
+            self.overdue.remove(&subject);
+            self.queue.insert((at, subject));
         }
         due
     }
@@ -382,35 +423,44 @@ fn named(command: &Command) -> Vec<TtlOwner> {
     }
 }
 
-fn lease_entry(lease: &LeaseRow) -> TtlEntry {
-    TtlEntry { ttl: lease.ttl, since: lease.index }
+/// Returns the settings that TTLs depend on.
+fn ttl_settings(state: &State) -> (Duration, u32) {
+    let settings = &state.identity().settings;
+    (settings.node_grace, settings.session_factor)
 }
 
-/// Returns None for a session without a TTL, which is never renewed.
-fn session_entry(state: &State, session: &SessionRow) -> Option<TtlEntry> {
-    let factor = state.identity().settings.session_factor;
-    let ttl = session.def.ttl?.saturating_mul(factor);
-    Some(TtlEntry { ttl, since: session.index })
+/// Returns the subjects whose rows differ from `old`.
+fn changed_subjects(state: &State, old: &LivenessRows) -> Vec<TtlOwner> {
+    let agents = state.agents_changed_since(old).into_iter();
+    let mut subjects: Vec<TtlOwner> =
+        agents.flat_map(|id| [TtlOwner::Presence(id), TtlOwner::Grace(id)]).collect();
+    subjects.extend(state.leases_changed_since(old).into_iter().map(TtlOwner::Lease));
+    subjects.extend(state.sessions_changed_since(old).into_iter().map(TtlOwner::Session));
+    subjects.extend(state.lock_delays_changed_since(old).into_iter().map(TtlOwner::Delay));
+    subjects
 }
 
-/// Returns everything that has a deadline.
-fn ttl_entries(state: &State) -> BTreeMap<TtlOwner, TtlEntry> {
-    let grace = state.identity().settings.node_grace;
-    let leases = state.leases().map(|lease| (TtlOwner::Lease(lease.id), lease_entry(lease)));
-    let mut ttl_entries: BTreeMap<TtlOwner, TtlEntry> = leases.collect();
-    ttl_entries.extend(state.sessions().filter_map(|session| {
-        Some((TtlOwner::Session(session.def.id), session_entry(state, session)?))
-    }));
-    ttl_entries.extend(state.lock_delays().map(|(key, delay)| {
-        (TtlOwner::Delay(key.clone()), TtlEntry { ttl: delay.lasts, since: delay.index })
-    }));
-    for presence in state.agent_health() {
-        let (subject, ttl) = if presence.silent {
-            (TtlOwner::Grace(presence.agent), grace)
-        } else {
-            (TtlOwner::Presence(presence.agent), presence.ttl)
-        };
-        ttl_entries.insert(subject, TtlEntry { ttl, since: 0 });
+/// Returns the TTL of a subject, or None if it has no deadline in this state.
+fn ttl_entry(state: &State, subject: &TtlOwner) -> Option<TtlEntry> {
+    let (grace, session_factor) = ttl_settings(state);
+    match subject {
+        TtlOwner::Presence(id) => {
+            state.living_agent(*id).map(|agent| TtlEntry { ttl: agent.ttl, since: 0 })
+        }
+        TtlOwner::Lease(id) => {
+            state.lease(*id).map(|lease| TtlEntry { ttl: lease.ttl, since: lease.index })
+        }
+        TtlOwner::Session(id) => {
+            let session = state.session(*id)?;
+            let ttl = session.def.ttl?.saturating_mul(session_factor);
+            Some(TtlEntry { ttl, since: session.index })
+        }
+        TtlOwner::Delay(key) => {
+            state.lock_delay(key).map(|delay| TtlEntry { ttl: delay.lasts, since: delay.index })
+        }
+        TtlOwner::Grace(id) => {
+            let has_failed = state.health_of_agent(*id).any(|agent| agent.silent);
+            has_failed.then_some(TtlEntry { ttl: grace, since: 0 })
+        }
     }
-    ttl_entries
 }
