@@ -26,6 +26,7 @@ const AUTHORITY: &str = "authority";
 const RESET: &str = "acl-reset";
 /// The services that apps registered by API.
 const REGISTRATIONS: &str = "registrations";
+const ADDED_REGISTRATIONS: &str = "registrations.added";
 
 const IDENTITY_VERSION: u32 = 1;
 const CHAIN_VERSION: u8 = 1;
@@ -279,6 +280,19 @@ impl DataDir {
 
     pub fn store_registrations(&self, bytes: &[u8]) -> Result<(), IdentityError> {
         self.write(REGISTRATIONS, bytes)
+    }
+
+    /// Loads the registrations that are newer than those of `load_registrations`.
+    pub fn load_added_registrations(&self) -> Result<Option<Vec<u8>>, IdentityError> {
+        Ok(self.read(ADDED_REGISTRATIONS)?.map(|(_, bytes)| bytes.to_vec()))
+    }
+
+    /// Replaces the added registrations, or removes them.
+    pub fn store_added_registrations(&self, bytes: Option<&[u8]>) -> Result<(), IdentityError> {
+        match bytes {
+            Some(bytes) => self.write(ADDED_REGISTRATIONS, bytes),
+            None => self.forget(&[ADDED_REGISTRATIONS]),
+        }
     }
 
     /// Removes key, chain and authority, because the server has lost its log and must join again.

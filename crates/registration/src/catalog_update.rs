@@ -114,7 +114,7 @@ impl CatalogUpdate {
                 queue.push_front(pending);
                 return;
             }
-            self.touched.append(&mut subjects);
+            self.touched.extend(subjects);
             self.requests.push(pending);
             self.push_edits(edits, &local.folded, state);
             // The same command may register the node, if the agent leaves right after its start.

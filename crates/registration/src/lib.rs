@@ -18,6 +18,7 @@ mod persist;
 mod plan;
 mod reload;
 mod restart;
+mod scope;
 mod sync;
 mod sync_state;
 mod validate;

@@ -10,6 +10,7 @@ use remora_state::{CatalogOp, NodeDef, State};
 
 use super::approved_checks::ApprovedChecks;
 use super::former_instances::FormerInstances;
+use super::scope::RowIds;
 
 /// The id and name of the service whose instances are the servers.
 pub(super) const SERVERS: &str = "consul";
@@ -45,6 +46,8 @@ pub(super) struct LocalState {
     pub(super) exec_checks: bool,
     pub(super) approved_checks: ApprovedChecks,
     pub(super) former_instances: FormerInstances,
+    /// The rows that may have changed since the last comparison with the catalog.
+    pub(super) changed: RowIds,
     services: BTreeMap<Arc<str>, Service>,
     checks: BTreeMap<Arc<str>, Check>,
     /// The ids of the alias checks.
@@ -74,6 +77,7 @@ impl LocalState {
             folded: Folded::new(&node.name),
             node,
             node_create: None,
+            changed: RowIds::default(),
             services: BTreeMap::new(),
             checks: BTreeMap::new(),
             aliases: BTreeSet::new(),
@@ -108,7 +112,9 @@ impl LocalState {
     }
 
     pub(super) fn check_mut(&mut self, id: &str) -> Option<&mut Check> {
-        self.checks.get_mut(id)
+        let check = self.checks.get_mut(id)?;
+        self.changed.checks.insert(check.def.id.clone());
+        Some(check)
     }
 
     pub(super) fn services(&self) -> impl Iterator<Item = &Service> {
@@ -139,7 +145,8 @@ impl LocalState {
 
     /// Applies an edit. Returns the ids of the checks that it affected.
     pub(super) fn edit(&mut self, edit: Edit) -> Vec<Arc<str>> {
-        match edit {
+        self.changed.note(&edit);
+        let checks = match edit {
             Edit::PutService(service) => {
                 self.services.insert(service.def.id.clone(), service);
                 Vec::new()
@@ -174,7 +181,9 @@ impl LocalState {
                 self.checks.remove(&id);
                 vec![id]
             }
-        }
+        };
+        self.changed.checks.extend(checks.iter().cloned());
+        checks
     }
 
     /// Records edits that may or may not reach the catalog.
@@ -182,6 +191,7 @@ impl LocalState {
         for edit in edits {
             if let Edit::PutCheck(check) = edit {
                 self.approved_checks.note(&check.def);
+                self.changed.note(edit);
             }
         }
     }

@@ -2,6 +2,10 @@
 //!
 //! While the catalog has the node, it is the authority for what is registered. The file then only
 //! tells which of the checks there this agent was asked to run (`approved_checks`).
+//!
+//! A new probe must be on disk before it is in the catalog. A busy agent does not rewrite the whole
+//! file for that: it writes what was registered since to a second one, which the next regular write
+//! removes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,6 +23,7 @@ use remora_model::{CheckDef, CheckKind, Index, ServiceDef, Source};
 use super::approved_checks::ApprovedChecks;
 use super::local_state::{Check, Edit, LocalState, Service};
 use super::plan::runs_program;
+use super::scope::{RowIds, Scope};
 
 const VERSION: u8 = 1;
 /// The pause before a write, so that a burst of changes is written once.
@@ -27,6 +32,8 @@ const WRITE_DELAY: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause before a failed write is retried.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// Up to this many instances and checks, the whole file costs no more than the second one.
+const FEW_ROWS: usize = 128;
 
 /// The content of the registrations file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +54,8 @@ pub(super) struct PersistedState {
     /// True if the file is ahead of the local state, because it has the edits of a command in
     /// flight.
     ahead: bool,
+    /// The rows that were edited since the whole file was last drafted.
+    unsaved: RowIds,
     disk: Option<Writer>,
 }
 
@@ -57,10 +66,12 @@ struct Writer {
     tried: watch::Receiver<u64>,
 }
 
-#[derive(Default)]
+#[derive(Clone)]
 struct Draft {
     number: u64,
-    kept: PersistedServices,
+    kept: Arc<PersistedServices>,
+    /// The content of the second file.
+    added: Option<PersistedServices>,
 }
 
 impl PersistedState {
@@ -68,14 +79,25 @@ impl PersistedState {
         dir: Option<PathBuf>,
         tasks: &Tasks,
     ) -> Result<PersistedState, IdentityError> {
-        let mut persisted = PersistedState { previous: None, due: None, ahead: false, disk: None };
+        let mut persisted = PersistedState {
+            previous: None,
+            due: None,
+            ahead: false,
+            unsaved: RowIds::default(),
+            disk: None,
+        };
         let Some(dir) = dir else { return Ok(persisted) };
         let dir = DataDir::new(Arc::new(RealDisk), dir);
         if let Some(bytes) = dir.load_registrations()? {
-            persisted.previous = Some(decode(&bytes).ok_or_else(|| dir.bad_registrations())?);
+            let mut kept = decode(&bytes).ok_or_else(|| dir.bad_registrations())?;
+            if let Some(added) = dir.load_added_registrations()?.as_deref().and_then(decode) {
+                kept.services.extend(added.services);
+                kept.checks.extend(added.checks);
+            }
+            persisted.previous = Some(kept);
         }
-        let kept = persisted.previous.clone().unwrap_or_default();
-        let (newest, changes) = watch::channel(Draft { number: 0, kept });
+        let kept = Arc::new(persisted.previous.clone().unwrap_or_default());
+        let (newest, changes) = watch::channel(Draft { number: 0, kept, added: None });
         let (done, tried) = watch::channel(0);
         tasks.spawn("registrations", write(dir, changes, done));
         persisted.disk = Some(Writer { newest, tried });
@@ -113,6 +135,14 @@ impl PersistedState {
         }
     }
 
+    /// Schedules a write for an edit of the local state.
+    pub(super) fn note(&mut self, edit: &Edit) {
+        if self.disk.is_some() {
+            self.unsaved.note(edit);
+        }
+        self.touch();
+    }
+
     pub(super) fn due(&self) -> Option<Instant> {
         self.due.filter(|_| !self.ahead)
     }
@@ -120,23 +150,50 @@ impl PersistedState {
     /// Writes the current local state, unless a newer one has been written for a command in flight.
     pub(super) fn save(&mut self, local: &LocalState) {
         if !self.ahead {
-            self.due = None;
-            self.put(|| PersistedServices::of(local));
+            self.put_all(local, &[]);
         }
     }
 
-    /// Passes new content to the writer task. Does nothing before the first comparison with the
-    /// catalog, because the local state is incomplete until then.
-    fn put(&self, now: impl FnOnce() -> PersistedServices) {
-        if let (Some(disk), None) = (&self.disk, &self.previous) {
-            disk.newest.send_if_modified(|draft| {
-                let now = now();
-                let changed = draft.kept != now;
-                draft.number += u64::from(changed);
-                draft.kept = now;
-                changed
-            });
-        }
+    /// Returns the writer. There is none before the first comparison with the catalog, because the
+    /// local state is incomplete until then.
+    fn writer(&self) -> Option<&Writer> {
+        self.disk.as_ref().filter(|_| self.previous.is_none())
+    }
+
+    /// Passes the whole local state, with what the edits register, to the writer task.
+    fn put_all(&mut self, local: &LocalState, edits: &[Edit]) {
+        self.due = None;
+        self.unsaved = RowIds::default();
+        let Some(writer) = self.writer() else { return };
+        let kept = PersistedServices::of(local, &Scope::Everything).with(edits);
+        writer.newest.send_if_modified(|draft| {
+            let changed = *draft.kept != kept || draft.added.is_some();
+            if changed {
+                *draft = Draft { number: draft.number + 1, kept: Arc::new(kept), added: None };
+            }
+            changed
+        });
+    }
+
+    /// Like `put_all`, but only with the rows that the whole file may lack.
+    fn put_added(&mut self, local: &LocalState, edits: &[Edit]) {
+        edits.iter().for_each(|edit| self.unsaved.note(edit));
+        let Some(writer) = self.writer() else { return };
+        let added = PersistedServices::of(local, &Scope::Only(self.unsaved.clone())).with(edits);
+        writer.newest.send_modify(|draft| {
+            draft.number += 1;
+            draft.added = Some(added);
+        });
+    }
+
+    /// Returns whether the second file should take the next write. While commands follow each other
+    /// without a pause, no regular write happens, so one that is due is made now.
+    fn may_add(&self, local: &LocalState) -> bool {
+        let has_node =
+            |writer: &Writer| writer.newest.borrow().kept.node_create == local.node_create;
+        local.service_count() + local.check_count() > FEW_ROWS
+            && self.due.is_none_or(|due| due > Instant::now())
+            && self.writer().is_some_and(has_node)
     }
 
     /// Persists the checks in these edits before their command is sent. Returns once they are on
@@ -147,8 +204,10 @@ impl PersistedState {
         edits: &[Edit],
     ) -> impl Future<Output = ()> + Send + use<> {
         self.ahead = self.disk.is_some() && edits.iter().any(|edit| is_new_probe(local, edit));
-        if self.ahead {
-            self.put(|| PersistedServices::of(local).with(edits));
+        if self.ahead && self.may_add(local) {
+            self.put_added(local, edits);
+        } else if self.ahead {
+            self.put_all(local, edits);
         }
         let disk = self.disk.as_ref().filter(|_| self.ahead);
         let written = disk.map(|disk| (disk.newest.borrow().number, disk.tried.clone()));
@@ -175,9 +234,10 @@ fn is_new_probe(local: &LocalState, edit: &Edit) -> bool {
 }
 
 impl PersistedServices {
-    fn of(local: &LocalState) -> PersistedServices {
-        let services = local.services().filter(|service| service.source == Source::Api);
-        let checks = local.checks().filter(|check| check.source == Source::Api);
+    fn of(local: &LocalState, scope: &Scope) -> PersistedServices {
+        let services =
+            scope.services(local).into_iter().filter(|service| service.source == Source::Api);
+        let checks = scope.checks(local).into_iter().filter(|check| check.source == Source::Api);
         PersistedServices {
             node_create: local.node_create,
             services: services.map(|service| service.def.clone()).collect(),
@@ -235,10 +295,23 @@ fn decode(bytes: &[u8]) -> Option<PersistedServices> {
     }
 }
 
+/// Writes the files that differ from `before`, the draft on disk if it is known. The second file
+/// goes last: until the first is replaced, it has registrations that the first lacks.
+fn store(dir: &DataDir, draft: &Draft, before: Option<&Draft>) -> Result<(), IdentityError> {
+    if before.is_none_or(|before| !Arc::ptr_eq(&before.kept, &draft.kept)) {
+        dir.store_registrations(&encode(&draft.kept))?;
+    }
+    if before.is_none_or(|before| before.added != draft.added) {
+        dir.store_added_registrations(draft.added.as_ref().map(encode).as_deref())?;
+    }
+    Ok(())
+}
+
 /// Writes each change to the file. Ends after the last change, once the sender is dropped.
 async fn write(dir: DataDir, mut changes: watch::Receiver<Draft>, tried: watch::Sender<u64>) {
     let mut backoff = Backoff::new(WRITE_DELAY, MAX_BACKOFF);
     let mut failed = false;
+    let mut stored = None;
     loop {
         let again = async {
             match failed {
@@ -250,18 +323,20 @@ async fn write(dir: DataDir, mut changes: watch::Receiver<Draft>, tried: watch::
             changed = changes.changed() => if changed.is_err() { return },
             () = again => {}
         }
-        let (number, bytes) = {
-            let draft = changes.borrow_and_update();
-            (draft.number, encode(&draft.kept))
-        };
+        let draft = changes.borrow_and_update().clone();
+        let number = draft.number;
         let dir = dir.clone();
-        let written = run_blocking(move || dir.store_registrations(&bytes)).await;
+        let before = stored.take();
+        let written =
+            run_blocking(move || store(&dir, &draft, before.as_ref()).map(|()| draft)).await;
         failed = matches!(written, Ok(Err(_)));
         match written {
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot save the registered services yet");
-            }
-            _ => backoff.reset(),
+            Ok(Ok(draft)) => stored = Some(draft),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot save the registered services yet"),
+            Err(_) => {}
+        }
+        if !failed {
+            backoff.reset();
         }
         tried.send_replace(number);
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use remora_model::{CheckDef, CheckKind, Folded, Health, ServiceDef, Source, Target};
-use remora_state::{CatalogOp, LEFT, State};
+use remora_state::{CatalogOp, CheckKey, LEFT, State};
 
 use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, SERVERS, Service};
@@ -235,8 +235,8 @@ fn withdraw(local: &LocalState, state: &State) -> Vec<Edit> {
 }
 
 /// Returns whether a session ends when that check turns critical.
-pub(super) fn has_dependent_session(state: &State, node: &Folded, check: &Arc<str>) -> bool {
-    state.sessions_on(node).any(|session| session.def.all_checks().any(|id| id == check))
+pub(super) fn has_dependent_session(state: &State, node: &Folded, check: &str) -> bool {
+    state.sessions_of_check(CheckKey::new(node, check)).next().is_some()
 }
 
 /// Returns whether the check runs a program. A client that may register such a check can run

@@ -12,6 +12,7 @@ use remora_state::{CatalogOp, CheckRow, CommandRejected, State};
 
 use super::local_state::{Check, Edit, LocalState, Service};
 use super::plan::{has_dependent_session, runs_program};
+use super::scope::Scope;
 
 /// The output of a check without a result since the agent started.
 pub(super) const NOT_CHECKED_YET: &str = "Not checked yet since the agent started";
@@ -23,7 +24,7 @@ pub(super) const NOT_APPROVED: &str =
 /// Returns the edits of the local state that follow from the catalog. Instances that were
 /// registered by API in an earlier run are adopted, those that were removed from the catalog are
 /// dropped, and overridden tags are adopted.
-pub(super) fn adopt_catalog(local: &LocalState, state: &State) -> Vec<Edit> {
+pub(super) fn adopt_catalog(local: &LocalState, state: &State, scope: &Scope) -> Vec<Edit> {
     let node = &local.folded;
     let mut edits = Vec::new();
     let mut forgotten = BTreeSet::new();
@@ -32,7 +33,7 @@ pub(super) fn adopt_catalog(local: &LocalState, state: &State) -> Vec<Edit> {
         None => true,
         Some(row) => local.node_create.is_some_and(|known| known != row.create),
     };
-    for service in local.services() {
+    for service in scope.services(local) {
         match state.instance(node, &service.def.id) {
             None if service.source == Source::Api && !lost => {
                 forgotten.insert(service.def.id.clone());
@@ -46,13 +47,15 @@ pub(super) fn adopt_catalog(local: &LocalState, state: &State) -> Vec<Edit> {
             _ => {}
         }
     }
-    for check in local.checks().filter(|check| check.source == Source::Api && !lost) {
+    for check in
+        scope.checks(local).into_iter().filter(|check| check.source == Source::Api && !lost)
+    {
         let gone_with = check.def.service_id.as_ref().is_some_and(|id| forgotten.contains(id));
         if !gone_with && state.check(node, &check.def.id).is_none() {
             edits.push(Edit::RemoveCheck(check.def.id.clone()));
         }
     }
-    adopt(local, state, &mut edits);
+    adopt(local, state, scope, &mut edits);
     edits
 }
 
@@ -77,24 +80,26 @@ pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
 
 /// Returns whether the catalog has everything that apps registered here. Only then does a row that
 /// is missing later mean that it was deregistered.
-pub(super) fn has_all_api_rows(local: &LocalState, state: &State) -> bool {
+pub(super) fn has_all_api_rows(local: &LocalState, state: &State, scope: &Scope) -> bool {
     let node = &local.folded;
-    let mut services = local.services().filter(|service| service.source == Source::Api);
-    let mut checks = local.checks().filter(|check| check.source == Source::Api);
+    let mut services =
+        scope.services(local).into_iter().filter(|service| service.source == Source::Api);
+    let mut checks = scope.checks(local).into_iter().filter(|check| check.source == Source::Api);
     services.all(|service| state.instance(node, &service.def.id).is_some())
         && checks.all(|check| state.check(node, &check.def.id).is_some())
 }
 
-fn adopt(local: &LocalState, state: &State, edits: &mut Vec<Edit>) {
+fn adopt(local: &LocalState, state: &State, scope: &Scope, edits: &mut Vec<Edit>) {
     let node = &local.folded;
     let mut adopted: BTreeSet<Arc<str>> = BTreeSet::new();
-    for row in state.instances_on_node(node).filter(|row| row.source == Source::Api) {
+    for row in scope.instance_rows(state, node).into_iter().filter(|row| row.source == Source::Api)
+    {
         if local.service(&row.def.id).is_none() {
             adopted.insert(row.def.id.clone());
             edits.push(Edit::PutService(Service { def: row.def.clone(), source: Source::Api }));
         }
     }
-    for row in state.checks_on_node(node).filter(|row| row.source == Source::Api) {
+    for row in scope.check_rows(state, node).into_iter().filter(|row| row.source == Source::Api) {
         let subject = row.def.service_id.as_ref();
         let ours = subject.is_none_or(|id| adopted.contains(id) || local.service(id).is_some());
         if ours && may_run(local, row) && local.check(&row.def.id).is_none() {
@@ -125,32 +130,32 @@ fn adopted_check(row: &CheckRow, state: &State) -> Check {
 }
 
 /// Returns the operations that make the catalog match the local state; none if it does.
-pub(super) fn diff(local: &LocalState, state: &State) -> Vec<CatalogOp> {
+pub(super) fn diff(local: &LocalState, state: &State, scope: &Scope) -> Vec<CatalogOp> {
     let node = &local.folded;
     let mut ops = Vec::new();
     if state.node(node.as_str()).is_none_or(|row| row.def != local.node) {
         ops.push(CatalogOp::PutNode(local.node.clone()));
     }
-    for service in local.services() {
+    for service in scope.services(local) {
         let row = state.instance(node, &service.def.id);
         if row.is_none_or(|row| row.def != service.def || row.source != service.source) {
             ops.push(Edit::PutService(service.clone()).op(node));
         }
     }
-    ops.extend(local.checks().filter_map(|check| check_op(local, check, state)));
-    for row in state.instances_on_node(node).filter(|row| is_left_over(row.source)) {
+    ops.extend(scope.checks(local).into_iter().filter_map(|check| check_op(local, check, state)));
+    for row in scope.instance_rows(state, node).into_iter().filter(|row| is_left_over(row.source)) {
         if local.service(&row.def.id).is_none() {
             ops.push(Edit::RemoveService(row.def.id.clone()).op(node));
         }
     }
-    for row in state.checks_on_node(node).filter(|row| is_left_over(row.source)) {
+    for row in scope.check_rows(state, node).into_iter().filter(|row| is_left_over(row.source)) {
         if local.check(&row.def.id).is_none() {
             ops.push(Edit::RemoveCheck(row.def.id.clone()).op(node));
         }
     }
     // No agent runs these checks. They must neither pass for ever nor keep an outdated reason of
     // failure.
-    let left = state.checks_on_node(node).filter(|row| {
+    let left = scope.check_rows(state, node).into_iter().filter(|row| {
         let is_reported = row.status == Health::Critical && row.output == NOT_APPROVED;
         row.source == Source::Api && !is_reported && !may_run(local, row)
     });

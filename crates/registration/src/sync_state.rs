@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use remora_lifecycle::{Backoff, Repeats};
 
 use super::handle::Answer;
+use super::scope::LastComparison;
 
 /// Updates that the catalog may not have yet.
 #[derive(Default)]
@@ -24,6 +25,7 @@ pub(super) struct SyncState {
     /// The local state has been compared once. From then on it contains what apps registered in an
     /// earlier run.
     pub(super) compared: bool,
+    pub(super) last: LastComparison,
     /// The node's rows may have changed.
     pub(super) is_dirty: bool,
     /// The leader considers this agent dead, whatever this replica of the catalog contains.
@@ -41,6 +43,7 @@ impl SyncState {
     pub(super) fn new(now: Instant) -> SyncState {
         SyncState {
             compared: false,
+            last: LastComparison::default(),
             is_dirty: true,
             forced: false,
             compare_after: now,

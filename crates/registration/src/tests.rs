@@ -7,6 +7,6 @@ mod harness;
 mod in_flight;
 mod persistence;
 mod registering;
-mod scale;
+pub mod scale;
 mod sync_properties;
 mod unit;

@@ -23,14 +23,15 @@ use super::local_state::{Check, Edit, LocalState};
 use super::metrics::RegistrationMetrics;
 use super::persist::PersistedState;
 use super::plan::LocalRequest;
+use super::scope::LastComparison;
 use super::sync::{adopt_catalog, check_op, diff, drop_denied, has_all_api_rows, restore_statuses};
 use super::sync_state::{SyncState, UnsentUpdates};
 use super::{RegistrationError, alias_check, restart};
 
 const SUBJECT: &str = "presence";
 const APP_RESTARTED: &str = "Not checked yet since the app was restarted";
-/// A comparison with the catalog takes a few lookups per row. The next one waits this long per row.
-/// Otherwise a burst of changes on a node with thousands of rows would take quadratic time.
+/// A comparison with the catalog may have to look at every row. The next one waits this long per
+/// row. Otherwise a burst of changes on a node with thousands of rows could take quadratic time.
 const PAUSE_PER_ROW: Duration = Duration::from_micros(20);
 /// The maximum number of requests that are received before the next command, so that a burst shares
 /// one.
@@ -341,6 +342,9 @@ impl Worker {
             }
             return None;
         }
+        self.sync.last.hold_catalog(&state, &self.local.folded);
+        // Even a command that changes nothing is followed by the comparison that releases it.
+        self.sync.is_dirty = true;
         let ops = catalog_update.ops.clone();
         let releases = catalog_update.withdraws;
         let written = self.persisted.persist_first(&self.local, &catalog_update.edits);
@@ -377,16 +381,20 @@ impl Worker {
                 self.edit(edit);
             }
         }
-        for edit in adopt_catalog(&self.local, state) {
+        let scope = std::mem::take(&mut self.sync.last).into_scope(&mut self.local, state);
+        #[cfg(test)]
+        super::tests::scale::count_compared(&scope, &self.local);
+        for edit in adopt_catalog(&self.local, state, &scope) {
             self.edit(edit);
         }
         self.sync.compared = true;
         // From now on, checks are persisted before they are sent to the catalog.
         self.local.approved_checks.complete |= self.persisted.has_disk();
-        if node_create.is_some() && has_all_api_rows(&self.local, state) {
+        if node_create.is_some() && has_all_api_rows(&self.local, state, &scope) {
             self.set_node_create(node_create);
         }
-        let mut ops = diff(&self.local, state);
+        let mut ops = diff(&self.local, state, &scope);
+        self.sync.last = LastComparison::new(state, &self.local.folded, &ops);
         let denied = drop_denied(&mut ops, &self.local, state);
         let rows = self.local.service_count() + self.local.check_count();
         let rows = u32::try_from(rows).unwrap_or(u32::MAX);
@@ -539,7 +547,7 @@ impl Worker {
     }
 
     fn edit(&mut self, edit: Edit) {
-        self.persisted.touch();
+        self.persisted.note(&edit);
         for id in self.local.edit(edit) {
             self.update_check(&id);
         }

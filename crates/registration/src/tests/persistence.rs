@@ -107,6 +107,33 @@ fn crash_copy(dir: &Path) -> TempDir {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_busy_agent_writes_only_the_new_probe_and_runs_it_after_a_crash() {
+    const ADDED: &str = "registrations.added";
+    let dir = tempfile::tempdir().unwrap();
+    let harness = start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    for n in 0..200 {
+        harness.registration.register(service(&format!("w{n}")), vec![], false).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let read = |name: &str| std::fs::read(dir.path().join(name)).ok();
+    let whole = read(FILE).unwrap();
+    harness.registration.register_check(tcp("a", 1)).await.unwrap();
+    let added = read(ADDED).unwrap();
+    assert_eq!(read(FILE).unwrap(), whole);
+    assert!(added.len() * 20 < whole.len(), "{} and {} bytes", added.len(), whole.len());
+    let crashed = crash_copy(dir.path());
+    std::fs::copy(dir.path().join(ADDED), crashed.path().join(ADDED)).unwrap();
+
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(read(ADDED).is_none() && read(FILE).unwrap().len() > whole.len());
+
+    let harness = start_with_disk(crashed.path(), harness.end().await).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(harness.check("a").is_some());
+    assert_ne!(harness.check("a"), not_approved());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_check_runs_again_after_a_crash_at_any_point() {
     let dir = tempfile::tempdir().unwrap();
     let harness = start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;

@@ -1,41 +1,76 @@
 //! Thousands of instances on one agent, and many clients at once.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::join_all;
-use rustix::time::{ClockId, clock_gettime};
+use tokio::time::sleep;
 
-use remora_model::{CheckKind, Health, limits};
+use remora_model::{CheckKind, Folded, Health, Source, limits};
+use remora_state::CatalogOp;
 
-use super::harness::{Harness, service, ttl};
+use super::harness::{Harness, NODE, service, ttl};
 use crate::RegistrationError;
+use crate::local_state::LocalState;
+use crate::scope::Scope;
 
-const MANY: usize = 2000;
-/// The first and the last instances, whose costs are compared.
-const SAMPLE: usize = 200;
+/// Longer than the pause between two comparisons.
+const SETTLE: Duration = Duration::from_secs(1);
 
-/// Returns the processor time of this thread, on which the whole agent runs. Other programs on the
-/// machine do not add to it.
-fn processor_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap()
+thread_local! {
+    /// The local rows that the agent on this thread has compared with the catalog.
+    static COMPARED: Cell<usize> = const { Cell::new(0) };
+}
+
+pub(crate) fn count_compared(scope: &Scope, local: &LocalState) {
+    COMPARED.set(COMPARED.get() + scope.services(local).len() + scope.checks(local).len());
+}
+
+async fn busy_agent(instances: usize) -> Harness {
+    let services = (0..instances).map(|n| (service(&format!("w{n}")), vec![ttl(3600)]));
+    let harness = Harness::open(services.collect()).await;
+    sleep(SETTLE).await;
+    harness
+}
+
+/// Returns the number of rows that are compared after a registration, a report and a
+/// deregistration.
+async fn compared_rows(instances: usize) -> [usize; 3] {
+    let harness = busy_agent(instances).await;
+    let settled = async || {
+        sleep(SETTLE).await;
+        COMPARED.take()
+    };
+    settled().await;
+    harness.registration.register(service("new"), vec![ttl(3600)], false).await.unwrap();
+    let registered = settled().await;
+    harness.registration.report("service:new", Health::Passing, String::new()).await.unwrap();
+    let reported = settled().await;
+    harness.registration.deregister("new").await.unwrap();
+    [registered, reported, settled().await]
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_cost_per_instance_does_not_grow_with_their_number() {
-    let harness = Harness::open(vec![]).await;
-    let mut costs = Vec::new();
-    for n in 0..MANY {
-        let (before, check) = (processor_time(), format!("service:w{n}"));
-        let def = service(&format!("w{n}"));
-        harness.registration.register(def, vec![ttl(3600)], false).await.unwrap();
-        harness.registration.report(&check, Health::Passing, String::new()).await.unwrap();
-        costs.push(processor_time() - before);
+async fn a_change_compares_only_its_own_rows() {
+    for instances in [20, 2000] {
+        let rows = compared_rows(instances).await;
+        assert!(rows[0] > 0 && rows.iter().all(|rows| *rows <= 4), "{rows:?} of {instances}");
     }
-    assert_eq!(harness.healthy(), MANY);
-    let [first, last] =
-        [&costs[..SAMPLE], &costs[MANY - SAMPLE..]].map(|costs| costs.iter().sum::<Duration>());
-    // A cost in proportion to the number of instances would grow up to nineteenfold.
-    assert!(last < first * 5, "the first cost {first:?}, the last {last:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_foreign_change_between_own_ones_is_set_back() {
+    let harness = busy_agent(200).await;
+    harness.registration.register(service("first"), vec![], false).await.unwrap();
+    let mut def = service("w7");
+    def.port = 1;
+    let node = Folded::new(NODE);
+    harness
+        .catalog(CatalogOp::PutInstance { node: node.clone(), def, source: Source::Catalog })
+        .await;
+    harness.registration.register(service("second"), vec![], false).await.unwrap();
+    let port = |harness: &Harness| harness.state().instance(&node, "w7").map(|row| row.def.port);
+    harness.until("the port is set back", |harness| port(harness) == Some(8080)).await;
 }
 
 #[tokio::test(start_paused = true)]

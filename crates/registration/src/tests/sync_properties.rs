@@ -16,7 +16,8 @@ use remora_state::{
 use super::harness::NODE;
 use crate::local_state::{Check, Edit, LocalState, Service};
 use crate::plan::{LocalRequest, plan};
-use crate::sync::{adopt_catalog, diff};
+use crate::scope::{LastComparison, Scope};
+use crate::sync::{adopt_catalog, diff, has_all_api_rows};
 
 fn node() -> Folded {
     Folded::new(NODE)
@@ -162,11 +163,11 @@ fn apply_request(local: &mut LocalState, state: &mut State, request: &LocalReque
 
 /// Runs one round of the worker.
 fn round(local: &mut LocalState, state: &mut State) -> Outcome {
-    for edit in adopt_catalog(local, state) {
+    for edit in adopt_catalog(local, state, &Scope::Everything) {
         local.edit(edit);
     }
     local.node_create = state.node(NODE).map(|row| row.create);
-    let ops = diff(local, state);
+    let ops = diff(local, state, &Scope::Everything);
     let outcome = apply(state, Command::Catalog(ops));
     local.node_create = state.node(NODE).map(|row| row.create);
     outcome
@@ -194,7 +195,87 @@ fn foreign(state: &State, local: &LocalState) -> (Vec<Arc<InstanceRow>>, Vec<Arc
     (instances, checks)
 }
 
+/// Something that happens between two comparisons, or a comparison.
+#[derive(Debug, Clone)]
+enum Step {
+    Request(LocalRequest),
+    Outside(CatalogOp),
+    /// A new result of a check, which is not sent.
+    Status(u8, Health),
+    /// The repairs that it finds are applied, or lost.
+    Compare {
+        repairs: bool,
+    },
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let deregister = (0..6_u8).prop_map(|id| LocalRequest::Deregister(format!("s{id}").into()));
+    prop_oneof![
+        3 => request().prop_map(Step::Request),
+        1 => deregister.prop_map(Step::Request),
+        3 => outside_change(any_source()).prop_map(Step::Outside),
+        1 => (0..6_u8, health()).prop_map(|(id, status)| Step::Status(id, status)),
+        4 => any::<bool>().prop_map(|repairs| Step::Compare { repairs }),
+    ]
+}
+
+/// Compares as the worker does, and asserts that looking at every row would find the same.
+fn compare(local: &mut LocalState, state: &State, last: &mut LastComparison) -> Vec<CatalogOp> {
+    let scope = std::mem::take(last).into_scope(local, state);
+    let edits = adopt_catalog(local, state, &scope);
+    assert_eq!(edits, adopt_catalog(local, state, &Scope::Everything));
+    for edit in edits {
+        local.edit(edit);
+    }
+    let is_complete = has_all_api_rows(local, state, &scope);
+    assert_eq!(is_complete, has_all_api_rows(local, state, &Scope::Everything));
+    if let Some(row) = state.node(NODE).filter(|_| is_complete) {
+        local.node_create = Some(row.create);
+    }
+    let ops = diff(local, state, &scope);
+    assert_eq!(ops, diff(local, state, &Scope::Everything));
+    *last = LastComparison::new(state, &node(), &ops);
+    ops
+}
+
 proptest! {
+    #[test]
+    fn comparing_the_changed_rows_finds_what_comparing_all_finds(
+        mut local in configured(),
+        steps in prop::collection::vec(step(), 0..60),
+    ) {
+        let mut state = founded();
+        round(&mut local, &mut state);
+        let mut last = LastComparison::default();
+        for step in steps {
+            match step {
+                Step::Request(request) => {
+                    let Ok(edits) = plan(&local, &state, &request) else { continue };
+                    let ops = edits.iter().map(|edit| edit.op(&node())).collect();
+                    last.hold_catalog(&state, &node());
+                    if apply(&mut state, Command::Catalog(ops)) == Outcome::Done {
+                        for edit in edits {
+                            local.edit(edit);
+                        }
+                    }
+                }
+                Step::Outside(op) => apply_all(&mut state, vec![op]),
+                Step::Status(id, status) => {
+                    if let Some(check) = local.check_mut(&format!("c{id}")) {
+                        check.status = status;
+                    }
+                }
+                Step::Compare { repairs } => {
+                    let ops = compare(&mut local, &state, &mut last);
+                    last.hold_catalog(&state, &node());
+                    if repairs {
+                        apply(&mut state, Command::Catalog(ops));
+                    }
+                }
+            }
+        }
+    }
+
     #[test]
     fn one_sync_round_converges_and_keeps_foreign_rows(
         mut local in configured(),
@@ -212,8 +293,8 @@ proptest! {
         let known = local.clone();
         let theirs = foreign(&state, &known);
         prop_assert_eq!(round(&mut local, &mut state), Outcome::Done);
-        prop_assert_eq!(adopt_catalog(&local, &state), []);
-        prop_assert_eq!(diff(&local, &state), []);
+        prop_assert_eq!(adopt_catalog(&local, &state, &Scope::Everything), []);
+        prop_assert_eq!(diff(&local, &state, &Scope::Everything), []);
         prop_assert_eq!(foreign(&state, &known), theirs);
     }
 
