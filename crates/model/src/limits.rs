@@ -397,6 +397,10 @@ pub const PROXY_REFUSED: usize = 128;
 pub const PROXY_PENDING: usize = 1024;
 /// Maximum services behind one listener that routes to every service.
 pub const PROXY_SERVICES: usize = 4096;
+/// Maximum instances of one upstream's service that have series of their own in `/metrics`.
+pub const INSTANCE_SERIES_PER_SERVICE: usize = 256;
+/// The same for all upstreams of an agent together. An instance's series take about 2 KB per scrape.
+pub const INSTANCE_SERIES_PER_AGENT: usize = 1024;
 /// Receive buffer that each socket of a UDP upstream requests from the kernel.
 pub const PROXY_UDP_BUFFER: usize = 4 * 1024 * 1024;
 /// Size of each of the two queues of a UDP listener: for datagrams that were just received, and for

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use remora_cluster::Cluster;
 use remora_lifecycle::{Level, Shutdown, StatusBoard, TaskContext};
@@ -20,6 +20,25 @@ use crate::balance::Distance;
 
 /// Interval at which the watch polls for the agent's sync.
 const SYNC_POLL: Duration = Duration::from_millis(100);
+/// Each this many instances add a millisecond to the time between two rebuilds of a set.
+const INSTANCES_PER_MILLISECOND: usize = 100;
+const MAX_REBUILD_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Spaces the rebuilds of a large set, each of which visits every instance. A burst of changes then
+/// shares a few. A single change does not wait, and neither does any change of a small set.
+struct RebuildPace {
+    next: Instant,
+}
+
+impl RebuildPace {
+    async fn wait(&mut self, instances: usize) {
+        if Instant::now() < self.next {
+            sleep_until(self.next).await;
+        }
+        let pause = Duration::from_millis((instances / INSTANCES_PER_MILLISECOND) as u64);
+        self.next = Instant::now() + pause.min(MAX_REBUILD_INTERVAL);
+    }
+}
 
 /// The task that updates an upstream's endpoint set and prunes its idle connections.
 pub(super) struct EndpointWatch {
@@ -57,11 +76,12 @@ impl EndpointWatch {
         let period = self.upstream.config.timeouts.pool_idle / 2;
         let mut prune = interval(period.max(Duration::from_millis(1)));
         prune.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pace = RebuildPace { next: Instant::now() };
         loop {
             let synced = self.refresh();
             tokio::select! {
                 () = self.context.shutdown.begun() => return,
-                () = self.watch.changed() => {}
+                () = self.watch.changed() => pace.wait(self.upstream.len()).await,
                 () = sleep(SYNC_POLL), if !synced => {}
                 _ = prune.tick() => {
                     self.upstream.prune();
@@ -173,5 +193,30 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
     } else {
         tracing::info!(%service, count, "upstream's instances have changed");
         status_board.set(&subject, Level::Ok, format!("balances over {count} instances"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the rebuilds in one second, if a change comes a millisecond after each.
+    async fn rebuilds(instances: usize) -> usize {
+        let begun = Instant::now();
+        let mut pace = RebuildPace { next: begun };
+        let mut rebuilds = 0;
+        while begun.elapsed() < Duration::from_secs(1) {
+            pace.wait(instances).await;
+            rebuilds += 1;
+            sleep(Duration::from_millis(1)).await;
+        }
+        rebuilds
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_of_changes_shares_the_rebuilds_of_a_large_set() {
+        assert!(rebuilds(99).await >= 500);
+        assert!((10..=11).contains(&rebuilds(10_000).await));
+        assert!((5..=6).contains(&rebuilds(1_000_000).await));
     }
 }

@@ -31,6 +31,7 @@ mod http1;
 mod http2;
 mod idle_timeout;
 mod instance;
+mod instance_series;
 mod listener;
 mod manual_ejection;
 mod message;

@@ -6,18 +6,17 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::histogram::Histogram;
 
 use remora_model::Endpoint;
-use remora_telemetry::{Labels, Metrics, latencies};
+use remora_telemetry::{Labels, Metrics};
 
-use super::endpoint::address;
 use crate::balance::{RecentRequests, RecentSummary};
+use crate::instance_series::{InstanceSeries, SeriesHandle};
 use crate::traffic::{Traffic, UpstreamRequests};
 
 /// The metric families of all upstreams.
 pub(super) struct ProxyMetrics {
-    instances: InstanceFamilies,
+    instances: Arc<InstanceSeries>,
     grpc_calls: Family<Labels, Counter>,
     requests: Family<Labels, Counter>,
     connections: Family<Labels, Counter>,
@@ -29,19 +28,9 @@ pub(super) struct ProxyMetrics {
     endpoints: Family<Labels, Gauge>,
 }
 
-/// The metric families of single instances. An instance's metrics are removed when it leaves.
-#[derive(Clone)]
-struct InstanceFamilies {
-    latency: Family<Labels, Histogram, fn() -> Histogram>,
-    errors: Family<Labels, Counter>,
-    ejections: Family<Labels, Counter>,
-}
-
 /// The metrics of one instance.
 pub(super) struct InstanceMetrics {
-    latency: Histogram,
-    pub errors: Counter,
-    pub ejections: Counter,
+    pub series: SeriesHandle,
     /// Statistics of the last minute, for `status`. Scrapers compute them from the other metrics.
     pub recent: InstanceRequests,
 }
@@ -78,12 +67,12 @@ impl InstanceRequests {
 impl InstanceMetrics {
     /// Records that a response has begun after this time.
     pub(super) fn responded(&self, now: Duration, latency: Duration) {
-        self.latency.observe(latency.as_secs_f64());
+        self.series.responded(latency);
         self.recent.responded(now, latency);
     }
 
     pub(super) fn failed(&self, now: Duration) {
-        self.errors.inc();
+        self.series.failed();
         self.recent.failed(now);
     }
 }
@@ -91,7 +80,7 @@ impl InstanceMetrics {
 /// The metrics of one upstream, looked up once so that counting takes no lock.
 pub(super) struct UpstreamMetrics {
     service: String,
-    instances: InstanceFamilies,
+    instances: Arc<InstanceSeries>,
     grpc_calls: Family<Labels, Counter>,
     /// By the first digit of the status. The first one counts all other statuses.
     requests: [Counter; 6],
@@ -114,23 +103,8 @@ impl ProxyMetrics {
         let gauges = |name: &str, help: &str| {
             metrics.register(name, help, Family::<Labels, Gauge>::default())
         };
-        let latency = Family::new_with_constructor(latencies as fn() -> Histogram);
         ProxyMetrics {
-            instances: InstanceFamilies {
-                latency: metrics.register(
-                    "proxy_response_seconds",
-                    "Time until an instance begins its response, by service and instance",
-                    latency,
-                ),
-                errors: counters(
-                    "proxy_instance_errors",
-                    "Error responses, failed connections and timeouts, by service and instance",
-                ),
-                ejections: counters(
-                    "proxy_ejections",
-                    "Times that an instance was taken out because its requests failed",
-                ),
-            },
+            instances: Arc::new(InstanceSeries::new(metrics)),
             grpc_calls: counters("proxy_grpc_calls", "gRPC calls by service and status code"),
             requests: counters("proxy_requests", "Requests by service and class of status"),
             connections: counters("proxy_connections", "Accepted connections by service"),
@@ -281,32 +255,13 @@ impl UpstreamMetrics {
     }
 
     pub(super) fn instance(&self, endpoint: &Endpoint) -> InstanceMetrics {
-        let InstanceFamilies { latency, errors, ejections } = &self.instances;
-        let labels = self.labels(endpoint);
         InstanceMetrics {
-            latency: latency.get_or_create(&labels).clone(),
-            errors: errors.get_or_create(&labels).clone(),
-            ejections: ejections.get_or_create(&labels).clone(),
+            series: self.instances.add(&self.service, endpoint),
             recent: InstanceRequests {
                 own: RecentRequests::default(),
                 upstream: self.recent.clone(),
             },
         }
-    }
-
-    /// Removes the metrics of an instance that has left.
-    pub(super) fn forget(&self, endpoint: &Endpoint) {
-        let InstanceFamilies { latency, errors, ejections } = &self.instances;
-        let labels = self.labels(endpoint);
-        latency.remove(&labels);
-        errors.remove(&labels);
-        ejections.remove(&labels);
-    }
-
-    fn labels(&self, endpoint: &Endpoint) -> Labels {
-        let node = ("node", endpoint.node.to_string());
-        let address = ("address", address(endpoint));
-        vec![("service", self.service.clone()), node, address]
     }
 
     /// Counts datagrams that were not delivered.

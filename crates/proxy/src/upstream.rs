@@ -197,7 +197,7 @@ impl Upstream {
             return;
         }
         let Some(period) = target.health.eject(now) else { return };
-        target.meter.ejections.inc();
+        target.meter.series.ejected();
         target.set_ejection_reason(reason);
         let (service, instance) = (&self.label, target.address());
         tracing::warn!(%service, %instance, reason, ?period, "instance ejected: its requests fail");
@@ -217,7 +217,7 @@ impl Upstream {
         // The remaining instances are not in the new set. They go first, because a new instance may
         // have the same labels.
         for target in known.into_values() {
-            self.meter.forget(&target.endpoint);
+            target.meter.series.release();
             target.pool.retire();
             self.departed.add(target);
         }

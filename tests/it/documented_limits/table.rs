@@ -119,6 +119,8 @@ pub fn documented() -> Vec<Limit> {
         PROXY_TRIES "Instances tried per request or connection"
         PROXY_REPLAY "Request body that can be resent if unprocessed"
         PROXY_SERVICES "Services behind one `\"*\"` listener"
+        INSTANCE_SERIES_PER_SERVICE "Instances with their own metrics, per service"
+        INSTANCE_SERIES_PER_AGENT "Instances with their own metrics, per agent"
         PROXY_PASSES "Passes of a request through one listener"
         PROXY_RESOLVE "Time to resolve an instance's host name"
         PROXY_HTTP2_HEADERS "Headers or trailers from an HTTP/2 instance"

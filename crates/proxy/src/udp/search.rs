@@ -90,7 +90,7 @@ async fn resolve(target: &EndpointTarget) -> Result<SocketAddr, String> {
     let addrs = addresses(&target.endpoint).await?;
     // An instance may listen at only one address of its host, and there is no handshake that would
     // show at which. So each error moves on to the next.
-    let errors = usize::try_from(target.meter.errors.get()).unwrap_or(0);
+    let errors = usize::try_from(target.meter.series.errors()).unwrap_or(0);
     let addr = errors.checked_rem(addrs.len()).and_then(|position| addrs.get(position));
     addr.copied().ok_or_else(|| "its host has no address".to_owned())
 }

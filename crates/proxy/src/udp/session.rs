@@ -63,7 +63,7 @@ impl State {
         let timeouts = &search.upstream.config.timeouts;
         let used = Instant::now();
         let end = used + timeouts.connect.min(timeouts.idle);
-        let trial = Trial { end, errors: picked.target.meter.errors.get() };
+        let trial = Trial { end, errors: picked.target.meter.series.errors() };
         State { used, picked: Some(picked), attempts: Some(search.attempts), trial: Some(trial) }
     }
 }
@@ -249,7 +249,7 @@ impl Session {
         let mut state = self.state.lock();
         let now = Instant::now();
         if let Some(trial) = state.trial.take_if(|trial| trial.end <= now)
-            && trial.errors == self.target.meter.errors.get()
+            && trial.errors == self.target.meter.series.errors()
         {
             self.record_success(&mut state);
         }
