@@ -1,7 +1,7 @@
 //! `/status/problems`: the diagnosis of what the caller may see. It responds from the agent's own
 //! state, also without a leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -47,7 +47,7 @@ async fn show(
     json(&parts, &diagnosis::diagnose(&status, &catalog, SystemTime::now()))
 }
 
-/// Collects what does not pass, in one walk over the nodes and one over the instances.
+/// Collects what does not pass, from the nodes and the services that have a failing check.
 fn read_catalog(
     state: &remora_state::State,
     visibility: &Visibility,
@@ -63,15 +63,37 @@ fn read_catalog(
         }
     }
     let changed = changes.of_services();
+    let failing = failing_services(state);
     for name in state.service_names() {
         if !visibility.service(name.as_str()) {
             catalog.is_filtered = true;
-        } else if let Some(service) = read_service(state, name, visibility) {
+        } else if failing.contains(name)
+            && let Some(service) = read_service(state, name, visibility)
+        {
             let changed = changed.get(name).map(ToString::to_string);
             catalog.services.push(Service { changed, ..service });
         }
     }
     catalog
+}
+
+/// Returns the services with an instance whose own check, or whose node's, does not pass.
+fn failing_services(state: &remora_state::State) -> BTreeSet<Folded> {
+    let mut services = BTreeSet::new();
+    let mut nodes = BTreeSet::new();
+    let statuses = [Health::Warning, Health::Critical].into_iter();
+    for check in statuses.flat_map(|status| state.checks_with_status(status)) {
+        match &check.def.service_id {
+            Some(id) => {
+                let instance = state.instance(&check.node, id);
+                services.extend(instance.map(|row| Folded::of(&row.def.name)));
+            }
+            None => _ = nodes.insert(&check.node),
+        }
+    }
+    let on_nodes = nodes.into_iter().flat_map(|node| state.instances_on_node(node));
+    services.extend(on_nodes.map(|row| Folded::of(&row.def.name)));
+    services
 }
 
 /// Returns none if every visible instance passes.
