@@ -1,7 +1,7 @@
 //! Benchmark of many edges with policies. They run in this process, behind relays that replicate
 //! from servers in other processes. Edges reach the relays through memory, with TLS as always.
 //!
-//! `scripts/bench-views` starts the servers, runs this and changes a service:
+//! `scripts/bench views` starts the servers, runs this and changes a service:
 //! `cargo bench -p remora-benches --bench edges -- JOIN EDGES SERVICE`.
 
 use std::collections::BTreeMap;
@@ -80,7 +80,7 @@ async fn main() -> anyhow::Result<()> {
     // Cargo adds flags of its own.
     let arguments: Vec<String> = std::env::args().skip(1).filter(|a| !a.starts_with('-')).collect();
     let [join, edges, service] = arguments.as_slice() else {
-        println!("usage: edges JOIN EDGES SERVICE (scripts/bench-views does it)");
+        println!("usage: edges JOIN EDGES SERVICE (scripts/bench views does it)");
         return Ok(());
     };
     let edges: usize = edges.parse()?;

@@ -1,7 +1,7 @@
 //! Benchmark of lease keep-alives. It starts two servers in this process. They join a leader in
 //! another process. The benchmark keeps leases alive through both servers.
 //!
-//! `scripts/bench-edges` starts the leader, runs this and measures the leader's load:
+//! `scripts/bench edges` starts the leader, runs this and measures the leader's load:
 //! `cargo bench -p remora-benches --bench leases -- JOIN BIND BIND LEASES SECONDS`.
 
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ async fn main() -> anyhow::Result<()> {
     // Cargo adds flags of its own. As a test, it passes nothing else.
     let arguments: Vec<String> = std::env::args().skip(1).filter(|a| !a.starts_with('-')).collect();
     let [join, one, other, leases, seconds] = arguments.as_slice() else {
-        println!("usage: leases JOIN BIND BIND LEASES SECONDS (scripts/bench-edges does it)");
+        println!("usage: leases JOIN BIND BIND LEASES SECONDS (scripts/bench edges does it)");
         return Ok(());
     };
     let (leases, seconds): (i64, u64) = (leases.parse()?, seconds.parse()?);

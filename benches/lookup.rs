@@ -1,7 +1,7 @@
 //! Benchmark of many blocking queries on one agent. It measures how soon all queries return after a
 //! change. It also measures what waiting queries cost while other services change.
 //!
-//! `scripts/bench-lookup` starts the server and runs this:
+//! `scripts/bench lookup` starts the server and runs this:
 //! `cargo bench -p remora-benches --bench lookup -- ADDRESS WAITERS SECONDS`.
 //! It prints a line before each phase, and then waits for a line on standard input. Meanwhile the
 //! script can measure the server. The client uses plain HTTP/1.1 with one request per connection,
@@ -43,7 +43,7 @@ fn main() -> anyhow::Result<()> {
     // Cargo adds flags of its own. As a test, it passes nothing else.
     let arguments: Vec<String> = std::env::args().skip(1).filter(|a| !a.starts_with('-')).collect();
     let [address, waiters, seconds] = arguments.as_slice() else {
-        println!("usage: lookup ADDRESS WAITERS SECONDS (scripts/bench-lookup does it)");
+        println!("usage: lookup ADDRESS WAITERS SECONDS (scripts/bench lookup does it)");
         return Ok(());
     };
     let (at, waiters, seconds) = (address.parse()?, waiters.parse()?, seconds.parse()?);

@@ -1,7 +1,7 @@
 //! Benchmark of many etcd watches on one prefix during steady writes. It measures how much the
 //! watches slow down the writes. It also measures how many events arrive, and how late.
 //!
-//! `scripts/bench-watches` starts the server and runs this:
+//! `scripts/bench watches` starts the server and runs this:
 //! `cargo bench -p remora-benches --bench watches -- AUTHORITY WATCHES WRITES SECONDS`.
 
 use std::sync::Arc;
@@ -95,7 +95,7 @@ fn main() -> anyhow::Result<()> {
     // Cargo adds flags of its own. As a test, it passes nothing else.
     let arguments: Vec<String> = std::env::args().skip(1).filter(|a| !a.starts_with('-')).collect();
     let [authority, watches, writes, seconds] = arguments.as_slice() else {
-        println!("usage: watches AUTHORITY WATCHES WRITES SECONDS (scripts/bench-watches does it)");
+        println!("usage: watches AUTHORITY WATCHES WRITES SECONDS (scripts/bench watches does it)");
         return Ok(());
     };
     let plan = Arc::new(Plan {

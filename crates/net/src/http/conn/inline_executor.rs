@@ -1,7 +1,7 @@
 //! Runs HTTP/2 requests on the connection's own task.
 //!
 //! A separate task costs memory, scheduling, and a wake-up of the connection that sends the
-//! response. Without one, a server handles a seventh more small writes (`scripts/bench-kv`, gput).
+//! response. Without one, a server handles a seventh more small writes (`scripts/bench kv`, gRPC).
 //! One request at a time runs here, so that concurrent requests do not wait for each other.
 
 use std::pin::Pin;
