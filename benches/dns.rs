@@ -5,7 +5,6 @@
 #![allow(unsafe_code, reason = "an allocator that counts cannot be written without")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::hint::black_box;
 use std::net::Ipv4Addr;
@@ -182,8 +181,8 @@ fn build_state(size: Size, weight: fn(usize) -> u16) -> Result<Arc<State>, Box<d
             agent: None,
             uuid: String::new(),
             address: Ipv4Addr::from(0x0a00_0000 + nth as u32).to_string().into(),
-            tagged_addresses: BTreeMap::new(),
-            meta: BTreeMap::new(),
+            tagged_addresses: Default::default(),
+            meta: Default::default(),
             presence_ttl: Duration::from_secs(10),
         })
     });

@@ -122,7 +122,7 @@ async fn start(
         node,
         node_id: None,
         address: Ipv4Addr::LOCALHOST.to_string(),
-        meta: BTreeMap::new(),
+        meta: Default::default(),
         presence_ttl: Duration::from_secs(5),
         services: Vec::new(),
         peer_port: 8300,

@@ -7,6 +7,7 @@ use remora_filter::{Datum, Fields, Kind, Row};
 use remora_go::regexp::{GoRegex, PatternBudget};
 
 use super::{Target, split_part, text_seeds};
+use remora_model::SortedMap;
 
 pub const FILTER: Target = Target {
     name: "filter",
@@ -36,7 +37,7 @@ const FIELDS: Fields = &[
 
 struct Instance {
     tags: Vec<Arc<str>>,
-    meta: BTreeMap<String, String>,
+    meta: SortedMap<String>,
 }
 
 impl Row for &Instance {

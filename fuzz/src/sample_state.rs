@@ -66,7 +66,7 @@ fn register(node: &str, address: &str, service: &str, status: Health) -> Command
         agent: None,
         uuid: String::new(),
         address: address.into(),
-        tagged_addresses: BTreeMap::new(),
+        tagged_addresses: Default::default(),
         meta: meta.clone(),
         presence_ttl: Duration::from_secs(10),
     };

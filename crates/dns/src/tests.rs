@@ -11,7 +11,6 @@ mod names;
 mod parsing;
 mod serving;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,8 +39,8 @@ fn node(name: &str, address: &str) -> NodeDef {
         agent: None,
         uuid: String::new(),
         address: address.into(),
-        tagged_addresses: BTreeMap::new(),
-        meta: BTreeMap::new(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
         presence_ttl: Duration::from_secs(10),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use remora_model::{TaggedAddress, given_meta};
+use remora_model::{SortedMap, TaggedAddress, given_meta};
 
 use super::typecheck::{CheckedFilter, FieldTest, Test};
 
@@ -13,8 +13,8 @@ pub enum Datum<'a> {
     Number(i64),
     Bool(bool),
     Texts(&'a [Arc<str>]),
-    TextMap(&'a BTreeMap<String, String>),
-    Addresses(&'a BTreeMap<String, TaggedAddress>),
+    TextMap(&'a SortedMap<String>),
+    Addresses(&'a SortedMap<TaggedAddress>),
     Lists(&'a BTreeMap<String, Vec<Arc<str>>>),
     Part(Box<dyn Row + 'a>),
     Parts(Vec<Box<dyn Row + 'a>>),

@@ -5,9 +5,8 @@
 //! are stored in the metadata, under keys that Consul reserves for itself. An older agent keeps
 //! them too.
 
-use std::collections::BTreeMap;
-
 use super::ServiceDef;
+use super::SortedMap;
 
 const PORTS: &str = "consul-ports";
 const REGION: &str = "consul-locality-region";
@@ -15,7 +14,7 @@ const ZONE: &str = "consul-locality-zone";
 const SOCKET_PATH: &str = "consul-socket-path";
 
 /// The metadata of an instance or a node.
-pub type Meta = BTreeMap<String, String>;
+pub type Meta = SortedMap<String>;
 
 /// One of several ports of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,8 +56,8 @@ pub fn given_meta(meta: &Meta) -> impl Iterator<Item = (&String, &String)> {
 
 fn put(meta: &mut Meta, key: &str, value: String) {
     match value.is_empty() {
-        true => _ = meta.remove(key),
-        false => _ = meta.insert(key.to_owned(), value),
+        true => meta.remove(key),
+        false => meta.insert(key.to_owned(), value),
     }
 }
 

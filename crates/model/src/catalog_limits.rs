@@ -1,8 +1,7 @@
 //! The size limits of nodes, instances and checks. Every way into the catalog checks them before
 //! it proposes a change. Stored rows are never checked: earlier versions accepted larger ones.
 
-use std::collections::BTreeMap;
-
+use super::SortedMap;
 use super::{CheckDef, CheckKind, Meta, ServiceDef, Target, TlsTarget, given_meta, limits};
 
 const BYTES: &str = "bytes";
@@ -31,7 +30,7 @@ fn check_sizes(sizes: impl IntoIterator<Item = Size>) -> Result<(), LimitError> 
 pub fn check_node(
     name: &str,
     address: &str,
-    tagged_addresses: &BTreeMap<String, String>,
+    tagged_addresses: &SortedMap<String>,
     meta: &Meta,
 ) -> Result<(), LimitError> {
     check_sizes([
@@ -88,7 +87,7 @@ pub fn check_meta(meta: &Meta) -> Result<(), LimitError> {
 }
 
 fn check_tagged_addresses<T>(
-    addresses: &BTreeMap<String, T>,
+    addresses: &SortedMap<T>,
     len: impl Fn(&T) -> usize,
 ) -> Result<(), LimitError> {
     check_sizes([(

@@ -1,12 +1,12 @@
 //! A service instance: address, tags, weights.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::Health;
+use super::SortedMap;
 
 /// The origin of an instance or a check. The origin decides who may deregister the entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -59,10 +59,10 @@ pub struct ServiceDef {
     pub id: Arc<str>,
     pub name: Arc<str>,
     pub tags: Vec<Arc<str>>,
-    pub meta: BTreeMap<String, String>,
+    pub meta: SortedMap<String>,
     /// Empty: the node's address applies.
     pub address: Arc<str>,
-    pub tagged_addresses: BTreeMap<String, TaggedAddress>,
+    pub tagged_addresses: SortedMap<TaggedAddress>,
     /// As the client sent it. Consul accepts any integer, but traffic can only go to 1..=65535.
     pub port: i32,
     pub weights: Weights,
@@ -76,9 +76,9 @@ impl ServiceDef {
             id: id.into(),
             name: name.into(),
             tags: Vec::new(),
-            meta: BTreeMap::new(),
+            meta: SortedMap::new(),
             address: "".into(),
-            tagged_addresses: BTreeMap::new(),
+            tagged_addresses: SortedMap::new(),
             port: 0,
             weights: Weights::default(),
             enable_tag_override: false,

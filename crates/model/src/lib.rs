@@ -17,6 +17,7 @@ mod log_mark;
 mod member;
 mod name;
 mod range;
+mod sorted_map;
 mod text;
 
 pub use attributes::{Locality, Meta, NamedPort, given_meta};
@@ -33,4 +34,5 @@ pub use log_mark::LogMark;
 pub use member::{Member, Role};
 pub use name::{Folded, NameError, NodeName, fold, validate_service_name};
 pub use range::KeyRange;
+pub use sorted_map::SortedMap;
 pub use text::{TextError, bare, decode_text, read_text, without_line_end};

@@ -27,7 +27,6 @@ mod udp;
 mod versions;
 mod waiting;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -156,8 +155,8 @@ impl Harness {
             agent: None,
             uuid: String::new(),
             address: "127.0.0.1".into(),
-            tagged_addresses: BTreeMap::new(),
-            meta: BTreeMap::new(),
+            tagged_addresses: Default::default(),
+            meta: Default::default(),
             presence_ttl: Duration::from_secs(10),
         };
         let (status, output) = (Health::Passing, String::new());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use remora_model::{CheckDef, Health, NodeName, ServiceDef, Source};
+use remora_model::{CheckDef, Health, NodeName, ServiceDef, SortedMap, Source};
 use remora_state::{NodeDef, PRESENT, presence_check};
 
 use super::check_ids::name_checks;
@@ -22,7 +22,7 @@ pub struct Config {
     pub node_id: Option<Uuid>,
     /// The address of this node's instances: an IP address or a host name.
     pub address: String,
-    pub meta: BTreeMap<String, String>,
+    pub meta: SortedMap<String>,
     /// How long the agent may send no heartbeat before its node turns critical. At least a second.
     pub presence_ttl: Duration,
     /// The services of the config file, each with its checks. Empty ids are assigned.
@@ -95,7 +95,7 @@ fn add_configured(
 }
 
 /// Returns the tagged addresses of a node, under Consul's names.
-fn tagged(address: &str) -> BTreeMap<String, String> {
+fn tagged(address: &str) -> SortedMap<String> {
     let family = match address.parse::<IpAddr>() {
         Ok(IpAddr::V4(_)) => Some("ipv4"),
         Ok(IpAddr::V6(_)) => Some("ipv6"),

@@ -1,10 +1,11 @@
 //! Validates services, checks and metadata.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use remora_model::catalog_limits::{self, LimitError};
-use remora_model::{CheckDef, CheckKind, ServiceDef, given_meta, limits, validate_service_name};
+use remora_model::{
+    CheckDef, CheckKind, ServiceDef, SortedMap, given_meta, limits, validate_service_name,
+};
 
 use super::RegistrationError;
 use super::local_state::SERVERS;
@@ -39,7 +40,7 @@ fn too_large(field: &str, error: LimitError) -> RegistrationError {
 }
 
 /// Checks metadata by Consul's rules.
-pub(super) fn meta(field: &str, meta: &BTreeMap<String, String>) -> Result<(), RegistrationError> {
+pub(super) fn meta(field: &str, meta: &SortedMap<String>) -> Result<(), RegistrationError> {
     catalog_limits::check_meta(meta).map_err(|error| too_large(field, error))?;
     for (key, _) in given_meta(meta) {
         let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';

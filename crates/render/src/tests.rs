@@ -70,8 +70,8 @@ impl World {
             agent: None,
             uuid: String::new(),
             address: address.into(),
-            tagged_addresses: BTreeMap::new(),
-            meta: BTreeMap::new(),
+            tagged_addresses: Default::default(),
+            meta: Default::default(),
             presence_ttl: std::time::Duration::from_secs(10),
         })]));
     }

@@ -11,9 +11,10 @@ use super::change::{Change, Changes};
 use super::held_keys::{HeldKeys, HeldRanges};
 use super::mvcc::history::{History, KeyEvent};
 use super::mvcc::history_query::HistoryEvent;
+use super::mvcc::key_table::KeyVersion;
 use super::mvcc::quota_usage;
 use super::mvcc::recent_revisions::RecentRevisions;
-use super::rows::{Key, KeyRow, TokenRow, Tombstone};
+use super::rows::{Key, KeyRow, TokenRow, Tombstone, unshared};
 use super::snapshot::head::Head;
 use super::topic::{Topic, Touch};
 use super::view::ViewChanges;
@@ -28,19 +29,23 @@ impl State {
         self.index = changes.index;
         self.revision = changes.revision;
         let mut touch = Touch::at(changes.index);
-        let events = self.history_events(changes);
-        for change in &changes.rows {
-            self.apply_row(change, &mut touch);
-        }
         let rebased = changes.rows.iter().any(|row| matches!(row, Change::Rebased(_)));
-        if !events.is_empty() && !rebased {
-            match &mut self.history {
-                Some(history) => {
-                    let events = events.into_iter().map(|past| past.event).collect();
-                    history.push(changes.revision, changes.stamp, events);
+        let is_logged = self.history.is_some() && !rebased;
+        if self.history.is_none() && !rebased {
+            self.push_recent(changes);
+        }
+        let mut versions = Vec::new();
+        for change in &changes.rows {
+            match change {
+                Change::Key(key, row) if is_logged => {
+                    let version = self.apply_key(key, row.as_ref(), &mut touch);
+                    versions.push(version.at(changes.revision));
                 }
-                None => self.recent.push(changes.revision, events),
+                _ => self.apply_row(change, &mut touch),
             }
+        }
+        if let Some(history) = &mut self.history {
+            history.push(changes.stamp, &versions);
         }
         if changes.rows.iter().any(|row| !row.is_quiet()) {
             touch.topics.insert(Topic::All);
@@ -64,18 +69,16 @@ impl State {
         topics
     }
 
-    /// Returns the key events of the changes, with the previous rows. With a history the previous
-    /// rows are omitted, because the history looks them up itself.
-    fn history_events(&self, changes: &Changes) -> Vec<HistoryEvent> {
-        let before = |key: &Key| match self.history {
-            Some(_) => None,
-            None => self.keys.get(key).cloned(),
-        };
+    /// Records the key events of changes that aren't applied yet, with the rows that they replace.
+    fn push_recent(&mut self, changes: &Changes) {
         let past = |event: KeyEvent| {
-            let prev = before(&event.key);
+            let prev = self.keys.get(&event.key).cloned();
             HistoryEvent { revision: changes.revision, event, prev }
         };
-        changes.key_events().map(past).collect()
+        let events: Vec<HistoryEvent> = changes.key_events().map(past).collect();
+        if !events.is_empty() {
+            self.recent.push(changes.revision, events);
+        }
     }
 
     pub(super) fn apply_row(&mut self, change: &Change, touch: &mut Touch) {
@@ -85,10 +88,7 @@ impl State {
                 touch.topics.insert(Topic::Members);
             }
             Change::Member(..) | Change::Lost(..) => self.apply_member(change, touch),
-            Change::Key(key, row) => {
-                self.apply_key(key, row.as_ref());
-                touch.topics.insert(Topic::Key(key.clone()));
-            }
+            Change::Key(key, row) => _ = self.apply_key(key, row.as_ref(), touch),
             Change::Lease(id, row) => {
                 match row {
                     Some(row) => self.leases.insert(*id, row.clone()),
@@ -247,32 +247,47 @@ impl State {
         topics
     }
 
-    fn apply_key(&mut self, key: &Key, row: Option<&Arc<KeyRow>>) {
-        // Removing a key copies nodes of the map even if the key is absent, so look it up first.
-        if let Some(tombstone) = self.tombstones.get(key).copied() {
-            self.tombstones.remove(key);
-            self.deletions.remove(&(tombstone.revision, key.clone()));
+    fn apply_key(
+        &mut self,
+        key: &Key,
+        row: Option<&Arc<KeyRow>>,
+        touch: &mut Touch,
+    ) -> Arc<KeyVersion> {
+        touch.topics.insert(Topic::Key(key.clone()));
+        if let Some((key, tombstone)) = self.tombstones.remove(key) {
+            self.deletions.remove(&(tombstone.revision, key));
         }
+        let version = self.put_key(key, row);
         if row.is_none() {
             let tombstone = Tombstone { revision: self.revision, at: self.stamp };
-            self.add_tombstone(key, tombstone);
+            self.add_tombstone(&version.key, tombstone);
         }
-        self.put_key(key, row);
+        version
     }
 
-    /// Puts or removes a key's row, and updates what is derived from it.
-    fn put_key(&mut self, key: &Key, row: Option<&Arc<KeyRow>>) {
-        let old = match row {
-            Some(row) => self.keys.insert(key.clone(), row.clone()),
-            None => self.keys.remove(key),
+    /// Puts or removes a key's row, updates what is derived from it, and returns the new version.
+    pub(super) fn put_key(&mut self, key: &Key, row: Option<&Arc<KeyRow>>) -> Arc<KeyVersion> {
+        let old = self.keys.entry(key).cloned();
+        // All versions of a key share its bytes.
+        let key = old.as_ref().map_or_else(|| unshared(key), |old| old.key.clone());
+        let revision = row.map_or(self.revision, |row| row.modified);
+        let version = Arc::new(KeyVersion { key, revision, row: row.cloned() });
+        match row {
+            Some(_) => self.keys.insert(version.clone()),
+            None => self.keys.remove(&version.key),
         };
+        self.index_key(&version.key, old.as_ref().and_then(|old| old.row.as_ref()), row);
+        version
+    }
+
+    fn index_key(&mut self, key: &Key, old: Option<&Arc<KeyRow>>, row: Option<&Arc<KeyRow>>) {
         let weight = |row: &Arc<KeyRow>| quota_usage::version(key, Some(row));
         self.keys_size += row.map_or(0, weight);
-        self.keys_size -= old.as_ref().map_or(0, weight);
+        self.keys_size -= old.map_or(0, weight);
         let holder = |row: &Arc<KeyRow>| row.holder();
-        self.sessions.move_lock(key, old.as_ref().and_then(holder), row.and_then(holder));
+        self.sessions.move_lock(key, old.and_then(holder), row.and_then(holder));
         let lease = |row: &Arc<KeyRow>| row.lease;
-        let was = old.as_ref().map_or(LeaseId::NONE, lease);
+        let was = old.map_or(LeaseId::NONE, lease);
         let is = row.map_or(LeaseId::NONE, lease);
         if was == is {
             return;
@@ -289,7 +304,7 @@ impl State {
     }
 
     pub(super) fn add_tombstone(&mut self, key: &Key, tombstone: Tombstone) {
-        self.tombstones.insert(key.clone(), tombstone);
+        self.tombstones.insert((key.clone(), tombstone));
         self.deletions.insert((tombstone.revision, key.clone()));
     }
 

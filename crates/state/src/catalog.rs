@@ -6,7 +6,9 @@ pub mod catalog_rows;
 pub mod health_view;
 pub mod liveness_rows;
 pub mod recent_changes;
+pub mod row_table;
 pub mod sessions;
+mod shared_strings;
 pub mod summaries;
 pub mod user_events;
 
@@ -14,12 +16,13 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use remora_model::{Folded, Index, NodeId};
+use remora_model::{Folded, Index, NodeId, fold};
 
 use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 use super::topic::{Topic, Touch};
 use address_index::AddressIndex;
 use agent_health::PRESENCE_CHECK;
+use row_table::RowTable;
 use summaries::Summaries;
 
 /// The checks of one node or instance, ordered by id. When many change together, the vector is
@@ -30,8 +33,11 @@ pub(super) type Checks = Arc<Vec<Arc<CheckRow>>>;
 #[derive(Clone, Default)]
 pub(super) struct Catalog {
     pub(super) nodes: OrdMap<Folded, NodeEntry>,
-    pub(super) instances: OrdMap<InstanceKey, InstanceEntry>,
-    pub(super) checks: OrdMap<CheckKey, Arc<CheckRow>>,
+    pub(super) instances: RowTable<InstanceEntry>,
+    pub(super) checks: RowTable<Arc<CheckRow>>,
+    /// Derived: the checks whose instance doesn't exist. A restore brings back checks that clients
+    /// had attached to an agent's instance, even if the agent registers the instance only later.
+    orphans: OrdMap<InstanceKey, Checks>,
     /// Derived: the instances and indexes of each service, by name.
     pub(super) services: OrdMap<Folded, ServiceEntry>,
     /// Derived: the nodes of each agent.
@@ -66,7 +72,7 @@ pub(super) struct InstanceEntry {
 /// The instances of a service, and the indexes of blocking queries on it.
 #[derive(Clone, Default)]
 pub(super) struct ServiceEntry {
-    pub(super) instances: OrdSet<InstanceKey>,
+    pub(super) instances: RowTable<InstanceEntry>,
     /// The last change to an instance, or to the row of a node that has one.
     pub(super) catalog_index: Index,
     /// The last change to an instance, its node, or any check that affects its health.
@@ -132,13 +138,10 @@ impl Catalog {
             touch.topics.insert(Topic::Presences);
         }
         self.touch_node(name, true, touch);
-        let keys = self.instances_on(name);
-        for key in &keys {
-            self.touch_instance(key, ServiceChange::Catalog, touch);
-        }
+        self.touch_services_on(name, ServiceChange::Catalog, touch);
         // Clients can filter the list of services by node metadata.
         let was = old.as_ref().map(|old| &old.row.def.meta);
-        if !keys.is_empty() && was != row.map(|row| &row.def.meta) {
+        if self.instances.on(name).len() > 0 && was != row.map(|row| &row.def.meta) {
             touch.mark(&mut self.indexes.services, Topic::Services);
         }
     }
@@ -149,20 +152,22 @@ impl Catalog {
         row: Option<&Arc<InstanceRow>>,
         touch: &mut Touch,
     ) {
-        let old = self.instances.get(key).cloned();
-        let checks = old.as_ref().map(|old| old.checks.clone());
-        let has_checks = checks.as_ref().is_some_and(|checks| !checks.is_empty());
-        let old = old.map(|old| old.row);
-        self.address_index.move_instance(key, old.as_ref(), row);
+        let old = self.unlink_instance(&key.node, &key.id);
+        let has_checks = old.as_ref().is_some_and(|old| !old.checks.is_empty());
+        let (old, checks) = match old {
+            Some(InstanceEntry { row, checks }) => (Some(row), checks),
+            // No index advances for checks that find their instance, because their rows don't change.
+            None => (None, self.orphans.remove(key).unwrap_or_default()),
+        };
+        self.address_index.move_instance(old.as_ref(), row);
         self.summaries.move_instance(old.as_deref(), row.map(Arc::as_ref));
+        let service = |row: &Arc<InstanceRow>| Folded::of(&row.def.name);
+        let (was, is) = (old.as_ref().map(service), row.map(service));
+        let is_new_service = is.as_ref().is_some_and(|is| !self.services.contains_key(is));
         match row {
-            Some(row) => {
-                let checks = checks.unwrap_or_else(|| self.checks_awaiting(key));
-                self.instances.insert(key.clone(), InstanceEntry { row: row.clone(), checks });
-            }
-            None => {
-                self.instances.remove(key);
-            }
+            Some(row) => self.link_instance(InstanceEntry { row: row.clone(), checks }),
+            None if checks.is_empty() => {}
+            None => _ = self.orphans.insert(key.clone(), checks),
         }
         let shown = |row: &Arc<InstanceRow>| (row.def.name.clone(), row.def.tags.clone());
         let shown_changed = old.as_ref().map(shown) != row.map(shown);
@@ -173,40 +178,36 @@ impl Catalog {
             }
         }
         self.touch_node(&key.node, true, touch);
-        let was = old.map(|row| Folded::of(&row.def.name));
-        let is = row.map(|row| Folded::of(&row.def.name));
         let own_checks = has_checks && shown_changed;
         if let Some(was) = was.filter(|was| Some(was) != is.as_ref()) {
-            self.leave_service(&was, key, own_checks, touch);
+            self.leave_service(&was, own_checks, touch);
         }
         if let Some(is) = is {
-            self.join_service(is, key, own_checks, touch);
+            self.touch_service(&is, ServiceChange::Catalog, touch);
+            if own_checks || is_new_service {
+                self.touch_service(&is, ServiceChange::OwnCheck, touch);
+            }
         }
     }
 
-    /// Returns the checks that were stored before their instance. A restore brings back checks that
-    /// clients had attached to an agent's instance, even if the agent registers the instance only
-    /// later. No index advances, because no row of a check changes.
-    fn checks_awaiting(&self, key: &InstanceKey) -> Checks {
-        let own = |row: &&Arc<CheckRow>| row.def.service_id.as_ref() == Some(&key.id);
-        Arc::new(self.check_rows_on(&key.node).map(|(_, row)| row).filter(own).cloned().collect())
+    /// Adds an instance to the table of all instances, and to that of its service.
+    pub(super) fn link_instance(&mut self, entry: InstanceEntry) {
+        let service = self.services.entry(Folded::of(&entry.row.def.name)).or_default();
+        service.instances.insert(entry.clone());
+        self.instances.insert(entry);
     }
 
-    fn join_service(&mut self, name: Folded, key: &InstanceKey, checks: bool, touch: &mut Touch) {
-        let entry = self.services.entry(name.clone()).or_default();
-        let new = entry.instances.is_empty();
-        if !entry.instances.contains(key) {
-            entry.instances.insert(key.clone());
+    /// Takes an instance out of both tables. Its service stays, even without instances.
+    fn unlink_instance(&mut self, node: &Folded, id: &str) -> Option<InstanceEntry> {
+        let entry = self.instances.remove(node, id)?;
+        if let Some(service) = self.services.get_mut(&*fold(&entry.row.def.name)) {
+            service.instances.remove(node, id);
         }
-        entry.touch(&name, ServiceChange::Catalog, touch);
-        if checks || new {
-            entry.touch(&name, ServiceChange::OwnCheck, touch);
-        }
+        Some(entry)
     }
 
-    fn leave_service(&mut self, name: &Folded, key: &InstanceKey, checks: bool, touch: &mut Touch) {
+    fn leave_service(&mut self, name: &Folded, checks: bool, touch: &mut Touch) {
         let Some(entry) = self.services.get_mut(name) else { return };
-        entry.instances.remove(key);
         let is_last_instance = entry.instances.is_empty();
         entry.touch(name, ServiceChange::Catalog, touch);
         if checks || is_last_instance {
@@ -226,8 +227,8 @@ impl Catalog {
     ) {
         touch.mark(&mut self.indexes.checks, Topic::Checks);
         let old = match row {
-            Some(row) => self.checks.insert(key.clone(), row.clone()),
-            None => self.checks.remove(key),
+            Some(row) => self.checks.insert(row.clone()),
+            None => self.checks.remove(&key.node, &key.id),
         };
         self.summaries.move_check(key, old.as_deref(), row.map(Arc::as_ref));
         let status = |row: &Arc<CheckRow>| row.status;
@@ -253,30 +254,52 @@ impl Catalog {
         row: Option<&Arc<CheckRow>>,
         touch: &mut Touch,
     ) {
-        match instance {
-            Some(id) => {
-                let subject = InstanceKey { node: key.node.clone(), id: id.clone() };
-                if let Some(entry) = self.instances.get_mut(&subject) {
-                    put_check(&mut entry.checks, &key.id, row);
-                }
-                self.touch_instance(&subject, ServiceChange::OwnCheck, touch);
-            }
-            None => {
-                if let Some(entry) = self.nodes.get_mut(&key.node) {
-                    put_check(&mut entry.checks, &key.id, row);
-                }
-                for subject in self.instances_on(&key.node) {
-                    self.touch_instance(&subject, ServiceChange::NodeCheck, touch);
-                }
-            }
+        self.attach_check(key, instance, row);
+        let Some(id) = instance else {
+            return self.touch_services_on(&key.node, ServiceChange::NodeCheck, touch);
+        };
+        if let Some(entry) = self.instances.get(&key.node, id) {
+            self.touch_service(&Folded::of(&entry.row.def.name), ServiceChange::OwnCheck, touch);
         }
     }
 
-    fn touch_instance(&mut self, key: &InstanceKey, concern: ServiceChange, touch: &mut Touch) {
-        let Some(entry) = self.instances.get(key) else { return };
-        let service = Folded::of(&entry.row.def.name);
-        if let Some(entry) = self.services.get_mut(&service) {
-            entry.touch(&service, concern, touch);
+    /// Puts a check into the list of its instance or node, or removes it from there.
+    pub(super) fn attach_check(
+        &mut self,
+        key: &CheckKey,
+        instance: Option<&Arc<str>>,
+        row: Option<&Arc<CheckRow>>,
+    ) {
+        let Some(id) = instance else {
+            if let Some(entry) = self.nodes.get_mut(&key.node) {
+                put_check(&mut entry.checks, &key.id, row);
+            }
+            return;
+        };
+        if let Some(mut entry) = self.unlink_instance(&key.node, id) {
+            put_check(&mut entry.checks, &key.id, row);
+            return self.link_instance(entry);
+        }
+        let subject = InstanceKey { node: key.node.clone(), id: id.clone() };
+        let mut checks = self.orphans.remove(&subject).unwrap_or_default();
+        put_check(&mut checks, &key.id, row);
+        if !checks.is_empty() {
+            self.orphans.insert(subject, checks);
+        }
+    }
+
+    fn touch_service(&mut self, name: &Folded, concern: ServiceChange, touch: &mut Touch) {
+        if let Some(entry) = self.services.get_mut(name) {
+            entry.touch(name, concern, touch);
+        }
+    }
+
+    fn touch_services_on(&mut self, node: &Folded, concern: ServiceChange, touch: &mut Touch) {
+        for instance in self.instances.on(node) {
+            let name = Folded::of(&instance.row.def.name);
+            if let Some(entry) = self.services.get_mut(&name) {
+                entry.touch(&name, concern, touch);
+            }
         }
     }
 
@@ -295,32 +318,16 @@ impl Catalog {
     }
 
     pub(super) fn instances_on(&self, node: &Folded) -> Vec<InstanceKey> {
-        self.instance_rows_on(node).map(|(key, _)| key.clone()).collect()
-    }
-
-    /// Returns the instances on a node, ordered by id.
-    pub(super) fn instance_rows_on(
-        &self,
-        node: &Folded,
-    ) -> impl Iterator<Item = (&InstanceKey, &Arc<InstanceRow>)> {
-        let node = node.clone();
-        self.instances
-            .range(InstanceKey::new(&node, "")..)
-            .take_while(move |(key, _)| key.node == node)
-            .map(|(key, entry)| (key, &entry.row))
+        let key = |entry: &InstanceEntry| InstanceKey {
+            node: node.clone(),
+            id: entry.row.def.id.clone(),
+        };
+        self.instances.on(node).map(key).collect()
     }
 
     pub(super) fn checks_on(&self, node: &Folded) -> Vec<CheckKey> {
-        self.check_rows_on(node).map(|(key, _)| key.clone()).collect()
-    }
-
-    /// Returns all checks on a node, its own and its instances', ordered by id.
-    pub(super) fn check_rows_on(
-        &self,
-        node: &Folded,
-    ) -> impl Iterator<Item = (&CheckKey, &Arc<CheckRow>)> {
-        let node = node.clone();
-        self.checks.range(CheckKey::new(&node, "")..).take_while(move |(key, _)| key.node == node)
+        let key = |row: &Arc<CheckRow>| CheckKey { node: node.clone(), id: row.def.id.clone() };
+        self.checks.on(node).map(key).collect()
     }
 }
 
@@ -365,5 +372,7 @@ fn put_check(checks: &mut Checks, id: &str, row: Option<&Arc<CheckRow>>) {
         Ok(at) => (at, 1),
         Err(at) => (at, 0),
     };
+    // Most instances have one check, and a vector would allocate room for four.
+    checks.reserve_exact(usize::from(checks.is_empty() && row.is_some()));
     checks.splice(at..at + replaced, row.cloned());
 }

@@ -24,6 +24,7 @@ mod rows;
 mod size_limits;
 mod snapshot;
 mod topic;
+mod tree;
 mod txn_consul;
 mod txn_etcd;
 mod view;
@@ -46,6 +47,7 @@ use catalog::sessions::Sessions;
 use catalog::user_events::Events;
 use held_keys::HeldRanges;
 use import::record::ImportRecord;
+use mvcc::key_table::{Keys, Tombstones};
 use mvcc::recent_revisions::RecentRevisions;
 use names::Names;
 use prepared_query::Queries;
@@ -71,8 +73,9 @@ pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, In
 pub use import::summary::{ImportConflict, ImportCounts, ImportRejected, ImportSummary};
 pub use mirror::{IMPORT_MARK, MIRRORED};
 pub use mvcc::hash::KeyHash;
-pub use mvcc::history::{History, KeyEvent, RevisionLog};
+pub use mvcc::history::{History, KeyEvent, KeyVersions, RevisionLog};
 pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};
+pub use mvcc::key_table::KeyVersion;
 pub use mvcc::range::{RangeError, RangeQuery, RangeResult, SortBy};
 pub use prepared_query::{
     QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
@@ -116,8 +119,8 @@ pub struct State {
     agent_nonces: OrdSet<(u128, NodeId)>,
     /// Derived: the servers and relays among these agents. Edges may be a thousand times as many.
     upstreams: OrdSet<NodeId>,
-    keys: OrdMap<Key, Arc<KeyRow>>,
-    tombstones: OrdMap<Key, Tombstone>,
+    keys: Keys,
+    tombstones: Tombstones,
     leases: OrdMap<LeaseId, LeaseRow>,
     sessions: Sessions,
     alarms: OrdMap<Alarm, RaisedBy>,
@@ -181,8 +184,8 @@ impl State {
             agent_names: OrdSet::new(),
             agent_nonces: OrdSet::new(),
             upstreams: OrdSet::new(),
-            keys: OrdMap::new(),
-            tombstones: OrdMap::new(),
+            keys: Keys::default(),
+            tombstones: Tombstones::default(),
             leases: OrdMap::new(),
             sessions: Sessions::default(),
             alarms: OrdMap::new(),
@@ -356,8 +359,9 @@ impl State {
     /// Flips a bit of a key or a node, as a memory error would. For tests of the checksums.
     #[cfg(any(test, feature = "test-util"))]
     pub fn corrupt(&mut self, key: &[u8]) {
-        if let Some(row) = self.keys.get_mut(key) {
-            Arc::make_mut(row).flags ^= 1;
+        if let Some(row) = self.keys.get(key) {
+            let row = KeyRow { flags: row.flags ^ 1, ..KeyRow::clone(row) };
+            self.keys.insert(KeyVersion::of(Key::copy_from_slice(key), Arc::new(row)));
         } else if let Some(node) = self.catalog.nodes.get_mut(&*String::from_utf8_lossy(key)) {
             Arc::make_mut(&mut node.row).create ^= 1;
         }

@@ -1,6 +1,5 @@
 //! The rows of the state.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +8,20 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{
     CheckDef, ClusterTime, Digest, Folded, Health, Index, LeaseId, NodeId, Revision, ServiceDef,
-    SessionId, Source, TokenId, limits,
+    SessionId, SortedMap, Source, TokenId, limits,
 };
 
 use super::command::TokenDef;
 
 /// A key: any bytes, 1 to `limits::KEY` of them.
 pub type Key = Bytes;
+
+/// Returns bytes for long-term storage. A clone would add a shared header of 32 bytes to the buffer
+/// for as long as it lives, so short ones are copied instead.
+pub(crate) fn unshared(bytes: &Bytes) -> Bytes {
+    const MAX_COPIED: usize = 1024;
+    if bytes.len() <= MAX_COPIED { Bytes::copy_from_slice(bytes) } else { bytes.clone() }
+}
 
 /// A key's current version, shared by both APIs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,8 +157,8 @@ pub struct NodeDef {
     pub uuid: String,
     /// An IP address or a host name.
     pub address: Arc<str>,
-    pub tagged_addresses: BTreeMap<String, String>,
-    pub meta: BTreeMap<String, String>,
+    pub tagged_addresses: SortedMap<String>,
+    pub meta: SortedMap<String>,
     /// How long the agent may send no heartbeat before the node counts as failed.
     pub presence_ttl: Duration,
 }

@@ -4,6 +4,6 @@ pub mod backup;
 pub mod decode_depth;
 pub mod format;
 pub mod head;
-pub mod load_catalog;
+mod load_catalog;
 pub mod restore_staging;
 pub mod sections;

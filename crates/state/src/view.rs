@@ -14,11 +14,10 @@ use remora_access::CatalogRights;
 use remora_model::{AclId, Folded, Member, NodeId, Role};
 
 use super::State;
-use super::catalog::Catalog;
+use super::catalog::{Catalog, InstanceEntry};
 use super::held_keys::{HeldRanges, NotHeld};
 use super::rows::{CheckRow, InstanceRow};
 use super::snapshot::head::Head;
-use super::snapshot::load_catalog::StringInterner;
 use super::topic::Touch;
 
 pub use changes::ViewChanges;
@@ -142,22 +141,24 @@ impl View {
         if self.rights.may_allow_nodes() {
             nodes.extend(all.nodes.keys().filter(|name| self.rights.node(name.as_str())));
         }
-        nodes.extend(services.iter().flat_map(|(_, entry)| &entry.instances).map(|key| &key.node));
+        nodes.extend(
+            services.iter().flat_map(|(_, entry)| entry.instances.iter()).map(|it| &it.row.node),
+        );
 
-        let (mut catalog, mut strings) = (Catalog::default(), StringInterner::default());
+        let mut catalog = Catalog::default();
         for name in nodes {
             let part = self.part_of(state, name);
             if let Some(node) = all.nodes.get(name).filter(|_| part > NodePart::Nothing) {
                 catalog.load_node(name.clone(), node.row.clone());
             }
-            for (key, row) in all.instance_rows_on(name) {
+            for InstanceEntry { row, .. } in all.instances.on(name) {
                 if self.has_instance(part, row) {
-                    catalog.load_instance(key.clone(), row.clone(), &mut strings);
+                    catalog.load_instance(row.clone());
                 }
             }
-            for (key, row) in all.check_rows_on(name) {
+            for row in all.checks.on(name) {
                 if self.has_check(state, part, row) {
-                    catalog.load_check(key.clone(), row.clone(), &mut strings);
+                    catalog.load_check(row.clone());
                 }
             }
         }

@@ -1,13 +1,12 @@
 //! Merges flags, config file and defaults, and checks them against each other.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use remora_cluster::ConfiguredRole;
 use remora_identity::Lifetimes;
-use remora_model::{NodeName, limits};
+use remora_model::{NodeName, SortedMap, limits};
 use remora_net::http::TlsFiles;
 use remora_raft::LogSizes;
 use remora_state::{LEVEL, Settings};
@@ -385,7 +384,7 @@ fn client_urls(section: &HttpSection, agent: IpAddr) -> Vec<String> {
 }
 
 /// Returns the metadata of this node, which includes its locality.
-fn node_meta(file: &File) -> Result<BTreeMap<String, String>, ConfigError> {
+fn node_meta(file: &File) -> Result<SortedMap<String>, ConfigError> {
     let mut meta = file.meta.clone();
     if let Some(locality) = &file.locality {
         locality.check().map_err(|message| ConfigError::setting("locality", message))?;

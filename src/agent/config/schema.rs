@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, de};
 use remora_cluster::ConfiguredRole;
 use remora_consul::RawLocality;
 use remora_lifecycle::Signal;
-use remora_model::NodeName;
+use remora_model::{NodeName, SortedMap};
 use remora_render::Format;
 
 use super::run::RunSection;
@@ -32,7 +32,7 @@ pub struct File {
     pub data_dir: Option<PathBuf>,
     pub datacenter: Option<String>,
     #[serde(deserialize_with = "given")]
-    pub meta: BTreeMap<String, String>,
+    pub meta: SortedMap<String>,
     /// Where the node runs. Its services run there too, unless they say otherwise.
     pub locality: Option<RawLocality>,
     pub role: Option<RoleSetting>,

@@ -7,7 +7,8 @@ use serde::Deserialize;
 
 use remora_consul::{Attributes, NamedPort, RawLocality};
 use remora_model::{
-    CheckDef, ServiceDef, TaggedAddress, Weights, catalog_limits, host_of, validate_service_name,
+    CheckDef, ServiceDef, SortedMap, TaggedAddress, Weights, catalog_limits, host_of,
+    validate_service_name,
 };
 
 use super::check::Check;
@@ -32,7 +33,7 @@ struct RawService {
     #[serde(default, deserialize_with = "texts")]
     tags: Vec<String>,
     #[serde(default, deserialize_with = "given")]
-    meta: BTreeMap<String, String>,
+    meta: SortedMap<String>,
     weights: Option<RawWeights>,
     #[serde(default, deserialize_with = "given")]
     enable_tag_override: bool,
@@ -120,7 +121,7 @@ fn address(address: &str) -> Result<&str, String> {
     }
 }
 
-fn meta(meta: &BTreeMap<String, String>) -> Result<(), String> {
+fn meta(meta: &SortedMap<String>) -> Result<(), String> {
     let named = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if let Some(key) = meta.keys().find(|key| key.is_empty() || !key.chars().all(named)) {
         return Err(format!("meta: {key:?} is not a valid key: use letters, digits, '-' or '_'"));

@@ -57,7 +57,7 @@ async fn a_command_comes_with_its_own_revision_through_every_agent() {
     let history = state.history().unwrap();
     for (key, revision) in reported {
         let did = history.from(revision).next().filter(|(at, _)| *at == revision);
-        let events = did.map(|(_, log)| log.events.as_slice()).unwrap_or_default();
+        let events = did.map(|(_, log)| &*log.events).unwrap_or_default();
         let took = events.iter().any(|event| event.key == key && event.row.is_none());
         assert!(took, "{key:?} did not go at {revision}, but there was {events:?}");
     }

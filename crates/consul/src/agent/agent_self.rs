@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use remora_cluster::{ClusterStatus, Consistency, RaftRole};
 use remora_go::duration;
-use remora_model::{CheckKind, Health, Role};
+use remora_model::{CheckKind, Health, Role, SortedMap};
 use remora_state::State;
 
 use super::is_registered;
@@ -35,7 +35,7 @@ struct AgentSelf<'a> {
     coord: Value,
     member: Option<MemberJson<'a>>,
     stats: Stats,
-    meta: BTreeMap<String, String>,
+    meta: SortedMap<String>,
     #[serde(rename = "xDS")]
     xds: Value,
 }

@@ -1,18 +1,17 @@
 //! Decodes registrations of services and checks.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use remora_model::{
-    CheckDef, CheckKind, Flaps, Health, ServiceDef, TaggedAddress, Target, Weights, catalog_limits,
-    limits,
+    CheckDef, CheckKind, Flaps, Health, ServiceDef, SortedMap, TaggedAddress, Target, Weights,
+    catalog_limits, limits,
 };
 
 use super::check_target::CheckRequest;
 use crate::attributes::Attributes;
-use crate::catalog::register::{port, tagged_address};
+use crate::catalog::register::{port, tagged_addresses};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::ConsulError;
 use crate::mesh_upstreams::{self, DroppedUpstream};
@@ -97,10 +96,7 @@ fn read_service(
     def.address = fields.string(&["Address"])?.into();
     def.port = port(fields)?;
     def.enable_tag_override = fields.boolean(&["EnableTagOverride"])?;
-    for (name, mut to) in fields.objects_by_name(&["TaggedAddresses"], "structs.ServiceAddress")? {
-        def.tagged_addresses.insert(name, tagged_address(&mut to)?);
-        to.finish()?;
-    }
+    def.tagged_addresses = tagged_addresses(fields)?;
     let weights = match fields.object(&["Weights"], "structs.Weights")? {
         None => None,
         Some(mut given) => {
@@ -120,7 +116,7 @@ fn read_service(
     Ok((def, weights, checks))
 }
 
-fn check_meta(meta: &BTreeMap<String, String>) -> Result<(), ConsulError> {
+fn check_meta(meta: &SortedMap<String>) -> Result<(), ConsulError> {
     let bad = |text: String| Err(ConsulError::bad(format!("Invalid Service Meta: {text}")));
     if meta.len() > limits::META_PAIRS {
         let most = limits::META_PAIRS;
@@ -180,8 +176,10 @@ fn fill_tagged(def: &mut ServiceDef) {
         Err(_) => return,
     };
     for name in names {
-        let own = TaggedAddress { address: def.address.to_string(), port: def.port };
-        def.tagged_addresses.entry(name.to_owned()).or_insert(own);
+        if !def.tagged_addresses.contains_key(name) {
+            let own = TaggedAddress { address: def.address.to_string(), port: def.port };
+            def.tagged_addresses.insert(name.to_owned(), own);
+        }
     }
 }
 

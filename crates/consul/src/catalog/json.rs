@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 
 use remora_go::duration;
 use remora_model::{
-    CheckDef, CheckKind, Health, Index, ServiceDef, Source, TaggedAddress, Weights,
+    CheckDef, CheckKind, Health, Index, ServiceDef, SortedMap, Source, TaggedAddress, Weights,
 };
 use remora_state::{CheckRow, InstanceRow, InstanceView, KeyRow, NodeRow, State};
 
@@ -49,7 +49,7 @@ pub struct NodeJson<'a> {
     node: &'a str,
     address: &'a str,
     datacenter: &'a str,
-    tagged_addresses: Option<&'a BTreeMap<String, String>>,
+    tagged_addresses: Option<&'a SortedMap<String>>,
     meta: Option<MetaJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     locality: Option<LocalityJson<'a>>,
@@ -88,7 +88,7 @@ pub struct AddressJson<'a> {
 
 type Addresses<'a> = BTreeMap<&'a str, AddressJson<'a>>;
 
-fn addresses(tagged: &BTreeMap<String, TaggedAddress>) -> Addresses<'_> {
+fn addresses(tagged: &SortedMap<TaggedAddress>) -> Addresses<'_> {
     tagged
         .iter()
         .map(|(name, to)| (name.as_str(), AddressJson { address: &to.address, port: to.port }))
@@ -239,7 +239,7 @@ struct NodePart<'a> {
     node: &'a str,
     address: &'a str,
     datacenter: &'a str,
-    tagged_addresses: Option<&'a BTreeMap<String, String>>,
+    tagged_addresses: Option<&'a SortedMap<String>>,
     node_meta: Option<MetaJson<'a>>,
 }
 

@@ -8,7 +8,8 @@ use http::StatusCode;
 use remora_health::truncate_note;
 use remora_model::catalog_limits::{self, LimitError};
 use remora_model::{
-    CheckDef, CheckKind, Folded, Health, ServiceDef, Source, TaggedAddress, Weights, limits,
+    CheckDef, CheckKind, Folded, Health, ServiceDef, SortedMap, Source, TaggedAddress, Weights,
+    limits,
 };
 use remora_state::{CatalogOp, NodeDef, State};
 
@@ -199,12 +200,7 @@ pub fn service(mut fields: Fields) -> Result<(ServiceDef, bool), DecodeError> {
     def.address = fields.string(&["Address"])?.into();
     def.port = port(&mut fields)?;
     def.enable_tag_override = fields.boolean(&["EnableTagOverride"])?;
-    for (name, mut fields) in
-        fields.objects_by_name(&["TaggedAddresses"], "structs.ServiceAddress")?
-    {
-        def.tagged_addresses.insert(name, tagged_address(&mut fields)?);
-        fields.finish()?;
-    }
+    def.tagged_addresses = tagged_addresses(&mut fields)?;
     if let Some(mut weights) = fields.object(&["Weights"], "structs.Weights")? {
         let share = |number: Option<i64>| number.unwrap_or_default().clamp(0, 65_535) as u16;
         let passing = share(weights.integer(&["Passing"])?);
@@ -228,8 +224,13 @@ pub fn port(fields: &mut Fields) -> Result<i32, DecodeError> {
     Ok(port.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32)
 }
 
-pub fn tagged_address(fields: &mut Fields) -> Result<TaggedAddress, DecodeError> {
-    Ok(TaggedAddress { address: fields.string(&["Address"])?, port: port(fields)? })
+pub fn tagged_addresses(fields: &mut Fields) -> Result<SortedMap<TaggedAddress>, DecodeError> {
+    let read = |(name, mut to): (String, Fields)| {
+        let tagged = TaggedAddress { address: to.string(&["Address"])?, port: port(&mut to)? };
+        to.finish().map(|()| (name, tagged))
+    };
+    let given = fields.objects_by_name(&["TaggedAddresses"], "structs.ServiceAddress")?;
+    given.into_iter().map(read).collect()
 }
 
 pub fn check(mut fields: Fields) -> Result<Check, DecodeError> {

@@ -11,7 +11,7 @@ use serde_json::{Map, Number, Value};
 
 use remora_go::base64::STANDARD;
 use remora_go::duration::{self, DurationError};
-use remora_model::{check_json_size, read_text};
+use remora_model::{SortedMap, check_json_size, read_text};
 
 /// An error in a body, with Go's text, or in a file, with a text for the person who wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -347,7 +347,7 @@ impl Fields {
         items.into_iter().map(|item| self.text(item, first(names))).collect::<Result<_>>().map(Some)
     }
 
-    pub fn map(&mut self, names: &[&str]) -> Result<BTreeMap<String, String>> {
+    pub fn map(&mut self, names: &[&str]) -> Result<SortedMap<String>> {
         let members = self.members_of(names, "map[string]string")?;
         let text = |(key, value)| Ok((key, self.text(value, first(names))?));
         members.into_iter().map(text).collect()

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use remora_cluster::{Cluster, ClusterStatus};
 use remora_go::duration;
-use remora_model::{Member, limits};
+use remora_model::{Member, SortedMap, limits};
 use remora_state::{Autopilot, Command, Outcome, State};
 
 use super::{id, servers};
@@ -221,7 +221,7 @@ struct ServerState<'a> {
     stable_since: &'a str,
     read_replica: bool,
     status: &'static str,
-    meta: BTreeMap<String, String>,
+    meta: SortedMap<String>,
     node_type: &'static str,
 }
 

@@ -1,6 +1,5 @@
 //! A cluster of one with an agent that can be restarted.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ pub(super) fn config(services: Vec<(ServiceDef, Vec<CheckDef>)>) -> Config {
         node_id: None,
         node: NodeName::new(NODE).unwrap(),
         address: "10.0.0.1".to_owned(),
-        meta: BTreeMap::new(),
+        meta: Default::default(),
         presence_ttl: Duration::from_secs(10),
         services,
         peer_port: 8300,

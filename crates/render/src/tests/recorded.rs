@@ -197,8 +197,8 @@ fn node_def(name: &str) -> NodeDef {
         agent: None,
         uuid: String::new(),
         address: "".into(),
-        tagged_addresses: BTreeMap::new(),
-        meta: BTreeMap::new(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
         presence_ttl: Duration::from_secs(10),
     }
 }

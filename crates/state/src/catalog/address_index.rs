@@ -1,21 +1,43 @@
 //! Index of nodes and instances by IP address, and of nodes by ID.
 
+use std::cmp::Ordering;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use remora_model::Folded;
+use remora_model::{Folded, Revision};
 
 use crate::State;
-use crate::rows::{InstanceKey, InstanceRow, NodeRow};
+use crate::rows::{InstanceRow, NodeRow};
+use crate::tree::{Item, Tree};
+
+/// An instance with its own address.
+#[derive(Clone)]
+struct AtAddress(IpAddr, Arc<InstanceRow>);
+
+impl AtAddress {
+    fn of(row: &Arc<InstanceRow>) -> Option<AtAddress> {
+        Some(AtAddress(row.def.address.parse().ok()?, row.clone()))
+    }
+
+    fn order(&self, other: &AtAddress) -> Ordering {
+        self.0.cmp(&other.0).then_with(|| self.1.key().cmp(&other.1.key()))
+    }
+}
+
+impl Item for AtAddress {
+    fn revision(&self) -> Revision {
+        self.1.modified.cast_signed()
+    }
+}
 
 /// An index of the catalog by address, so that lookups by address don't scan it.
 #[derive(Clone, Default)]
 pub struct AddressIndex {
     nodes: OrdSet<(IpAddr, Folded)>,
     /// Only instances with an address of their own.
-    instances: OrdSet<(IpAddr, InstanceKey)>,
+    instances: Tree<AtAddress>,
     /// The suffixes of node names after each dot, with the number of nodes that have them.
     parent_domains: OrdMap<Folded, u32>,
     /// The IDs and names of the nodes that have an ID.
@@ -64,15 +86,14 @@ impl AddressIndex {
     /// Updates the index when an instance's row is added, changed or removed.
     pub fn move_instance(
         &mut self,
-        key: &InstanceKey,
         old: Option<&Arc<InstanceRow>>,
         new: Option<&Arc<InstanceRow>>,
     ) {
-        let ip = |row: &Arc<InstanceRow>| row.def.address.parse::<IpAddr>().ok();
-        let (was, is) = (old.and_then(ip), new.and_then(ip));
-        if was != is {
-            was.and_then(|ip| self.instances.remove(&(ip, key.clone())));
-            is.and_then(|ip| self.instances.insert((ip, key.clone())));
+        if let Some(old) = old.and_then(AtAddress::of) {
+            self.instances.remove(|known| known.order(&old));
+        }
+        if let Some(new) = new.and_then(AtAddress::of) {
+            self.instances.insert(new, AtAddress::order);
         }
     }
 }
@@ -112,11 +133,9 @@ impl State {
 
     /// Returns the instances that have this address as their own, ordered by node and id.
     pub fn instances_at(&self, ip: IpAddr) -> impl Iterator<Item = &Arc<InstanceRow>> {
-        let first = (ip, InstanceKey::new(&Folded::new(""), ""));
-        let found = self.catalog.address_index.instances.range(first..);
-        found
-            .take_while(move |(at, _)| *at == ip)
-            .filter_map(|(_, key)| self.catalog.instances.get(key).map(|entry| &entry.row))
+        let index = &self.catalog.address_index.instances;
+        let ranks = index.rank(|known| known.0 < ip)..index.rank(|known| known.0 <= ip);
+        index.range(ranks).map(|AtAddress(_, row)| row)
     }
 
     /// Returns true if a node's name ends with a dot and this name: `b.c` is above the node

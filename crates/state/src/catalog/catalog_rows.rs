@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use remora_access::table_diff::changed;
 use remora_model::Folded;
 
 use super::Catalog;
@@ -23,13 +22,13 @@ impl State {
 
     /// Returns the ids of the node's instances that were added, changed or removed since `old`.
     pub fn instances_changed_since(&self, old: &CatalogRows, node: &Folded) -> Vec<Arc<str>> {
-        let keys = changed(&old.0.instances, &self.catalog.instances).map(|(key, _)| key);
-        keys.filter(|key| key.node == *node).map(|key| key.id.clone()).collect()
+        let keys = self.catalog.instances.changed_since(&old.0.instances);
+        keys.filter(|(on, _)| *on == node).map(|(_, id)| id.clone()).collect()
     }
 
     /// Returns the ids of the node's checks that were added, changed or removed since `old`.
     pub fn checks_changed_since(&self, old: &CatalogRows, node: &Folded) -> Vec<Arc<str>> {
-        let keys = changed(&old.0.checks, &self.catalog.checks).map(|(key, _)| key);
-        keys.filter(|key| key.node == *node).map(|key| key.id.clone()).collect()
+        let keys = self.catalog.checks.changed_since(&old.0.checks);
+        keys.filter(|(on, _)| *on == node).map(|(_, id)| id.clone()).collect()
     }
 }

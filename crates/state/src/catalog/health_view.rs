@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use remora_model::{Endpoint, Folded, Health, Index, Locality, fold, host_of};
 
-use super::{NodeEntry, ServiceEntry};
+use super::{InstanceEntry, NodeEntry, ServiceEntry};
 use crate::State;
-use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
+use crate::rows::{CheckRow, InstanceKey, InstanceRow, NodeRow};
 
 /// An instance with its node and all checks that affect its health.
 #[derive(Debug, Clone, Copy)]
@@ -76,8 +76,8 @@ impl State {
     /// Returns all instances of a service regardless of their health, ordered by node and id.
     pub fn instances<'a>(&'a self, service: &str) -> impl Iterator<Item = InstanceView<'a>> {
         let entry = self.service_entry(service);
-        let keys = entry.into_iter().flat_map(|entry| entry.instances.iter());
-        keys.filter_map(|key| self.instance_view(key))
+        let instances = entry.into_iter().flat_map(|entry| entry.instances.iter());
+        instances.filter_map(|instance| self.view_of_instance(instance))
     }
 
     /// Returns the instances that may receive traffic: all that aren't critical.
@@ -93,8 +93,11 @@ impl State {
 
     /// Returns the instance with its node and all checks that affect its health.
     pub fn instance_view(&self, key: &InstanceKey) -> Option<InstanceView<'_>> {
-        let instance = self.catalog.instances.get(key)?;
-        let node = self.catalog.nodes.get(&key.node)?;
+        self.view_of_instance(self.catalog.instances.get(&key.node, &key.id)?)
+    }
+
+    fn view_of_instance<'a>(&'a self, instance: &'a InstanceEntry) -> Option<InstanceView<'a>> {
+        let node = self.catalog.nodes.get(&instance.row.node)?;
         Some(InstanceView {
             instance: &instance.row,
             node: &node.row,
@@ -109,7 +112,7 @@ impl State {
         if id.is_empty() {
             return self.catalog.nodes.get(node).map_or(&[], |entry| &entry.checks);
         }
-        let entry = self.catalog.instances.get(&InstanceKey::new(node, id));
+        let entry = self.catalog.instances.get(node, id);
         entry.map_or(&[], |entry| &entry.checks)
     }
 
@@ -140,7 +143,7 @@ impl State {
         let mut services = Vec::new();
         let all = self.catalog.services.iter();
         for (folded, entry) in all.filter(|(name, _)| self.holds_service(name.as_str())) {
-            let first = entry.instances.get_min().and_then(|key| self.catalog.instances.get(key));
+            let first = entry.instances.iter().next();
             let name = first.map_or_else(|| folded.as_str().into(), |it| it.row.def.name.clone());
             services.push((name, self.catalog.summaries.tags_of(folded)));
         }
@@ -164,33 +167,33 @@ impl State {
 
     /// Returns the node's instances, ordered by id.
     pub fn instances_on_node(&self, node: &Folded) -> impl Iterator<Item = &Arc<InstanceRow>> {
-        self.catalog.instance_rows_on(node).map(|(_, row)| row)
+        self.catalog.instances.on(node).map(|entry| &entry.row)
     }
 
     /// Returns all checks on the node, its own and its instances', ordered by id.
     pub fn checks_on_node(&self, node: &Folded) -> impl Iterator<Item = &Arc<CheckRow>> {
-        self.catalog.check_rows_on(node).map(|(_, row)| row)
+        self.catalog.checks.on(node)
     }
 
     /// Returns instance `id` on `node`.
     pub fn instance(&self, node: &Folded, id: &str) -> Option<&Arc<InstanceRow>> {
-        self.catalog.instances.get(&InstanceKey::new(node, id)).map(|entry| &entry.row)
+        self.catalog.instances.get(node, id).map(|entry| &entry.row)
     }
 
     /// Returns check `id` on `node`.
     pub fn check(&self, node: &Folded, id: &str) -> Option<&Arc<CheckRow>> {
-        self.catalog.checks.get(&CheckKey::new(node, id))
+        self.catalog.checks.get(node, id)
     }
 
     /// Returns all checks, ordered by node and id.
     pub fn checks(&self) -> impl Iterator<Item = &Arc<CheckRow>> {
-        self.catalog.checks.values()
+        self.catalog.checks.iter()
     }
 
     /// Returns the checks with this status, ordered by node and id.
     pub fn checks_with_status(&self, status: Health) -> Vec<&Arc<CheckRow>> {
         match self.catalog.summaries.checks_with(status) {
-            Some(keys) => keys.iter().filter_map(|key| self.catalog.checks.get(key)).collect(),
+            Some(keys) => keys.iter().filter_map(|key| self.check(&key.node, &key.id)).collect(),
             None => self.checks().filter(|row| row.status == status).collect(),
         }
     }

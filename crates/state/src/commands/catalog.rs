@@ -79,8 +79,7 @@ fn put_instance(
         return Err(CommandRejected::NoNode(node.clone()));
     }
     state.check_service_on(node, &def.name)?;
-    let key = InstanceKey::new(node, &def.id);
-    let old = state.catalog.instances.get(&key).map(|entry| entry.row.clone());
+    let old = state.instance(node, &def.id).cloned();
     if old.as_ref().is_some_and(|old| old.def == *def && old.source == source) {
         return Ok(());
     }
@@ -90,7 +89,9 @@ fn put_instance(
     }
     let create = old.map_or(index, |old| old.create);
     let (node, def) = (node.clone(), def.clone());
-    let row = InstanceRow { node, def, source, create, modified: index };
+    let mut row = InstanceRow { node, def, source, create, modified: index };
+    change_set.state().catalog.share_instance_strings(&mut row);
+    let key = InstanceKey { node: row.node.clone(), id: row.def.id.clone() };
     change_set.push(Change::Instance(key, Some(Arc::new(row))));
     Ok(())
 }
@@ -109,13 +110,12 @@ fn put_check(
         return Err(CommandRejected::NoNode(node.clone()));
     }
     if let Some(id) = &def.service_id
-        && !state.catalog.instances.contains_key(&InstanceKey::new(node, id))
+        && state.instance(node, id).is_none()
     {
         let (node, id, check) = (node.clone(), id.clone(), def.id.clone());
         return Err(CommandRejected::NoInstanceForCheck { node, id, check });
     }
-    let key = CheckKey::new(node, &def.id);
-    let old = state.catalog.checks.get(&key).cloned();
+    let old = state.check(node, &def.id).cloned();
     let same = old.as_ref().is_some_and(|old| {
         old.def == *def && old.status == status && old.output == output && old.source == source
     });
@@ -124,7 +124,9 @@ fn put_check(
     }
     let create = old.map_or(index, |old| old.create);
     let (node, def, output) = (node.clone(), def.clone(), output.to_owned());
-    let row = CheckRow { node, def, status, output, source, create, modified: index };
+    let mut row = CheckRow { node, def, status, output, source, create, modified: index };
+    state.catalog.share_check_strings(&mut row);
+    let key = CheckKey { node: row.node.clone(), id: row.def.id.clone() };
     change_set.push(Change::Check(key, Some(Arc::new(row))));
     Ok(())
 }
@@ -138,7 +140,7 @@ fn report(
 ) {
     let index = change_set.index();
     let key = CheckKey::new(node, check);
-    let Some(old) = change_set.state().catalog.checks.get(&key).cloned() else { return };
+    let Some(old) = change_set.state().check(node, check).cloned() else { return };
     if old.status == status && old.output == output {
         return;
     }
@@ -167,7 +169,7 @@ pub(super) fn remove_node(change_set: &mut ChangeSet<'_>, node: &Folded) {
 pub(super) fn remove_instance(change_set: &mut ChangeSet<'_>, node: &Folded, id: &str) {
     let key = InstanceKey::new(node, id);
     let state = change_set.state();
-    if !state.catalog.instances.contains_key(&key) {
+    if state.instance(node, id).is_none() {
         return;
     }
     let checks: Vec<CheckKey> =
@@ -180,7 +182,7 @@ pub(super) fn remove_instance(change_set: &mut ChangeSet<'_>, node: &Folded, id:
 
 pub(super) fn remove_check(change_set: &mut ChangeSet<'_>, node: &Folded, id: &str) {
     let key = CheckKey::new(node, id);
-    if change_set.state().catalog.checks.contains_key(&key) {
+    if change_set.state().check(node, id).is_some() {
         change_set.push(Change::Check(key, None));
     }
 }

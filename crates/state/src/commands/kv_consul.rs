@@ -10,7 +10,7 @@ use super::change_set::ChangeSet;
 use super::kv_etcd::{Content, valid, written};
 use crate::change::Change;
 use crate::command::{CommandRejected, KvCommand, Outcome};
-use crate::rows::{Key, KeyRow, Lock};
+use crate::rows::{Key, KeyRow, Lock, unshared};
 
 /// Why an operation on a key has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,7 +148,7 @@ pub(super) fn delete_tree(change_set: &mut ChangeSet<'_>, prefix: &[u8]) {
 
 /// Returns the content of a write by Consul's API, which attaches no lease.
 fn content(value: &Bytes, flags: u64, lock: Option<Arc<Lock>>) -> Content {
-    Content { value: value.clone(), lease: LeaseId::NONE, flags, lock }
+    Content { value: unshared(value), lease: LeaseId::NONE, flags, lock }
 }
 
 /// Writes the row, unless it is unchanged: that doesn't count as a write.

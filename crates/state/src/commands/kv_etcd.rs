@@ -10,7 +10,7 @@ use super::change_set::ChangeSet;
 use crate::State;
 use crate::change::Change;
 use crate::command::{CommandRejected, DeleteRange, Outcome, Put};
-use crate::rows::{Key, KeyRow, Lock};
+use crate::rows::{Key, KeyRow, Lock, unshared};
 
 pub(super) fn valid(key: &Key) -> Result<(), CommandRejected> {
     match key.len() {
@@ -65,7 +65,7 @@ pub(super) fn put(change_set: &mut ChangeSet<'_>, put: &Put) -> Result<Outcome, 
     };
     let value = match &old {
         Some(old) if put.ignore_value => old.value.clone(),
-        _ => put.value.clone(),
+        _ => unshared(&put.value),
     };
     // etcd's clients don't know flags and locks, so their puts keep them.
     let flags = old.as_ref().map_or(0, |old| old.flags);

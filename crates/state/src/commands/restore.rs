@@ -108,7 +108,7 @@ fn keys(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
         change_set.push(Change::Lease(*id, Some(lease.clone())));
     }
     let is_lock = |key: &Key| base.keys.get(key).is_some_and(|row| stays(row.lease));
-    for key in base.keys.keys().filter(|key| !backup.keys.contains_key(*key) && !is_lock(key)) {
+    for key in base.keys.keys().filter(|key| !backup.keys.contains_key(key) && !is_lock(key)) {
         change_set.push(Change::Key(key.clone(), None));
     }
     for (key, row) in backup.keys.iter().filter(|(key, _)| !is_lock(key)) {
@@ -210,13 +210,13 @@ fn catalog(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
         }
         let theirs = |source: Source| !alive || source == Source::Catalog;
         for key in backup.catalog.instances_on(name) {
-            let row = backup.catalog.instances.get(&key).map(|entry| entry.row.clone());
+            let row = backup.instance(name, &key.id).cloned();
             if row.as_ref().is_some_and(|row| theirs(row.source)) {
                 change_set.push(Change::Instance(key, row));
             }
         }
         for key in backup.catalog.checks_on(name) {
-            let row = backup.catalog.checks.get(&key).cloned();
+            let row = backup.check(name, &key.id).cloned();
             if row.as_ref().is_some_and(|row| theirs(row.source)) {
                 change_set.push(Change::Check(key, row));
             }

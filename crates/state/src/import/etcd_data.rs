@@ -13,6 +13,7 @@ use remora_access::{
 };
 use remora_model::{KeyRange, LeaseId, Revision, limits};
 
+use crate::mvcc::key_table::KeyVersion;
 use crate::rows::{Key, KeyRow, LeaseRow};
 use crate::{SnapshotScope, State};
 
@@ -100,7 +101,7 @@ impl EtcdData {
         state.revision = self.revision.max(1);
         for EtcdKey { key, value, create, modified, version, lease } in self.keys {
             let row = KeyRow { value, create, modified, version, lease, flags: 0, lock: None };
-            state.keys.insert(key, Arc::new(row));
+            state.keys.insert(KeyVersion::of(key, Arc::new(row)));
         }
         for EtcdLease { id, ttl } in self.leases {
             let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0));

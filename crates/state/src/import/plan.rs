@@ -99,7 +99,7 @@ fn repeated(base: &State, source: &State, last: &ImportRecord) -> ImportSummary 
 
 /// Returns the cluster's own keys, which stay.
 fn plan_keys(plan: &mut Plan, base: &State, source: &State, last: &ImportRecord) -> BTreeSet<Key> {
-    for (key, row) in &source.keys {
+    for (key, row) in source.keys.iter() {
         let old = base.key(key);
         // As with a put, Consul's flags and lock stay: the holder would not notice their loss.
         let flags = old.map_or(0, |old| old.flags);
@@ -113,7 +113,7 @@ fn plan_keys(plan: &mut Plan, base: &State, source: &State, last: &ImportRecord)
         }
     }
     let mut own_keys = BTreeSet::new();
-    for (key, row) in base.keys.iter().filter(|(key, _)| !source.keys.contains_key(*key)) {
+    for (key, row) in base.keys.iter().filter(|(key, _)| !source.keys.contains_key(key)) {
         if last.has_key(key, row) {
             plan.summary.count(Table::Keys, key, Action::Delete);
             plan.rows.push(Change::Key(key.clone(), None));

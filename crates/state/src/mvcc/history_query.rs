@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use remora_model::{KeyRange, Revision, limits};
 
 use super::history::{History, KeyEvent};
+use super::key_table::KeyVersion;
 use super::quota_usage;
 use super::range::RangeError;
 use crate::State;
@@ -94,10 +95,15 @@ struct PageBuilder<'a> {
 }
 
 impl PageBuilder<'_> {
-    fn add(&mut self, revision: Revision, event: &KeyEvent, prev: Option<&Arc<KeyRow>>) {
-        let past = HistoryEvent { revision, event: event.clone(), prev: prev.cloned() };
+    fn add(&mut self, revision: Revision, event: KeyEvent, prev: Option<&Arc<KeyRow>>) {
+        let past = HistoryEvent { revision, event, prev: prev.cloned() };
         self.weight += past.weight();
         self.events.push(past);
+    }
+
+    fn add_version(&mut self, history: &History, KeyVersion { key, revision, row }: &KeyVersion) {
+        let prev = if self.query.prev { history.before(key, *revision) } else { None };
+        self.add(*revision, KeyEvent { key: key.clone(), row: row.clone() }, prev);
     }
 
     /// Advances `next`, and returns true if the page ends after this revision.
@@ -134,8 +140,7 @@ impl State {
                 history.from(query.from).take(PAGE_REVISIONS).any(|(revision, log)| {
                     for event in log.events.iter().filter(|event| query.range.contains(&event.key))
                     {
-                        let prev = history.before(&event.key, revision).filter(|_| query.prev);
-                        page.add(revision, event, prev);
+                        page.add_version(history, event);
                     }
                     page.is_done(revision)
                 })
@@ -145,7 +150,7 @@ impl State {
                 for HistoryEvent { event, prev, .. } in events {
                     if query.range.contains(&event.key) {
                         let known = query.prev && revision > compacted;
-                        page.add(revision, event, prev.as_ref().filter(|_| known));
+                        page.add(revision, event.clone(), prev.as_ref().filter(|_| known));
                     }
                 }
                 page.is_done(revision)
@@ -210,14 +215,13 @@ impl State {
         let (revision, current) = (query.from, self.revision);
         let mut part = PageBuilder { query, events: Vec::new(), weight: 0, next: revision };
         let log = history.from(revision).next().filter(|(at, _)| *at == revision);
-        let events = log.iter().flat_map(|(_, log)| &log.events);
+        let events = log.iter().flat_map(|(_, log)| log.events.iter());
         for event in events.filter(|event| query.range.contains(&event.key)).skip(told) {
             if part.weight > PAGE_BYTES {
                 let page = EventsPage { events: part.events, next: revision, current };
                 return Ok(HistoryPage::Part(page));
             }
-            let prev = history.before(&event.key, revision).filter(|_| query.prev);
-            part.add(revision, event, prev);
+            part.add_version(history, event);
         }
         Ok(HistoryPage::Events(EventsPage { events: part.events, next: revision + 1, current }))
     }

@@ -141,7 +141,7 @@ impl History {
             if freed >= bytes || seen >= most {
                 break;
             }
-            for event in &log.events {
+            for event in log.events.iter() {
                 let before = self.at(&event.key, revision - 1);
                 freed += before.map_or(0, |row| version(&event.key, Some(row)));
                 if event.row.is_none() {

@@ -1,6 +1,5 @@
 //! Range queries.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -109,13 +108,7 @@ impl State {
         &'a self,
         range: &'a KeyRange,
     ) -> impl Iterator<Item = (&'a Key, &'a Arc<KeyRow>)> {
-        let bounds = if range.is_empty() {
-            // The map panics on a range that ends before it starts.
-            (Bound::Included(&b""[..]), Bound::Excluded(&b""[..]))
-        } else {
-            range.bounds()
-        };
-        self.keys.range::<_, [u8]>(bounds)
+        self.keys.range(range.bounds())
     }
 
     /// Returns the current keys that start with `prefix`, in order. An empty prefix matches all
@@ -124,9 +117,7 @@ impl State {
         &'a self,
         prefix: &'a [u8],
     ) -> impl Iterator<Item = (&'a Key, &'a Arc<KeyRow>)> {
-        self.keys
-            .range::<_, [u8]>((Bound::Included(prefix), Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(prefix))
+        self.keys.range(KeyRange::prefix(&Key::copy_from_slice(prefix)).bounds())
     }
 
     /// Returns the index of a blocking query on one key: the revision of its last write, or else of
@@ -147,31 +138,8 @@ impl State {
 
     /// Returns the revision of the newest write or known deletion under a prefix.
     fn last_under(&self, prefix: &[u8]) -> Option<Revision> {
-        let written = self.keys_with_prefix(prefix).map(|(_, row)| row.modified).max();
-        written.max(self.last_deleted(prefix, written))
-    }
-
-    /// Returns the revision of the newest known deletion under a prefix, or `None` if there is none
-    /// after `written`. Scans the newest deletions of all keys and the deletions under the prefix
-    /// in turns. The first scan ends soon if most deletions are under the prefix, the second if
-    /// most are elsewhere.
-    fn last_deleted(&self, prefix: &[u8], written: Option<Revision>) -> Option<Revision> {
-        let mut latest = self.deletions.iter().rev();
-        let mut under = self
-            .tombstones
-            .range::<_, [u8]>((Bound::Included(prefix), Bound::Unbounded))
-            .take_while(|(key, _)| key.starts_with(prefix));
-        let mut newest = None;
-        loop {
-            let (revision, key) = latest.next().filter(|(at, _)| Some(*at) > written)?;
-            if key.starts_with(prefix) {
-                return Some(*revision);
-            }
-            match under.next() {
-                Some((_, tombstone)) => newest = newest.max(Some(tombstone.revision)),
-                None => return newest,
-            }
-        }
+        let range = KeyRange::prefix(&Key::copy_from_slice(prefix));
+        self.keys.newest(range.bounds()).max(self.tombstones.newest(range.bounds()))
     }
 
     /// Returns the revision of the key's last known change. For an absent key without a tombstone
@@ -218,7 +186,7 @@ impl State {
         }
         if query.revision <= 0 || query.revision == current {
             if query.count_only {
-                let count = self.keys_in(&query.range).count() as u64;
+                let count = self.keys.count(query.range.bounds()) as u64;
                 return Ok(RangeResult { count, ..RangeResult::default() });
             }
             let rows = self.keys_in(&query.range).map(|(k, r)| (k.clone(), r.clone()));

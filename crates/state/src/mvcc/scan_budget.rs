@@ -5,6 +5,7 @@
 
 use remora_model::limits;
 
+use super::key_table::KeyVersion;
 use super::range::{RangeQuery, SortBy};
 use crate::State;
 use crate::command::CommandRejected;
@@ -46,8 +47,9 @@ impl ScanBudget {
             return rows.try_for_each(|(key, row)| self.take(key, compared(row.value.len())));
         };
         // A read of the past examines every version, and there may be far more of them than keys.
-        self.max = self.max.max(allowed(history.versions.len(), history.size()));
-        history.versions_in(&query.range).try_for_each(|((key, _), row)| {
+        self.max = self.max.max(allowed(history.versions().len(), history.size()));
+        history.versions_in(&query.range).try_for_each(|version| {
+            let KeyVersion { key, row, .. } = &**version;
             self.take(key, compared(row.as_ref().map_or(0, |row| row.value.len())))
         })
     }

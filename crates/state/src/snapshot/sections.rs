@@ -10,15 +10,15 @@ use remora_model::{AclId, ClusterTime, Folded, Index, LeaseId, Member, NodeId, R
 
 use super::format::{SectionWriter, SnapshotError, SnapshotScope};
 use super::head::Head;
-use super::load_catalog::StringInterner;
 use super::restore_staging::{Piece, Staging};
 use crate::State;
 use crate::alarms::{Alarm, RaisedBy};
 use crate::autopilot::AutopilotRow;
+use crate::catalog::row_table::OnNode;
 use crate::catalog::user_events::EventDef;
 use crate::import::record::ImportRecord;
-use crate::mvcc::history::{History, KeyEvent};
-use crate::mvcc::quota_usage;
+use crate::mvcc::history::History;
+use crate::mvcc::key_table::KeyVersion;
 use crate::mvcc::recent_revisions::RecentRevisions;
 use crate::names::{NameChange, ServiceNames};
 use crate::prepared_query::QueryRow;
@@ -103,8 +103,8 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
     let catalog = &state.catalog;
     catalog.nodes.iter().try_for_each(|(name, node)| out.row(NODES, &(name, &node.row)))?;
     let mut instances = catalog.instances.iter();
-    instances.try_for_each(|(key, instance)| out.row(INSTANCES, &(key, &instance.row)))?;
-    catalog.checks.iter().try_for_each(|row| out.row(CHECKS, &row))?;
+    instances.try_for_each(|instance| out.row(INSTANCES, &(instance.key(), &instance.row)))?;
+    catalog.checks.iter().try_for_each(|row| out.row(CHECKS, &(row.key(), row)))?;
     // A view has the servers' indexes only for the nodes and services that it holds completely.
     let mut nodes = catalog.nodes.iter().filter(|_| state.holds_catalog());
     nodes.try_for_each(|(name, node)| out.row(NODE_INDEXES, &(name, node.indexes())))?;
@@ -165,12 +165,12 @@ fn write_history<E, S: FnMut(&[u8]) -> Result<(), E>>(
     history: &History,
     out: &mut SectionWriter<S>,
 ) -> Result<(), E> {
-    let version = |key: &Key, revision, row: &Option<Arc<KeyRow>>| match row {
+    let stored = |KeyVersion { key, revision, row }: &KeyVersion| match row {
         None => Version::Deleted,
-        Some(row) => match state.keys.get(key) {
-            Some(current) if current.modified == revision => Version::Current,
-            _ => Version::Past(row.clone()),
-        },
+        Some(_) if state.keys.entry(key).is_some_and(|current| current.revision == *revision) => {
+            Version::Current
+        }
+        Some(row) => Version::Past(row.clone()),
     };
     out.row(HISTORY, &(history.compacted, history.compacted_before))?;
     if let Some(Staging { id, at, pieces, .. }) = &state.staging {
@@ -179,14 +179,12 @@ fn write_history<E, S: FnMut(&[u8]) -> Result<(), E>>(
             out.row(STAGED, &piece)?;
         }
     }
-    for ((key, at), row) in &history.versions {
-        if *at <= history.compacted {
-            out.row(KEPT, &(key, at, version(key, *at, row)))?;
-        }
+    for version in history.versions().filter(|version| version.revision <= history.compacted) {
+        out.row(KEPT, &(&version.key, version.revision, stored(version)))?;
     }
-    for (revision, log) in &history.log {
-        for KeyEvent { key, row } in &log.events {
-            out.row(PAST, &(revision, log.at, key, version(key, *revision, row)))?;
+    for (revision, log) in history.from(Revision::MIN) {
+        for version in log.events.iter() {
+            out.row(PAST, &(revision, log.at, &version.key, stored(version)))?;
         }
     }
     Ok(())
@@ -205,8 +203,7 @@ pub struct Tables {
     head: Option<Head>,
     history: Option<History>,
     /// The revision whose events are being read.
-    past: Option<(Revision, ClusterTime, Vec<KeyEvent>)>,
-    strings: StringInterner,
+    past: Option<(Revision, ClusterTime, Vec<Arc<KeyVersion>>)>,
     import: Option<ImportRecord>,
 }
 
@@ -224,14 +221,9 @@ impl Tables {
                 state.lost.insert(id, row);
                 state.index_agent(id);
             }),
-            KEYS => each(rows, |(key, row): (Key, Arc<KeyRow>)| {
-                if !row.lease.is_none() {
-                    state.lease_keys.entry(row.lease).or_default().insert(key.clone());
-                }
-                state.sessions.move_lock(&key, None, row.holder());
-                state.keys_size += quota_usage::version(&key, Some(&row));
-                state.keys.insert(key, row);
-            }),
+            KEYS => {
+                each(rows, |(key, row): (Key, Arc<KeyRow>)| _ = state.put_key(&key, Some(&row)))
+            }
             TOMBSTONES => each(rows, |(key, row): (Key, Tombstone)| state.add_tombstone(&key, row)),
             LEASES => each(rows, |(id, row): (LeaseId, LeaseRow)| {
                 state.leases.insert(id, row);
@@ -239,11 +231,11 @@ impl Tables {
             NODES => each(rows, |(name, row): (Folded, Arc<NodeRow>)| {
                 state.catalog.load_node(name, row);
             }),
-            INSTANCES => each(rows, |(key, row): (InstanceKey, Arc<InstanceRow>)| {
-                state.catalog.load_instance(key, row, &mut self.strings);
+            INSTANCES => each(rows, |(_, row): (InstanceKey, Arc<InstanceRow>)| {
+                state.catalog.load_instance(row);
             }),
-            CHECKS => each(rows, |(key, row): (CheckKey, Arc<CheckRow>)| {
-                state.catalog.load_check(key, row, &mut self.strings);
+            CHECKS => each(rows, |(_, row): (CheckKey, Arc<CheckRow>)| {
+                state.catalog.load_check(row);
             }),
             NODE_INDEXES => each(rows, |(name, indexes): (Folded, [Index; 2])| {
                 state.catalog.load_node_indexes(&name, indexes);
@@ -318,30 +310,34 @@ impl Tables {
             return Err(RowError::Malformed("it comes before the history's header".to_owned()));
         };
         let (keys, past) = (&self.state.keys, &mut self.past);
-        let row = |key: &Key, revision, version| match version {
-            Version::Deleted => Ok(None),
-            Version::Past(row) => Ok(Some(row)),
-            Version::Current => {
-                let row = keys.get(key).filter(|row| row.modified == revision);
-                row.map(|row| Some(row.clone())).ok_or(RowError::DanglingRow(revision))
-            }
+        let load = |key: Key, revision, version| {
+            let current = keys.entry(&key);
+            let row = match version {
+                Version::Deleted => None,
+                Version::Past(row) => Some(row),
+                Version::Current => {
+                    let current = current.filter(|current| current.revision == revision);
+                    return current.cloned().ok_or(RowError::DanglingRow(revision));
+                }
+            };
+            let key = current.map_or(key, |current| current.key.clone());
+            Ok(Arc::new(KeyVersion { key, revision, row }))
         };
         match kind {
             KEPT => try_each(rows, |(key, revision, version): (Key, Revision, Version)| {
-                let row = row(&key, revision, version)?;
-                history.keep(key, revision, row);
+                history.keep(load(key, revision, version)?);
                 Ok(())
             }),
             PAST => try_each(rows, |event: (Revision, ClusterTime, Key, Version)| {
                 let (revision, at, key, version) = event;
-                let event = KeyEvent { row: row(&key, revision, version)?, key };
+                let version = load(key, revision, version)?;
                 match past {
-                    Some((open, _, events)) if *open == revision => events.push(event),
+                    Some((open, _, versions)) if *open == revision => versions.push(version),
                     _ => {
-                        if let Some((revision, at, events)) = past.take() {
-                            history.push(revision, at, events);
+                        if let Some((_, at, versions)) = past.take() {
+                            history.push(at, &versions);
                         }
-                        *past = Some((revision, at, vec![event]));
+                        *past = Some((revision, at, vec![version]));
                     }
                 }
                 Ok(())
@@ -353,8 +349,8 @@ impl Tables {
     pub fn finish(self, part: SnapshotScope) -> Result<State, SnapshotError> {
         let Tables { mut state, head, mut history, past, import, .. } = self;
         head.ok_or(SnapshotError::Missing("shared"))?.apply_to(&mut state);
-        if let (Some(history), Some((revision, at, events))) = (&mut history, past) {
-            history.push(revision, at, events);
+        if let (Some(history), Some((_, at, versions))) = (&mut history, past) {
+            history.push(at, &versions);
         }
         state.history = history;
         state.import = import.map(Arc::new);

@@ -67,7 +67,7 @@ proptest! {
             }).collect();
             prop_assert_eq!(&events, &model.keys.since(floor as u64), "watches see every event");
             let needed = model.keys.all_at(floor as u64).len() + events.len();
-            prop_assert_eq!(history.versions.len(), needed, "no unreachable version is kept");
+            prop_assert_eq!(history.versions().len(), needed, "no unreachable version is kept");
         }
     }
 }

@@ -22,9 +22,9 @@ fn recount(state: &State) -> (u64, u64) {
     let weight = |key: &Bytes, value: usize| VERSION + (key.len() + value) as u64;
     let leases = state.leases().count() as u64 * LEASE;
     let keys: u64 = state.keys.iter().map(|(key, row)| weight(key, row.value.len())).sum();
-    let versions = state.history.iter().flat_map(|history| &history.versions);
+    let versions = state.history.iter().flat_map(|history| history.versions());
     let versions: u64 = versions
-        .map(|((key, _), row)| weight(key, row.as_ref().map_or(0, |row| row.value.len())))
+        .map(|version| weight(&version.key, version.row.as_ref().map_or(0, |row| row.value.len())))
         .sum();
     (leases + keys, leases + versions.max(keys))
 }

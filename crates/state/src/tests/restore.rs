@@ -95,10 +95,9 @@ fn content_with(state: &State, keys: Vec<(Key, KeyRow)>) -> String {
     };
     let nodes = state.catalog.nodes.iter().filter(|(name, _)| external(name));
     let nodes: Vec<_> = nodes.map(|(name, node)| (name, &node.row)).collect();
-    let instances = state.catalog.instances.iter().filter(|(key, _)| external(&key.node));
-    let instances: Vec<_> = instances.map(|(key, entry)| (key, &entry.row)).collect();
-    let checks: Vec<_> =
-        state.catalog.checks.iter().filter(|(key, _)| external(&key.node)).collect();
+    let instances = state.catalog.instances.iter().filter(|entry| external(&entry.row.node));
+    let instances: Vec<_> = instances.map(|entry| &entry.row).collect();
+    let checks: Vec<_> = state.catalog.checks.iter().filter(|row| external(&row.node)).collect();
     format!("{keys:?}\n{leases:?}\n{nodes:?}\n{instances:?}\n{checks:?}")
 }
 
@@ -344,8 +343,8 @@ fn a_restore_keeps_members_services_and_skips_nodes_of_unknown_agents() {
     assert!(matches!(restore(&mut store, &backup(&saved.state), 4096), Outcome::Restored { .. }));
     let nodes: Vec<_> = store.state.catalog.nodes.keys().map(|name| name.to_string()).collect();
     assert_eq!(nodes, ["ext", "n1"]);
-    let instances = store.state.catalog.instances.keys();
-    let instances: Vec<_> = instances.map(|key| format!("{}/{}", key.node, key.id)).collect();
+    let instances = store.state.catalog.instances.iter().map(|entry| &entry.row);
+    let instances: Vec<_> = instances.map(|row| format!("{}/{}", row.node, row.def.id)).collect();
     assert_eq!(instances, ["ext/db", "n1/new", "n1/noted"]);
     assert_eq!(store.state.checks().count(), 0, "what was added to them by catalog");
 }

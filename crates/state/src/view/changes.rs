@@ -112,7 +112,7 @@ impl View {
         }
         for key in &node.checks {
             let check = sides.map(|(state, part)| {
-                state.catalog.checks.get(key).filter(|row| self.has_check(state, part, row))
+                state.check(name, &key.id).filter(|row| self.has_check(state, part, row))
             });
             rows.extend(differing(check).map(|row| Change::Check(key.clone(), row)));
         }

@@ -52,11 +52,13 @@ impl<'a> StateDiff<'a> {
                 [was.nodes.get(name), entry].map(|node| node.map(|node| (&node.row, &node.checks)));
             nodes.entry(name.clone()).or_default().itself |= before != now;
         }
-        for (key, _) in changed(&was.instances, &is.instances) {
-            nodes.entry(key.node.clone()).or_default().instances.insert(key.clone());
+        for (node, id) in is.instances.changed_since(&was.instances) {
+            let key = InstanceKey { node: node.clone(), id: id.clone() };
+            nodes.entry(node.clone()).or_default().instances.insert(key);
         }
-        for (key, _) in changed(&was.checks, &is.checks) {
-            nodes.entry(key.node.clone()).or_default().checks.insert(key.clone());
+        for (node, id) in is.checks.changed_since(&was.checks) {
+            let key = CheckKey { node: node.clone(), id: id.clone() };
+            nodes.entry(node.clone()).or_default().checks.insert(key);
         }
         for (id, row) in changed(&old.sessions.rows, &new.sessions.rows) {
             for row in old.session(*id).into_iter().chain(row) {

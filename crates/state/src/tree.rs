@@ -1,0 +1,431 @@
+//! A persistent B-tree that knows the size and the newest revision of each subtree.
+//!
+//! With these two numbers, counting the keys of a range and finding its last change don't visit the
+//! range. imbl's maps offer neither, and allocate their nodes at full size.
+//!
+//! The tree has no key type. Callers pass the order with each call, so an item can be a single
+//! pointer, and several tables can share it. An item's *rank* is its position in that order.
+
+mod differences;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use remora_model::Revision;
+
+/// The maximum number of items or children in a node. A write to a shared tree copies one node per
+/// level, at the cost of a reference count per entry. Narrower nodes would take more memory.
+const MAX_WIDTH: usize = if cfg!(test) { 8 } else { 24 };
+/// A node other than the root is merged with a neighbor below this width.
+const MIN_WIDTH: usize = MAX_WIDTH / 4;
+
+/// An item of a [`Tree`]. Clones must be cheap.
+pub trait Item: Clone {
+    /// Returns the revision that wrote the item, or the index for a row of the catalog.
+    fn revision(&self) -> Revision;
+}
+
+/// A sorted sequence. A clone is O(1), and shares all nodes until one side changes them.
+#[derive(Clone)]
+pub struct Tree<T> {
+    root: Option<Subtree<T>>,
+}
+
+/// A node that isn't empty, with the summary that its parent searches.
+#[derive(Clone)]
+struct Subtree<T> {
+    /// Always an item that is still there, so that the tree keeps no removed value in memory.
+    first: T,
+    len: usize,
+    newest: Revision,
+    node: Arc<Node<T>>,
+}
+
+#[derive(Clone)]
+enum Node<T> {
+    Leaf(Vec<T>),
+    Branch(Vec<Subtree<T>>),
+}
+
+impl<T> Default for Tree<T> {
+    fn default() -> Tree<T> {
+        Tree { root: None }
+    }
+}
+
+impl<T: Item> Tree<T> {
+    pub fn len(&self) -> usize {
+        self.root.as_ref().map_or(0, |root| root.len)
+    }
+
+    /// Returns the item for which `order` is `Equal`. `order` compares an item with the wanted one.
+    pub fn get(&self, order: impl Fn(&T) -> Ordering) -> Option<&T> {
+        self.last_where(|item| order(item).is_le()).filter(|item| order(item).is_eq())
+    }
+
+    /// Returns the last item for which `is_before` holds. It must hold for a prefix of the items.
+    pub fn last_where(&self, is_before: impl Fn(&T) -> bool) -> Option<&T> {
+        let mut subtree = self.root.as_ref()?;
+        loop {
+            match &*subtree.node {
+                Node::Leaf(items) => {
+                    return items.get(items.partition_point(&is_before).checked_sub(1)?);
+                }
+                Node::Branch(children) => subtree = &children[child_for(children, &is_before)],
+            }
+        }
+    }
+
+    /// Returns the number of items for which `is_before` holds. It must hold for a prefix of them.
+    pub fn rank(&self, is_before: impl Fn(&T) -> bool) -> usize {
+        let Some(mut subtree) = self.root.as_ref() else { return 0 };
+        let mut rank = 0;
+        loop {
+            match &*subtree.node {
+                Node::Leaf(items) => return rank + items.partition_point(&is_before),
+                Node::Branch(children) => {
+                    let at = child_for(children, &is_before);
+                    rank += children[..at].iter().map(|child| child.len).sum::<usize>();
+                    subtree = &children[at];
+                }
+            }
+        }
+    }
+
+    pub fn iter(&self) -> Iter<'_, T> {
+        self.range(0..self.len())
+    }
+
+    /// Returns the items with these ranks, in order.
+    pub fn range(&self, ranks: Range<usize>) -> Iter<'_, T> {
+        let ranks = ranks.start..ranks.end.min(self.len());
+        Iter { root: self.root.as_ref(), ranks, front: (0, &[]), back: (0, &[]) }
+    }
+
+    /// Returns the newest revision among the items with these ranks.
+    pub fn newest(&self, ranks: Range<usize>) -> Option<Revision> {
+        self.root.as_ref()?.newest_in(ranks)
+    }
+
+    /// Returns the items with these ranks that are newer than `revision`, in order. Subtrees without
+    /// such an item are skipped.
+    pub fn newer_than(
+        &self,
+        mut ranks: Range<usize>,
+        revision: Revision,
+    ) -> impl Iterator<Item = &T> {
+        std::iter::from_fn(move || {
+            let (rank, item) = self.root.as_ref()?.first_newer(ranks.clone(), revision)?;
+            ranks.start = rank + 1;
+            Some(item)
+        })
+    }
+
+    /// Inserts an item, and returns the one that it replaces. `order` compares an item of the tree
+    /// with the new one.
+    pub fn insert(&mut self, item: T, order: impl Fn(&T, &T) -> Ordering) -> Option<T> {
+        let Some(root) = &mut self.root else {
+            self.root = Some(Subtree::of(Node::Leaf(vec![item])));
+            return None;
+        };
+        let replaced = root.insert(item, &order);
+        if let Some(right) = root.split_if_overfull() {
+            *root = Subtree::of(Node::Branch(vec![root.clone(), right]));
+        }
+        replaced
+    }
+
+    /// Removes the item for which `order` is `Equal`, and returns it.
+    pub fn remove(&mut self, order: impl Fn(&T) -> Ordering) -> Option<T> {
+        // A write would copy shared nodes even if the item is absent.
+        let found = self.get(&order)?.clone();
+        let root = self.root.as_mut().filter(|root| root.len > 1);
+        let Some(root) = root else {
+            self.root = None;
+            return Some(found);
+        };
+        root.remove(&order);
+        if let Node::Branch(children) = &*root.node
+            && let [only] = children.as_slice()
+        {
+            *root = only.clone();
+        }
+        Some(found)
+    }
+}
+
+/// Returns the index of the child that holds the last item for which `is_before` holds, or 0.
+fn child_for<T>(children: &[Subtree<T>], is_before: impl Fn(&T) -> bool) -> usize {
+    children[1..].partition_point(|child| is_before(&child.first))
+}
+
+/// Returns the children that overlap `ranks`, each with its first rank and its part of `ranks`.
+fn overlapping<T>(
+    children: &[Subtree<T>],
+    ranks: Range<usize>,
+) -> impl Iterator<Item = (usize, &Subtree<T>, Range<usize>)> {
+    let with_offsets = children.iter().scan(0, |next, child| {
+        let offset = std::mem::replace(next, *next + child.len);
+        Some((offset, child))
+    });
+    with_offsets.filter_map(move |(offset, child)| {
+        let own = ranks.start.saturating_sub(offset)..ranks.end.saturating_sub(offset);
+        (own.start < own.end.min(child.len)).then_some((offset, child, own))
+    })
+}
+
+/// Inserts without the spare capacity that a vector would add.
+fn insert_exact<E>(entries: &mut Vec<E>, at: usize, entry: E) {
+    entries.reserve_exact(1);
+    entries.insert(at, entry);
+}
+
+fn split_half<E>(entries: &mut Vec<E>) -> Vec<E> {
+    let right = entries.split_off(entries.len() / 2);
+    entries.shrink_to_fit();
+    right
+}
+
+impl<T: Item> Node<T> {
+    fn width(&self) -> usize {
+        match self {
+            Node::Leaf(items) => items.len(),
+            Node::Branch(children) => children.len(),
+        }
+    }
+
+    fn first(&self) -> &T {
+        match self {
+            Node::Leaf(items) => &items[0],
+            Node::Branch(children) => &children[0].first,
+        }
+    }
+
+    fn newest(&self) -> Revision {
+        let newest = match self {
+            Node::Leaf(items) => items.iter().map(Item::revision).max(),
+            Node::Branch(children) => children.iter().map(|child| child.newest).max(),
+        };
+        newest.unwrap_or(Revision::MIN)
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Node::Leaf(items) => items.len(),
+            Node::Branch(children) => children.iter().map(|child| child.len).sum(),
+        }
+    }
+
+    fn append(&mut self, right: Node<T>) {
+        match (self, right) {
+            (Node::Leaf(left), Node::Leaf(right)) => left.extend(right),
+            (Node::Branch(left), Node::Branch(right)) => left.extend(right),
+            _ => unreachable!("all leaves are at the same depth"),
+        }
+    }
+}
+
+impl<T: Item> Subtree<T> {
+    fn of(node: Node<T>) -> Subtree<T> {
+        let (first, len, newest) = (node.first().clone(), node.len(), node.newest());
+        Subtree { first, len, newest, node: Arc::new(node) }
+    }
+
+    fn summarize(&mut self) {
+        let node = &self.node;
+        (self.first, self.len, self.newest) = (node.first().clone(), node.len(), node.newest());
+    }
+
+    /// May leave this node one entry too wide, for its parent to split.
+    fn insert(&mut self, item: T, order: &impl Fn(&T, &T) -> Ordering) -> Option<T> {
+        let revision = item.revision();
+        let (at, replaced) = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(items) => match items.binary_search_by(|known| order(known, &item)) {
+                Ok(at) => (at, Some(std::mem::replace(&mut items[at], item))),
+                Err(at) => {
+                    insert_exact(items, at, item);
+                    (at, None)
+                }
+            },
+            Node::Branch(children) => {
+                let at = child_for(children, |known| order(known, &item).is_le());
+                let replaced = children[at].insert(item, order);
+                if let Some(right) = children[at].split_if_overfull() {
+                    insert_exact(children, at + 1, right);
+                }
+                (at, replaced)
+            }
+        };
+        if at == 0 {
+            self.first = self.node.first().clone();
+        }
+        self.len += usize::from(replaced.is_none());
+        if revision >= self.newest {
+            self.newest = revision;
+        } else if replaced.is_some() {
+            self.newest = self.node.newest();
+        }
+        replaced
+    }
+
+    fn split_if_overfull(&mut self) -> Option<Subtree<T>> {
+        if self.node.width() <= MAX_WIDTH {
+            return None;
+        }
+        let right = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(items) => Node::Leaf(split_half(items)),
+            Node::Branch(children) => Node::Branch(split_half(children)),
+        };
+        self.summarize();
+        Some(Subtree::of(right))
+    }
+
+    /// Removes an item that exists and isn't the only one. May leave this node one entry too narrow,
+    /// for its parent to merge.
+    fn remove(&mut self, order: &impl Fn(&T) -> Ordering) {
+        match Arc::make_mut(&mut self.node) {
+            Node::Leaf(items) => {
+                if let Ok(at) = items.binary_search_by(order) {
+                    items.remove(at);
+                }
+            }
+            Node::Branch(children) => {
+                let at = child_for(children, |known| order(known).is_le());
+                children[at].remove(order);
+                if children[at].node.width() < MIN_WIDTH {
+                    Subtree::merge(children, at.saturating_sub(1));
+                }
+            }
+        }
+        self.summarize();
+    }
+
+    /// Merges a child with the next one, and splits the result evenly if it is too wide.
+    fn merge(children: &mut Vec<Subtree<T>>, at: usize) {
+        let right = Arc::unwrap_or_clone(children.remove(at + 1).node);
+        let merged = &mut children[at];
+        Arc::make_mut(&mut merged.node).append(right);
+        merged.summarize();
+        if let Some(right) = merged.split_if_overfull() {
+            children.insert(at + 1, right);
+        }
+    }
+
+    fn newest_in(&self, ranks: Range<usize>) -> Option<Revision> {
+        if ranks.start == 0 && ranks.end >= self.len {
+            return Some(self.newest);
+        }
+        match &*self.node {
+            Node::Leaf(items) => {
+                items.iter().take(ranks.end).skip(ranks.start).map(Item::revision).max()
+            }
+            Node::Branch(children) => overlapping(children, ranks)
+                .filter_map(|(_, child, own)| child.newest_in(own))
+                .max(),
+        }
+    }
+
+    fn first_newer(&self, ranks: Range<usize>, revision: Revision) -> Option<(usize, &T)> {
+        if self.newest <= revision {
+            return None;
+        }
+        match &*self.node {
+            Node::Leaf(items) => {
+                let mut items = items.iter().enumerate().take(ranks.end).skip(ranks.start);
+                items.find(|(_, item)| item.revision() > revision)
+            }
+            Node::Branch(children) => {
+                overlapping(children, ranks).find_map(|(offset, child, own)| {
+                    child.first_newer(own, revision).map(|(rank, item)| (offset + rank, item))
+                })
+            }
+        }
+    }
+
+    /// Returns the leaf that holds a rank, with the rank of its first item.
+    fn leaf(&self, rank: usize) -> Option<Leaf<'_, T>> {
+        let (mut subtree, mut first) = (self, 0);
+        loop {
+            match &*subtree.node {
+                Node::Leaf(items) => return Some((first, items)),
+                Node::Branch(children) => {
+                    subtree = children.iter().find(|child| {
+                        let is_here = rank < first + child.len;
+                        first += if is_here { 0 } else { child.len };
+                        is_here
+                    })?;
+                }
+            }
+        }
+    }
+}
+
+/// The rank of a leaf's first item, and its items.
+type Leaf<'a, T> = (usize, &'a [T]);
+
+/// An iterator over a range of ranks. `count` and `nth` skip items without visiting them.
+#[derive(Clone)]
+pub struct Iter<'a, T> {
+    root: Option<&'a Subtree<T>>,
+    ranks: Range<usize>,
+    front: Leaf<'a, T>,
+    back: Leaf<'a, T>,
+}
+
+/// Returns the item with a rank. Descends from the root only if `leaf` doesn't hold it.
+fn item_at<'a, T: Item>(
+    root: Option<&'a Subtree<T>>,
+    leaf: &mut Leaf<'a, T>,
+    rank: usize,
+) -> Option<&'a T> {
+    if !(leaf.0..leaf.0 + leaf.1.len()).contains(&rank) {
+        *leaf = root?.leaf(rank)?;
+    }
+    leaf.1.get(rank - leaf.0)
+}
+
+impl<'a, T: Item> Iterator for Iter<'a, T> {
+    type Item = &'a T;
+
+    fn next(&mut self) -> Option<&'a T> {
+        item_at(self.root, &mut self.front, self.ranks.next()?)
+    }
+
+    fn nth(&mut self, skipped: usize) -> Option<&'a T> {
+        item_at(self.root, &mut self.front, self.ranks.nth(skipped)?)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.ranks.size_hint()
+    }
+
+    fn count(self) -> usize {
+        self.ranks.len()
+    }
+}
+
+impl<'a, T: Item> DoubleEndedIterator for Iter<'a, T> {
+    fn next_back(&mut self) -> Option<&'a T> {
+        item_at(self.root, &mut self.back, self.ranks.next_back()?)
+    }
+}
+
+impl<T: Item> ExactSizeIterator for Iter<'_, T> {}
+
+impl<T: Item + PartialEq> PartialEq for Tree<T> {
+    fn eq(&self, other: &Tree<T>) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl<T: Item + Eq> Eq for Tree<T> {}
+
+impl<T: Item + fmt::Debug> fmt::Debug for Tree<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.iter()).finish()
+    }
+}
