@@ -23,6 +23,7 @@ const SIZES: LogSizes = LogSizes {
     snapshot_bytes: 12 * 1024,
     keep_entries: 24,
     keep_bytes: 64 * 1024,
+    cache_bytes: 1024,
     snapshot_chunk: 1024,
 };
 

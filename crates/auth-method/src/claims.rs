@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use remora_filter::{Datum, Fields, Kind, Row};
+use remora_model::SortedMap;
 
 use super::config::Config;
 
@@ -19,7 +20,7 @@ pub(super) const FIELDS: Fields =
 /// The mapped claims of a JWT, which binding rules know as `value.NAME` and `list.NAME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Claims {
-    pub value: BTreeMap<String, String>,
+    pub value: SortedMap<String>,
     pub list: BTreeMap<String, Vec<Arc<str>>>,
 }
 

@@ -20,6 +20,8 @@ pub struct LogSizes {
     pub keep_entries: u64,
     /// Maximum size of those entries in bytes.
     pub keep_bytes: u64,
+    /// Memory for committed entries. A follower that lags by more gets its entries from the disk.
+    pub cache_bytes: u64,
     /// Bytes of a snapshot that are sent in one request.
     pub snapshot_chunk: usize,
 }
@@ -31,6 +33,7 @@ impl Default for LogSizes {
             snapshot_bytes: 64 * 1024 * 1024,
             keep_entries: 4096,
             keep_bytes: 32 * 1024 * 1024,
+            cache_bytes: 1024 * 1024,
             snapshot_chunk: limits::SNAPSHOT_CHUNK,
         }
     }

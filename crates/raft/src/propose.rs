@@ -52,7 +52,7 @@ impl Proposer {
             let term = self.leading()?;
             proposal.stamp = self.clock.stamp(term, proposal.stamp, Instant::now());
             let logged = EncodedProposal::encode(&proposal);
-            let (len, max) = (logged.0.len(), limits::LOG_COMMAND);
+            let (len, max) = (logged.len(), limits::LOG_COMMAND);
             if len > max {
                 return Err(ProposeError::TooLarge { len, max });
             }

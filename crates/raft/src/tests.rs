@@ -2,6 +2,7 @@
 
 pub mod faulty_disk;
 mod full_disk;
+mod log_cache;
 mod openraft_suite;
 mod single_server;
 mod snapshot_transfers;

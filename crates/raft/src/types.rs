@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use remora_model::{Applied, NodeId};
 use remora_state::{Effect, Proposal};
 
+use super::network::codec;
 use super::runtime::Runtime;
 use super::storage::wal::Position;
 
@@ -48,31 +49,35 @@ pub type LeaderTerm = alias::CommittedLeaderIdOf<Types>;
 /// network. Each server decodes it once, to apply it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct EncodedProposal(pub(super) Bytes);
+pub struct EncodedProposal(
+    /// Starts with the byte for the kind of entry, so that writing and sending it needs no copy.
+    pub(super) Bytes,
+);
 
 impl EncodedProposal {
     pub fn encode(proposal: &Proposal) -> EncodedProposal {
-        match postcard::to_stdvec(proposal) {
-            // The log stays in memory, and spare capacity would double the size of a large entry.
-            Ok(bytes) => EncodedProposal(bytes.into_boxed_slice().into()),
-            Err(error) => unreachable!("a proposal is plain data: {error}"),
-        }
+        EncodedProposal(codec::encode_after(codec::NORMAL, proposal))
     }
 
     pub fn decode(&self) -> Result<Proposal, postcard::Error> {
-        postcard::from_bytes(&self.0)
+        postcard::from_bytes(self.0.get(1..).unwrap_or_default())
+    }
+
+    /// Returns the size of the proposal in bytes.
+    pub(super) fn len(&self) -> usize {
+        self.0.len().saturating_sub(1)
     }
 }
 
 impl fmt::Debug for EncodedProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Logged({} bytes)", self.0.len())
+        write!(f, "Logged({} bytes)", self.len())
     }
 }
 
 impl fmt::Display for EncodedProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
+        write!(f, "{} bytes", self.len())
     }
 }
 

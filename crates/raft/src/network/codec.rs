@@ -99,30 +99,26 @@ impl From<PlainMembership> for StoredMembership {
 }
 
 const BLANK: u8 = 0;
-const NORMAL: u8 = 1;
+pub const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
 /// Encodes an entry's payload, after one byte for its kind.
 pub fn encode_payload(payload: &Payload) -> Bytes {
-    let (kind, body) = match payload {
-        EntryPayload::Blank => (BLANK, Bytes::new()),
-        EntryPayload::Normal(logged) => (NORMAL, logged.0.clone()),
+    match payload {
+        EntryPayload::Blank => Bytes::from_static(&[BLANK]),
+        EntryPayload::Normal(proposal) => proposal.0.clone(),
         EntryPayload::Membership(membership) => {
-            (MEMBERSHIP, encode(&PlainMembership::from(membership)).into())
+            encode_after(MEMBERSHIP, &PlainMembership::from(membership))
         }
-    };
-    let mut bytes = Vec::with_capacity(1 + body.len());
-    bytes.push(kind);
-    bytes.extend_from_slice(&body);
-    bytes.into()
+    }
 }
 
-pub fn decode_entry(at: Position, bytes: &Bytes) -> Result<Entry, CodecError> {
+pub fn decode_entry(at: Position, bytes: Bytes) -> Result<Entry, CodecError> {
     let garbled = |why: &str| CodecError("a log entry", format!("entry {}: {why}", at.index));
     let (kind, body) = bytes.split_first().ok_or_else(|| garbled("it is empty"))?;
     let payload = match *kind {
         BLANK => EntryPayload::Blank,
-        NORMAL => EntryPayload::Normal(EncodedProposal(bytes.slice(1..))),
+        NORMAL => EntryPayload::Normal(EncodedProposal(bytes)),
         MEMBERSHIP => {
             EntryPayload::Membership(decode::<PlainMembership>("a membership", body)?.into())
         }
@@ -134,6 +130,19 @@ pub fn decode_entry(at: Position, bytes: &Bytes) -> Result<Entry, CodecError> {
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     match postcard::to_stdvec(value) {
         Ok(bytes) => bytes,
+        Err(error) => unreachable!("plain data can always be encoded: {error}"),
+    }
+}
+
+/// Encodes a value after one byte, into a buffer of the exact size.
+pub fn encode_after<T: Serialize>(first: u8, value: &T) -> Bytes {
+    let encoded = postcard::experimental::serialized_size(value).and_then(|size| {
+        let mut bytes = vec![first; 1 + size];
+        postcard::to_slice(value, &mut bytes[1..])?;
+        Ok(bytes)
+    });
+    match encoded {
+        Ok(bytes) => bytes.into(),
         Err(error) => unreachable!("plain data can always be encoded: {error}"),
     }
 }

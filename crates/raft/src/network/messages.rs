@@ -125,10 +125,7 @@ pub enum TransferReply {
 }
 
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    match postcard::to_extend(message, vec![VERSION]) {
-        Ok(bytes) => bytes.into(),
-        Err(error) => unreachable!("messages are plain data: {error}"),
-    }
+    codec::encode_after(VERSION, message)
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
@@ -174,8 +171,8 @@ impl TryFrom<Append> for AppendEntriesRequest<Types> {
     type Error = CodecError;
 
     fn try_from(append: Append) -> Result<Self, CodecError> {
-        let decoded = append.entries.iter().map(|(id, payload)| {
-            let Position { index, term } = position(&LogId::from(*id));
+        let decoded = append.entries.into_iter().map(|(id, payload)| {
+            let Position { index, term } = position(&LogId::from(id));
             codec::decode_entry(Position { index, term }, payload)
         });
         Ok(AppendEntriesRequest {

@@ -1,9 +1,8 @@
 //! openraft's log storage over the write-ahead log.
 
-use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,8 +12,10 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
+use remora_lifecycle::run_blocking;
 use remora_telemetry::latencies;
 
+use super::log_cache::{self, LogCache};
 use super::open::Lock;
 use super::wal::{Record, Recovered, Wal};
 use crate::network::codec::{self, CodecError, PlainVote};
@@ -32,6 +33,8 @@ pub struct LogStore {
 struct Shared {
     wal: Wal,
     log: RwLock<Log>,
+    /// See `LogSizes::cache_bytes`.
+    cache_bytes: u64,
     /// The index after the last durable entry.
     durable: Arc<AtomicU64>,
     /// Time until appended entries are durable.
@@ -40,71 +43,33 @@ struct Shared {
     lock: Mutex<Option<Lock>>,
 }
 
-/// The log with every entry that was submitted to the disk, durable or not.
-#[derive(Debug, Default)]
+/// The state of the log, including what was submitted to the disk and isn't durable yet.
+#[derive(Debug)]
 struct Log {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    purged: Option<LogId>,
-    /// Consecutive entries that follow `purged`.
-    entries: VecDeque<Entry>,
-}
-
-impl Log {
-    /// Returns the index of the first entry that is kept, or of the next one if none is.
-    fn first(&self) -> u64 {
-        match self.entries.front() {
-            Some(first) => first.log_id.index,
-            None => self.purged.as_ref().map_or(0, |purged| purged.index + 1),
-        }
-    }
-
-    fn last(&self) -> Option<LogId> {
-        self.entries.back().map(|entry| entry.log_id).or(self.purged)
-    }
-
-    fn next(&self) -> u64 {
-        self.last().map_or(0, |last| last.index + 1)
-    }
-
-    /// Returns the number of kept entries before `index`.
-    fn offset(&self, index: u64) -> usize {
-        let offset = usize::try_from(index.saturating_sub(self.first())).unwrap_or(usize::MAX);
-        offset.min(self.entries.len())
-    }
-
-    fn range(&self, range: &impl RangeBounds<u64>) -> impl Iterator<Item = &Entry> {
-        let start = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(before) => before.saturating_add(1),
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(last) => last.saturating_add(1),
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => u64::MAX,
-        };
-        let (start, end) = (self.offset(start), self.offset(end));
-        self.entries.range(start..end.max(start))
-    }
+    entries: LogCache,
 }
 
 impl LogStore {
     /// Creates the storage of an open log from the records that were recovered.
-    pub fn new(wal: Wal, recovered: Recovered, lock: Lock) -> Result<LogStore, CodecError> {
+    pub fn new(
+        wal: Wal,
+        recovered: Recovered,
+        lock: Lock,
+        cache_bytes: u64,
+    ) -> Result<LogStore, CodecError> {
         let vote =
             recovered.vote.as_deref().map(|bytes| codec::decode::<PlainVote>("a vote", bytes));
-        let entries = recovered.entries.iter().map(|(at, bytes)| codec::decode_entry(*at, bytes));
-        let log = Log {
-            vote: vote.transpose()?.map(Vote::from),
-            committed: recovered.committed.map(log_id),
-            purged: recovered.purged.map(log_id),
-            entries: entries.collect::<Result<_, _>>()?,
-        };
-        let durable = Arc::new(AtomicU64::new(log.next()));
-        let (log, lock) = (RwLock::new(log), Mutex::new(Some(lock)));
-        let appends = latencies();
-        Ok(LogStore { shared: Arc::new(Shared { wal, log, durable, appends, lock }) })
+        let mut entries = LogCache::after(recovered.purged.map(log_id));
+        for (at, bytes) in recovered.entries {
+            entries.push(codec::decode_entry(at, bytes)?);
+        }
+        let durable = Arc::new(AtomicU64::new(entries.next()));
+        let vote = vote.transpose()?.map(Vote::from);
+        let log = Log { vote, committed: recovered.committed.map(log_id), entries };
+        let (log, lock, appends) = (RwLock::new(log), Mutex::new(Some(lock)), latencies());
+        Ok(LogStore { shared: Arc::new(Shared { wal, log, cache_bytes, durable, appends, lock }) })
     }
 
     /// Returns a histogram of the time until appended entries are durable, in seconds.
@@ -120,12 +85,12 @@ impl LogStore {
 
     /// Returns the index of the oldest entry that is kept, or of the next one if none is.
     pub fn first(&self) -> u64 {
-        self.read().first()
+        self.read().entries.first()
     }
 
     /// Returns the index after the last entry, durable or not.
     pub fn next(&self) -> u64 {
-        self.read().next()
+        self.read().entries.next()
     }
 
     /// Returns true if the log is durable up to this entry. openraft assumes so once a later vote
@@ -139,7 +104,7 @@ impl LogStore {
     pub fn next_in(&self, term: u64) -> Option<u64> {
         let log = self.read();
         let over = log.vote.is_some_and(|vote| vote.leader_id().term > term);
-        (!over).then(|| log.next())
+        (!over).then(|| log.entries.next())
     }
 
     /// Returns the last entry that is known to be committed.
@@ -152,10 +117,11 @@ impl LogStore {
         self.read().vote
     }
 
-    /// Returns the entries after `index`, or all of them if it is `None`.
+    /// Returns the entries after `index`, or all of them if it is `None`. Only for a log that Raft
+    /// doesn't run on: all its entries are still in memory.
     pub fn after(&self, index: Option<u64>) -> Vec<Entry> {
         let from = index.map_or(0, |index| index + 1);
-        self.read().range(&(from..)).cloned().collect()
+        self.read().entries.cached(from..u64::MAX).cloned().collect()
     }
 
     /// Restarts the log after `at`, the last entry of a snapshot, in one durable step.
@@ -169,16 +135,43 @@ impl LogStore {
     /// Returns the index up to which to purge so that the remaining entries, up to `upto`, have at
     /// most `most` bytes. Returns `None` if they have no more than that.
     pub fn excess(&self, upto: u64, most: u64) -> Option<u64> {
-        let log = self.read();
         let mut bytes = 0;
-        let upto = ..=upto;
-        let tail = log.range(&upto);
-        // Collected, as the range cannot be iterated in reverse.
-        let tail: Vec<(u64, u64)> = tail.map(|entry| (entry.log_id.index, size(entry))).collect();
-        tail.into_iter().rev().find_map(|(index, size)| {
+        self.read().entries.sizes_before(upto + 1).find_map(|(index, size)| {
             bytes += size;
             (bytes > most).then_some(index)
         })
+    }
+
+    /// Returns the entries of a range that the log has, from memory or from the disk. Stops after the
+    /// entry with which they reach `max_bytes`.
+    async fn entries(&self, mut wanted: Range<u64>, max_bytes: u64) -> io::Result<Vec<Entry>> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        while bytes < max_bytes {
+            let evicted = {
+                let log = &self.read().entries;
+                if wanted.start < log.first() {
+                    // What was read so far has been purged meanwhile.
+                    (entries, bytes, wanted.start) = (Vec::new(), 0, log.first());
+                }
+                let evicted = wanted.start..wanted.end.min(log.first_cached());
+                if evicted.is_empty() {
+                    take(&mut entries, &mut bytes, max_bytes, log.cached(wanted).cloned());
+                    break;
+                }
+                evicted
+            };
+            let reader = self.shared.wal.reader();
+            let records = match run_blocking(move || reader.read(evicted)).await? {
+                Ok(records) => records,
+                Err(_) if wanted.start < self.first() => continue,
+                Err(error) => return Err(io::Error::other(error)),
+            };
+            wanted.start += records.len() as u64;
+            let read = records.into_iter().map(|(at, bytes)| codec::decode_entry(at, bytes));
+            let read: Vec<Entry> = read.collect::<Result<_, _>>().map_err(io::Error::other)?;
+            take(&mut entries, &mut bytes, max_bytes, read.into_iter());
+        }
+        Ok(entries)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Log> {
@@ -190,11 +183,30 @@ impl LogStore {
     }
 }
 
-/// Returns the size of an entry's command in bytes.
-fn size(entry: &Entry) -> u64 {
-    match &entry.payload {
-        openraft::EntryPayload::Normal(logged) => logged.0.len() as u64,
-        _ => 0,
+/// Appends entries while their total size in `bytes` is below `max_bytes`.
+fn take(
+    entries: &mut Vec<Entry>,
+    bytes: &mut u64,
+    max_bytes: u64,
+    more: impl Iterator<Item = Entry>,
+) {
+    entries.extend(more.take_while(|entry| {
+        let fits = *bytes < max_bytes;
+        *bytes += log_cache::size(entry);
+        fits
+    }));
+}
+
+fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    match range.end_bound() {
+        Bound::Included(last) => start..last.saturating_add(1),
+        Bound::Excluded(end) => start..*end,
+        Bound::Unbounded => start..u64::MAX,
     }
 }
 
@@ -203,7 +215,7 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.read().range(&range).cloned().collect())
+        self.entries(indexes(&range), u64::MAX).await
     }
 
     async fn limited_get_log_entries(
@@ -211,15 +223,7 @@ impl RaftLogReader<Types> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let mut bytes = 0;
-        let log = self.read();
-        let range = start..end;
-        let few = log.range(&range).take_while(|entry| {
-            let fits = bytes < READ_AT_ONCE;
-            bytes += size(entry);
-            fits
-        });
-        Ok(few.cloned().collect())
+        self.entries(start..end, READ_AT_ONCE).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -231,8 +235,8 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let log = self.read();
-        Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
+        let log = &self.read().entries;
+        Ok(LogState { last_purged_log_id: log.purged(), last_log_id: log.last() })
     }
 
     async fn get_log_reader(&mut self) -> LogStore {
@@ -254,7 +258,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.write().committed = committed;
+        {
+            let mut log = self.write();
+            // The entries that are committed just now stay, because they are about to be applied.
+            let before = std::mem::replace(&mut log.committed, committed).map_or(0, |id| id.index);
+            let durable = self.shared.durable.load(Ordering::Acquire);
+            log.entries.evict(before.min(durable), self.shared.cache_bytes);
+        }
         let record = Record::Committed(committed.as_ref().map(position));
         self.shared.wal.submit_lazily(vec![record]);
         Ok(())
@@ -275,7 +285,7 @@ impl RaftLogStorage<Types> for LogStore {
             for entry in entries {
                 let payload = codec::encode_payload(&entry.payload);
                 records.push(Record::Entry(position(&entry.log_id), payload));
-                log.entries.push_back(entry);
+                log.entries.push(entry);
             }
         }
         let (durable, next) = (self.shared.durable.clone(), self.next());
@@ -293,23 +303,14 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let next = last.as_ref().map_or(0, |last| last.index + 1);
-        {
-            let mut log = self.write();
-            let keep = log.offset(next);
-            log.entries.truncate(keep);
-        }
+        self.write().entries.truncate(next);
         self.shared.wal.commit(vec![Record::Truncate(last.as_ref().map(position))]).await?;
         self.shared.durable.fetch_min(next, Ordering::AcqRel);
         Ok(())
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        {
-            let mut log = self.write();
-            let drop = log.offset(upto.index + 1);
-            log.entries.drain(..drop);
-            log.purged = log.purged.max(Some(upto));
-        }
+        self.write().entries.purge(upto);
         // A snapshot from the leader replaces these entries, and is on disk, too.
         self.shared.durable.fetch_max(upto.index + 1, Ordering::AcqRel);
         self.shared.wal.submit_lazily(vec![Record::Purge(position(&upto))]);

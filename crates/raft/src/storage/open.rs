@@ -65,7 +65,7 @@ pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Storage, OpenError>
     // The recovered log counts towards the next snapshot. Otherwise a server that restarts often
     // would never take one.
     pressure.count(recovered.bytes_behind(reached));
-    let log = LogStore::new(wal, recovered, lock)
+    let log = LogStore::new(wal, recovered, lock, config.sizes.cache_bytes)
         .map_err(|error| OpenError::Entries { dir: wal_dir, why: error.to_string() })?;
     Ok(Storage { incarnation: mark.incarnation, log, pressure, snapshots })
 }

@@ -5,6 +5,7 @@
 //! acknowledged, so it is an error. An intact frame at the very end may exist only in the page
 //! cache. It is written again before the log is used.
 
+mod entry_reader;
 mod error;
 mod frame;
 mod record;
@@ -17,6 +18,7 @@ mod segment_writer;
 mod tests;
 mod writer;
 
+pub use entry_reader::EntryReader;
 pub use error::WalError;
 #[cfg(test)]
 pub use frame::positions as frames;

@@ -40,6 +40,7 @@ pub fn config(id: u64, dir: &TempDir) -> Config {
     let sizes = LogSizes {
         segment_bytes: 64 * 1024,
         keep_entries: 2,
+        cache_bytes: 0,
         snapshot_chunk: CHUNK,
         ..LogSizes::default()
     };

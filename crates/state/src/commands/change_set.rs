@@ -52,6 +52,8 @@ impl<'a> ChangeSet<'a> {
     }
 
     pub(super) fn push(&mut self, change: Change) {
+        // Most commands change one row, and a vector would allocate room for four.
+        self.rows.reserve_exact(usize::from(self.rows.is_empty()));
         self.rows.push(change);
     }
 
@@ -101,7 +103,9 @@ impl<'a> ChangeSet<'a> {
         self.taken = 0;
     }
 
-    pub(super) fn finish(self) -> Changes {
+    pub(super) fn finish(mut self) -> Changes {
+        // Recent changes stay in memory for edges that lag.
+        self.rows.shrink_to_fit();
         let wrote_keys = self.rows.iter().any(|row| matches!(row, Change::Key(..)));
         let wrote = self.rows.iter().any(|row| !row.is_quiet());
         let next = (self.base.index + u64::from(wrote), self.base.revision + i64::from(wrote_keys));

@@ -17,6 +17,8 @@ pub enum WalError {
     Newer { path: PathBuf, why: String },
     #[error("{} is missing though segments before and after it exist", .0.display())]
     MissingSegment(PathBuf),
+    #[error("entry {index} is missing from the log in {}", dir.display())]
+    MissingEntry { dir: PathBuf, index: u64 },
     #[error("{} has no room for more log: the disk is full", .0.display())]
     NoRoom(PathBuf),
     #[error("the log in {} begins at {first}, but was purged only up to {purged}", dir.display())]
@@ -45,7 +47,10 @@ impl WalError {
             WalError::Io { action, source, .. } => {
                 *action == "read" && source.raw_os_error() == Some(Errno::IO.raw_os_error())
             }
-            WalError::Corrupt { .. } | WalError::MissingSegment(_) | WalError::Gap { .. } => true,
+            WalError::Corrupt { .. }
+            | WalError::MissingSegment(_)
+            | WalError::MissingEntry { .. }
+            | WalError::Gap { .. } => true,
             WalError::Newer { .. } | WalError::NoRoom(_) => false,
         }
     }

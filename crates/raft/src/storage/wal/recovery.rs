@@ -4,6 +4,7 @@ use std::path::Path;
 
 use remora_lifecycle::disk::Disk;
 
+use super::entry_reader::{EntryReader, first_entry};
 use super::error::WalError;
 use super::frame;
 use super::record::{self, Record};
@@ -33,7 +34,12 @@ pub(super) struct Segment {
     pub(super) next_frame: u64,
 }
 
-pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<ScannedLog, WalError> {
+/// Reads the log, and indexes its entries in `reader`.
+pub(super) fn recover(
+    disk: &dyn Disk,
+    dir: &Path,
+    reader: &EntryReader,
+) -> Result<ScannedLog, WalError> {
     // A segment may have been renamed just before a crash.
     disk.sync_dir(dir).map_err(WalError::io("sync", dir))?;
     let names = disk.list(dir).map_err(WalError::io("list", dir))?;
@@ -52,7 +58,7 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<ScannedLog, WalErro
         if let Some(before) = found.segments.last() {
             check_joint(dir, before, &header)?;
         }
-        let next = read_frames(&path, &bytes, header, &mut found.recovered)?;
+        let next = read_frames(&path, &bytes, header, &mut found.recovered, reader)?;
         if position + 1 == sequences.len() {
             let torn = is_torn(&path, &bytes, &next)?;
             secure_tail(disk, &path, &bytes, &next, torn)?;
@@ -103,6 +109,7 @@ fn read_frames(
     bytes: &[u8],
     header: Header,
     recovered: &mut Recovered,
+    reader: &EntryReader,
 ) -> Result<Segment, WalError> {
     let corrupt = |offset: usize, why: String| WalError::Corrupt {
         path: path.to_owned(),
@@ -122,6 +129,9 @@ fn read_frames(
     {
         let records = record::decode_all(frame.payload)
             .ok_or_else(|| newer(path, "it has a record of an unknown kind".to_owned()))?;
+        if let Some(first) = first_entry(&records) {
+            reader.add_frame(first, header, found.end..frame.next);
+        }
         for record in records {
             if let Record::Entry(position, _) = &record {
                 found.last_index = found.last_index.max(Some(position.index));

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use remora_lifecycle::disk::{Disk, DiskFile};
 use remora_lifecycle::rng;
 
+use super::entry_reader::{EntryReader, first_entry};
 use super::error::WalError;
 use super::frame;
 use super::record::{Position, Record};
@@ -27,6 +28,7 @@ pub(super) struct SegmentWriter {
     /// The segments before the current one, oldest first.
     sealed: VecDeque<Sealed>,
     spares: SegmentPool,
+    reader: EntryReader,
     carried: CarriedOver,
     next_frame: u64,
     /// True if a new segment was started since the floor was last stored.
@@ -39,6 +41,7 @@ pub(super) struct SegmentWriter {
 struct Frame {
     len: usize,
     carried: CarriedOver,
+    first_index: Option<u64>,
     last_index: Option<u64>,
     /// True if the frame purges entries.
     purges: bool,
@@ -93,7 +96,8 @@ impl SegmentWriter {
         dir: &Path,
         segment_size: usize,
     ) -> Result<(SegmentWriter, Recovered), WalError> {
-        let ScannedLog { recovered, mut segments } = recovery::recover(&*disk, dir)?;
+        let reader = EntryReader::new(disk.clone(), dir);
+        let ScannedLog { recovered, mut segments } = recovery::recover(&*disk, dir, &reader)?;
         let mut spares = SegmentPool::open(disk.clone(), dir, segment_size)
             .map_err(WalError::io("look for spare segments in", dir))?;
         let (current, next_frame) = match segments.pop() {
@@ -129,6 +133,7 @@ impl SegmentWriter {
             current,
             sealed,
             spares,
+            reader,
             carried,
             next_frame,
             rolled,
@@ -136,6 +141,10 @@ impl SegmentWriter {
         };
         journal.spares.prepare();
         Ok((journal, recovered))
+    }
+
+    pub(super) fn reader(&self) -> EntryReader {
+        self.reader.clone()
     }
 
     /// Writes and syncs a batch.
@@ -167,7 +176,8 @@ impl SegmentWriter {
             head.clear();
         }
         let (mut carried, mut last_index) = (self.carried.clone(), self.current.last_index);
-        let mut bytes = vec![0; frame::HEADER];
+        let mut bytes = Vec::with_capacity(frame::size(size(&head) + size(records)));
+        bytes.resize(frame::HEADER, 0);
         for record in head.iter().chain(records) {
             record.encode(&mut bytes);
             carried.note(record);
@@ -185,7 +195,8 @@ impl SegmentWriter {
             written => written?,
         }
         let purges = records.iter().any(|record| matches!(record, Record::Purge(_)));
-        self.frame = Some(Frame { len: bytes.len(), carried, last_index, purges });
+        let first_index = first_entry(records);
+        self.frame = Some(Frame { len: bytes.len(), carried, first_index, last_index, purges });
         Ok(bytes.len())
     }
 
@@ -194,7 +205,11 @@ impl SegmentWriter {
         let path = segment::path(&self.dir, self.current.header.sequence);
         let frame = self.frame.take();
         self.current.file.sync().map_err(WalError::grow("sync", &path))?;
-        if let Some(Frame { len, carried, last_index, purges }) = frame {
+        if let Some(Frame { len, carried, first_index, last_index, purges }) = frame {
+            if let Some(first) = first_index {
+                let Current { header, at, .. } = self.current;
+                self.reader.add_frame(first, header, at..at + len);
+            }
             self.current.at += len;
             self.next_frame += 1;
             (self.carried, self.current.last_index) = (carried, last_index);
@@ -265,6 +280,7 @@ impl SegmentWriter {
     /// Frees the oldest segments if they hold only purged entries. A failure costs only disk space.
     fn drop_purged(&mut self) {
         let Some(purged) = self.carried.purged else { return };
+        self.reader.purge(purged.index);
         while let Some(oldest) = self.sealed.front()
             && oldest.last_index.is_none_or(|last| last <= purged.index)
         {

@@ -16,6 +16,7 @@ use remora_lifecycle::Worker;
 use remora_lifecycle::disk::Disk;
 use remora_telemetry::latencies;
 
+use super::entry_reader::EntryReader;
 use super::error::WalError;
 use super::record::Record;
 use super::replay::Recovered;
@@ -147,6 +148,7 @@ impl FillLevel {
 pub struct Wal {
     open: Mutex<Option<Writer>>,
     pressure: Arc<FillLevel>,
+    reader: EntryReader,
 }
 
 struct Writer {
@@ -175,12 +177,12 @@ impl Wal {
         // Unbounded, because proposals and appends in flight have limits of their own.
         let (queue, operations) = unbounded_channel();
         let pressure = Arc::new(FillLevel::default());
-        let shared = pressure.clone();
+        let (shared, reader) = (pressure.clone(), journal.reader());
         let commits = GroupCommit::new(journal, floors, operations, shared);
         let worker = Worker::start("wal", commits.run())
             .map_err(WalError::io("start the writer of", dir))?;
         let open = Mutex::new(Some(Writer { queue, worker }));
-        Ok((Wal { open, pressure }, recovered))
+        Ok((Wal { open, pressure, reader }, recovered))
     }
 
     /// Queues records, and calls `done` with the result. Operations complete in the order of the
@@ -199,6 +201,10 @@ impl Wal {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.submit(records, Box::new(move |result| drop(sender.send(result))));
         receiver.await.unwrap_or_else(|_| Err(closed()))
+    }
+
+    pub fn reader(&self) -> EntryReader {
+        self.reader.clone()
     }
 
     pub fn pressure(&self) -> Arc<FillLevel> {

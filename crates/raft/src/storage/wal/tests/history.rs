@@ -65,6 +65,12 @@ proptest! {
                 prop_assert_eq!(&recovered, &model);
                 journal = reopened;
             }
+            let entries = model.entries.make_contiguous();
+            for from in (0..entries.len()).step_by(3) {
+                let wanted = entries[from].0.index..entries[entries.len() - 1].0.index + 1;
+                let read = journal.reader().read(wanted).unwrap();
+                prop_assert_eq!(&read, &entries[from..from + read.len()]);
+            }
         }
         drop(journal);
         let (_, recovered) = open(&dir).unwrap();
