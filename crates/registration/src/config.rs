@@ -108,5 +108,5 @@ fn tagged(address: &str) -> SortedMap<String> {
             tagged.insert(format!("{side}_{family}"), address.to_owned());
         }
     }
-    tagged
+    tagged.into()
 }

@@ -1,5 +1,6 @@
 //! Services, instances and keys as templates see them.
 
+use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::sync::Arc;
 
@@ -114,7 +115,7 @@ impl Object for Node {
 /// Returns the metadata that a client gave.
 fn meta(meta: &Meta) -> Value {
     let given = given_meta(meta).map(|(key, value)| (key.clone(), value.clone()));
-    Value::from(given.collect::<Meta>())
+    Value::from(given.collect::<BTreeMap<_, _>>())
 }
 
 fn check_value(check: &CheckRow) -> Value {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use remora_cluster::Consistency;
 use remora_filter::{Datum, Row};
-use remora_model::{Member, NodeId, Role};
+use remora_model::{Member, NodeId, Role, SortedMap};
 use remora_state::{PRESENCE_CHECK, State};
 
 use crate::filter::{Filter, schema};
@@ -30,7 +30,7 @@ pub struct MemberJson<'a> {
     name: Cow<'a, str>,
     addr: String,
     port: u16,
-    tags: BTreeMap<String, String>,
+    tags: SortedMap<String>,
     status: u8,
     protocol_min: u8,
     protocol_max: u8,

@@ -58,7 +58,7 @@ pub struct NodeJson<'a> {
 }
 
 /// Returns `None`, which is encoded as `null`, for an empty map.
-fn set<K, V>(map: &BTreeMap<K, V>) -> Option<&BTreeMap<K, V>> {
+fn set<V>(map: &SortedMap<V>) -> Option<&SortedMap<V>> {
     (!map.is_empty()).then_some(map)
 }
 
