@@ -212,19 +212,14 @@ impl State {
     /// derived, not stored, so that agents of all releases keep the same state.
     pub fn registrations_index(&self) -> Index {
         // The index of the names covers removed instances.
-        let mut newest = self.services_index();
-        if let Some(written) = self.catalog.summaries.newest_instance()
-            && self.holds_catalog()
-        {
-            return newest.max(written);
-        }
-        for (name, entry) in &self.catalog.services {
-            if entry.catalog_index > newest {
-                let changes = self.instances(name.as_str()).map(|view| view.instance.modified);
-                newest = changes.fold(newest, Index::max);
-            }
-        }
-        newest
+        let services = self.catalog.services.iter();
+        let written = if self.holds_catalog() {
+            self.catalog.instances.newest()
+        } else {
+            let held = services.filter(|(name, _)| self.holds_service(name.as_str()));
+            held.filter_map(|(_, entry)| entry.instances.newest()).max()
+        };
+        written.unwrap_or_default().max(self.services_index())
     }
 
     /// Returns the index of the last change to any instance, or to the row of a node that has

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use remora_model::{Folded, Revision};
+use remora_model::{Folded, Index, Revision};
 
 use super::InstanceEntry;
 use crate::rows::{CheckRow, InstanceRow};
@@ -76,6 +76,11 @@ impl<T: OnNode> RowTable<T> {
     /// Returns the row with this key, or else the one before it.
     pub fn at_or_before(&self, node: &Folded, id: &str) -> Option<&T> {
         self.0.last_where(|row| key_of(row) <= (node, id))
+    }
+
+    /// Returns the highest index at which one of the rows was written.
+    pub fn newest(&self) -> Option<Index> {
+        self.0.newest(0..self.len()).map(Revision::cast_unsigned)
     }
 
     pub fn iter(&self) -> Iter<'_, T> {

@@ -4,19 +4,15 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use remora_model::{Folded, Health, Index};
+use remora_model::{Folded, Health};
 
 use crate::rows::{CheckKey, CheckRow, InstanceRow};
 
-/// The tags of each service, the newest instance, and the checks that do not pass.
+/// The tags of each service, and the checks that do not pass.
 #[derive(Clone, Default)]
 pub struct Summaries {
     /// How often each tag occurs among the instances of each service.
     tags: OrdMap<(Folded, Arc<str>), u32>,
-    /// The highest index at which an instance was written, even if it has been removed since.
-    newest: Index,
-    /// True if a restore has replaced that instance with an older version.
-    is_newest_replaced: bool,
     warning: OrdSet<CheckKey>,
     critical: OrdSet<CheckKey>,
 }
@@ -24,14 +20,6 @@ pub struct Summaries {
 impl Summaries {
     /// Updates the summaries when an instance's row is added, changed or removed.
     pub fn move_instance(&mut self, old: Option<&InstanceRow>, new: Option<&InstanceRow>) {
-        if let Some(new) = new {
-            if new.modified >= self.newest {
-                self.newest = new.modified;
-                self.is_newest_replaced = false;
-            } else if old.is_some_and(|old| old.modified == self.newest) {
-                self.is_newest_replaced = true;
-            }
-        }
         if let (Some(old), Some(new)) = (old, new)
             && old.def.name == new.def.name
             && old.def.tags == new.def.tags
@@ -72,11 +60,6 @@ impl Summaries {
         let from_service = self.tags.range((service.clone(), Arc::from(""))..);
         let keys = from_service.map(|(key, _)| key).take_while(|(of, _)| of == service);
         keys.map(|(_, tag)| tag.clone()).collect()
-    }
-
-    /// Returns the highest index at which an instance was written, if it is known.
-    pub(super) fn newest_instance(&self) -> Option<Index> {
-        (!self.is_newest_replaced).then_some(self.newest)
     }
 
     /// Returns the checks with this status. Passing checks, which are most, have no index.
