@@ -64,7 +64,7 @@ class Request(NamedTuple):
 
 
 def http_request(method: str, path: str, body: str, expected: str) -> Request:
-    head = f"{method} {path} HTTP/1.1\r\nHost: bench\r\nContent-Length: {len(body)}\r\n\r\n"
+    head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n"
     return Request((head + body).encode(), expected)
 
 
