@@ -33,6 +33,8 @@ pub struct Host {
     pub role: Role,
     /// The role in its configuration.
     pub configured_role: ConfiguredRole,
+    /// The number of voters in its configuration.
+    pub voters: u8,
     pub disk: SimDisk,
     pub wall: Wall,
     net: Net,
@@ -68,6 +70,7 @@ impl Host {
             } else {
                 ConfiguredRole::Edge
             },
+            voters: 3,
             disk,
             wall: Wall::default(),
             net,
@@ -100,7 +103,8 @@ impl Host {
             config.join = others.map(|host| address(host).to_string()).collect();
         }
         config.token = Some(self.token.clone());
-        config.settings = Settings { voters: 3, standbys: 1, ..Settings::default() };
+        config.settings =
+            Settings { voters: self.voters.into(), standbys: 1, ..Settings::default() };
         config.sizes = SIZES;
         let wall = self.wall.clone();
         config.environment = Environment {

@@ -6,6 +6,7 @@ mod clients;
 mod clock;
 mod delays;
 mod elections;
+mod failover;
 mod faults;
 mod full_disks;
 mod host;

@@ -28,6 +28,8 @@ struct LinkState {
     random: SmallRng,
     /// Pairs of sender and receiver between which no bytes are delivered.
     cut: BTreeSet<(usize, usize)>,
+    /// Pairs of caller and listener between which a firewall refuses connections.
+    rejected: BTreeSet<(usize, usize)>,
     slow: BTreeMap<(usize, usize), Duration>,
     /// Delay between any two hosts, plus or minus a tenth.
     latency: Duration,
@@ -42,6 +44,10 @@ pub struct Links(Arc<Mutex<LinkState>>);
 impl Links {
     pub fn is_open(&self, from: usize, to: usize) -> bool {
         !self.0.lock().unwrap().cut.contains(&(from, to))
+    }
+
+    fn is_rejected(&self, from: usize, to: usize) -> bool {
+        self.0.lock().unwrap().rejected.contains(&(from, to))
     }
 
     fn is_powered_off(&self, host: usize) -> bool {
@@ -77,6 +83,7 @@ impl Net {
         let state = LinkState {
             random: SmallRng::seed_from_u64(seed),
             cut: BTreeSet::new(),
+            rejected: BTreeSet::new(),
             slow: BTreeMap::new(),
             latency: Duration::ZERO,
             powered_off: BTreeSet::new(),
@@ -99,6 +106,12 @@ impl Net {
         self.links.0.lock().unwrap().cut.insert((from, to));
     }
 
+    /// Resets all connections between two hosts, and refuses new ones in both directions.
+    pub fn reject(&self, one: usize, other: usize) {
+        self.links.0.lock().unwrap().rejected.extend([(one, other), (other, one)]);
+        self.reset_connections(one, other);
+    }
+
     /// Sets the delay between hosts.
     pub fn set_latency(&self, latency: Duration) {
         self.links.0.lock().unwrap().latency = latency;
@@ -111,6 +124,7 @@ impl Net {
     pub fn repair(&self, from: usize, to: usize) {
         let mut state = self.links.0.lock().unwrap();
         state.cut.remove(&(from, to));
+        state.rejected.remove(&(from, to));
         state.slow.remove(&(from, to));
         drop(state);
         for pipe in self.pipes(|pipe| (pipe.from, pipe.to) == (from, to)) {
@@ -158,6 +172,9 @@ impl Net {
         if !reachable || self.links.is_powered_off(host) {
             sleep(CONNECT).await;
             return Err(io::ErrorKind::TimedOut.into());
+        }
+        if self.links.is_rejected(from, host) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let (out, back) = (Pipe::new(&self.links, from, host), Pipe::new(&self.links, host, from));
         let mut ports = self.ports.lock().unwrap();

@@ -80,16 +80,27 @@ pub fn run(seed: u64) -> Report {
 impl World {
     /// Creates the hosts. None of them runs yet.
     pub fn begin(seed: u64) -> World {
+        let net = World::reset(seed);
+        let (standby, edge) = (Rng.random_bool(0.4), Rng.random_bool(0.5));
+        World::new(net, if standby { 4 } else { 3 }, edge)
+    }
+
+    /// Like `begin`, with this many servers, which all vote, and an edge.
+    pub fn with_voters(seed: u64, voters: u8) -> World {
+        let mut world = World::new(World::reset(seed), voters, true);
+        world.hosts.iter_mut().for_each(|host| host.voters = voters);
+        world
+    }
+
+    /// Resets this thread's random generator and clock, and returns a new network.
+    fn reset(seed: u64) -> Net {
         rng::seed(seed);
         clock::set_world(Now::ZERO);
         listen_for_panics();
-        World::new()
+        Net::new(rng::random())
     }
 
-    fn new() -> World {
-        let net = Net::new(rng::random());
-        let (standby, edge) = (Rng.random_bool(0.4), Rng.random_bool(0.5));
-        let servers = if standby { 4 } else { 3 };
+    fn new(net: Net, servers: u8, edge: bool) -> World {
         let roles = (0..servers).map(|_| Role::Server).chain(edge.then_some(Role::Edge));
         let tokens = OfflineTokens::generate().unwrap();
         let hosts: Vec<Host> =
@@ -203,7 +214,7 @@ impl World {
             self.boot(host);
             self.pass(Duration::from_millis(Rng.random_range(2..300)))?;
         }
-        self.until("all servers are synced and three vote", World::is_complete)
+        self.until("all servers are synced and enough vote", World::is_complete)
     }
 
     /// Has the leader grant leases, one after the other, which are never kept alive. Returns the
@@ -311,7 +322,7 @@ impl World {
         self.hosts.iter().map(Host::installed).sum()
     }
 
-    /// Returns whether all servers are synced and agree on a leader, and three of them vote.
+    /// Returns whether all servers are synced and agree on a leader, and enough of them vote.
     fn is_complete(&self) -> bool {
         let statuses = self.hosts.iter().map(Host::cluster_status);
         let Some(statuses) = statuses.collect::<Option<Vec<_>>>() else { return false };
@@ -320,7 +331,7 @@ impl World {
             && statuses.iter().all(|cluster_status| {
                 cluster_status.synced
                     && cluster_status.leader == leader
-                    && cluster_status.voters.len() == 3
+                    && cluster_status.voters.len() == usize::from(self.hosts[0].voters)
             })
     }
 

@@ -10,6 +10,7 @@ pub mod join_limit;
 pub mod join_server;
 pub mod jwt_login;
 pub mod leader;
+pub mod leader_probe;
 pub mod liveness;
 pub mod login;
 pub mod propagation;

@@ -106,6 +106,9 @@ pub type Handler = std::sync::Arc<
     dyn Fn(PeerCaller, Bytes) -> BoxFuture<'static, Result<Bytes, NotHandled>> + Send + Sync,
 >;
 
+/// Runs after the connection of a peer has closed, for whatever reason.
+pub type CloseHandler = std::sync::Arc<dyn Fn(PeerCaller) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// Serves a bare connection of a peer with a protocol of its own, until it ends.
 pub type BareService =
     std::sync::Arc<dyn Fn(PeerCaller, Connection) -> BoxFuture<'static, ()> + Send + Sync>;

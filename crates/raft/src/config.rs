@@ -52,7 +52,7 @@ pub struct Config {
     pub marker: Marker,
     pub heartbeat: Duration,
     pub election_min: Duration,
-    /// Also the leader's lease: how long a leader is trusted without another message from it.
+    /// Also the leader's lease: how long a silent leader is trusted, unless it has exited.
     pub election_max: Duration,
     /// Timeout of a proposal. After it, the outcome is unknown.
     pub proposal_timeout: Duration,

@@ -6,9 +6,11 @@
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::handle::Core;
+use super::leader_lease::{LeaderExit, LeaderLease};
 
 /// Margin for voters that heard the leader slightly earlier or later than this one.
 const MARGIN: Duration = Duration::from_millis(10);
@@ -17,13 +19,24 @@ const TURN: Duration = Duration::from_millis(50);
 /// Number of rounds. Each voter has one turn per round, and turns double in length with each round.
 const ROUNDS: u32 = 7;
 
-/// Starts this server's elections until Raft stops. `lease` is how long a silent leader is trusted.
-pub(super) async fn run_elections(core: Core, lease: Duration) {
+/// Starts this server's elections until Raft stops.
+pub(super) async fn run_elections(core: Core, lease: LeaderLease) {
+    // The regular turns do not depend on the early ones: voters without evidence of the exit, such
+    // as those of older releases, reject every early turn.
+    tokio::select! {
+        biased;
+        () = elect_after_silence(&core, lease.duration) => {}
+        () = elect_after_exits(&core, lease.duration, lease.exits()) => {}
+    }
+}
+
+/// Takes the regular turns, which begin once the leader has been silent for `lease`.
+async fn elect_after_silence(core: &Core, lease: Duration) {
     let (mut silent_since, mut round) = (Instant::now(), 0);
     loop {
-        let (place, voters) = place(&core);
-        sleep_until(silent_since + lease + election_delay(place, voters, round)).await;
-        let heard = leader_contact(&core).filter(|heard| *heard > silent_since);
+        let (place, voters) = place(core);
+        sleep_until(silent_since + lease + election_delay(TURN, place, voters, round)).await;
+        let heard = leader_contact(core).filter(|heard| *heard > silent_since);
         if let Some(heard) = heard {
             (silent_since, round) = (heard, 0);
         } else if round < ROUNDS {
@@ -38,11 +51,46 @@ pub(super) async fn run_elections(core: Core, lease: Duration) {
     }
 }
 
+/// Takes the early turns after each exit of a leader, until any leader is heard.
+async fn elect_after_exits(
+    core: &Core,
+    lease: Duration,
+    mut exits: watch::Receiver<Option<LeaderExit>>,
+) {
+    while exits.changed().await.is_ok() {
+        let Some(exit) = *exits.borrow_and_update() else { continue };
+        let (place, voters) = place(core);
+        for turn in early_turns(exit, lease, place, voters) {
+            sleep_until(turn).await;
+            if leader_contact(core) > Some(exit.heard) {
+                break;
+            }
+            if core.trigger().elect(true).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Returns a voter's turns between the leader's exit and the regular turns. A turn has room for a
+/// pre-vote and a vote, if the voters are about as far from each other as from the leader.
+fn early_turns(
+    exit: LeaderExit,
+    lease: Duration,
+    place: u32,
+    voters: u32,
+) -> impl Iterator<Item = Instant> {
+    let turn = TURN + exit.round_trip * 2;
+    (0..ROUNDS)
+        .map(move |round| exit.refused + election_delay(turn, place, voters, round))
+        .take_while(move |start| *start < exit.heard + lease)
+}
+
 /// Returns how long after the leader's lease a voter starts an election, by its place among
-/// `voters`.
-fn election_delay(place: u32, voters: u32, round: u32) -> Duration {
+/// `voters`. `turn` is the length of a turn in the first round.
+fn election_delay(turn: Duration, place: u32, voters: u32, round: u32) -> Duration {
     let before = voters * ((1 << round) - 1);
-    MARGIN + TURN * (before + place * (1 << round))
+    MARGIN + turn * (before + place * (1 << round))
 }
 
 /// Returns when this server last heard the leader; the present time if this server leads.
@@ -73,8 +121,27 @@ mod tests {
         for voters in 1..=7 {
             let turns = (0..ROUNDS).flat_map(|round| (0..voters).map(move |at| (at, round)));
             let turns: Vec<_> =
-                turns.map(|(place, round)| election_delay(place, voters, round)).collect();
+                turns.map(|(place, round)| election_delay(TURN, place, voters, round)).collect();
             assert!(turns.windows(2).all(|pair| pair[1] - pair[0] >= TURN), "{voters}: {turns:?}");
+        }
+    }
+
+    #[test]
+    fn early_turns_grow_with_the_round_trip_and_end_with_the_lease() {
+        let heard = Instant::now();
+        for (round_trip, place, voters, expected) in [
+            (0, 0, 2, vec![10, 110, 310, 710]),
+            (0, 1, 2, vec![60, 210, 510]),
+            (0, 3, 4, vec![160, 510]),
+            (300, 0, 2, vec![310]),
+            (300, 1, 2, vec![960]),
+            (1000, 0, 2, vec![]),
+        ] {
+            let round_trip = Duration::from_millis(round_trip);
+            let exit = LeaderExit { heard, refused: heard + round_trip, round_trip };
+            let turns = early_turns(exit, Duration::from_secs(1), place, voters);
+            let turns: Vec<_> = turns.map(|turn| (turn - heard).as_millis()).collect();
+            assert_eq!(turns, expected, "{round_trip:?}, place {place} of {voters}");
         }
     }
 }

@@ -29,6 +29,7 @@ use super::config::Config;
 use super::election_turns::run_elections;
 use super::error::{MembershipError, OpenError, ProposeError, ReadIndexError, TakeSnapshotError};
 use super::feature_level::FeatureLevelGuard;
+use super::leader_lease::LeaderLease;
 use super::maintenance::{Maintenance, take_snapshot};
 use super::metrics::{RaftMetrics, publish_status};
 use super::network::client::{Network, Transport};
@@ -86,7 +87,8 @@ impl PreparedRaft {
                 None => OpenError::Raft(error.to_string()),
             })?;
         let status = publish_status(&core, &replica, RaftMetrics::new(metrics));
-        tokio::spawn(run_elections(core.clone(), config.election_max));
+        let lease = LeaderLease::new(core.clone(), config.election_max);
+        tokio::spawn(run_elections(core.clone(), lease.clone()));
         register_log_times(metrics, &opened);
         Maintenance {
             core: core.clone(),
@@ -108,13 +110,14 @@ impl PreparedRaft {
             timeout: config.proposal_timeout,
             lost_after: config.election_max * 2,
         };
-        let service = RaftService::new(core.clone(), opened);
+        let service = RaftService::new(core.clone(), opened, lease.clone());
         let membership_lock = Mutex::default();
         let inner = Inner {
             config,
             core,
             proposer,
             service,
+            lease,
             acknowledged,
             log,
             status,
@@ -152,6 +155,7 @@ struct Inner {
     core: Core,
     proposer: Proposer,
     service: RaftService,
+    lease: LeaderLease,
     acknowledged: Arc<AckTracker>,
     log: LogStore,
     status: watch::Receiver<Status>,
@@ -251,6 +255,7 @@ impl RaftHandle {
         if self.has_lost_quorum(self.inner.config.election_max * 2) {
             return Err(ReadIndexError::NoQuorum);
         }
+        // A lease read would be unsafe: followers can end the leader's lease early.
         let linearizer = self.inner.core.get_read_linearizer(ReadPolicy::ReadIndex);
         match timeout(self.inner.config.proposal_timeout, linearizer).await {
             Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
@@ -444,6 +449,16 @@ impl RaftHandle {
     /// the next request of the same server.
     pub fn handle(&self, body: &Bytes) -> impl Future<Output = Bytes> + Send + use<> {
         self.inner.service.handle(body)
+    }
+
+    /// Reports that the connection on which `server` sent its requests has closed. If that is the
+    /// leader, `is_refused` is called to dial its address, and a refusal starts an election early.
+    pub async fn connection_closed<F: Future<Output = bool>>(
+        &self,
+        server: NodeId,
+        is_refused: impl Fn() -> F,
+    ) {
+        self.inner.lease.check_exit(server, is_refused).await;
     }
 
     /// Writes a snapshot of the present state, and purges the log before it except for a tail.

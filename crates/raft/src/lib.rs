@@ -14,6 +14,7 @@ mod force_recovery;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod handle;
+mod leader_lease;
 mod maintenance;
 mod metrics;
 mod network;

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use remora_model::NodeId;
-use remora_net::rpc::{BareService, Handler, NotHandled, RpcChannel, Service};
+use remora_net::rpc::{BareService, CloseHandler, Handler, NotHandled, RpcChannel, Service};
 use remora_replica::Replica;
 use remora_state::Command;
 use remora_telemetry::Tracer;
@@ -24,7 +24,7 @@ use crate::peer::export::ScanLimiter;
 use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 use crate::replication::downstream::{UpstreamState, replication_service};
-use crate::server::Server;
+use crate::server::{Server, leader_probe};
 
 /// Dispatches authorized peer requests to this agent's server or relay.
 pub struct PeerService {
@@ -174,6 +174,12 @@ pub fn services(
     ));
     let (raft, follow) = (request_authorizer.clone(), peer_service.clone());
     let raft: Handler = Arc::new(move |caller, body| raft.take(caller, body));
+    let follower = peer_service.clone();
+    let raft_closed: CloseHandler =
+        Arc::new(move |caller| match (follower.server(), caller.peer) {
+            (Ok(server), Some(peer)) => leader_probe::connection_closed(server, peer.id).boxed(),
+            _ => ready(()).boxed(),
+        });
     let requests = |channel| {
         let request_authorizer = request_authorizer.clone();
         let answer: Handler =
@@ -199,7 +205,7 @@ pub fn services(
     BTreeMap::from([
         (RpcChannel::Passthrough, Service::Bare(passthrough)),
         (RpcChannel::Client, Service::Bare(client_service)),
-        (RpcChannel::Raft, Service::Calls(raft.clone())),
+        (RpcChannel::Raft, Service::WatchedCalls(raft.clone(), raft_closed)),
         (RpcChannel::Snapshot, Service::Calls(raft)),
         requests(RpcChannel::Control),
         requests(RpcChannel::Join),

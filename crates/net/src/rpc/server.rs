@@ -21,13 +21,15 @@ use super::auth::handshakes::HandshakeSlot;
 use super::auth::tls::{PeerTls, is_not_known_yet};
 use super::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use super::stream::StreamSender;
-use super::{BareService, Handler, NotHandled, PeerCaller, RpcChannel, Streamer};
+use super::{BareService, CloseHandler, Handler, NotHandled, PeerCaller, RpcChannel, Streamer};
 use crate::{Connection, PeerListener};
 
 /// The handler of a channel: for calls, for a stream, or for a connection without frames.
 #[derive(Clone)]
 pub enum Service {
     Calls(Handler),
+    /// Calls, with a handler for the end of each connection.
+    WatchedCalls(Handler, CloseHandler),
     Stream(Streamer),
     Bare(BareService),
 }
@@ -110,7 +112,7 @@ async fn connection(
     }
     let served = async {
         match services.get(&channel) {
-            Some(Service::Calls(handler)) => {
+            Some(Service::Calls(handler) | Service::WatchedCalls(handler, _)) => {
                 answer_calls(caller, reader, writer, handler, stop).await
             }
             Some(Service::Stream(streamer)) => {
@@ -142,6 +144,9 @@ async fn connection(
         }
         Err(error) => tracing::debug!(%from, purpose = ?channel, %error, "peer connection broke"),
         Ok(()) => {}
+    }
+    if let Some(Service::WatchedCalls(_, closed)) = services.get(&channel) {
+        stop.or(closed(caller)).await;
     }
 }
 

@@ -14,6 +14,7 @@ use remora_lifecycle::run_blocking;
 use super::codec::{CodecError, PlainVote};
 use super::lost_log::LogExtent;
 use super::messages::{self, Append, Chunk, ChunkReply, Request, Response};
+use crate::leader_lease::LeaderLease;
 use crate::storage::log_store::LogStore;
 use crate::storage::open::Storage;
 use crate::storage::snapshot_store::SnapshotStore;
@@ -43,6 +44,7 @@ enum RequestError {
 #[derive(Clone)]
 pub struct RaftService {
     core: Core,
+    lease: LeaderLease,
     store: SnapshotStore,
     pressure: Arc<FillLevel>,
     log: LogStore,
@@ -55,10 +57,11 @@ pub struct RaftService {
 }
 
 impl RaftService {
-    pub fn new(core: Core, opened: Storage) -> RaftService {
+    pub(crate) fn new(core: Core, opened: Storage, lease: LeaderLease) -> RaftService {
         let Storage { incarnation, log, pressure, snapshots: store } = opened;
         let lost = Arc::new(watch::Sender::new(false));
-        RaftService { core, store, pressure, log, incarnation, lost, receive_lock: Arc::default() }
+        let receive_lock = Arc::default();
+        RaftService { core, lease, store, pressure, log, incarnation, lost, receive_lock }
     }
 
     pub fn store(&self) -> &SnapshotStore {
@@ -103,7 +106,10 @@ impl RaftService {
                 Ok(Response::Vote((&reply).into(), self.extent()))
             }
             Request::PreVote(ballot) => {
-                let reply = self.core.pre_vote(ballot.request(None)).await.map_err(stopped)?;
+                let reply = match self.lease.reject_pre_vote() {
+                    Some(rejection) => rejection,
+                    None => self.core.pre_vote(ballot.request(None)).await.map_err(stopped)?,
+                };
                 Ok(Response::Vote((&reply).into(), self.extent()))
             }
             Request::Chunk(chunk) => self.chunk(chunk).await,

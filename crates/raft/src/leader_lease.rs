@@ -1,0 +1,139 @@
+//! The leader's lease at a follower: the time in which the follower supports no other candidate.
+//!
+//! The lease ends early if the leader's process has exited: its connection has closed, its address
+//! refuses a new one, and nothing has arrived from it since. Each voter needs that evidence itself,
+//! so a leader stays for as long as a quorum hears it.
+//!
+//! A firewall can produce the same evidence while the leader runs. So the lease only prevents
+//! needless elections: no read, renewal or expiry may rely on it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{TransferLeaderRequest, VoteResponse};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use remora_model::NodeId;
+
+use super::handle::Core;
+use super::types::{Types, Vote};
+
+/// The pause before each probe of the leader's address. The kernel may close the listener of a
+/// killed process after its connections.
+const PROBE_PAUSES: [Duration; 4] = [
+    Duration::ZERO,
+    Duration::from_millis(5),
+    Duration::from_millis(20),
+    Duration::from_millis(75),
+];
+
+/// Evidence that the leader's process has exited.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LeaderExit {
+    /// The last contact with the leader before its connection closed.
+    pub(super) heard: Instant,
+    /// When its address refused a connection.
+    pub(super) refused: Instant,
+    /// How long the refusal took to arrive.
+    pub(super) round_trip: Duration,
+}
+
+/// The lease of whichever leader this server follows. Clones share it.
+#[derive(Clone)]
+pub(super) struct LeaderLease {
+    core: Core,
+    /// How long a silent leader is trusted.
+    pub(super) duration: Duration,
+    last_exit: Arc<watch::Sender<Option<LeaderExit>>>,
+}
+
+impl LeaderLease {
+    pub(super) fn new(core: Core, duration: Duration) -> LeaderLease {
+        LeaderLease { core, duration, last_exit: Arc::new(watch::Sender::new(None)) }
+    }
+
+    /// Subscribes to the evidence of exits.
+    pub(super) fn exits(&self) -> watch::Receiver<Option<LeaderExit>> {
+        self.last_exit.subscribe()
+    }
+
+    /// Ends the lease if `server`, whose connection has just closed, is the leader and has exited.
+    pub(super) async fn check_exit<F: Future<Output = bool>>(
+        &self,
+        server: NodeId,
+        is_refused: impl Fn() -> F,
+    ) {
+        let Some(contact) = self.contact_with(server).await else { return };
+        for pause in PROBE_PAUSES {
+            sleep(pause).await;
+            let dialed = Instant::now();
+            let is_refused = is_refused().await;
+            let refused = Instant::now();
+            if self.contact_with(server).await != Some(contact) {
+                return;
+            }
+            if is_refused {
+                let (vote, heard) = contact;
+                tracing::info!(leader = %server, "the leader disconnected and refuses connections");
+                let exit = LeaderExit { heard, refused, round_trip: refused - dialed };
+                self.last_exit.send_replace(Some(exit));
+                // openraft drops its own lease only for a leadership transfer. One from the leader
+                // to itself has no other effect. This fails only if openraft has stopped.
+                let transfer = TransferLeaderRequest::new(vote, server.0, None);
+                let _ = self.core.handle_transfer_leader(transfer).await;
+                return;
+            }
+        }
+    }
+
+    /// Returns the vote of `server` and when it was last heard, if this server follows it. Unlike
+    /// openraft's metrics, this includes the appends that are still queued.
+    async fn contact_with(&self, server: NodeId) -> Option<(Vote, Instant)> {
+        let state = self.core.with_raft_state(|it| (*it.vote_ref(), it.last_leader_contact()));
+        let (vote, heard) = state.await.ok()?;
+        (vote.leader_id().voted_for == server.0).then_some((vote, heard?.0))
+    }
+
+    /// Returns the rejection of a pre-vote while the lease lasts. Once openraft has dropped its
+    /// lease, it grants pre-votes for the rest of the term, even if the leader is heard again.
+    pub(super) fn reject_pre_vote(&self) -> Option<VoteResponse<Types>> {
+        let exit = *self.last_exit.borrow();
+        let metrics = self.core.server_metrics();
+        let server = metrics.borrow_watched();
+        let heard = server.last_leader_contact?.0;
+        is_valid(heard, self.duration, exit, Instant::now())
+            .then(|| VoteResponse::new(server.vote, None, false))
+    }
+}
+
+/// Returns whether the lease of a leader that was last heard at `heard` still lasts.
+fn is_valid(heard: Instant, duration: Duration, exit: Option<LeaderExit>, now: Instant) -> bool {
+    let has_exited = exit.is_some_and(|exit| heard <= exit.heard);
+    !has_exited && now < heard + duration
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_ends_with_its_time_or_with_an_exit_after_the_last_contact() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let exit = LeaderExit { heard: at(100), refused: at(150), round_trip: Duration::ZERO };
+        for (case, heard, exit, now, expected) in [
+            ("silent", 100, None, 1099, true),
+            ("silent for too long", 100, None, 1100, false),
+            ("exited", 100, Some(exit), 150, false),
+            ("exited, and the metrics lag", 90, Some(exit), 150, false),
+            ("heard during the probe", 120, Some(exit), 150, true),
+            ("heard again", 200, Some(exit), 1199, true),
+            ("heard again, then silent for too long", 200, Some(exit), 1200, false),
+        ] {
+            let actual = is_valid(at(heard), Duration::from_secs(1), exit, at(now));
+            assert_eq!(actual, expected, "{case}");
+        }
+    }
+}
