@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use remora_access::WallClock;
 use remora_model::{Applied, KeyRange};
 use remora_state::{
-    Changes, HeldKeys, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges,
+    Changes, KeyDiff, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges,
 };
 
 use subscriptions::Subscriptions;
@@ -225,10 +225,10 @@ impl Writer {
         self.publish_state(&[]);
     }
 
-    /// Replaces the keys that this edge holds, if its policies restrict them, and shows them to
+    /// Updates the keys that this edge holds, if its policies restrict them, and shows them to
     /// readers. The log position stays the same.
-    pub fn hold_keys(&mut self, held: &HeldKeys) {
-        self.touched.extend(self.state.hold_keys(held));
+    pub fn hold_keys(&mut self, diff: &KeyDiff) {
+        self.touched.extend(self.state.hold_keys(diff));
         self.publish_state(&[]);
     }
 

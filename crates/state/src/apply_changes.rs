@@ -1,6 +1,6 @@
 //! Applies changes to a state: the only code that mutates it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use remora_access::{EncryptedSecret, PasswordHash};
@@ -8,7 +8,8 @@ use remora_model::{AclId, LeaseId, NodeId, Revision, Role, TokenId};
 
 use super::State;
 use super::change::{Change, Changes};
-use super::held_keys::{HeldKeys, HeldRanges};
+use super::held_keys::HeldRanges;
+use super::key_diff::KeyDiff;
 use super::mvcc::history::{History, KeyEvent};
 use super::mvcc::history_query::HistoryEvent;
 use super::mvcc::key_table::KeyVersion;
@@ -221,29 +222,31 @@ impl State {
         };
     }
 
-    /// Replaces the keys that an edge with policies holds, and returns the affected topics. A
-    /// server sends these keys separately from the log's changes.
-    pub fn hold_keys(&mut self, held: &HeldKeys) -> BTreeSet<Topic> {
-        let rows: BTreeMap<&Key, &Arc<KeyRow>> =
-            held.rows.iter().map(|(key, row)| (key, row)).collect();
-        let gone = self.keys.keys().filter(|key| !rows.contains_key(key));
-        let gone: Vec<Key> = gone.cloned().collect();
-        let mut topics: BTreeSet<Topic> = gone.iter().cloned().map(Topic::Key).collect();
-        for key in &gone {
-            self.put_key(key, None);
+    /// Updates the keys that an edge with policies holds, and returns the affected topics. A server
+    /// sends these keys separately from the log's changes.
+    pub fn hold_keys(&mut self, diff: &KeyDiff) -> BTreeSet<Topic> {
+        let mut topics = BTreeSet::new();
+        let old = self.held.clone().unwrap_or_default();
+        if diff.base.is_some_and(|base| base != old.position) {
+            // A snapshot has replaced the keys since the request. The edge asks again.
+            return topics;
         }
-        for (key, row) in rows {
-            if self.keys.get(key) != Some(row) {
-                self.put_key(key, Some(row));
+        for key in self.withdrawn_keys(&old.grants, diff) {
+            self.put_key(&key, None);
+            topics.insert(Topic::Key(key));
+        }
+        for (key, row) in &diff.rows {
+            if self.key(key) != row.as_ref() {
+                self.put_key(key, row.as_ref());
                 topics.insert(Topic::Key(key.clone()));
             }
         }
-        let ranges = HeldRanges { grants: held.grants.clone(), revision: held.revision };
-        let known = self.held.replace(ranges);
-        if known.is_none_or(|known| known.grants != held.grants) {
+        let grants = diff.grants.clone().unwrap_or_else(|| old.grants.clone());
+        if grants != old.grants {
             // Readers wait for these ranges, whether they contain a key or not.
-            topics.extend(held.grants.keys().map(|range| Topic::Key(range.key.clone())));
+            topics.extend(grants.keys().map(|range| Topic::Key(range.key.clone())));
         }
+        self.held = Some(HeldRanges { grants, position: diff.position });
         topics
     }
 

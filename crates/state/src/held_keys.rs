@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use remora_model::{AclId, KeyRange, NodeId, Revision, TokenId, limits};
 
 use super::State;
+use super::key_diff::KeysPosition;
 use super::mvcc::quota_usage;
 use super::rows::{Key, KeyRow};
 
@@ -49,28 +50,22 @@ pub struct HeldKeys {
     pub revision: Revision,
 }
 
-/// The grants and the revision of the keys that an edge holds.
+/// The grants and the position of the keys that an edge holds.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HeldRanges {
     pub grants: Arc<Grants>,
-    pub revision: Revision,
+    pub position: KeysPosition,
+}
+
+/// Returns the ranges whose keys are held.
+pub(super) fn held_ranges(grants: &Grants) -> impl Iterator<Item = &KeyRange> {
+    grants.iter().filter(|(_, grant)| **grant == KeyGrant::Held).map(|(range, _)| range)
 }
 
 impl HeldKeys {
     /// Sent in place of a checksum, so that a server answers without waiting for a change. Keys
     /// that have this checksum by chance only delay the answer.
     pub const NO_CHECKSUM: u32 = 0;
-
-    /// Returns true if no range was asked for.
-    pub fn is_empty(&self) -> bool {
-        self.grants.is_empty()
-    }
-
-    /// Returns the ranges whose keys are held.
-    pub fn ranges(&self) -> BTreeSet<KeyRange> {
-        let held = self.grants.iter().filter(|(_, grant)| **grant == KeyGrant::Held);
-        held.map(|(range, _)| range.clone()).collect()
-    }
 
     /// Returns a checksum, by which a server detects that an edge already has these keys.
     pub fn checksum(&self) -> u32 {
@@ -92,33 +87,48 @@ impl State {
         self.token_policies.get(&id)
     }
 
-    /// Returns the keys of the requested ranges that an edge may hold, with a grant for each range.
-    pub fn readable_keys(&self, edge: NodeId, asked: &BTreeSet<KeyRange>) -> HeldKeys {
+    /// Returns the policies' decision on each of the requested ranges, whatever its size.
+    pub(super) fn permitted_ranges<'a>(
+        &self,
+        edge: NodeId,
+        asked: impl IntoIterator<Item = &'a KeyRange>,
+    ) -> Grants {
         let policies = self.policies_of(edge).map_or(&[][..], |policies| policies);
-        let (mut grants, mut rows, mut bytes) = (Grants::new(), BTreeMap::new(), 0);
-        for range in asked.iter().take(limits::HELD_RANGES) {
-            if !self.acl.policies_read(policies, range) {
-                grants.insert(range.clone(), KeyGrant::Denied);
-                continue;
-            }
-            let new = || self.keys_in(range).filter(|(key, _)| !rows.contains_key(*key));
-            let more: u64 = new().map(|(key, row)| quota_usage::version(key, Some(row))).sum();
+        let decide = |range: &KeyRange| {
+            let may_read = self.acl.policies_read(policies, range);
+            (range.clone(), if may_read { KeyGrant::Held } else { KeyGrant::Denied })
+        };
+        asked.into_iter().take(limits::HELD_RANGES).map(decide).collect()
+    }
+
+    /// Returns the keys of the requested ranges that an edge may hold, with a grant for each range.
+    pub fn readable_keys<'a>(
+        &self,
+        edge: NodeId,
+        asked: impl IntoIterator<Item = &'a KeyRange>,
+    ) -> HeldKeys {
+        let mut grants = self.permitted_ranges(edge, asked);
+        let mut rows = BTreeMap::new();
+        let mut bytes = 0;
+        for (range, grant) in grants.iter_mut().filter(|(_, grant)| **grant == KeyGrant::Held) {
+            let new = self.keys_in(range).filter(|(key, _)| !rows.contains_key(*key));
+            let more: u64 = new.map(|(key, row)| quota_usage::version(key, Some(row))).sum();
             if bytes + more > limits::HELD_KEYS {
-                grants.insert(range.clone(), KeyGrant::TooLarge);
+                *grant = KeyGrant::TooLarge;
                 continue;
             }
             bytes += more;
-            grants.insert(range.clone(), KeyGrant::Held);
-            rows.extend(self.keys_in(range));
+            rows.extend(self.keys_in(range).map(|(key, row)| (key.clone(), row.clone())));
         }
-        let rows = rows.into_iter().map(|(key, row)| (key.clone(), row.clone())).collect();
+        let rows = rows.into_iter().collect();
         HeldKeys { grants: Arc::new(grants), rows, revision: self.revision }
     }
 
     /// Returns this state as one that holds only the granted ranges of keys. `remora render` reads
     /// with it what a token allows, by the rules for an edge with policies.
     pub fn with_key_grants(self, grants: BTreeMap<KeyRange, KeyGrant>) -> State {
-        let held = HeldRanges { grants: Arc::new(grants), revision: self.revision };
+        let position = KeysPosition { lineage: None, revision: self.revision };
+        let held = HeldRanges { grants: Arc::new(grants), position };
         State { held: Some(held), ..self }
     }
 
@@ -129,15 +139,20 @@ impl State {
 
     /// Returns the keys that this agent holds, if its policies restrict them.
     pub fn held_keys(&self) -> Option<HeldKeys> {
-        let HeldRanges { grants, revision } = self.held.clone()?;
+        let HeldRanges { grants, position } = self.held.clone()?;
         let rows = self.keys.iter().map(|(key, row)| (key.clone(), row.clone())).collect();
-        Some(HeldKeys { grants, rows, revision })
+        Some(HeldKeys { grants, rows, revision: position.revision })
+    }
+
+    /// Returns the ranges whose keys this agent holds, if its policies restrict them.
+    pub fn held_ranges(&self) -> Option<BTreeSet<KeyRange>> {
+        Some(held_ranges(&self.held.as_ref()?.grants).cloned().collect())
     }
 
     /// Returns the revision of the keys. An edge with policies receives keys separately from the
     /// other changes, so its keys may be older or newer than the rest of its state.
     pub fn keys_revision(&self) -> Revision {
-        self.held.as_ref().map_or(self.revision, |held| held.revision)
+        self.held.as_ref().map_or(self.revision, |held| held.position.revision)
     }
 
     /// Checks that this agent holds all keys of a range. Otherwise a key that is missing here may

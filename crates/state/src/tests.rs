@@ -11,6 +11,7 @@ mod held_keys;
 mod housekeeping;
 mod import;
 mod indexes;
+mod key_diff;
 mod members;
 mod model;
 mod names;

@@ -1,13 +1,12 @@
 //! Authorizes requests of other agents before they are dispatched.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 
-use remora_model::{KeyRange, NodeId, Role, TokenId};
+use remora_model::{NodeId, Role, TokenId};
 use remora_net::rpc::{NotHandled, PeerCaller, RpcChannel};
 use remora_replica::Replica;
 use remora_state::Outcome;
@@ -19,7 +18,7 @@ use crate::peer::authorization::{decode_permitted, may_report};
 use crate::peer::messages::{self, Heartbeat, PeerInfo, PeerRequest, PeerResponse};
 use crate::peer::traced;
 use crate::replication::view_sender::advance_view;
-use crate::server::followed_keys::changed_keys;
+use crate::server::followed_keys::{changed_keys, next_key_diff};
 use crate::server::join_server::JoinServer;
 use crate::server::token_comparison;
 
@@ -96,7 +95,16 @@ impl RequestAuthorizer {
                 ready(Ok(messages::encode(&self.join_server.renew(caller, &request)))).boxed()
             }
             PeerRequest::FollowKeys { asked, held, seen } => {
-                self.follow_keys(caller, asked, (held, seen))
+                self.follow_keys(caller, move |replica, edge| async move {
+                    let (index, keys) = changed_keys(&replica, edge, &asked, (held, seen)).await?;
+                    Ok(PeerResponse::Keys(index, keys))
+                })
+            }
+            PeerRequest::FollowKeyDiff { known, seen } => {
+                self.follow_keys(caller, move |replica, edge| async move {
+                    let (index, diff) = next_key_diff(&replica, edge, known, seen).await?;
+                    Ok(PeerResponse::KeyDiff(index, diff))
+                })
             }
             PeerRequest::AdvanceView(index) => {
                 let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
@@ -122,12 +130,10 @@ impl RequestAuthorizer {
     }
 
     /// Answers an edge with the keys that its policies let it hold.
-    fn follow_keys(
-        &self,
-        caller: PeerCaller,
-        asked: BTreeSet<KeyRange>,
-        known: (u32, u64),
-    ) -> Answer {
+    fn follow_keys<F>(&self, caller: PeerCaller, poll: impl FnOnce(Replica, NodeId) -> F) -> Answer
+    where
+        F: Future<Output = Result<PeerResponse, NotHandled>> + Send + 'static,
+    {
         let Some(edge) = caller.peer.map(|peer| peer.id) else {
             let why = "an agent without a certificate has no policies".to_owned();
             return ready(Err(NotHandled(why))).boxed();
@@ -135,12 +141,7 @@ impl RequestAuthorizer {
         if let Err(refused) = self.peer_service.server() {
             return ready(Err(refused)).boxed();
         }
-        let replica = self.replica.clone();
-        let follow = async move {
-            let (index, keys) = changed_keys(&replica, edge, &asked, known).await?;
-            Ok(messages::encode(&PeerResponse::Keys(index, keys)))
-        };
-        follow.boxed()
+        poll(self.replica.clone(), edge).map(|response| Ok(messages::encode(&response?))).boxed()
     }
 
     /// Records that the caller is alive, and so are the agents whose heartbeats it forwards.

@@ -1,17 +1,18 @@
 //! Replicates keys on demand to an edge with policies: only the ranges that are read on the edge.
 //!
-//! The edge sends the ranges and the checksum of the keys that it holds. This is a long poll: a
-//! server answers once a key, the policies or the ranges have changed.
+//! The edge sends the ranges and the position of the keys that it holds. This is a long poll: a
+//! server answers with the difference once a key, the policies or the ranges have changed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::Backoff;
+use remora_net::rpc::ConnectionPool;
 use remora_replica::Replica;
-use remora_state::{HeldKeys, Topic};
+use remora_state::{HeldKeys, KEY_DIFF_LEVEL, KeyDiff, KnownKeys, Topic};
 
 use super::Edge;
 use super::exposed_ranges::ExposedRanges;
@@ -20,9 +21,12 @@ use crate::peer::messages::FollowedKeys;
 
 /// Timeout of a request: longer than a server takes to catch up and to wait for a change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(14);
+/// How often a server verifies the checksum of the edge's keys. Differences alone would never
+/// repair a damaged row.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Keys that have arrived, and the channel that reports that readers see them.
-pub(super) type KeyUpdate = (HeldKeys, oneshot::Sender<()>);
+pub(super) type KeyUpdate = (KeyDiff, oneshot::Sender<()>);
 
 /// The task on an edge that polls a server for keys.
 pub(super) struct KeyFollower {
@@ -37,30 +41,46 @@ impl KeyFollower {
         let mut members = self.replica.watch([Topic::Members]);
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         let mut seen = 0;
+        let mut verified = Instant::now();
         let own_pool = || self.edge.pool.with_network(self.edge.pool.network().clone());
         let (mut pool, mut exposed) = (own_pool(), ExposedRanges::default());
         loop {
-            let Some(mut held) = self.replica.snapshot().held_keys() else {
+            let mut subscriptions = self.replica.key_subscriptions();
+            let asked = self.replica.subscribed_keys();
+            let state = self.replica.snapshot();
+            let Some((mut known, held)) = state.known_keys(&asked).zip(state.held_ranges()) else {
+                drop((state, subscriptions));
                 // A new state wakes all subscribers.
                 members.changed().await;
                 continue;
             };
-            if exposed.exceed(&held.ranges()) {
+            seen = state.applied().index.max(seen);
+            let knows_diffs = state.identity().level >= KEY_DIFF_LEVEL;
+            if !knows_diffs || verified.elapsed() >= VERIFY_INTERVAL {
+                known.checksum = state.held_keys().map(|keys| keys.checksum());
+                verified = Instant::now();
+            }
+            // A snapshot would keep withdrawn values in memory.
+            drop(state);
+            if exposed.exceed(&held) {
                 (pool, exposed) = (own_pool(), ExposedRanges::default());
             }
-            let mut subscriptions = self.replica.key_subscriptions();
-            let asked = self.replica.subscribed_keys();
-            if asked.is_empty() && held.is_empty() && !exposed.is_uncertain() {
+            known.needs_grants |= exposed.is_uncertain();
+            if asked.is_empty() && !known.needs_grants {
                 tokio::select! {
                     () = members.changed() => {}
                     _ = subscriptions.changed() => {}
                 }
                 continue;
             }
-            seen = self.replica.snapshot().applied().index.max(seen);
-            let checksum =
-                if exposed.is_uncertain() { HeldKeys::NO_CHECKSUM } else { held.checksum() };
-            let call = calls::follow_keys(asked.clone(), checksum, seen);
+            let request = async {
+                if knows_diffs {
+                    let call = calls::follow_key_diff(known, seen);
+                    self.edge.ask_server_on(&pool, &call, REQUEST_TIMEOUT).await
+                } else {
+                    self.request_all_keys(&pool, &known, seen).await
+                }
+            };
             // A reader that subscribes to the same keys again does not cancel the request.
             let wants_others = async {
                 while subscriptions.changed().await.is_ok()
@@ -68,34 +88,45 @@ impl KeyFollower {
                 {}
             };
             let answer = tokio::select! {
-                answer = self.edge.ask_server_on(&pool, &call, REQUEST_TIMEOUT) => answer,
+                answer = request => answer,
                 () = wants_others => {
                     exposed.abandoned(asked);
                     continue;
                 }
             };
-            let Some((index, keys)) = answer else {
+            let Some((index, diff)) = answer else {
                 exposed.abandoned(asked);
                 sleep(backoff.next_delay()).await;
                 continue;
             };
             seen = index;
-            let keys = match keys {
-                FollowedKeys::Changed(keys) => {
-                    exposed.received(keys.ranges());
-                    keys
-                }
-                FollowedKeys::Unchanged(revision) => {
-                    held.revision = revision;
-                    held
-                }
-            };
+            if !diff.is_empty() {
+                exposed.received(diff.held_ranges().unwrap_or(held));
+            }
             let (published, is_published) = oneshot::channel();
-            if self.arrived.send((keys, published)).await.is_err() {
+            if self.arrived.send((diff, published)).await.is_err() {
                 return;
             }
             let _ = is_published.await;
             backoff.reset();
         }
+    }
+
+    /// Polls a server that may not know differences, and sends all keys after any change.
+    async fn request_all_keys(
+        &self,
+        pool: &ConnectionPool,
+        known: &KnownKeys,
+        seen: u64,
+    ) -> Option<(u64, KeyDiff)> {
+        let checksum = known.checksum.filter(|_| !known.needs_grants);
+        let asked = known.ranges().cloned().collect();
+        let call = calls::follow_keys(asked, checksum.unwrap_or(HeldKeys::NO_CHECKSUM), seen);
+        let (index, keys) = self.edge.ask_server_on(pool, &call, REQUEST_TIMEOUT).await?;
+        let diff = match keys {
+            FollowedKeys::Changed(keys) => keys.into(),
+            FollowedKeys::Unchanged(revision) => known.unchanged_at(revision),
+        };
+        Some((index, diff))
     }
 }

@@ -264,8 +264,8 @@ impl ReplicationReceiver {
         let silence = self.applier.silence();
         let frame = tokio::select! {
             frame = stream.next_within(silence) => frame,
-            Some((held, published)) = keys.recv() => {
-                self.applier.hold_keys(&held);
+            Some((diff, published)) = keys.recv() => {
+                self.applier.hold_keys(&diff);
                 // The sender may have ended.
                 let _ = published.send(());
                 return Ok(false);

@@ -88,7 +88,8 @@ impl Relay {
             | PeerRequest::Join(_)
             | PeerRequest::Renew { .. }
             | PeerRequest::CompareToken(_)
-            | PeerRequest::FollowKeys { .. } => {
+            | PeerRequest::FollowKeys { .. }
+            | PeerRequest::FollowKeyDiff { .. } => {
                 PeerResponse::Denied(Denial::other("only servers handle this request"))
             }
         }

@@ -144,7 +144,10 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
         ) => caller == PeerKind::Server,
         (
             RpcChannel::Control,
-            RequestKind::FollowKeys | RequestKind::AdvanceView | RequestKind::CompareToken,
+            RequestKind::FollowKeys
+            | RequestKind::FollowKeyDiff
+            | RequestKind::AdvanceView
+            | RequestKind::CompareToken,
         ) => {
             matches!(caller, PeerKind::Edge | PeerKind::Relay)
         }
@@ -179,7 +182,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::ReadHistory => "a read of past revisions",
         RequestKind::ListUnreachable => "a list of unreachable members",
         RequestKind::WaitReplicated => "a wait for replication",
-        RequestKind::FollowKeys => "a request for keys",
+        RequestKind::FollowKeys | RequestKind::FollowKeyDiff => "a request for keys",
         RequestKind::AdvanceView => "a request for the position of a view",
         RequestKind::CompareToken => "a comparison with a join token",
         RequestKind::ResolveToken

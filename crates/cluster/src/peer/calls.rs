@@ -10,7 +10,7 @@ use futures::FutureExt as _;
 
 use remora_model::{AclId, KeyRange, NodeId, TokenId};
 use remora_net::rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
-use remora_state::{Command, Effect, HistoryPage, HistoryQuery};
+use remora_state::{Command, Effect, HistoryPage, HistoryQuery, KeyDiff, KnownKeys};
 
 use super::messages::admin::{AdminRequest, AdminResponse};
 use super::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
@@ -221,6 +221,14 @@ pub fn wait_replicated(index: u64, everywhere: bool) -> Call<bool> {
 pub fn follow_keys(asked: BTreeSet<KeyRange>, held: u32, seen: u64) -> Call<(u64, FollowedKeys)> {
     Call::new(PeerRequest::FollowKeys { asked, held, seen }, |response| match response {
         PeerResponse::Keys(index, keys) => Some((index, keys)),
+        _ => None,
+    })
+}
+
+/// The response has the log index at which the difference was read.
+pub fn follow_key_diff(known: KnownKeys, seen: u64) -> Call<(u64, KeyDiff)> {
+    Call::new(PeerRequest::FollowKeyDiff { known, seen }, |response| match response {
+        PeerResponse::KeyDiff(index, diff) => Some((index, diff)),
         _ => None,
     })
 }

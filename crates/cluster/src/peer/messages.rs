@@ -16,7 +16,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use remora_model::{AclId, KeyRange, LeaseId, NodeId, Revision, SessionId, TokenId};
 use remora_net::rpc::NotHandled;
-use remora_state::{Command, Effect, HeldKeys, HistoryPage, HistoryQuery, Outcome};
+use remora_state::{
+    Command, Effect, HeldKeys, HistoryPage, HistoryQuery, KeyDiff, KnownKeys, Outcome,
+};
 
 use super::error::ProposeError;
 use admin::{AdminRequest, AdminResponse};
@@ -97,6 +99,13 @@ pub enum PeerRequest {
     AdvanceView(u64),
     /// Compares the policies and services of a join token with those of the caller.
     CompareToken(TokenId),
+    /// Like `FollowKeys`, but the response has only what the edge lacks. Valid from
+    /// `KEY_DIFF_LEVEL` on.
+    FollowKeyDiff {
+        known: KnownKeys,
+        /// Log index that the response must include.
+        seen: u64,
+    },
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -121,6 +130,7 @@ pub enum RequestKind {
     FollowKeys,
     AdvanceView,
     CompareToken,
+    FollowKeyDiff,
 }
 
 /// Response to a [`PeerRequest`].
@@ -163,6 +173,8 @@ pub enum PeerResponse {
     /// The keys that the edge may hold, and the log index at which they were read.
     Keys(u64, FollowedKeys),
     TokenComparison(TokenComparison),
+    /// What the edge lacks, and the log index at which it was read.
+    KeyDiff(u64, KeyDiff),
 }
 
 /// Result of comparing the restrictions of a join token with those of a member.

@@ -8,7 +8,7 @@ use remora_lifecycle::wipe_freed_memory;
 use remora_model::{Applied, NodeId, limits};
 use remora_replica::{Replica, Writer};
 use remora_state::{
-    Change, Changes, CommandRejected, Decoder, HeldKeys, SnapshotScope, State, ViewChanges,
+    Change, Changes, CommandRejected, Decoder, KeyDiff, SnapshotScope, State, ViewChanges,
 };
 
 use super::checksum::ChecksumComparison;
@@ -88,11 +88,11 @@ impl StreamApplier {
         self.writer.state()
     }
 
-    /// Replaces the keys that this agent holds, if its policies restrict them.
-    pub fn hold_keys(&mut self, held: &HeldKeys) {
+    /// Updates the keys that this agent holds, if its policies restrict them.
+    pub fn hold_keys(&mut self, diff: &KeyDiff) {
         // The answer may be older than a snapshot of another kind.
         if !self.writer.state().holds_all_keys() {
-            self.writer.hold_keys(held);
+            self.writer.hold_keys(diff);
         }
     }
 
@@ -193,7 +193,8 @@ impl StreamApplier {
         if same && new.applied() < old.applied() {
             return Err(StreamError::Behind(new.applied().index));
         }
-        let held = self.writer.state().held_keys().filter(|_| same && !state.holds_all_keys());
+        let held =
+            self.writer.state().held_keys_as_diff().filter(|_| same && !state.holds_all_keys());
         if let Some(held) = held {
             state.hold_keys(&held);
         }

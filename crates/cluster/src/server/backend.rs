@@ -287,6 +287,7 @@ impl Server {
             PeerRequest::ListUnreachable => PeerResponse::Unreachable(liveness::silent(self)),
             // The authorizer answers these requests, because it knows the caller.
             PeerRequest::FollowKeys { .. }
+            | PeerRequest::FollowKeyDiff { .. }
             | PeerRequest::CompareToken(_)
             | PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::Join(_) | PeerRequest::Renew { .. } => PeerResponse::Denied(

@@ -7,8 +7,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use remora_model::{KeyRange, NodeId};
 use remora_net::rpc::NotHandled;
-use remora_replica::Replica;
-use remora_state::Topic;
+use remora_replica::{Replica, Watch};
+use remora_state::{KeyDiff, KnownKeys, Topic};
 
 use crate::peer::messages::FollowedKeys;
 
@@ -17,21 +17,41 @@ const LONG_POLL: Duration = Duration::from_secs(10);
 /// How long a server may take to catch up with the edge. The edge then asks another server.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the keys in these ranges that an edge may hold, and the log index at which they were
-/// read. Waits for a while if their checksum is `held`, because the edge has them already. Returns
-/// an error if this server does not reach the log index `seen` in time.
+/// Returns what an edge lacks, and the log index at which it was read. Waits for a while if it
+/// lacks nothing.
+pub async fn next_key_diff(
+    replica: &Replica,
+    edge: NodeId,
+    mut known: KnownKeys,
+    seen: u64,
+) -> Result<(u64, KeyDiff), NotHandled> {
+    catch_up(replica, seen).await?;
+    let mut watch = subscribe(replica, edge, known.ranges());
+    let deadline = Instant::now() + LONG_POLL;
+    loop {
+        let is_over = Instant::now() >= deadline;
+        let state = replica.snapshot();
+        let diff = state.key_diff(edge, &known);
+        if is_over || !diff.is_empty() {
+            return Ok((state.applied().index, diff));
+        }
+        drop(state);
+        // It has just been verified.
+        known.checksum = None;
+        let _ = timeout_at(deadline, watch.changed()).await;
+    }
+}
+
+/// Like [`next_key_diff`], for edges below `KEY_DIFF_LEVEL`: returns all keys in these ranges that
+/// the edge may hold, unless their checksum is `held`.
 pub async fn changed_keys(
     replica: &Replica,
     edge: NodeId,
     asked: &BTreeSet<KeyRange>,
     (held, seen): (u32, u64),
 ) -> Result<(u64, FollowedKeys), NotHandled> {
-    // The edge may have had its changes and its keys from agents that are ahead of this one.
-    let behind = |_| NotHandled("this server is behind the agent that asks it".to_owned());
-    timeout(CATCH_UP_TIMEOUT, replica.wait_for(seen)).await.map_err(behind)?;
-    // Subscribe before anything is read, so that no change is missed.
-    let ranges = asked.iter().cloned().map(Topic::Range);
-    let mut watch = replica.watch(ranges.chain([Topic::Acl, Topic::Policies(edge)]));
+    catch_up(replica, seen).await?;
+    let mut watch = subscribe(replica, edge, asked.iter());
     let deadline = Instant::now() + LONG_POLL;
     loop {
         let is_over = Instant::now() >= deadline;
@@ -46,4 +66,20 @@ pub async fn changed_keys(
         }
         let _ = timeout_at(deadline, watch.changed()).await;
     }
+}
+
+/// Waits for the log index `seen`. The edge may have had its changes and its keys from agents that
+/// are ahead of this one.
+async fn catch_up(replica: &Replica, seen: u64) -> Result<(), NotHandled> {
+    let behind = |_| NotHandled("this server is behind the agent that asks it".to_owned());
+    timeout(CATCH_UP_TIMEOUT, replica.wait_for(seen)).await.map_err(behind)
+}
+
+/// Subscribes to all that can change the edge's keys. Call it before reading, to miss no change.
+fn subscribe<'a>(
+    replica: &Replica,
+    edge: NodeId,
+    ranges: impl Iterator<Item = &'a KeyRange>,
+) -> Watch {
+    replica.watch(ranges.cloned().map(Topic::Range).chain([Topic::Acl, Topic::Policies(edge)]))
 }

@@ -11,7 +11,8 @@ use remora_identity::JoinToken;
 use remora_model::{AclId, Folded, KeyRange, Role, ServiceDef, Source};
 use remora_replica::ViewUpdate;
 use remora_state::{
-    CatalogOp, Command, HistoryQuery, NodeDef, NotHeld, Outcome, TokenDef, TokenPut, Topic,
+    CatalogOp, Command, HistoryQuery, KEY_DIFF_LEVEL, NodeDef, NotHeld, Outcome, TokenDef,
+    TokenPut, Topic,
 };
 
 use super::world::{Agent, SOON, World, until};
@@ -107,6 +108,27 @@ async fn an_edge_follows_the_keys_that_it_reads_for_as_long_as_it_may() {
     until("they are back", || edge.has("web/b")).await;
     drop((own, other));
     until("nobody reads them", || state().key_count() == 0).await;
+    for agent in [edge, server] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edge_follows_keys_below_the_feature_level_of_differences() {
+    let world = World::new();
+    let server = Agent::start(Config { level: KEY_DIFF_LEVEL - 1, ..server(&world) }).await;
+    set_rules(&server, r#"key_prefix "web/" { policy = "read" }"#).await;
+    server.put("web/a", "1").await;
+    let config = edge_with(&server, &[POLICY], world.edge("e1", &[server.addr()])).await;
+    let edge = Agent::start(config).await;
+    edge.synced().await;
+    assert!(edge.cluster.snapshot().identity().level < KEY_DIFF_LEVEL);
+    let _read = edge.cluster.watch([Topic::Prefix(Bytes::from_static(b"web/"))]);
+    until("the keys arrive", || edge.has("web/a")).await;
+    server.put("web/b", "2").await;
+    until("a change arrives", || edge.has("web/b")).await;
+    set_rules(&server, r#"key "other" { policy = "read" }"#).await;
+    until("the keys are gone", || edge.cluster.snapshot().key_count() == 0).await;
     for agent in [edge, server] {
         agent.stop().await;
     }

@@ -120,6 +120,23 @@ impl State {
         self.keys.range(KeyRange::prefix(&Key::copy_from_slice(prefix)).bounds())
     }
 
+    /// Returns true if [`State::changes_in`] has every change after the revision.
+    pub(crate) fn knows_changes_after(&self, revision: Revision) -> bool {
+        (self.floor..=self.revision).contains(&revision)
+    }
+
+    /// Returns the keys of a range that were written after a revision, then those deleted after it.
+    pub(crate) fn changes_in<'a>(
+        &'a self,
+        range: &'a KeyRange,
+        after: Revision,
+    ) -> impl Iterator<Item = (&'a Key, Option<&'a Arc<KeyRow>>)> {
+        let written = self.keys_in(range).filter(move |(_, row)| row.modified > after);
+        let deleted = self.deletions.range((after.saturating_add(1), Key::new())..);
+        let deleted = deleted.filter(|(_, key)| range.contains(key)).map(|(_, key)| (key, None));
+        written.map(|(key, row)| (key, Some(row))).chain(deleted)
+    }
+
     /// Returns the index of a blocking query on one key: the revision of its last write, or else of
     /// its deletion, or else the key space's. Never below the revision of the last restore.
     pub fn key_index(&self, key: &[u8]) -> Revision {
