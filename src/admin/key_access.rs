@@ -55,7 +55,7 @@ pub async fn admit(
 
 /// Returns whether the caller may read a key, by its ACL rules or its roles.
 pub fn may_read(authorizer: &Authorizer<'_>, key: &Key) -> bool {
-    // A denial by ACL rules formats a message, which a scan would do for every hidden key.
+    // A denial by ACL rules formats a message, which a listing would do for every hidden key.
     if authorizer.uses_acl_rules() {
         return authorizer.sees_key(key);
     }

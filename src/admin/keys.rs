@@ -227,14 +227,13 @@ fn read_page(
     if matches!(target, Target::Key(_)) {
         access?;
     }
-    let readable =
-        || state.keys_in(&range).filter(|(key, _)| complete || may_read(&authorizer, key));
-    let listing =
-        listing::list(readable().map(|(key, row)| (key, &**row)), target.name(), selection);
+    let mut readable = authorizer.split_keys(&range);
+    readable.retain(|part| may_read(&authorizer, &part.key) && state.count_in(part) > 0);
+    let listing = listing::list(state, &readable, target.name(), selection);
     let writable = authorizer.may(RequiredPermission::Write(&range)).is_ok();
     let partly_writable = writable
         || may_write(&authorizer, target.name())
-        || readable().any(|(key, _)| may_write(&authorizer, key));
+        || readable.iter().any(|part| may_write(&authorizer, &part.key));
     Ok(Page {
         marker: target.marker(state),
         complete,

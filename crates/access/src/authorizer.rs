@@ -9,6 +9,7 @@ use remora_model::{AclId, ClusterTime, Digest, KeyRange};
 
 use super::acl::Acl;
 use super::effective_rules::EffectiveRules;
+use super::key_parts;
 use super::route_permission::Area;
 use super::rule::{Level, Resource};
 use super::users::{User, UserTable};
@@ -276,6 +277,18 @@ impl Authorizer<'_> {
         match &self.0 {
             CallerState::Token(grants) => grants.allows(Resource::Key, key, Level::Read),
             _ => true,
+        }
+    }
+
+    /// Splits a range into parts, in order. The caller has the same permissions for all keys of a
+    /// part as for the key at which it begins.
+    pub fn split_keys(&self, range: &KeyRange) -> Vec<KeyRange> {
+        match &self.0 {
+            CallerState::Token(grants) => key_parts::split(range, grants.key_edges()),
+            CallerState::User { accounts, user, .. } => {
+                key_parts::split(range, accounts.key_edges(user))
+            }
+            CallerState::All | CallerState::Unauthenticated { .. } => vec![range.clone()],
         }
     }
 

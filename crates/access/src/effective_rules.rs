@@ -46,9 +46,14 @@ impl EffectiveRules {
     /// that can contain no key is treated as its first key.
     pub fn allows_range(&self, range: &KeyRange, level: Level) -> bool {
         let allows = |key: &[u8]| self.allows(Resource::Key, key, level);
-        let edges = || self.rules.iter().flat_map(|rules| rules.edges(Resource::Key));
         let one = range.end.is_empty() || range.is_empty();
-        allows(&range.key) && (one || edges().filter(|key| range.contains(key)).all(|k| allows(&k)))
+        let mut edges = self.key_edges().filter(|key| range.contains(key));
+        allows(&range.key) && (one || edges.all(|key| allows(&key)))
+    }
+
+    /// Returns the keys at which the applicable rule can change, in no order.
+    pub(super) fn key_edges(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.rules.iter().flat_map(|rules| rules.edges(Resource::Key))
     }
 
     /// Returns whether every name of the resource is allowed, including names that do not exist.

@@ -13,6 +13,7 @@ mod effective_rules;
 mod etcd_permissions;
 pub mod hcl;
 mod initial_access;
+mod key_parts;
 mod policy;
 mod policy_check;
 mod range_coverage;

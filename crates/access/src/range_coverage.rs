@@ -36,7 +36,7 @@ pub(super) fn covers<'a>(
 }
 
 /// Returns the first key after the range; none if the range has no end.
-fn end(range: &KeyRange) -> Option<Cow<'_, [u8]>> {
+pub(super) fn end(range: &KeyRange) -> Option<Cow<'_, [u8]>> {
     match range.end.as_ref() {
         b"" => Some(Cow::Owned([range.key.as_ref(), b"\0"].concat())),
         b"\0" => None,

@@ -172,6 +172,14 @@ impl UserTable {
         roles.flat_map(|role| role.permissions.iter())
     }
 
+    /// Returns the keys at which the user's permissions can change, in no order.
+    pub(super) fn key_edges<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Vec<u8>> {
+        self.permissions(user).flat_map(|Permission { range, .. }| {
+            let end = range_coverage::end(range).map(|end| end.into_owned());
+            end.into_iter().chain([range.key.to_vec()])
+        })
+    }
+
     pub(super) fn reads(&self, user: &User, range: &KeyRange) -> bool {
         let granted = self.permissions(user).filter(|permission| permission.kind.reads());
         range_coverage::covers(granted.map(|permission| &permission.range), range)

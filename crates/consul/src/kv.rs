@@ -220,7 +220,8 @@ impl Keys {
         omitted: &mut u64,
     ) -> Option<Result<Vec<u8>, TooLarge>> {
         let mut rows = Vec::new();
-        for (key, row) in acl_filter.keys_with_prefix(&self.prefix) {
+        let parts = acl_filter.visible_keys(&self.range);
+        for (key, row) in parts.iter().flat_map(|part| acl_filter.state.keys_in(part)) {
             match std::str::from_utf8(key) {
                 Ok(key) => rows.push(KeyJson { key, row }),
                 Err(_) => *omitted += 1,
@@ -237,26 +238,19 @@ impl Keys {
         omitted: &mut u64,
     ) -> Option<Result<Vec<u8>, TooLarge>> {
         let mut names: BTreeSet<&str> = BTreeSet::new();
-        for (key, _) in acl_filter.keys_with_prefix(&self.prefix) {
-            match std::str::from_utf8(cut(key, self.prefix.len(), separator)) {
-                Ok(name) => {
-                    names.insert(name);
+        let state = acl_filter.state;
+        for part in acl_filter.visible_keys(&self.range) {
+            for entry in state.folder_entries(&part, self.prefix.len(), separator) {
+                match std::str::from_utf8(entry.name) {
+                    Ok(name) => {
+                        names.insert(name);
+                    }
+                    Err(_) if entry.key.is_some() => *omitted += 1,
+                    Err(_) => *omitted += state.count_in(&part.within_prefix(entry.name)) as u64,
                 }
-                Err(_) => *omitted += 1,
             }
         }
         (!names.is_empty() || self.prefix.is_empty()).then(|| go_json::to_vec(&names, self.pretty))
-    }
-}
-
-fn cut<'a>(key: &'a [u8], prefix: usize, separator: &[u8]) -> &'a [u8] {
-    if separator.is_empty() {
-        return key;
-    }
-    let behind = key.get(prefix..).unwrap_or_default();
-    match behind.windows(separator.len()).position(|window| window == separator) {
-        Some(at) => key.get(..prefix + at + separator.len()).unwrap_or(key),
-        None => key,
     }
 }
 

@@ -91,9 +91,9 @@ fn queue_keys<'a>(
     state: &'a State,
     prefix: &'a Key,
 ) -> impl Iterator<Item = (&'a Key, &'a Arc<KeyRow>)> {
-    state.keys_with_prefix(prefix).filter(|(key, row)| {
-        let is_of_queue = key.iter().rposition(|byte| *byte == b'/') == Some(prefix.len() - 1);
-        let named = lease_of_lock_key(key).filter(|_| is_of_queue && !row.lease.is_none());
+    let entries = state.folder_entries(&KeyRange::prefix(prefix), prefix.len(), b"/");
+    entries.filter_map(|entry| entry.key).filter(|(key, row)| {
+        let named = lease_of_lock_key(key).filter(|_| !row.lease.is_none());
         // A leader that proclaims without its lease has its key moved to another one.
         named.is_some_and(|lease| lease == row.lease || state.lease(lease).is_some())
     })

@@ -97,6 +97,8 @@ pub struct KeyPath {
     name: String,
     is_folder: bool,
     naming: Naming,
+    /// Names with more parts are not all listed: see [`KeyPath::to_depth`].
+    depth: Option<usize>,
     /// In the order of precedence.
     sources: Vec<KeySource>,
 }
@@ -150,7 +152,13 @@ impl KeyPath {
             sources.extend(spellings.iter().flat_map(|spelling| doubled_prefixes(spelling)));
         }
         let name = spellings.into_iter().next().unwrap_or_default();
-        KeyPath { name, is_folder, naming, sources }
+        KeyPath { name, is_folder, naming, depth: None, sources }
+    }
+
+    /// Limits a folder to the names with at most `depth` parts. Of each stored folder that is
+    /// deeper, only the first key is listed, and the others are not read.
+    pub fn to_depth(self, depth: usize) -> KeyPath {
+        KeyPath { depth: Some(depth), ..self }
     }
 
     /// Returns the spelling that messages show.
@@ -204,12 +212,11 @@ impl KeyPath {
                 Err(_) => {}
             }
         }
-        let name = self.name.clone();
-        Ok(KeyPath { name, is_folder: self.is_folder, naming: self.naming, sources })
+        Ok(KeyPath { name: self.name.clone(), sources, ..*self })
     }
 
     /// Resolves the path. `keys_in` returns the stored keys of a range in their order.
-    pub fn list<'a, R, I>(&'a self, keys_in: impl Fn(&'a KeyRange) -> I) -> KeyListing<R>
+    pub fn list<'a, R, I>(&self, keys_in: impl Fn(&KeyRange) -> I) -> KeyListing<R>
     where
         R: Clone + 'a,
         I: Iterator<Item = (&'a Bytes, &'a R)>,
@@ -217,14 +224,22 @@ impl KeyPath {
         let mut listing = KeyListing::default();
         let mut found: Vec<NamedKey<R>> = Vec::new();
         for source in &self.sources {
-            for (key, row) in keys_in(&source.range) {
+            let mut keys = keys_in(&source.range);
+            while let Some((key, row)) = keys.next() {
                 listing.scanned += 1;
-                let Some(name) = self.name_of(key, source) else { continue };
-                let named = NamedKey { name, key: key.clone(), row: row.clone() };
-                if source.is_prefix() && key.ends_with(b"/") {
-                    listing.folder_keys.push(named);
-                } else {
-                    found.push(named);
+                let mut skipped = self.closer_prefix(key, source);
+                if let (None, Some(name)) = (skipped, self.name_of(key, source)) {
+                    let named = NamedKey { name, key: key.clone(), row: row.clone() };
+                    if source.is_prefix() && key.ends_with(b"/") {
+                        listing.folder_keys.push(named);
+                    } else {
+                        skipped = self.folder_below_depth(key, &named.name);
+                        found.push(named);
+                    }
+                }
+                if let Some(prefix) = skipped {
+                    let Some(rest) = source.range.after_prefix(prefix) else { break };
+                    keys = keys_in(&rest);
                 }
             }
         }
@@ -252,19 +267,38 @@ impl KeyPath {
         listing
     }
 
+    /// Returns the prefix of another source, if the key is listed from there. Prefixes can contain
+    /// each other, as "" does "/". A key belongs to the longest.
+    fn closer_prefix(&self, key: &[u8], source: &KeySource) -> Option<&[u8]> {
+        let prefixes = self.sources.iter().filter(|other| source.is_prefix() && other.is_prefix());
+        let mut prefixes = prefixes.map(|other| other.text.as_bytes());
+        prefixes.find(|prefix| prefix.len() > source.text.len() && key.starts_with(prefix))
+    }
+
+    /// Returns the stored folder at the maximum depth that contains the key, if the key is deeper.
+    fn folder_below_depth<'k>(&self, key: &'k [u8], name: &[u8]) -> Option<&'k [u8]> {
+        let is_slash = |byte: &u8| *byte == b'/';
+        let leading = match self.naming {
+            Naming::WithoutLeadingSlashes => name.iter().take_while(|byte| is_slash(byte)).count(),
+            Naming::AsStored | Naming::WithoutEmptyParts => 0,
+        };
+        let depth = self.depth?;
+        let rest = name.get(leading..)?.splitn(depth.checked_add(1)?, is_slash).nth(depth)?;
+        let mut folder = key;
+        // The key ends in the same parts, but may have more slashes between them than the name.
+        for part in rest.rsplit(is_slash) {
+            while self.naming == Naming::WithoutEmptyParts && !folder.ends_with(part) {
+                folder = folder.strip_suffix(b"/")?;
+            }
+            folder = folder.strip_suffix(part)?.strip_suffix(b"/")?;
+        }
+        key.get(..=folder.len())
+    }
+
     /// Returns the name of a key of a source, or `None` if the key is not listed from there.
     fn name_of(&self, key: &Bytes, source: &KeySource) -> Option<Bytes> {
         if !source.is_prefix() {
             return Some(Bytes::new());
-        }
-        // Prefixes can contain each other, as "" does "/". A key belongs to the longest.
-        let is_closer = |other: &KeySource| {
-            other.is_prefix()
-                && other.text.len() > source.text.len()
-                && key.starts_with(other.text.as_bytes())
-        };
-        if self.sources.iter().any(is_closer) {
-            return None;
         }
         if self.naming != Naming::WithoutEmptyParts {
             return key.get(source.text.len()..).map(|name| key.slice_ref(name));
@@ -331,7 +365,7 @@ pub fn shell_variable_name(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use super::PathDialect::{Confd, ConsulTemplate, Native};
     use super::*;
@@ -342,10 +376,57 @@ mod tests {
     fn listed(path: &KeyPath, stored: &[&'static str]) -> String {
         let stored: BTreeMap<Bytes, ()> =
             stored.iter().map(|key| (Bytes::from(*key), ())).collect();
-        let listing = path.list(|range| stored.iter().filter(move |(key, _)| range.contains(key)));
+        let listing = path.list(|range| stored.range::<[u8], _>(range.bounds()));
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let rows = listing.keys.iter().map(|row| format!("{}={}", text(&row.name), text(&row.key)));
         rows.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_depth_skips_deeper_keys_and_loses_no_name_or_folder() {
+        // All keys of up to eight of these bytes.
+        let key = |len: u32, bits: u32| -> Bytes {
+            (0..len).map(|at| if bits & (1_u32 << at) == 0 { b'a' } else { b'/' }).collect()
+        };
+        let stored: BTreeMap<Bytes, ()> =
+            (1..=8).flat_map(|len| (0..1 << len).map(move |bits| (key(len, bits), ()))).collect();
+        let list = |path: &KeyPath| path.list(|range| stored.range::<[u8], _>(range.bounds()));
+        // The keys within the depth, and the names of the folders at it.
+        let outline = |listing: KeyListing<()>, depth: usize| -> BTreeSet<_> {
+            let entry = |found: NamedKey<()>| {
+                let parts: Vec<&[u8]> = found.name.split(|byte| *byte == b'/').collect();
+                let name = parts[..depth.min(parts.len())].join(&b'/');
+                (name, (parts.len() <= depth).then_some(found.key))
+            };
+            listing.keys.into_iter().map(entry).collect()
+        };
+        for dialect in [Native, ConsulTemplate, CONFD] {
+            for (path, depth) in [("/", 1), ("/", 2), ("a", 1), ("/a", 1), ("/a", 2)] {
+                let path = KeyPath::folder(path, dialect);
+                let all = list(&path);
+                let limited = list(&path.clone().to_depth(depth));
+                assert!(limited.scanned < all.scanned, "{path:?} {depth}");
+                assert_eq!(outline(limited, depth), outline(all, depth), "{path:?} {depth}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_folder_below_the_depth_costs_one_key() {
+        for count in [100, 1000] {
+            let keys = (0..count).map(|n| format!("a/big/{n}")).chain(["a/x".to_owned()]);
+            let stored: BTreeMap<Bytes, ()> = keys.map(|key| (key.into(), ())).collect();
+            for dialect in [Native, ConsulTemplate, CONFD] {
+                let path = KeyPath::folder("a", dialect).to_depth(1);
+                let listing = path.list(|range| stored.range::<[u8], _>(range.bounds()));
+                assert_eq!(listing.scanned, 2, "{dialect:?}");
+            }
+            // The root has two spellings, and one contains the other.
+            let stored: BTreeMap<Bytes, ()> =
+                (0..count).map(|n| (format!("/big/{n}").into(), ())).collect();
+            let root = KeyPath::folder("/", ConsulTemplate).to_depth(1);
+            assert_eq!(root.list(|range| stored.range::<[u8], _>(range.bounds())).scanned, 2);
+        }
     }
 
     #[test]

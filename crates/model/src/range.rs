@@ -69,6 +69,25 @@ impl KeyRange {
         (!rest.is_empty()).then_some(rest)
     }
 
+    /// Returns the part of the range after all keys that start with `prefix`; none if nothing is
+    /// left.
+    pub fn after_prefix(&self, prefix: &[u8]) -> Option<KeyRange> {
+        let next = Bytes::from(prefix_end(prefix)?);
+        if next <= self.key {
+            return Some(self.clone());
+        }
+        self.contains(&next).then(|| KeyRange { key: next, end: self.end.clone() })
+    }
+
+    /// Returns the part of the range whose keys start with `prefix`. One of its keys must do so.
+    pub fn within_prefix(&self, prefix: &[u8]) -> KeyRange {
+        let end = prefix_end(prefix).filter(|end| self.contains(end));
+        KeyRange {
+            key: Bytes::copy_from_slice(prefix).max(self.key.clone()),
+            end: end.map_or_else(|| self.end.clone(), Bytes::from),
+        }
+    }
+
     /// Returns whether the range ends before it begins, and so contains no key.
     pub fn is_empty(&self) -> bool {
         !matches!(self.end.as_ref(), b"" | b"\0") && self.end <= self.key

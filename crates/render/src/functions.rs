@@ -170,7 +170,7 @@ enum Depth {
 
 /// Returns the keys below `prefix/` with their values, named relative to it.
 fn pairs(session: &Session, engine: &Engine, prefix: &str, depth: Depth) -> Result<Value, Error> {
-    let keys = keys_below(session, engine, prefix)?.into_iter();
+    let keys = keys_below(session, engine, prefix, depth)?.into_iter();
     let keys = keys.filter(|found| depth == Depth::All || !found.name.contains(&b'/'));
     let pairs = keys.map(|NamedKey { name, key, row }| {
         Value::from_object(Pair { folder: key.len() - name.len(), path: key, row })
@@ -181,7 +181,7 @@ fn pairs(session: &Session, engine: &Engine, prefix: &str, depth: Depth) -> Resu
 /// Returns the keys below `prefix/` as nested maps.
 fn explode(session: &Session, engine: &Engine, prefix: &str) -> Result<Value, Error> {
     let mut keys = Folder::default();
-    for found in keys_below(session, engine, prefix)? {
+    for found in keys_below(session, engine, prefix, Depth::All)? {
         keys.insert(&found).map_err(fail)?;
     }
     Ok(Value::from_object(keys))
@@ -206,7 +206,7 @@ fn required(
 fn folders(session: &Session, engine: &Engine, prefix: &str) -> Result<Value, Error> {
     let mut folders = Vec::new();
     let mut last = None;
-    for found in keys_below(session, engine, prefix)? {
+    for found in keys_below(session, engine, prefix, Depth::One)? {
         let Some(slash) = found.name.iter().position(|byte| *byte == b'/') else { continue };
         let folder = found.name.slice(..slash);
         // The keys of a folder follow each other.
@@ -218,13 +218,17 @@ fn folders(session: &Session, engine: &Engine, prefix: &str) -> Result<Value, Er
     Ok(Value::from(folders))
 }
 
-/// Returns the keys below `prefix/`, sorted by their relative names.
+/// Returns the keys below `prefix/`, sorted by their relative names. With `Depth::One`, each
+/// subfolder is represented by its first key.
 fn keys_below(
     session: &Session,
     engine: &Engine,
     prefix: &str,
+    depth: Depth,
 ) -> Result<Vec<NamedKey<Arc<KeyRow>>>, Error> {
-    let listing = session.keys(&KeyPath::folder(prefix, PathDialect::Native)).map_err(fail)?;
+    let folder = KeyPath::folder(prefix, PathDialect::Native);
+    let folder = if depth == Depth::One { folder.to_depth(1) } else { folder };
+    let listing = session.keys(&folder).map_err(fail)?;
     engine.consume_fuel(listing.scanned as u64)?;
     Ok(listing.keys)
 }

@@ -24,9 +24,7 @@ use tokio::sync::watch;
 
 use remora_access::WallClock;
 use remora_model::{Applied, KeyRange};
-use remora_state::{
-    Changes, KeyDiff, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges,
-};
+use remora_state::{Changes, KeyDiff, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges};
 
 use subscriptions::Subscriptions;
 

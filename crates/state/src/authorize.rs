@@ -11,11 +11,15 @@ use remora_model::{KeyRange, LeaseId, SessionId};
 use super::State;
 use super::command::{Command, DeleteRange, KvCommand, Put};
 use super::prepared_query::QueryDef;
+use super::rows::Key;
 use super::txn_etcd::{Txn, TxnOp};
 
 /// The permission to change how the cluster is run.
 const OPERATOR_WRITE: RequiredPermission<'static> =
     RequiredPermission::Rule(Resource::Operator, "", Level::Write);
+
+/// Checking so many keys costs less than reading all of a caller's rules.
+const FEW_KEYS: usize = 32;
 
 impl State {
     fn access_scope(&self) -> Scope<'_> {
@@ -232,13 +236,25 @@ impl State {
         id: LeaseId,
         right: KeyRight,
     ) -> Result<(), Denied> {
-        self.lease_keys(id).try_for_each(|key| {
+        let check = |key: &Key| {
             let key = KeyRange::one(key.clone());
             authorizer.may(match right {
                 KeyRight::Read => RequiredPermission::Read(&key),
                 KeyRight::Write => RequiredPermission::Write(&key),
             })
-        })
+        };
+        self.deciding_keys(authorizer, id).into_iter().try_for_each(check)
+    }
+
+    /// Returns keys of a lease whose permissions decide on all of its keys, in order. Each put with
+    /// the lease checks them, so their number must not grow with the lease.
+    pub(super) fn deciding_keys(&self, authorizer: &Authorizer<'_>, id: LeaseId) -> Vec<&Key> {
+        let Some(keys) = self.lease_keys.get(&id) else { return Vec::new() };
+        if keys.len() <= FEW_KEYS {
+            return keys.iter().collect();
+        }
+        let parts = authorizer.split_keys(&KeyRange::prefix(&Key::new()));
+        parts.iter().filter_map(|part| keys.range::<_, [u8]>(part.bounds()).next()).collect()
     }
 
     /// Checks that the caller may destroy or renew a session. A token needs write access to

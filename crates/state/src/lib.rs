@@ -74,6 +74,7 @@ pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, In
 pub use import::summary::{ImportConflict, ImportCounts, ImportRejected, ImportSummary};
 pub use key_diff::{KEY_DIFF_LEVEL, KeyDiff, KnownKeys};
 pub use mirror::{IMPORT_MARK, MIRRORED};
+pub use mvcc::folder::FolderEntry;
 pub use mvcc::hash::KeyHash;
 pub use mvcc::history::{History, KeyEvent, KeyVersions, RevisionLog};
 pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};

@@ -1,5 +1,6 @@
 //! Keys by revision: ranges, history, compaction, size.
 
+pub mod folder;
 pub mod hash;
 pub mod history;
 pub mod history_query;

@@ -18,6 +18,7 @@ mod names;
 mod node_ids;
 mod queries;
 mod quota;
+mod range_cost;
 mod recent_changes;
 mod replication;
 mod restore;
@@ -36,7 +37,7 @@ use std::sync::Arc;
 use remora_model::{Applied, ClusterTime, Digest, LeaseId, NodeName, Role, TokenId};
 
 use super::{
-    Admission, Changes, ClusterBootstrap, Command, KeyRow, Outcome, Proposal, Put, Settings,
+    Admission, Changes, ClusterBootstrap, Command, Key, KeyRow, Outcome, Proposal, Put, Settings,
     SnapshotScope, State, TokenDef, Trust,
 };
 use model::Write;
@@ -107,6 +108,15 @@ fn put(key: &str, value: &str) -> Put {
         ignore_value: false,
         ignore_lease: false,
     }
+}
+
+/// Returns a state that has these keys, with empty values.
+pub fn state_with_keys<K: Into<Key>>(keys: impl IntoIterator<Item = K>) -> State {
+    let mut store = TestStore::founded();
+    for key in keys {
+        store.apply(ClusterTime(0), Command::Put(Put { key: key.into(), ..put("", "") }));
+    }
+    store.state
 }
 
 fn key_row(version: Version<Write>) -> KeyRow {

@@ -129,10 +129,14 @@ impl Compare {
             Target::Value(value) => value.len(),
             _ => 0,
         };
-        let mut rows = state.keys_in(&self.range).peekable();
-        if rows.peek().is_none() {
+        let mut all = state.keys_in(&self.range).peekable();
+        if all.peek().is_none() {
             return Ok(self.holds_for(None));
         }
+        let rows: &mut dyn Iterator<Item = _> = match self.holds_up_to() {
+            Some(revision) => &mut state.keys.newer_than(self.range.bounds(), revision),
+            None => &mut all,
+        };
         for (key, row) in rows {
             scans.take(key, given.min(row.value.len()))?;
             if !self.holds_for(Some(&**row)) {
@@ -140,6 +144,25 @@ impl Compare {
             }
         }
         Ok(true)
+    }
+
+    /// Returns a revision such that the condition holds for every key that was last written up to
+    /// it. Only newer keys need to be examined.
+    fn holds_up_to(&self) -> Option<Revision> {
+        match (self.relation, &self.target) {
+            // A second search would cost more than the comparison.
+            _ if self.range.end.is_empty() => None,
+            // "Nothing has changed since."
+            (Relation::Less, Target::Modified(bound) | Target::Create(bound)) => {
+                Some(bound.saturating_sub(1))
+            }
+            // "A key exists."
+            (
+                Relation::Greater | Relation::NotEqual,
+                Target::Version(0) | Target::Create(0) | Target::Modified(0),
+            ) => Some(Revision::MAX),
+            _ => None,
+        }
     }
 
     fn holds_for(&self, row: Option<&KeyRow>) -> bool {

@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 
-use remora_model::Revision;
-use remora_state::{Key, KeyRow};
+use remora_model::{KeyRange, Revision};
+use remora_state::{KeyRow, State};
 
 /// Number of entries on a page, unless the request has a `limit`.
 const DEFAULT_PAGE: usize = 50;
@@ -50,7 +50,6 @@ pub struct Entry<'a> {
 }
 
 /// One page of entries.
-#[derive(Default)]
 pub struct Listing<'a> {
     /// The number of all keys, selected or not, and the size of their values in bytes.
     pub keys: usize,
@@ -86,39 +85,51 @@ impl Selection {
     }
 }
 
-/// Returns one page of `keys`, which are in order and all start with `prefix`.
+impl<'a> Entry<'a> {
+    fn of_key(name: &'a [u8], row: &'a KeyRow) -> Entry<'a> {
+        Entry { name, row: Some(row), keys: 1, size: row.value.len(), revision: row.modified }
+    }
+
+    /// Returns a folder with the totals of its keys in a range.
+    fn of_folder(name: &'a [u8], state: &State, range: &KeyRange) -> Entry<'a> {
+        let range = range.within_prefix(name);
+        Entry {
+            name,
+            row: None,
+            keys: state.count_in(&range),
+            size: state.value_bytes_in(&range),
+            revision: state.newest_in(&range).unwrap_or_default(),
+        }
+    }
+}
+
+/// Returns one page of the keys in `ranges`, which are in order and all below `prefix`.
 pub fn list<'a>(
-    keys: impl Iterator<Item = (&'a Key, &'a KeyRow)>,
+    state: &'a State,
+    ranges: &[KeyRange],
     prefix: &[u8],
     selection: &Selection,
 ) -> Listing<'a> {
-    let mut listing = Listing::default();
+    let separator: &[u8] = if selection.is_recursive() { b"" } else { b"/" };
     let mut entries: Vec<Entry<'a>> = Vec::new();
-    for (key, row) in keys {
-        let size = row.value.len();
-        listing.keys += 1;
-        listing.size += size;
-        let relative = key.get(prefix.len()..).unwrap_or_default();
-        if !selection.matches(key, relative) {
-            continue;
-        }
-        let slash = relative.iter().position(|byte| *byte == b'/');
-        let slash = slash.filter(|_| !selection.is_recursive());
-        let folder = slash.and_then(|slash| key.get(..=prefix.len() + slash));
-        match entries.last_mut() {
-            // The keys of a folder are adjacent.
-            Some(last) if Some(last.name) == folder => {
-                last.keys += 1;
-                last.size += size;
-                last.revision = last.revision.max(row.modified);
+    for range in ranges {
+        for found in state.folder_entries(range, prefix.len(), separator) {
+            if !selection.matches(found.name, found.name.get(prefix.len()..).unwrap_or_default()) {
+                continue;
             }
-            _ => entries.push(Entry {
-                name: folder.unwrap_or(key),
-                row: folder.is_none().then_some(row),
-                keys: 1,
-                size,
-                revision: row.modified,
-            }),
+            let entry = match found.key {
+                Some((_, row)) => Entry::of_key(found.name, row),
+                None => Entry::of_folder(found.name, state, range),
+            };
+            match entries.last_mut() {
+                // A folder can span several ranges.
+                Some(last) if last.name == entry.name => {
+                    last.keys += entry.keys;
+                    last.size += entry.size;
+                    last.revision = last.revision.max(entry.revision);
+                }
+                _ => entries.push(entry),
+            }
         }
     }
     // The sorts are stable, so ties stay in the order of their names.
@@ -135,5 +146,7 @@ pub fn list<'a>(
     let last_page = total.saturating_sub(1) / limit * limit;
     let offset = if selection.offset < total { selection.offset } else { last_page };
     let entries = entries.into_iter().skip(offset).take(limit).collect();
-    Listing { total, offset, entries, ..listing }
+    let keys = ranges.iter().map(|range| state.count_in(range)).sum();
+    let size = ranges.iter().map(|range| state.value_bytes_in(range)).sum();
+    Listing { keys, size, total, offset, entries }
 }

@@ -124,10 +124,11 @@ fn nested(inner: &[u8], count: usize) -> Vec<u8> {
     field(2, &field(4, inner)).repeat(count)
 }
 
-/// Encodes the comparison that every key under `scan/` has a version above 0.
+/// Encodes the comparison that every key under `scan/` has a version below 100.
 fn scan_compare() -> Vec<u8> {
-    // Field 1 is the relation. Field 64, `range_end`, has a tag of two bytes.
-    [&[1 << 3, 1][..], &field(3, b"scan/")[..], &[0x82, 0x04, 5][..], &b"scan0"[..]].concat()
+    // Field 1 is the relation, field 4 the version. Field 64, `range_end`, has a tag of two bytes.
+    [&[1 << 3, 2, 4 << 3, 100][..], &field(3, b"scan/")[..], &[0x82, 0x04, 5][..], &b"scan0"[..]]
+        .concat()
 }
 
 /// Writes 3,600 keys under `scan/`, then sends a put with `count` times 60 of the encoded part.

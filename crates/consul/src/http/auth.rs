@@ -16,7 +16,7 @@ use remora_cluster::{AuditOps, AuthenticatedCaller, Credential};
 use remora_model::{CheckDef, Folded, Health, KeyRange, ServiceDef, Source};
 use remora_net::http::{AuditEntry, token};
 use remora_registration::RegistrationError;
-use remora_state::{CatalogOp, CheckKey, CheckRow, InstanceRow, Key, KeyRow, SessionRow, State};
+use remora_state::{CatalogOp, CheckKey, CheckRow, InstanceRow, SessionRow, State};
 
 use super::error::{ConsulError, UNKNOWN_TOKEN};
 use super::params::Params;
@@ -316,11 +316,14 @@ impl<'a> AclFilter<'a> {
         self.named(Resource::Session, &row.def.node)
     }
 
-    pub fn keys_with_prefix<'s>(
-        &'s self,
-        prefix: &'s [u8],
-    ) -> impl Iterator<Item = (&'s Key, &'s Arc<KeyRow>)> {
-        let keys = self.state.keys_with_prefix(prefix);
-        keys.filter(|(key, _)| self.note(self.authorizer.sees_key(key)))
+    /// Returns the parts of a range whose keys the caller may see, in order.
+    pub fn visible_keys(&self, range: &KeyRange) -> Vec<KeyRange> {
+        let mut parts = self.authorizer.split_keys(range);
+        parts.retain(|part| {
+            let is_visible = self.authorizer.sees_key(&part.key);
+            self.note(is_visible || self.state.keys_in(part).next().is_none());
+            is_visible
+        });
+        parts
     }
 }

@@ -368,6 +368,31 @@ async fn list_permission_implies_read_and_listings_are_filtered() {
     }
 }
 
+#[tokio::test]
+async fn a_folder_is_listed_only_if_it_has_a_visible_key() {
+    let api = harness().await;
+    let writer = "00000003-2222-3333-4444-555555555555";
+    token(&api, writer, r#"key_prefix "f/" { policy = "write" }"#).await;
+    for key in ["f/all/1", "f/all/2", "f/none/1", "f/some/1", "f/some/2", "f/some/3"] {
+        assert_eq!(ask(&api, "PUT", &format!("/v1/kv/{key}"), writer, "v").await.0, 200);
+    }
+    let rules = r#"key_prefix "f/all/" { policy = "read" }
+        key "f/all/absent" { policy = "deny" }
+        key "f/none/absent" { policy = "read" }
+        key "f/some/2" { policy = "read" }"#;
+    token(&api, SECRETS.weak, rules).await;
+    for (prefix, names, is_filtered) in [
+        ("f/", r#"["f/all/","f/some/"]"#, true),
+        ("f/al", r#"["f/all/"]"#, false),
+        ("f/some/", r#"["f/some/2"]"#, true),
+    ] {
+        let path = format!("/v1/kv/{prefix}?keys&separator=/");
+        let response = api.send_with("GET", &path, &[("x-consul-token", SECRETS.weak)], "").await;
+        let header = response.header("x-consul-results-filtered-by-acls");
+        assert_eq!((&*response.body, header == "true"), (names, is_filtered), "{prefix}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_blocking_query_hides_rows_after_a_revocation() {
     let api = harness().await;

@@ -297,9 +297,18 @@ fn read(
     };
     if matches!(op, KeyOp::GetTree) {
         let mut shown = Vec::new();
-        for (key, row) in state.keys_with_prefix(key) {
-            scans.take(key, 0).map_err(OpError::Refused)?;
-            if seen(key) {
+        let range = KeyRange::prefix(key);
+        let parts = match authorizer {
+            Some(Ok(authorizer)) => authorizer.split_keys(&range),
+            None | Some(Err(_)) => vec![range],
+        };
+        for part in parts {
+            scans.take(&part.key, 0).map_err(OpError::Refused)?;
+            if !seen(&part.key) {
+                continue;
+            }
+            for (key, row) in state.keys_in(&part) {
+                scans.take(key, 0).map_err(OpError::Refused)?;
                 shown.push(show(key, row)?);
             }
         }

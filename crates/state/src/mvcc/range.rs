@@ -9,6 +9,8 @@ use remora_model::{KeyRange, Revision};
 use crate::State;
 use crate::rows::{Key, KeyRow};
 
+type Row = (Key, Arc<KeyRow>);
+
 /// The field that rows are sorted by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum SortBy {
@@ -53,21 +55,49 @@ impl RangeQuery {
         }
     }
 
-    /// Returns the result, given the range's rows at the requested revision in key order.
+    /// Returns the result, given the range's rows at the requested revision in key order. Like etcd,
+    /// `count` counts the rows before the filters, and `more` refers to the rows after them.
     pub fn select(&self, rows: impl Iterator<Item = (Key, Arc<KeyRow>)>) -> RangeResult {
-        select(self, rows)
+        let max = self.max_rows();
+        let mut result = RangeResult::default();
+        let cut = |result: &mut RangeResult| {
+            if !self.is_ascending() {
+                sort(self, &mut result.rows);
+            }
+            result.more |= result.rows.len() > max;
+            result.rows.truncate(max);
+        };
+        for (key, row) in rows {
+            result.count += 1;
+            if !self.count_only && passes(self, &row) {
+                result.rows.push((key, row));
+            }
+            // With a limit, neither the memory nor a sort grows with the range.
+            if result.rows.len() / 2 >= max {
+                cut(&mut result);
+            }
+        }
+        cut(&mut result);
+        result
     }
 
     /// Returns how many of the first rows make up the result, if the rest only has to be counted.
     /// Returns `None` if all rows must be examined.
     pub fn first(&self) -> Option<usize> {
-        usize::try_from(self.limit).ok().filter(|limit| *limit > 0 && self.is_in_order())
+        (self.limit > 0 && self.is_ascending() && !self.has_filter()).then(|| self.max_rows())
     }
 
-    /// Returns true if the query needs no filtering and no sorting.
-    fn is_in_order(&self) -> bool {
-        let limits = [self.min_modified, self.max_modified, self.min_create, self.max_create];
-        self.sort_by == SortBy::Key && !self.descending && limits == [0; 4]
+    fn max_rows(&self) -> usize {
+        usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+    }
+
+    /// Returns true if the result is in the order of the keys.
+    fn is_ascending(&self) -> bool {
+        self.sort_by == SortBy::Key && !self.descending
+    }
+
+    fn has_filter(&self) -> bool {
+        [self.min_modified, self.max_modified, self.min_create, self.max_create] != [0; 4]
     }
 }
 
@@ -106,9 +136,24 @@ impl State {
     /// Returns the current keys of a range, in order.
     pub fn keys_in<'a>(
         &'a self,
-        range: &'a KeyRange,
-    ) -> impl Iterator<Item = (&'a Key, &'a Arc<KeyRow>)> {
+        range: &KeyRange,
+    ) -> impl Iterator<Item = (&'a Key, &'a Arc<KeyRow>)> + use<'a> {
         self.keys.range(range.bounds())
+    }
+
+    /// Returns the number of current keys in a range, in O(log n).
+    pub fn count_in(&self, range: &KeyRange) -> usize {
+        self.keys.count(range.bounds())
+    }
+
+    /// Returns the revision of the newest write among the current keys of a range, in O(log n).
+    pub fn newest_in(&self, range: &KeyRange) -> Option<Revision> {
+        self.keys.newest(range.bounds())
+    }
+
+    /// Returns the size of the values in a range, in bytes.
+    pub fn value_bytes_in(&self, range: &KeyRange) -> usize {
+        self.keys_in(range).map(|(_, row)| row.value.len()).sum()
     }
 
     /// Returns the current keys that start with `prefix`, in order. An empty prefix matches all
@@ -131,10 +176,9 @@ impl State {
         range: &'a KeyRange,
         after: Revision,
     ) -> impl Iterator<Item = (&'a Key, Option<&'a Arc<KeyRow>>)> {
-        let written = self.keys_in(range).filter(move |(_, row)| row.modified > after);
-        let deleted = self.deletions.range((after.saturating_add(1), Key::new())..);
-        let deleted = deleted.filter(|(_, key)| range.contains(key)).map(|(_, key)| (key, None));
-        written.map(|(key, row)| (key, Some(row))).chain(deleted)
+        let written = self.keys.newer_than(range.bounds(), after);
+        let deleted = self.tombstones.newer_than(range.bounds(), after);
+        written.map(|(key, row)| (key, Some(row))).chain(deleted.map(|(key, _)| (key, None)))
     }
 
     /// Returns the index of a blocking query on one key: the revision of its last write, or else of
@@ -197,50 +241,81 @@ impl State {
 
     /// Evaluates etcd's range request, at the current or a past revision.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, RangeError> {
-        let current = self.revision;
-        if query.revision > 0 {
-            self.holds(query.revision)?;
+        self.range_visiting(query, &|| ())
+    }
+
+    /// Like [`State::range`], and calls `visit` for each key that it reads.
+    pub(crate) fn range_visiting(
+        &self,
+        query: &RangeQuery,
+        visit: &dyn Fn(),
+    ) -> Result<RangeResult, RangeError> {
+        if query.revision <= 0 || query.revision == self.revision {
+            return Ok(self.current_range(query, visit));
         }
-        if query.revision <= 0 || query.revision == current {
-            if query.count_only {
-                let count = self.keys.count(query.range.bounds()) as u64;
-                return Ok(RangeResult { count, ..RangeResult::default() });
-            }
-            let rows = self.keys_in(&query.range).map(|(k, r)| (k.clone(), r.clone()));
-            return Ok(select(query, rows));
-        }
+        self.holds(query.revision)?;
         let history = self.history.as_ref().ok_or(RangeError::NoHistory)?;
-        Ok(select(query, history.rows_at(&query.range, query.revision)))
+        let mut rows = history.rows_at(&query.range, query.revision).inspect(|_| visit());
+        let is_partial = query.count_only || query.limit > 0 && query.is_ascending();
+        if !is_partial || !self.knows_changes_after(query.revision) {
+            return Ok(query.select(rows));
+        }
+        // Clients page through a range at one revision, and each page has the count of the rest.
+        let mut count = self.count_in(&query.range);
+        for (key, row) in self.changes_in(&query.range, query.revision).inspect(|_| visit()) {
+            count += usize::from(history.at(key, query.revision).is_some());
+            count -= usize::from(row.is_some());
+        }
+        Ok(first_rows(query, &mut rows, count))
+    }
+
+    fn current_range(&self, query: &RangeQuery, visit: &dyn Fn()) -> RangeResult {
+        let bounds = query.range.bounds();
+        let count = self.count_in(&query.range);
+        let mut read = |(key, row): (&Key, &Arc<KeyRow>)| {
+            visit();
+            (key.clone(), row.clone())
+        };
+        // No key was modified before it was created.
+        let oldest = query.min_modified.max(query.min_create);
+        let newer_than = |revision| self.keys.newer_than(bounds, revision);
+        let rows: &mut dyn Iterator<Item = Row> = match (query.sort_by, query.descending) {
+            (SortBy::Key, true) if oldest <= 0 => {
+                return first_rows(query, &mut self.keys.range(bounds).rev().map(read), count);
+            }
+            (SortBy::Modified, true) if query.limit == 1 && !query.has_filter() => {
+                let newest = self.newest_in(&query.range).unwrap_or_default();
+                let rows = newer_than(newest - 1).next().filter(|_| !query.count_only);
+                let rows: Vec<Row> = rows.into_iter().map(read).collect();
+                return RangeResult {
+                    more: !rows.is_empty() && count > 1,
+                    rows,
+                    count: count as u64,
+                };
+            }
+            _ if oldest > 0 => &mut newer_than(oldest - 1).map(&mut read),
+            _ => &mut self.keys.range(bounds).map(&mut read),
+        };
+        if query.count_only || query.is_ascending() {
+            return first_rows(query, rows, count);
+        }
+        RangeResult { count: count as u64, ..query.select(rows) }
     }
 }
 
-/// Filters, sorts and truncates the rows like etcd: `count` counts the rows before the filters,
-/// `more` refers to the rows after them.
-fn select(query: &RangeQuery, rows: impl Iterator<Item = (Key, Arc<KeyRow>)>) -> RangeResult {
-    let mut count = 0;
-    let mut chosen: Vec<(Key, Arc<KeyRow>)> = Vec::new();
-    let limit = usize::try_from(query.limit).ok().filter(|limit| *limit > 0);
-    let (in_order, first) = (query.is_in_order(), query.first());
-    for (key, row) in rows {
-        count += 1;
-        if query.count_only || first.is_some_and(|first| chosen.len() >= first) {
-            continue;
-        }
-        if passes(query, &row) {
-            chosen.push((key, row));
-        }
+/// Returns the result for rows that come in the requested order. Reads no more than it needs.
+fn first_rows(
+    query: &RangeQuery,
+    rows: &mut dyn Iterator<Item = Row>,
+    count: usize,
+) -> RangeResult {
+    let count = count as u64;
+    if query.count_only {
+        return RangeResult { count, ..RangeResult::default() };
     }
-    if !in_order {
-        sort(query, &mut chosen);
-    }
-    let mut more = in_order && !query.count_only && count > chosen.len() as u64;
-    if let Some(limit) = limit
-        && chosen.len() > limit
-    {
-        chosen.truncate(limit);
-        more = true;
-    }
-    RangeResult { rows: chosen, more, count }
+    let mut passing = rows.filter(|(_, row)| passes(query, row));
+    let rows = passing.by_ref().take(query.max_rows()).collect();
+    RangeResult { rows, more: passing.next().is_some(), count }
 }
 
 fn passes(query: &RangeQuery, row: &KeyRow) -> bool {
@@ -250,7 +325,8 @@ fn passes(query: &RangeQuery, row: &KeyRow) -> bool {
         && within(row.create, query.min_create, query.max_create)
 }
 
-fn sort(query: &RangeQuery, rows: &mut [(Key, Arc<KeyRow>)]) {
+/// The sort is stable, so ties stay in the order of their keys.
+fn sort(query: &RangeQuery, rows: &mut [Row]) {
     rows.sort_by(|(left_key, left), (right_key, right)| {
         let order = match query.sort_by {
             SortBy::Key => left_key.cmp(right_key),

@@ -32,25 +32,35 @@ impl ScanBudget {
 
     /// Counts one key, of whose value `compared` bytes are compared.
     pub fn take(&mut self, key: &[u8], compared: usize) -> Result<(), CommandRejected> {
-        self.used += 1 + (key.len() + compared) as u64 / BYTES_PER_KEY;
+        self.take_keys(1 + (key.len() + compared) as u64 / BYTES_PER_KEY)
+    }
+
+    fn take_keys(&mut self, count: u64) -> Result<(), CommandRejected> {
+        self.used += count;
         if self.used > self.max { Err(CommandRejected::ScanTooLarge(self.max)) } else { Ok(()) }
     }
 
-    /// Counts what `State::range` examines for a query: the whole range, whatever the query's
-    /// limit, because the result has the number of keys.
+    /// Counts the most that `State::range` examines for a query: the whole range, whatever the
+    /// query's limit. Only a sort by value has to visit the range for that.
     pub fn take_range(&mut self, state: &State, query: &RangeQuery) -> Result<(), CommandRejected> {
         let by_value = query.sort_by == SortBy::Value && !query.count_only;
-        let compared = |len: usize| if by_value { len } else { 0 };
         let is_past = query.revision > 0 && query.revision != state.revision;
         let Some(history) = state.history().filter(|_| is_past) else {
+            if !by_value {
+                return self.take_keys(state.count_in(&query.range) as u64);
+            }
             let mut rows = state.keys_in(&query.range);
-            return rows.try_for_each(|(key, row)| self.take(key, compared(row.value.len())));
+            return rows.try_for_each(|(key, row)| self.take(key, row.value.len()));
         };
-        // A read of the past examines every version, and there may be far more of them than keys.
+        // There may be far more versions than keys.
         self.max = self.max.max(allowed(history.versions().len(), history.size()));
-        history.versions_in(&query.range).try_for_each(|version| {
+        let mut versions = history.versions_in(&query.range);
+        if !by_value {
+            return self.take_keys(versions.len() as u64);
+        }
+        versions.try_for_each(|version| {
             let KeyVersion { key, row, .. } = &**version;
-            self.take(key, compared(row.as_ref().map_or(0, |row| row.value.len())))
+            self.take(key, row.as_ref().map_or(0, |row| row.value.len()))
         })
     }
 }

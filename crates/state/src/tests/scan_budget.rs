@@ -6,8 +6,8 @@ use remora_model::{ClusterTime, KeyRange, LeaseId, limits};
 use super::{TestStore, put};
 use crate::mvcc::scan_budget::{SCAN_LIMIT_LEVEL, ScanBudget};
 use crate::{
-    Command, CommandRejected, Compare, ConsulTxnOp, DeleteRange, KeyOp, OpError, OpFailure,
-    Outcome, Put, RangeQuery, Relation, SortBy, Target, Txn, TxnOp,
+    Command, CommandRejected, Compare, ConsulTxnOp, DeleteRange, KeyOp, Outcome, Put, RangeQuery,
+    Relation, SortBy, Target, Txn, TxnOp,
 };
 
 const KEYS: usize = 1000;
@@ -137,19 +137,30 @@ fn entries_below_the_feature_level_apply_as_before() {
     assert!(store.state.key(b"z").is_some());
 }
 
-/// Such keys add nothing to the response, whose limit would end the transaction otherwise.
 #[test]
-fn get_tree_counts_keys_that_the_caller_may_not_read() {
+fn get_tree_skips_keys_that_the_caller_may_not_read() {
     let mut store = filled(TestStore::closed(), KEYS, "v");
     let bob = Caller::User { name: "bob".into(), generation: None };
-    let trees = |count| vec![ConsulTxnOp::Key("k/".into(), KeyOp::GetTree); count];
-    assert_eq!(store.state.dry_run(&bob, &trees(limits::TXN_OPS)), Ok(Vec::new()));
-    let outcome = store.apply(ClusterTime(0), Command::ConsulTxn(trees(2 * TOO_MANY)).by(bob));
-    let Outcome::Sequence(Err(failures)) = outcome else { panic!("{outcome:?}") };
-    let [OpFailure { why: OpError::Refused(why), .. }] = &failures[..] else {
-        panic!("{failures:?}")
-    };
-    assert!(matches!(why, CommandRejected::ScanTooLarge(_)), "{why}");
+    let trees = vec![ConsulTxnOp::Key("k/".into(), KeyOp::GetTree); 2 * TOO_MANY];
+    let outcome = store.apply(ClusterTime(0), Command::ConsulTxn(trees).by(bob));
+    assert_eq!(outcome, Outcome::Sequence(Ok(Vec::new())));
+}
+
+#[test]
+fn a_large_lease_is_authorized_by_one_key_for_each_permission() {
+    for count in [100, 1000] {
+        let mut store = TestStore::closed();
+        let bob = Caller::User { name: "bob".into(), generation: None };
+        let leased = |key: &str| Put { lease: LeaseId(8), ..put(key, "v") };
+        write(&mut store, (0..count).map(|n| TxnOp::Put(leased(&format!("app/{n}")))).collect());
+        for (key, deciding, is_permitted) in [("wo", 2, true), ("ro", 3, false)] {
+            write(&mut store, vec![TxnOp::Put(leased(key))]);
+            let state = &store.state;
+            let authorizer = state.authorizer(&bob).unwrap();
+            assert_eq!(state.deciding_keys(&authorizer, LeaseId(8)).len(), deciding);
+            assert_eq!(state.permits(&bob, &Command::Put(leased("app/x"))).is_ok(), is_permitted);
+        }
+    }
 }
 
 /// A lease's keys are examined only for its first put, which must not admit other leases.

@@ -185,7 +185,7 @@ fn matching(m: &mut Machine<'_>, pattern: &str) -> Result<Vec<NamedKey<Arc<KeyRo
     };
     let patterns = parts(pattern.get(fixed.len()..).unwrap_or_default());
     let mut matches = Vec::new();
-    for found in keys::list(m, &path)? {
+    for found in keys::list(m, &path.to_depth(patterns.len()))? {
         let names = parts(&String::from_utf8_lossy(&found.name));
         if names.len() == patterns.len()
             && patterns.iter().zip(&names).all(|(pattern, name)| glob_matches(pattern, name))
@@ -252,7 +252,7 @@ fn below(m: &mut Machine<'_>, folder: &str, folders_only: bool) -> Result<Value,
         names.insert(Bytes::copy_from_slice(base.as_bytes()), Value::text(base));
     }
     let path = KeyPath::folder(folder, PathDialect::Confd { prefix: m.prefix });
-    for found in keys::list(m, &path)? {
+    for found in keys::list(m, &path.to_depth(1))? {
         let child = match found.name.iter().position(|byte| *byte == b'/') {
             // Confd doesn't list the folders of the root.
             Some(_) if name == "/" => continue,

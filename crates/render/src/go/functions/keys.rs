@@ -34,18 +34,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         let path = key_path(m, a.text(0))?;
         Ok(value_of(m, &path)?.filter(Value::is_true).unwrap_or_else(|| a.get(1).clone()))
     }),
-    function("ls", &[TEXT], |m, a| pairs(m, a.text(0), is_child, true)),
-    function("safeLs", &[TEXT], |m, a| pairs(m, a.text(0), is_child, false)),
-    function("tree", &[TEXT], |m, a| pairs(m, a.text(0), |_| true, true)),
-    function("safeTree", &[TEXT], |m, a| pairs(m, a.text(0), |_| true, false)),
+    function("ls", &[TEXT], |m, a| pairs(m, a.text(0), 1, true)),
+    function("safeLs", &[TEXT], |m, a| pairs(m, a.text(0), 1, false)),
+    function("tree", &[TEXT], |m, a| pairs(m, a.text(0), usize::MAX, true)),
+    function("safeTree", &[TEXT], |m, a| pairs(m, a.text(0), usize::MAX, false)),
 ];
 
 fn key_path(machine: &Machine<'_>, name: &str) -> Result<KeyPath, Stop> {
     Ok(KeyPath::key(Query::local(machine, name)?, PathDialect::ConsulTemplate))
-}
-
-fn is_child(name: &[u8]) -> bool {
-    !name.contains(&b'/')
 }
 
 /// Returns the value of a key, if it exists.
@@ -65,12 +61,12 @@ pub(super) fn list(
     Ok(listing.keys)
 }
 
-/// Returns the keys below a folder that pass the filter. If there are none, the template waits
-/// unless `may_be_empty`.
+/// Returns the keys below a folder whose names have at most `depth` parts. If there are none, the
+/// template waits unless `may_be_empty`.
 fn pairs(
     machine: &mut Machine<'_>,
     name: &str,
-    is_included: fn(&[u8]) -> bool,
+    depth: usize,
     may_be_empty: bool,
 ) -> Result<Value, Stop> {
     // An empty name gives no keys. The name for all keys is "/".
@@ -78,6 +74,8 @@ fn pairs(
         return Ok(Value::list_of(PAIRS, Vec::new()));
     }
     let folder = KeyPath::folder(Query::local(machine, name)?, PathDialect::ConsulTemplate);
+    let folder = folder.to_depth(depth);
+    let is_included = |name: &[u8]| name.split(|byte| *byte == b'/').count() <= depth;
     let keys = list(machine, &folder)?.into_iter().filter(|found| is_included(&found.name));
     let pairs: Vec<Value> = keys.map(|found| Value::Record(Rc::new(Pair(found)))).collect();
     if pairs.is_empty() && !may_be_empty {
