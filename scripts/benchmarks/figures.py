@@ -36,10 +36,10 @@ def ratios(numerators: Sequence[float], denominators: Sequence[float]) -> list[f
 
 
 def summarize(values: Sequence[float], decimals: int, unit: str = "") -> str:
-    """Formats the median and, of several values, the range."""
+    """Formats the median and, if the values differ, the range."""
     if not values:
         return ""
     median = f"{statistics.median(values):,.{decimals}f}{unit}"
-    if len(values) == 1:
+    if min(values) == max(values):
         return median
     return f"{median} ({min(values):,.{decimals}f} to {max(values):,.{decimals}f})"

@@ -16,7 +16,7 @@ class Statistics(unittest.TestCase):
     def test_a_summary_is_the_median_and_the_range(self):
         self.assertEqual(summarize([3000, 1000, 90000, 2000, 4000], 0), "3,000 (1,000 to 90,000)")
         self.assertEqual(summarize([1, 2], 2, "x"), "1.50x (1.00 to 2.00)")
-        self.assertEqual(summarize([7], 1), "7.0")
+        self.assertEqual(summarize([7, 7], 1), "7.0")
 
     def test_a_percentile_is_the_nearest_rank(self):
         values = range(100, 0, -1)
