@@ -8,7 +8,8 @@ use remora_cluster::Cluster;
 use remora_etcd::GrpcRouter;
 use remora_lifecycle::{Gate, TaskContext};
 use remora_net::http::{
-    AuditLog, HostRules, HttpListener, Limits, ServerTls, Traced, UnixSocketListener, serve,
+    AuditLog, Handler, HostRules, HttpListener, Limits, ServerTls, Traced, UnixSocketListener,
+    serve,
 };
 use remora_telemetry::{Metrics, Tracer};
 
@@ -103,7 +104,7 @@ impl Listeners {
             })
         });
         let for_edges = Traced::new(tracer.clone(), cluster.redactor(), "https", router.clone());
-        remora_forward::serve_edges(cluster, for_edges, audit.clone(), context);
+        remora_forward::serve_edges(cluster, Handler::new(for_edges), audit.clone(), context);
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));
         }
@@ -122,8 +123,14 @@ impl Listeners {
             let is_secure = matches!(socket, HttpListener::Secure(..));
             let scheme = if is_secure { "https" } else { "http" };
             let router = Traced::new(tracer.clone(), cluster.redactor(), scheme, router);
-            let serving =
-                serve(socket, router, rules, Limits::default(), audit.clone(), context.clone());
+            let serving = serve(
+                socket,
+                Handler::new(router),
+                rules,
+                Limits::default(),
+                audit.clone(),
+                context.clone(),
+            );
             context.tasks.spawn("http", serving);
         }
         context.readiness_gates.open(Gate::Listening);

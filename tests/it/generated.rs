@@ -40,6 +40,7 @@ fn the_generated_etcd_code_matches_the_proto_files() {
         .bytes(".")
         .extern_path(".mvccpb.Event", "crate::event::Event")
         .build_client(false)
+        .build_server(false)
         .build_transport(false)
         .out_dir(out.path())
         .compile_fds(definitions)

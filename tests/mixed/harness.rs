@@ -123,7 +123,12 @@ impl Agent {
             context.clone(),
         );
         let router = consul.merge(etcd);
-        remora_forward::serve_edges(&cluster, router.clone(), None, &context);
+        remora_forward::serve_edges(
+            &cluster,
+            remora_net::http::Handler::new(router.clone()),
+            None,
+            &context,
+        );
         Agent { router, cluster, context }
     }
 

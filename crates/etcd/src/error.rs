@@ -26,6 +26,7 @@ pub enum Code {
     FailedPrecondition = 9,
     OutOfRange = 11,
     Unimplemented = 12,
+    Internal = 13,
     Unavailable = 14,
     DataLoss = 15,
     Unauthenticated = 16,
@@ -44,7 +45,7 @@ impl Code {
             Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
             Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
             Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-            Code::Unknown | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+            Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 }

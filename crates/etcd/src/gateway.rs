@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::State;
 use bytes::Bytes;
-use futures::FutureExt as _;
+use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
@@ -31,6 +31,7 @@ use super::{
 };
 
 type Answers<A> = BoxStream<'static, Result<A, EtcdError>>;
+type Reply = BoxFuture<'static, Result<Response<Body>, EtcdError>>;
 
 const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
@@ -89,7 +90,7 @@ async fn serve(
             return Ok(response);
         }
         match CallContext::begin(frontend, call, credential, &head.extensions).await {
-            Ok(ctx) => dispatch(ctx, call, &body).await,
+            Ok(ctx) => dispatch(ctx, call, &body)?.await,
             Err(error) if is_stream(call) => Ok(error.into_stream()),
             Err(error) => Err(error),
         }
@@ -179,76 +180,78 @@ fn call_at(path: &str) -> Option<Call> {
     ROUTES.get(route).map(|(_, call)| *call)
 }
 
-async fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Response<Body>, EtcdError> {
+/// Starts a call. Each future is boxed, so that a put doesn't move as many bytes as the largest one.
+fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Reply, EtcdError> {
     let most = ctx.frontend.config.message_limit();
     match call {
-        Call::Range => unary(ctx, body, kv::range).await,
+        Call::Range => unary(ctx, body, kv::range),
         // This call has no path in the gateway, as in etcd.
         Call::RangeStream => Err(EtcdError::new(Code::NotFound, "Not Found")),
-        Call::Put => unary(ctx, body, kv::put).await,
-        Call::DeleteRange => unary(ctx, body, kv::delete_range).await,
-        Call::Txn => unary(ctx, body, kv::txn).await,
-        Call::Compact => unary(ctx, body, kv::compact).await,
-        Call::LeaseGrant => unary(ctx, body, lease::grant).await,
-        Call::LeaseRevoke => unary(ctx, body, lease::revoke).await,
-        Call::LeaseKeepAlive => bidi_stream(ctx, body, lease::answers).await,
-        Call::LeaseTimeToLive => unary(ctx, body, lease::time_to_live).await,
-        Call::LeaseLeases => unary(ctx, body, lease::leases).await,
-        Call::Watch => bidi_stream(ctx, body, watch::answers).await,
-        Call::Lock => unary(ctx, body, lock::lock).await,
-        Call::Unlock => unary(ctx, body, lock::unlock).await,
-        Call::Campaign => unary(ctx, body, election::campaign).await,
-        Call::Proclaim => unary(ctx, body, election::proclaim).await,
-        Call::Leader => unary(ctx, body, election::leader).await,
-        Call::Resign => unary(ctx, body, election::resign).await,
-        Call::Observe => lines(election::observe(ctx, json::read(body, most)?)).await,
-        Call::MemberList => unary(ctx, body, members::list).await,
-        Call::MemberAdd => unary(ctx, body, members::add).await,
-        Call::MemberRemove => unary(ctx, body, members::remove).await,
-        Call::MemberUpdate => unary(ctx, body, members::update).await,
-        Call::MemberPromote => unary(ctx, body, members::promote).await,
-        Call::Alarm => unary(ctx, body, maintenance::alarm).await,
-        Call::Status => unary(ctx, body, maintenance::status).await,
-        Call::Defragment => unary(ctx, body, maintenance::defragment).await,
-        Call::Hash => unary(ctx, body, maintenance::hash).await,
-        Call::HashKv => unary(ctx, body, maintenance::hash_kv).await,
-        Call::Snapshot => lines(maintenance::snapshot(ctx, json::read(body, most)?)).await,
-        Call::MoveLeader => unary(ctx, body, maintenance::move_leader).await,
+        Call::Put => unary(ctx, body, kv::put),
+        Call::DeleteRange => unary(ctx, body, kv::delete_range),
+        Call::Txn => unary(ctx, body, kv::txn),
+        Call::Compact => unary(ctx, body, kv::compact),
+        Call::LeaseGrant => unary(ctx, body, lease::grant),
+        Call::LeaseRevoke => unary(ctx, body, lease::revoke),
+        Call::LeaseKeepAlive => Ok(bidi_stream(ctx, body, lease::answers)),
+        Call::LeaseTimeToLive => unary(ctx, body, lease::time_to_live),
+        Call::LeaseLeases => unary(ctx, body, lease::leases),
+        Call::Watch => Ok(bidi_stream(ctx, body, watch::answers)),
+        Call::Lock => unary(ctx, body, lock::lock),
+        Call::Unlock => unary(ctx, body, lock::unlock),
+        Call::Campaign => unary(ctx, body, election::campaign),
+        Call::Proclaim => unary(ctx, body, election::proclaim),
+        Call::Leader => unary(ctx, body, election::leader),
+        Call::Resign => unary(ctx, body, election::resign),
+        Call::Observe => Ok(lines(election::observe(ctx, json::read(body, most)?)).boxed()),
+        Call::MemberList => unary(ctx, body, members::list),
+        Call::MemberAdd => unary(ctx, body, members::add),
+        Call::MemberRemove => unary(ctx, body, members::remove),
+        Call::MemberUpdate => unary(ctx, body, members::update),
+        Call::MemberPromote => unary(ctx, body, members::promote),
+        Call::Alarm => unary(ctx, body, maintenance::alarm),
+        Call::Status => unary(ctx, body, maintenance::status),
+        Call::Defragment => unary(ctx, body, maintenance::defragment),
+        Call::Hash => unary(ctx, body, maintenance::hash),
+        Call::HashKv => unary(ctx, body, maintenance::hash_kv),
+        Call::Snapshot => Ok(lines(maintenance::snapshot(ctx, json::read(body, most)?)).boxed()),
+        Call::MoveLeader => unary(ctx, body, maintenance::move_leader),
         Call::Downgrade => {
-            let answer = unary(ctx, body, maintenance::downgrade).await;
-            answer.map_err(maintenance::without_action)
+            let reply =
+                unary(ctx, body, maintenance::downgrade).map_err(maintenance::without_action)?;
+            Ok(reply.map_err(maintenance::without_action).boxed())
         }
-        Call::AuthEnable => unary(ctx, body, auth::enable).await,
-        Call::AuthDisable => unary(ctx, body, auth::disable).await,
-        Call::AuthStatus => unary(ctx, body, auth::status).await,
-        Call::Authenticate => unary(ctx, body, auth::authenticate).await,
-        Call::UserAdd => unary(ctx, body, auth::add_user).await,
-        Call::UserGet => unary(ctx, body, auth::user).await,
-        Call::UserList => unary(ctx, body, auth::users).await,
-        Call::UserDelete => unary(ctx, body, auth::delete_user).await,
-        Call::UserChangePassword => unary(ctx, body, auth::change_password).await,
-        Call::UserGrantRole => unary(ctx, body, auth::grant_role).await,
-        Call::UserRevokeRole => unary(ctx, body, auth::revoke_role).await,
-        Call::RoleAdd => unary(ctx, body, auth::add_role).await,
-        Call::RoleGet => unary(ctx, body, auth::role).await,
-        Call::RoleList => unary(ctx, body, auth::roles).await,
-        Call::RoleDelete => unary(ctx, body, auth::delete_role).await,
-        Call::RoleGrantPermission => unary(ctx, body, auth::grant_permission).await,
-        Call::RoleRevokePermission => unary(ctx, body, auth::revoke_permission).await,
+        Call::AuthEnable => unary(ctx, body, auth::enable),
+        Call::AuthDisable => unary(ctx, body, auth::disable),
+        Call::AuthStatus => unary(ctx, body, auth::status),
+        Call::Authenticate => unary(ctx, body, auth::authenticate),
+        Call::UserAdd => unary(ctx, body, auth::add_user),
+        Call::UserGet => unary(ctx, body, auth::user),
+        Call::UserList => unary(ctx, body, auth::users),
+        Call::UserDelete => unary(ctx, body, auth::delete_user),
+        Call::UserChangePassword => unary(ctx, body, auth::change_password),
+        Call::UserGrantRole => unary(ctx, body, auth::grant_role),
+        Call::UserRevokeRole => unary(ctx, body, auth::revoke_role),
+        Call::RoleAdd => unary(ctx, body, auth::add_role),
+        Call::RoleGet => unary(ctx, body, auth::role),
+        Call::RoleList => unary(ctx, body, auth::roles),
+        Call::RoleDelete => unary(ctx, body, auth::delete_role),
+        Call::RoleGrantPermission => unary(ctx, body, auth::grant_permission),
+        Call::RoleRevokePermission => unary(ctx, body, auth::revoke_permission),
     }
 }
 
 /// Handles a call with a stream of requests and a stream of responses, one per line.
-async fn bidi_stream<Q, A>(
+fn bidi_stream<Q, A>(
     ctx: CallContext,
     body: &[u8],
     handler: impl FnOnce(CallContext, BoxStream<'static, Result<Q, EtcdError>>) -> Answers<A>,
-) -> Result<Response<Body>, EtcdError>
+) -> Reply
 where
     Q: DeserializeOwned + Send + 'static,
     A: Serialize + Send + 'static,
 {
-    lines(handler(ctx, stream::iter(json::each(body)).map(Ok).boxed())).await
+    lines(handler(ctx, stream::iter(json::each(body)).map(Ok).boxed())).boxed()
 }
 
 /// Returns whether the call has a stream of responses. An error is then its last line.
@@ -257,19 +260,19 @@ fn is_stream(call: Call) -> bool {
 }
 
 /// Handles a call with one request and one response.
-async fn unary<Q, A, F>(
+fn unary<Q, A, F>(
     ctx: CallContext,
     body: &[u8],
     handler: impl FnOnce(CallContext, Q) -> F,
-) -> Result<Response<Body>, EtcdError>
+) -> Result<Reply, EtcdError>
 where
     Q: Message + DeserializeOwned + Default,
-    A: Serialize,
-    F: Future<Output = Result<A, EtcdError>>,
+    A: Serialize + 'static,
+    F: Future<Output = Result<A, EtcdError>> + Send + 'static,
 {
     let request = json::read(body, ctx.frontend.config.message_limit())?;
-    let answer = handler(ctx, request).await?;
-    Ok(json_response(Body::from(encode(&answer, b""))))
+    let respond = |answer: A| json_response(Body::from(encode(&answer, b"")));
+    Ok(handler(ctx, request).map_ok(respond).boxed())
 }
 
 /// Writes the responses, one per line. The headers are sent with the first one, which may be an

@@ -1,9 +1,11 @@
 //! JSON of the gateway's messages.
 
+use erased_serde::Deserializer as Erased;
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, Map, Value};
+use serde_path_to_error::Track;
 
 use super::error::EtcdError;
 
@@ -31,7 +33,8 @@ pub(super) fn each<M: DeserializeOwned>(body: &[u8]) -> Vec<M> {
 }
 
 /// Parses a message. JSON in etcd's own form is parsed directly. Other forms are normalized and
-/// parsed a second time.
+/// parsed a second time, with an erased deserializer: each further type of deserializer would add a
+/// copy of the code of all messages to the binary.
 fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M, EtcdError> {
     let mut stream = Deserializer::from_slice(body);
     let strict = match M::deserialize(&mut stream) {
@@ -48,7 +51,7 @@ fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M, EtcdError> {
     }
     normalize(&mut value);
     for _ in 0..=UNKNOWN_NAMES {
-        let error = match M::deserialize(&value) {
+        let error = match erased_serde::deserialize(&mut <dyn Erased>::erase(&value)) {
             Ok(message) => return Ok(message),
             Err(error) => error.to_string(),
         };
@@ -65,13 +68,16 @@ fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M, EtcdError> {
 /// errors pay for it.
 fn located<M: DeserializeOwned>(body: &[u8], strict: &serde_json::Error) -> String {
     let mut stream = Deserializer::from_slice(body);
-    match serde_path_to_error::deserialize::<_, M>(&mut stream) {
-        Err(error) if error.path().iter().next().is_some() && strict.is_data() => {
+    let mut track = Track::new();
+    let tracked = serde_path_to_error::Deserializer::new(&mut stream, &mut track);
+    let is_invalid = erased_serde::deserialize::<M>(&mut <dyn Erased>::erase(tracked)).is_err();
+    match track.path() {
+        path if is_invalid && path.iter().next().is_some() && strict.is_data() => {
             let (place, why) = (strict.line(), strict.to_string());
             let at = format!(" at line {place} column {}", strict.column());
             let why = why.strip_suffix(&at).unwrap_or(&why);
             let column = strict.column();
-            format!("(line {place}:{column}): invalid value for field {}: {why}", error.path())
+            format!("(line {place}:{column}): invalid value for field {path}: {why}")
         }
         _ => strict.to_string(),
     }

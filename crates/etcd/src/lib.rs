@@ -1,6 +1,6 @@
 //! The etcd v3 API over gRPC and through the JSON gateway.
 
-// tonic's and axum's layers nest deeper than the default allows.
+// axum's layers nest deeper than the default allows.
 #![recursion_limit = "256"]
 
 mod auth;
@@ -26,7 +26,6 @@ mod metrics;
 mod pages;
 mod rpc;
 mod server_metrics;
-mod tonic_errors;
 mod txn;
 mod version_health;
 mod watch;

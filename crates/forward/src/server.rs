@@ -1,17 +1,16 @@
 //! The server's side of forwarding: serves the requests that edges forward.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
 use futures::FutureExt as _;
-use http::{Request, Response};
-use tower::{Service, ServiceExt as _};
+use http::Request;
+use tower::service_fn;
 
 use remora_cluster::Cluster;
 use remora_lifecycle::TaskContext;
 use remora_model::NodeId;
-use remora_net::http::{AuditLog, serve_tunnel};
+use remora_net::http::{AuditLog, Handler, serve_tunnel};
 
 /// The extension of a request that an edge has forwarded. Frontends do not apply this server's
 /// default token to it, and reject it if the edge should have served the route itself.
@@ -22,22 +21,23 @@ pub struct FromEdge(pub NodeId);
 pub const NOT_FORWARDED: &str =
     "an agent forwards only requests about keys, sessions and the catalog";
 
-/// Serves forwarded requests with the router for this agent's own clients. The requests go into
+/// Serves forwarded requests with the handler for this agent's own clients. The requests go into
 /// this agent's audit log too, because a compromised edge would keep no log.
-pub fn serve_edges<S>(cluster: &Cluster, router: S, audit: Option<AuditLog>, context: &TaskContext)
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
-    S: Clone + Send + Sync + 'static,
-    S::Future: Send,
-{
+pub fn serve_edges(
+    cluster: &Cluster,
+    handler: Handler,
+    audit: Option<AuditLog>,
+    context: &TaskContext,
+) {
     let shutdown = context.shutdown.clone();
     cluster.serve_edges(Arc::new(move |caller, stream| {
         let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
         let from = format!("agent {edge} at {}", caller.addr).into();
-        let service = router.clone().map_request(move |mut request: Request<_>| {
+        let handler = handler.clone();
+        let from_edge = Handler::new(service_fn(move |mut request: Request<Body>| {
             request.extensions_mut().insert(FromEdge(edge));
-            request.map(Body::new)
-        });
-        serve_tunnel(stream, from, service, audit.clone(), shutdown.clone()).boxed()
+            handler.call(request)
+        }));
+        serve_tunnel(stream, from, from_edge, audit.clone(), shutdown.clone()).boxed()
     }));
 }

@@ -1,5 +1,6 @@
 //! The handle to this server's Raft.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
@@ -245,8 +246,11 @@ impl RaftHandle {
 
     /// Appends a command to the log and applies it. When this returns, its outcome is visible in
     /// the replica.
-    pub async fn propose(&self, command: Command) -> Result<(Effect, Applied), ProposeError> {
-        self.inner.proposer.propose(command).await
+    pub async fn propose(
+        &self,
+        command: impl Borrow<Command>,
+    ) -> Result<(Effect, Applied), ProposeError> {
+        self.inner.proposer.propose(command.borrow()).await
     }
 
     /// Returns an index that covers everything acknowledged before the call. A quorum has confirmed

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use remora_access::Caller;
 use remora_model::{Applied, ClusterTime, NodeId, limits};
 use remora_replica::Replica;
-use remora_state::{Command, Effect, Proposal};
+use remora_state::{Command, Effect};
 
 use super::clock::ClusterClock;
 use super::error::ProposeError;
@@ -40,18 +40,19 @@ pub(super) struct Proposer {
 impl Proposer {
     pub(super) async fn propose(
         &self,
-        command: Command,
+        command: &Command,
     ) -> Result<(Effect, Applied), ProposeError> {
         let busy = |_| ProposeError::Busy(limits::PROPOSALS_IN_FLIGHT);
         let _permit = self.permits.try_acquire().map_err(busy)?;
         let started = Instant::now();
-        let command = self.invalidate_expired_token(command, started + self.timeout).await?;
+        let replaced = self.without_expired_token(command, started + self.timeout).await?;
+        let command = replaced.as_deref().unwrap_or(command);
         let mut pause = RETRY.0;
-        let mut proposal = Proposal { stamp: self.replica.snapshot().stamp(), command };
+        let mut stamp = self.replica.snapshot().stamp();
         loop {
             let term = self.leading()?;
-            proposal.stamp = self.clock.stamp(term, proposal.stamp, Instant::now());
-            let logged = EncodedProposal::encode(&proposal);
+            stamp = self.clock.stamp(term, stamp, Instant::now());
+            let logged = EncodedProposal::encode(stamp, command);
             let (len, max) = (logged.len(), limits::LOG_COMMAND);
             if len > max {
                 return Err(ProposeError::TooLarge { len, max });
@@ -76,28 +77,24 @@ impl Proposer {
         }
     }
 
-    /// Replaces the command's token by an invalid one if it has expired by the wall clock. Commands
+    /// Returns the command with an invalid token, if its own has expired by the wall clock. Commands
     /// are authorized when they are applied, which knows only the cluster's clock.
-    async fn invalidate_expired_token(
+    async fn without_expired_token(
         &self,
-        mut command: Command,
+        command: &Command,
         deadline: Instant,
-    ) -> Result<Command, ProposeError> {
-        if let Command::OnBehalfOf(on_behalf) = &mut command
-            && let Caller::TokenHash(digest) = on_behalf.caller
-        {
-            // A new leader knows all tokens only once it has applied an entry of its own term.
-            let term = self.leading()?;
-            let mut applied = self.replica.applied();
-            let caught_up = applied.wait_for(|applied| applied.term >= term);
-            if timeout_at(deadline, caught_up).await.is_err() {
-                return Err(ProposeError::NoQuorum);
-            }
-            if self.replica.snapshot().acl().is_expired_secret(&digest) {
-                on_behalf.caller = Caller::InvalidToken;
-            }
+    ) -> Result<Option<Box<Command>>, ProposeError> {
+        let Command::OnBehalfOf(on_behalf) = command else { return Ok(None) };
+        let Caller::TokenHash(digest) = &on_behalf.caller else { return Ok(None) };
+        // A new leader knows all tokens only once it has applied an entry of its own term.
+        let term = self.leading()?;
+        let mut applied = self.replica.applied();
+        let caught_up = applied.wait_for(|applied| applied.term >= term);
+        if timeout_at(deadline, caught_up).await.is_err() {
+            return Err(ProposeError::NoQuorum);
         }
-        Ok(command)
+        let is_expired = self.replica.snapshot().acl().is_expired_secret(digest);
+        Ok(is_expired.then(|| Box::new(on_behalf.command.clone().by(Caller::InvalidToken))))
     }
 
     /// Returns the cluster time, which runs only if this server leads.

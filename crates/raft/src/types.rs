@@ -7,8 +7,8 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::{EmptyNode, alias};
 use serde::{Deserialize, Serialize};
 
-use remora_model::{Applied, NodeId};
-use remora_state::{Effect, Proposal};
+use remora_model::{Applied, ClusterTime, NodeId};
+use remora_state::{Command, Effect, Proposal};
 
 use super::network::codec;
 use super::runtime::Runtime;
@@ -55,8 +55,9 @@ pub struct EncodedProposal(
 );
 
 impl EncodedProposal {
-    pub fn encode(proposal: &Proposal) -> EncodedProposal {
-        EncodedProposal(codec::encode_after(codec::NORMAL, proposal))
+    /// Encodes the fields of a [`Proposal`], which has the same encoding as this pair.
+    pub fn encode(stamp: ClusterTime, command: &Command) -> EncodedProposal {
+        EncodedProposal(codec::encode_after(codec::NORMAL, &(stamp, command)))
     }
 
     pub fn decode(&self) -> Result<Proposal, postcard::Error> {

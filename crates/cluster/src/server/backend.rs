@@ -305,7 +305,7 @@ impl Server {
             let refusal = CommandRejected::Level { asked: command.min_level(), current };
             return ProposeAttempt::Failed(ProposeError::Outdated(refusal.to_string()));
         }
-        let error = match self.raft.propose(command.clone()).await {
+        let error = match self.raft.propose(command).await {
             Ok((effect, at)) => return ProposeAttempt::Done(effect, at.index),
             Err(error) => error,
         };
@@ -514,7 +514,8 @@ impl LeaderClient for Server {
         let leader = self.raft.status().borrow().leader;
         match leader {
             Some(leader) if leader == self.me.node => self.propose_here(command).await,
-            Some(leader) => self.forward(leader, command).await,
+            // Boxed, so that proposals on the leader don't carry the memory of this future.
+            Some(leader) => Box::pin(self.forward(leader, command)).await,
             None => ProposeAttempt::NotYet,
         }
     }

@@ -3,19 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{self, BoxFuture, FutureExt as _};
+use axum::body::Body;
 use futures::stream::{self, StreamExt as _};
+use http::Response;
 use tokio::time::sleep;
-use tonic::{Request, Response, Status};
 
 use remora_cluster::Consistency;
 use remora_etcd_proto::healthpb::health_check_response::ServingStatus;
-use remora_etcd_proto::healthpb::health_server::Health;
 use remora_etcd_proto::healthpb::{HealthCheckRequest, HealthCheckResponse};
 
-use super::{Answers, Reply, Services, answers};
+use super::request_body::{RequestMessages, decode};
+use super::response_body::{encode, single, streamed};
+use super::{counted, services};
 use crate::EtcdContext;
 use crate::error::{Code, EtcdError};
+
+pub(super) const SERVICE: &str = "grpc.health.v1.Health";
 
 /// How often the status is checked for a watch.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,51 +39,30 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-// Written by hand instead of with `async_trait`, for compile time: see `service!` in `services.rs`.
-impl Health for Services {
-    fn check<'a, 'r>(
-        &'a self,
-        request: Request<HealthCheckRequest>,
-    ) -> BoxFuture<'r, Result<Response<HealthCheckResponse>, Status>>
-    where
-        'a: 'r,
-        Self: 'r,
-    {
-        check(self.clone(), request.into_inner().service)
-    }
-
-    type WatchStream = Answers<HealthCheckResponse>;
-
-    fn watch<'a, 'r>(
-        &'a self,
-        request: Request<HealthCheckRequest>,
-    ) -> BoxFuture<'r, Result<Response<Self::WatchStream>, Status>>
-    where
-        'a: 'r,
-        Self: 'r,
-    {
-        watch(self.clone(), request.into_inner().service)
-    }
+async fn service_of(frontend: &EtcdContext, body: Body) -> Result<String, EtcdError> {
+    let request = RequestMessages::new(body, frontend.config.message_limit()).single().await?;
+    Ok(decode::<HealthCheckRequest>(request)?.service)
 }
 
-fn check(services: Services, service: String) -> Reply<HealthCheckResponse> {
-    async move {
-        services.answered(match serving(&services.frontend, &service).await {
-            ServingStatus::ServiceUnknown => Err(EtcdError::new(Code::NotFound, "unknown service")),
-            status => Ok(response(status)),
-        })
-    }
-    .boxed()
+pub(super) async fn check(frontend: &EtcdContext, body: Body) -> Result<Response<Body>, EtcdError> {
+    let checked = match serving(frontend, &service_of(frontend, body).await?).await {
+        ServingStatus::ServiceUnknown => Err(EtcdError::new(Code::NotFound, "unknown service")),
+        status => encode(&response(status)).map(single),
+    };
+    counted(frontend, checked)
 }
 
 /// Streams the current status and then every change.
-fn watch(services: Services, service: String) -> Reply<Answers<HealthCheckResponse>> {
-    let frontend = services.frontend.clone();
-    let changes = stream::unfold((frontend, service, None), async |(frontend, service, last)| {
+pub(super) async fn watch(
+    frontend: &Arc<EtcdContext>,
+    body: Body,
+) -> Result<Response<Body>, EtcdError> {
+    let start = (frontend.clone(), service_of(frontend, body).await?, None);
+    let changes = stream::unfold(start, async |(frontend, service, last)| {
         let status = changed(&frontend, &service, last).await?;
         Some((Ok(response(status)), (frontend, service, Some(status))))
     });
-    future::ready(services.answered(Ok(answers(changes.boxed())))).boxed()
+    counted(frontend, Ok(streamed(services::encoded(changes.boxed()))))
 }
 
 /// Returns the status once it differs from the last one; none at shutdown.

@@ -1,21 +1,24 @@
-//! Passes only complete messages of a gRPC request on to tonic, which would allocate the announced
-//! length at once, wait for the rest forever, and decode any number of operations.
+//! Reads the messages of a gRPC request, within the limits of every request body.
+//!
+//! tonic's server would allocate the announced length at once, wait for the rest forever, decode any
+//! number of operations, and copy each message into a buffer of 8 KiB.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, BodyDataStream};
-use bytes::Bytes;
-use futures::stream::{self, Fuse, StreamExt as _, TryStreamExt as _};
+use bytes::{Buf, Bytes};
+use futures::FutureExt as _;
+use futures::stream::{self, Fuse, StreamExt as _};
 use http_body::Frame;
+use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use tonic::Status;
-use tower::BoxError;
 
 use remora_model::limits;
-use remora_net::http::{BodyError, collect};
+use remora_net::http::collect;
 
-use crate::error::{EtcdError, Transport};
+use super::services::Messages;
+use crate::error::{Code, EtcdError, Transport};
 use crate::grpc_framing::{PREFIX, message_len};
 use crate::txn;
 
@@ -25,55 +28,82 @@ const FAILURE: u32 = 3;
 /// The field number of a nested transaction in `RequestOp`.
 const REQUEST_TXN: u32 = 4;
 
-/// Returns the same body, read within the limits of every request body. `max` is the maximum length
-/// of a message.
-pub(super) fn limited(body: Body, max: usize, is_txn: bool) -> Body {
-    let frames = body.into_data_stream().fuse();
-    let reader = Reader { frames, unread: Bytes::new(), left: 0 };
-    let messages = stream::try_unfold(reader, move |mut reader| async move {
-        let Some(parts) = reader.next_message(max).await? else { return Ok(None) };
-        if is_txn {
-            check_txn(&parts[1], 1, &mut 0).map_err(Status::from)?;
-        }
-        let parts = parts.into_iter().filter(|part| !part.is_empty());
-        Ok::<_, BoxError>(Some((stream::iter(parts.map(Ok::<_, BoxError>)), reader)))
-    });
-    Body::from_stream(messages.try_flatten())
+pub(super) fn decode<M: Message + Default>(message: impl Buf) -> Result<M, EtcdError> {
+    M::decode(message).map_err(|error| malformed(error.to_string()))
 }
 
-/// A request body. As an `http_body::Body`, it has only the next `left` bytes.
-struct Reader {
+fn malformed(why: impl Into<String>) -> EtcdError {
+    EtcdError::new(Code::Internal, why)
+}
+
+/// The messages of a request. As an `http_body::Body`, it has only the next `left` bytes.
+pub(super) struct RequestMessages {
     frames: Fuse<BodyDataStream>,
     /// The rest of the last frame.
     unread: Bytes,
     left: usize,
+    /// The maximum length of a message.
+    max: usize,
 }
 
-impl Reader {
-    /// Returns the prefix and the content of the next message. One that is too long or truncated is
-    /// passed on as far as it was read, and tonic reports it.
-    async fn next_message(&mut self, max: usize) -> Result<Option<[Bytes; 2]>, BoxError> {
+impl RequestMessages {
+    pub(super) fn new(body: Body, max: usize) -> RequestMessages {
+        RequestMessages {
+            frames: body.into_data_stream().fuse(),
+            unread: Bytes::new(),
+            left: 0,
+            max,
+        }
+    }
+
+    /// Returns the message of a call that has one, once the request has ended.
+    pub(super) async fn single(&mut self) -> Result<Bytes, EtcdError> {
+        let message = self.next().await?.ok_or_else(|| malformed("Missing request message."))?;
+        while self.next().await?.is_some() {}
+        Ok(message)
+    }
+
+    /// Returns the stream of messages. It ends after its first error.
+    pub(super) fn decoded<M: Message + Default + 'static>(self) -> Messages<M> {
+        let messages = stream::try_unfold(self, async |mut messages| {
+            let Some(message) = messages.next().await? else { return Ok(None) };
+            // Copied, so that the key of a watch doesn't keep the connection's buffer in memory.
+            Ok(Some((decode(&message[..])?, messages)))
+        });
+        messages
+            .map(|message| message.map_err(|error: EtcdError| EtcdError::cut(&error.message)))
+            .boxed()
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, EtcdError> {
         // A stream may be idle between messages for any time.
         while self.unread.is_empty() {
             let Some(frame) = self.frames.next().await else { return Ok(None) };
-            self.unread = frame?;
+            self.unread = frame.map_err(|error| EtcdError::cut(&error.to_string()))?;
         }
-        let to_status =
-            |error: BodyError| Status::from(EtcdError::from_body(&error, Transport::Grpc, max));
-        let prefix = self.read(PREFIX).await.map_err(to_status)?;
-        let len = message_len(&prefix).unwrap_or(0);
-        let content =
-            if len <= max { self.read(len).await.map_err(to_status)? } else { Bytes::new() };
-        Ok(Some([prefix, content]))
+        let prefix = self.read(PREFIX).await?;
+        if prefix.first() != Some(&0) {
+            return Err(malformed("grpc: compressed flag set with identity or empty encoding"));
+        }
+        match message_len(&prefix).unwrap_or(usize::MAX) {
+            len if len > self.max => Err(EtcdError::message_too_long(len as u64, self.max)),
+            len => self.read(len).await.map(Some),
+        }
     }
 
-    async fn read(&mut self, len: usize) -> Result<Bytes, BodyError> {
+    async fn read(&mut self, len: usize) -> Result<Bytes, EtcdError> {
+        // Small messages that have arrived count against no limit.
+        if len <= self.unread.len().min(limits::REQUEST_SMALL) {
+            return Ok(self.unread.split_to(len));
+        }
         self.left = len;
-        collect(self, len, limits::HTTP_BODY_TIMEOUT).await
+        let read = collect(&mut *self, len, limits::HTTP_BODY_TIMEOUT).boxed().await;
+        let read = read.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, self.max))?;
+        if read.len() == len { Ok(read) } else { Err(malformed("Unexpected EOF decoding stream.")) }
     }
 }
 
-impl http_body::Body for Reader {
+impl http_body::Body for RequestMessages {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -104,7 +134,11 @@ impl http_body::Body for Reader {
 
 /// Checks the depth and the total size of an encoded `TxnRequest`. Decoded, each operation of two
 /// bytes takes more than a hundred.
-fn check_txn(message: &[u8], depth: usize, total: &mut usize) -> Result<(), EtcdError> {
+pub(super) fn check_txn(message: &[u8]) -> Result<(), EtcdError> {
+    check_nested(message, 1, &mut 0)
+}
+
+fn check_nested(message: &[u8], depth: usize, total: &mut usize) -> Result<(), EtcdError> {
     if depth > limits::TXN_NESTING {
         return Err(txn::too_deep());
     }
@@ -117,7 +151,7 @@ fn check_txn(message: &[u8], depth: usize, total: &mut usize) -> Result<(), Etcd
         if field != COMPARE {
             nested_messages(item)
                 .filter(|(field, _)| *field == REQUEST_TXN)
-                .try_for_each(|(_, inner)| check_txn(inner, depth + 1, total))?;
+                .try_for_each(|(_, inner)| check_nested(inner, depth + 1, total))?;
         }
     }
     Ok(())
@@ -148,20 +182,38 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn messages_pass_unchanged_however_they_are_framed() {
+    async fn messages_are_read_however_they_are_framed() {
         let sent: &[u8] = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x02de\0\0\0\0\x09cut";
         for size in 1..=sent.len() {
             let frames = sent.chunks(size).map(Bytes::from_static).map(Ok::<_, Infallible>);
-            let body = limited(Body::from_stream(stream::iter(frames)), 9, false);
-            assert_eq!(axum::body::to_bytes(body, 100).await.unwrap(), sent, "{size}");
+            let mut messages = RequestMessages::new(Body::from_stream(stream::iter(frames)), 9);
+            for expected in ["abc", "", "de"] {
+                assert_eq!(messages.next().await.unwrap().unwrap(), expected, "{size}");
+            }
+            assert_eq!(messages.next().await.unwrap_err().code, Code::Internal, "{size}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_call_needs_a_whole_uncompressed_message_within_the_limit() {
+        let table: [(&[u8], Code, &str); 5] = [
+            (b"", Code::Internal, "Missing request"),
+            (b"\0\0", Code::Internal, "Unexpected EOF"),
+            (b"\0\0\0\0\x01a\0", Code::Internal, "Unexpected EOF"),
+            (b"\x01\0\0\0\x01a", Code::Internal, "compressed flag"),
+            (b"\0\0\0\0\x0a", Code::ResourceExhausted, "larger than max (10 vs. 9)"),
+        ];
+        for (body, code, text) in table {
+            let error = RequestMessages::new(Body::from(body), 9).single().await.unwrap_err();
+            assert!(error.code == code && error.message.contains(text), "{body:?}: {error:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_message_that_stalls_is_rejected() {
         let begun = stream::iter([Ok::<_, Infallible>(Bytes::from_static(b"\0\0\0\0\x03a"))]);
-        let body = limited(Body::from_stream(begun.chain(stream::pending())), 9, false);
-        let error = axum::body::to_bytes(body, 100).await.unwrap_err();
-        assert!(error.to_string().contains("did not arrive"), "{error}");
+        let body = Body::from_stream(begun.chain(stream::pending()));
+        let error = RequestMessages::new(body, 9).single().await.unwrap_err();
+        assert!(error.message.contains("did not arrive"), "{error:?}");
     }
 }

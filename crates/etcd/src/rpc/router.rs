@@ -4,6 +4,7 @@
 //! errors that gRPC clients expect.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -12,79 +13,46 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::routing::future::RouteFuture;
 use futures::future::{BoxFuture, Either, FutureExt as _};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, Request, Response, Uri, Version};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, Version};
 use tokio::time::{Instant, timeout_at};
-use tonic::codec::Codec as _;
-use tonic::{Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::Status;
 use tower::{BoxError, Service};
 
 use remora_access::Call;
 use remora_etcd_proto::RangeRequest;
-use remora_etcd_proto::auth_server::AuthServer;
-use remora_etcd_proto::cluster_server::ClusterServer;
-use remora_etcd_proto::election_server::ElectionServer;
-use remora_etcd_proto::healthpb::health_server::HealthServer;
-use remora_etcd_proto::kv_server::KvServer;
-use remora_etcd_proto::lease_server::LeaseServer;
-use remora_etcd_proto::lock_server::LockServer;
-use remora_etcd_proto::maintenance_server::MaintenanceServer;
-use remora_etcd_proto::watch_server::WatchServer;
 use remora_forward::FromEdge;
 use remora_model::limits;
 use remora_net::http::collect;
 
-use super::{Services, request_body, require_leader};
+use super::request_body::{RequestMessages, decode};
+use super::{health, require_leader, serve};
 use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
-use crate::error::{EtcdError, Transport};
+use crate::error::{Code, EtcdError, Transport};
 use crate::forward::{self, ForwardedCall};
-use crate::tonic_errors::reworded;
 use crate::{EtcdContext, grpc_metrics, grpc_timeout};
 
-/// Defines all services, each with the server that handles its requests.
-macro_rules! services {
-    ($($name:literal => $server:ident,)*) => {
-        /// The names of the services, as in request paths.
-        pub(crate) const SERVICES: &[&str] = &[$($name),*];
-
-        /// Returns none if no service has that name.
-        fn call(
-            services: Arc<Services>,
-            service: &str,
-            request: Request<Body>,
-        ) -> Option<tonic::codegen::BoxFuture<Response<tonic::body::Body>, Infallible>> {
-            let most = services.frontend.config.message_limit();
-            Some(match service {
-                $($name => $server::from_arc(services)
-                    .max_decoding_message_size(most)
-                    .call(request),)*
-                _ => return None,
-            })
-        }
-    };
-}
-
-services! {
-    "etcdserverpb.KV" => KvServer,
-    "etcdserverpb.Watch" => WatchServer,
-    "etcdserverpb.Lease" => LeaseServer,
-    "etcdserverpb.Cluster" => ClusterServer,
-    "etcdserverpb.Auth" => AuthServer,
-    "etcdserverpb.Maintenance" => MaintenanceServer,
-    "v3lockpb.Lock" => LockServer,
-    "v3electionpb.Election" => ElectionServer,
-    "grpc.health.v1.Health" => HealthServer,
-}
+/// The names of the services, as in request paths.
+pub(crate) const SERVICES: &[&str] = &[
+    "etcdserverpb.KV",
+    "etcdserverpb.Watch",
+    "etcdserverpb.Lease",
+    "etcdserverpb.Cluster",
+    "etcdserverpb.Auth",
+    "etcdserverpb.Maintenance",
+    "v3lockpb.Lock",
+    "v3electionpb.Election",
+    health::SERVICE,
+];
 
 /// The gRPC services, without other requests.
 #[derive(Clone)]
 pub struct Rpc {
-    services: Arc<Services>,
+    frontend: Arc<EtcdContext>,
 }
 
 impl Rpc {
     pub(crate) fn new(frontend: Arc<EtcdContext>) -> Rpc {
-        Rpc { services: Arc::new(Services { frontend }) }
+        Rpc { frontend }
     }
 
     /// Returns a router that handles gRPC requests, and passes all others to `rest`.
@@ -113,18 +81,32 @@ impl Rpc {
             // gRPC itself reports this as an internal error.
             Err(error) => return status_response(Status::internal(error.message)),
         };
-        let frontend = &self.services.frontend;
-        let response = async {
-            let is_from_edge = request.extensions().get::<FromEdge>().is_some();
-            if is_from_edge || frontend.cluster.may_forward() {
-                self.place(service, method, request).boxed().await
-            } else {
-                Ok(self.serve_locally(service, method, request).await)
+        let (frontend, call) = (&self.frontend, grpc_metrics::call_of(service, method));
+        let response = pin!(async {
+            let mut request = request;
+            if request.extensions().get::<FromEdge>().is_some() || frontend.cluster.may_forward() {
+                request = match self.place(call, request).boxed().await? {
+                    Placed::Forwarded(response) => return Ok(response),
+                    Placed::Here(request) => request,
+                };
             }
-        };
+            if let Some(refusal) = refuse_compression(request.headers()) {
+                return Ok(refusal);
+            }
+            match (call, service, method) {
+                (Some(call), ..) => serve(frontend, call, request).await,
+                (_, health::SERVICE, "Check") => {
+                    health::check(frontend, request.into_body()).boxed().await
+                }
+                (_, health::SERVICE, "Watch") => {
+                    health::watch(frontend, request.into_body()).boxed().await
+                }
+                _ => Err(unknown(service, method)),
+            }
+        });
         let Some(response) = in_time(deadline, response).await else {
             let deadline_exceeded = EtcdError::deadline_exceeded();
-            if let Some(call) = grpc_metrics::call_of(service, method) {
+            if let Some(call) = call {
                 frontend.counts.handled.ended(call, Some(deadline_exceeded.code));
             }
             return status_response(deadline_exceeded.into());
@@ -132,15 +114,9 @@ impl Rpc {
         response.unwrap_or_else(|error| status_response(error.into()))
     }
 
-    /// Serves a call at either end of a tunnel: forwards it, handles it, or rejects it.
-    async fn place(
-        &self,
-        service: &str,
-        method: &str,
-        request: Request<Body>,
-    ) -> Result<Response<Body>, EtcdError> {
-        let frontend = &*self.services.frontend;
-        let call = grpc_metrics::call_of(service, method);
+    /// Decides about a call at either end of a tunnel: forwards it, keeps it, or rejects it.
+    async fn place(&self, call: Option<Call>, request: Request<Body>) -> Result<Placed, EtcdError> {
+        let frontend = &*self.frontend;
         let (head, mut body) = request.into_parts();
         forward::check_origin(call, &head.extensions)?;
         let credential = credential_of_rpc(&head.headers, &head.extensions);
@@ -151,37 +127,41 @@ impl Rpc {
                 require_leader::check_leader(frontend)?;
             }
             if call != Call::Range {
-                return Ok(forward::with_final_status(forwarded.send(body).await?));
+                return Ok(Placed::Forwarded(forward::with_final_status(
+                    forwarded.send(body).await?,
+                )));
             }
             let (range, encoded) = read_range_request(frontend, body).await?;
             if let Some(response) = forwarded.send_range(&range, &encoded).await? {
-                return Ok(forward::with_final_status(response));
+                return Ok(Placed::Forwarded(forward::with_final_status(response)));
             }
             body = Body::from(encoded);
         }
-        Ok(self.serve_locally(service, method, Request::from_parts(head, body)).await)
+        Ok(Placed::Here(Request::from_parts(head, body)))
     }
+}
 
-    async fn serve_locally(
-        &self,
-        service: &str,
-        method: &str,
-        request: Request<Body>,
-    ) -> Response<Body> {
-        let most = self.services.frontend.config.message_limit();
-        let request = request.map(|body| request_body::limited(body, most, method == "Txn"));
-        let Some(call) = call(self.services.clone(), service, request) else {
-            return status_response(Status::unimplemented(format!("unknown service {service}")));
-        };
-        let answer = call.await.unwrap_or_else(|never| match never {});
-        let headers = answer.headers();
-        let code = headers.get(Status::GRPC_STATUS).map(|code| code.as_bytes());
-        if code == Some(b"12") && !headers.contains_key(Status::GRPC_MESSAGE) {
-            let text = format!("unknown method {method} for service {service}");
-            return status_response(Status::unimplemented(text));
-        }
-        reworded(answer.map(Body::new), most)
-    }
+enum Placed {
+    Forwarded(Response<Body>),
+    Here(Request<Body>),
+}
+
+fn unknown(service: &str, method: &str) -> EtcdError {
+    let why = match SERVICES.contains(&service) {
+        true => format!("unknown method {method} for service {service}"),
+        false => format!("unknown service {service}"),
+    };
+    EtcdError::new(Code::Unimplemented, why)
+}
+
+/// Returns the response to a request with compressed messages, which aren't supported.
+fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
+    let encoding = headers.get("grpc-encoding").filter(|encoding| *encoding != "identity")?;
+    let encoding = String::from_utf8_lossy(encoding.as_bytes());
+    let why = format!("Content is compressed with `{encoding}` which isn't supported");
+    let mut response = status_response(Status::unimplemented(why));
+    response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+    Some(response)
 }
 
 /// Reads the body of a range call, and decodes it as the service does. An invalid message counts as
@@ -193,10 +173,8 @@ async fn read_range_request(
     let max = frontend.config.message_limit();
     let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
     let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
-    let decoder = ProstCodec::<RangeRequest, RangeRequest>::default().decoder();
-    let mut messages =
-        Streaming::new_request(decoder, Body::from(encoded.clone()), None, Some(max));
-    Ok((messages.message().await.ok().flatten().unwrap_or_default(), encoded))
+    let message = RequestMessages::new(Body::from(encoded.clone()), max).single().await;
+    Ok((message.and_then(decode).unwrap_or_default(), encoded))
 }
 
 /// Returns the service and the method.
@@ -333,6 +311,28 @@ mod tests {
         let late = status_of("4", "context deadline exceeded");
         let never = Body::from_stream(pending::<Result<Bytes, Infallible>>());
         assert_eq!(call("/etcdserverpb.KV/Range", Some("3S"), never).await, late);
+    }
+
+    #[test]
+    fn every_method_of_the_definitions_has_a_call() {
+        let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../etcd-proto/proto");
+        let mut calls = Vec::new();
+        for file in std::fs::read_dir(dir).unwrap() {
+            let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+            let (mut package, mut service) = ("", String::new());
+            for line in text.lines() {
+                match line.trim().split([' ', ';', '(']).collect::<Vec<_>>()[..] {
+                    ["package", name, ..] => package = name,
+                    ["service", name, ..] => service = format!("{package}.{name}"),
+                    ["rpc", method, ..] if service != health::SERVICE => {
+                        assert!(SERVICES.contains(&service.as_str()), "{service}");
+                        calls.push(grpc_metrics::call_of(&service, method).expect(method));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        assert_eq!(calls.len(), Call::ALL.len());
     }
 
     #[tokio::test]

@@ -1,168 +1,100 @@
-//! The methods of each gRPC service, and their handlers.
+//! The handler of each gRPC method, behind one interface of encoded messages.
 
-use futures::future::BoxFuture;
-use tonic::{Request, Response, Status, Streaming};
+use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt as _};
+use futures::stream::{BoxStream, StreamExt as _};
+use prost::Message;
 
 use remora_access::Call;
-use remora_etcd_proto as proto;
-use remora_etcd_proto::auth_server::Auth;
-use remora_etcd_proto::cluster_server::Cluster;
-use remora_etcd_proto::election_server::Election;
-use remora_etcd_proto::kv_server::Kv;
-use remora_etcd_proto::lease_server::Lease;
-use remora_etcd_proto::lock_server::Lock;
-use remora_etcd_proto::maintenance_server::Maintenance;
-use remora_etcd_proto::watch_server::Watch;
-use remora_etcd_proto::{
-    LeaderRequest, LeaderResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest,
-    RangeStreamResponse, SnapshotRequest, SnapshotResponse, WatchRequest, WatchResponse,
-};
 
-use super::{Answers, Reply, Services};
+use super::request_body::{RequestMessages, decode};
+use super::response_body::encode;
+use crate::auth_interceptor::CallContext;
+use crate::error::EtcdError;
 use crate::{auth, election, kv, lease, lock, maintenance, members, pages, watch};
 
-/// Implements a service: its unary calls, each with its handler, and then its streams.
-///
-/// The methods are written as `async_trait` would, but for the inner function. The compiler proves
-/// once that the futures of functions without bounds are `Send`. In a method of the trait, whose
-/// lifetimes have bounds, it would begin anew for each. That took a quarter of its time for the
-/// whole crate.
-macro_rules! service {
-    ($service:ident:
-     $($method:ident($asked:ident) -> $answer:ident: $call:ident, $handler:path;)*
-     $({ $($opened:ident($opens:ty) -> $stream:ident of $item:ty:
-        $opening:ident, $kind:ident, $streamer:path;)* })?
-    ) => {
-        impl $service for Services {
-            $(fn $method<'a, 'r>(
-                &'a self,
-                request: Request<proto::$asked>,
-            ) -> BoxFuture<'r, Result<Response<proto::$answer>, Status>>
-            where
-                'a: 'r,
-                Self: 'r,
-            {
-                fn call(
-                    services: &Services,
-                    request: Request<proto::$asked>,
-                ) -> Reply<proto::$answer> {
-                    services.unary(Call::$call, request, $handler)
-                }
-                call(self, request)
-            })*
-            $($(type $stream = Answers<$item>;
+pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
+type Reply = BoxFuture<'static, Result<Bytes, EtcdError>>;
 
-            fn $opened<'a, 'r>(
-                &'a self,
-                request: Request<$opens>,
-            ) -> BoxFuture<'r, Result<Response<Self::$stream>, Status>>
-            where
-                'a: 'r,
-                Self: 'r,
-            {
-                fn call(services: &Services, request: Request<$opens>) -> Reply<Answers<$item>> {
-                    services.$kind(Call::$opening, request, $streamer)
-                }
-                call(self, request)
-            })*)?
-        }
-    };
+/// A handler, by the number of its requests and responses. Only decoding and encoding are compiled
+/// for each method; everything around them exists once.
+pub(super) enum Handler {
+    Unary(fn(CallContext, Bytes) -> Result<Reply, EtcdError>),
+    ServerStream(fn(CallContext, Bytes) -> Result<Messages<Bytes>, EtcdError>),
+    Bidirectional(fn(CallContext, RequestMessages) -> Messages<Bytes>),
 }
 
-service! { Kv:
-    range(RangeRequest) -> RangeResponse: Range, kv::range;
-    put(PutRequest) -> PutResponse: Put, kv::put;
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse: DeleteRange, kv::delete_range;
-    txn(TxnRequest) -> TxnResponse: Txn, kv::txn;
-    compact(CompactionRequest) -> CompactionResponse: Compact, kv::compact;
-    {
-        range_stream(RangeRequest) -> RangeStreamStream of RangeStreamResponse:
-            RangeStream, server_stream, pages::range_stream;
+pub(super) fn encoded<M: Message + 'static>(responses: Messages<M>) -> Messages<Bytes> {
+    responses.map(|response| encode(&response?)).boxed()
+}
+
+pub(super) fn handler(call: Call) -> Handler {
+    macro_rules! unary {
+        ($handler:path) => {
+            Handler::Unary(|ctx, request| {
+                Ok($handler(ctx, decode(request)?).map(|response| encode(&response?)).boxed())
+            })
+        };
     }
-}
-
-service! { Lease:
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse: LeaseGrant, lease::grant;
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse: LeaseRevoke, lease::revoke;
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse: LeaseTimeToLive,
-        lease::time_to_live;
-    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse: LeaseLeases, lease::leases;
-    {
-        lease_keep_alive(Streaming<LeaseKeepAliveRequest>)
-            -> LeaseKeepAliveStream of LeaseKeepAliveResponse:
-            LeaseKeepAlive, bidi_stream, lease::answers;
+    macro_rules! server_stream {
+        ($handler:path) => {
+            Handler::ServerStream(|ctx, request| Ok(encoded($handler(ctx, decode(request)?))))
+        };
     }
-}
-
-service! { Watch:
-    {
-        watch(Streaming<WatchRequest>) -> WatchStream of WatchResponse:
-            Watch, bidi_stream, watch::answers;
+    macro_rules! bidirectional {
+        ($handler:path) => {
+            Handler::Bidirectional(|ctx, requests| encoded($handler(ctx, requests.decoded())))
+        };
     }
-}
-
-service! { Cluster:
-    member_list(MemberListRequest) -> MemberListResponse: MemberList, members::list;
-    member_add(MemberAddRequest) -> MemberAddResponse: MemberAdd, members::add;
-    member_remove(MemberRemoveRequest) -> MemberRemoveResponse: MemberRemove,
-        members::remove;
-    member_update(MemberUpdateRequest) -> MemberUpdateResponse: MemberUpdate,
-        members::update;
-    member_promote(MemberPromoteRequest) -> MemberPromoteResponse: MemberPromote,
-        members::promote;
-}
-
-service! { Auth:
-    auth_enable(AuthEnableRequest) -> AuthEnableResponse: AuthEnable, auth::enable;
-    auth_disable(AuthDisableRequest) -> AuthDisableResponse: AuthDisable, auth::disable;
-    auth_status(AuthStatusRequest) -> AuthStatusResponse: AuthStatus, auth::status;
-    authenticate(AuthenticateRequest) -> AuthenticateResponse: Authenticate, auth::authenticate;
-    user_add(AuthUserAddRequest) -> AuthUserAddResponse: UserAdd, auth::add_user;
-    user_get(AuthUserGetRequest) -> AuthUserGetResponse: UserGet, auth::user;
-    user_list(AuthUserListRequest) -> AuthUserListResponse: UserList, auth::users;
-    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse: UserDelete, auth::delete_user;
-    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse:
-        UserChangePassword, auth::change_password;
-    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse: UserGrantRole,
-        auth::grant_role;
-    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse: UserRevokeRole,
-        auth::revoke_role;
-    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse: RoleAdd, auth::add_role;
-    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse: RoleGet, auth::role;
-    role_list(AuthRoleListRequest) -> AuthRoleListResponse: RoleList, auth::roles;
-    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse: RoleDelete, auth::delete_role;
-    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse:
-        RoleGrantPermission, auth::grant_permission;
-    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse:
-        RoleRevokePermission, auth::revoke_permission;
-}
-
-service! { Lock:
-    lock(LockRequest) -> LockResponse: Lock, lock::lock;
-    unlock(UnlockRequest) -> UnlockResponse: Unlock, lock::unlock;
-}
-
-service! { Election:
-    campaign(CampaignRequest) -> CampaignResponse: Campaign, election::campaign;
-    proclaim(ProclaimRequest) -> ProclaimResponse: Proclaim, election::proclaim;
-    leader(LeaderRequest) -> LeaderResponse: Leader, election::leader;
-    resign(ResignRequest) -> ResignResponse: Resign, election::resign;
-    {
-        observe(LeaderRequest) -> ObserveStream of LeaderResponse:
-            Observe, server_stream, election::observe;
-    }
-}
-
-service! { Maintenance:
-    alarm(AlarmRequest) -> AlarmResponse: Alarm, maintenance::alarm;
-    status(StatusRequest) -> StatusResponse: Status, maintenance::status;
-    defragment(DefragmentRequest) -> DefragmentResponse: Defragment, maintenance::defragment;
-    hash(HashRequest) -> HashResponse: Hash, maintenance::hash;
-    hash_kv(HashKvRequest) -> HashKvResponse: HashKv, maintenance::hash_kv;
-    move_leader(MoveLeaderRequest) -> MoveLeaderResponse: MoveLeader, maintenance::move_leader;
-    downgrade(DowngradeRequest) -> DowngradeResponse: Downgrade, maintenance::downgrade;
-    {
-        snapshot(SnapshotRequest) -> SnapshotStream of SnapshotResponse:
-            Snapshot, server_stream, maintenance::snapshot;
+    match call {
+        Call::Range => unary!(kv::range),
+        Call::Put => unary!(kv::put),
+        Call::DeleteRange => unary!(kv::delete_range),
+        Call::Txn => unary!(kv::txn),
+        Call::Compact => unary!(kv::compact),
+        Call::RangeStream => server_stream!(pages::range_stream),
+        Call::LeaseGrant => unary!(lease::grant),
+        Call::LeaseRevoke => unary!(lease::revoke),
+        Call::LeaseTimeToLive => unary!(lease::time_to_live),
+        Call::LeaseLeases => unary!(lease::leases),
+        Call::LeaseKeepAlive => bidirectional!(lease::answers),
+        Call::Watch => bidirectional!(watch::answers),
+        Call::MemberList => unary!(members::list),
+        Call::MemberAdd => unary!(members::add),
+        Call::MemberRemove => unary!(members::remove),
+        Call::MemberUpdate => unary!(members::update),
+        Call::MemberPromote => unary!(members::promote),
+        Call::AuthEnable => unary!(auth::enable),
+        Call::AuthDisable => unary!(auth::disable),
+        Call::AuthStatus => unary!(auth::status),
+        Call::Authenticate => unary!(auth::authenticate),
+        Call::UserAdd => unary!(auth::add_user),
+        Call::UserGet => unary!(auth::user),
+        Call::UserList => unary!(auth::users),
+        Call::UserDelete => unary!(auth::delete_user),
+        Call::UserChangePassword => unary!(auth::change_password),
+        Call::UserGrantRole => unary!(auth::grant_role),
+        Call::UserRevokeRole => unary!(auth::revoke_role),
+        Call::RoleAdd => unary!(auth::add_role),
+        Call::RoleGet => unary!(auth::role),
+        Call::RoleList => unary!(auth::roles),
+        Call::RoleDelete => unary!(auth::delete_role),
+        Call::RoleGrantPermission => unary!(auth::grant_permission),
+        Call::RoleRevokePermission => unary!(auth::revoke_permission),
+        Call::Lock => unary!(lock::lock),
+        Call::Unlock => unary!(lock::unlock),
+        Call::Campaign => unary!(election::campaign),
+        Call::Proclaim => unary!(election::proclaim),
+        Call::Leader => unary!(election::leader),
+        Call::Resign => unary!(election::resign),
+        Call::Observe => server_stream!(election::observe),
+        Call::Alarm => unary!(maintenance::alarm),
+        Call::Status => unary!(maintenance::status),
+        Call::Defragment => unary!(maintenance::defragment),
+        Call::Hash => unary!(maintenance::hash),
+        Call::HashKv => unary!(maintenance::hash_kv),
+        Call::MoveLeader => unary!(maintenance::move_leader),
+        Call::Downgrade => unary!(maintenance::downgrade),
+        Call::Snapshot => server_stream!(maintenance::snapshot),
     }
 }

@@ -6,8 +6,8 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::{Either, ready};
+use axum::body::Body;
+use futures::future::{BoxFuture, Either, ready};
 use futures::{FutureExt as _, TryFutureExt as _};
 use http::header::{CONNECTION, CONTENT_TYPE, EXPECT, HOST, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
@@ -19,7 +19,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulConnection;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tower::{Service, ServiceExt};
 
 use remora_lifecycle::TaskContext;
 use remora_model::limits;
@@ -27,12 +26,13 @@ use remora_model::limits;
 use super::audit_log::{AuditEntry, AuditLog, AuditedClient};
 use super::body::in_progress::in_progress;
 use super::conn::detect_version::{DetectedVersion, Rewind, detect_version};
-use super::conn::drain_body::{DrainableBody, drain_body, drainable, not_drainable};
+use super::conn::drain_body::{drain_body, drainable, not_drainable};
 use super::conn::h2_authority::is_placeholder;
 use super::conn::inline_executor::{InlineConnection, InlineExecutor};
 use super::conn::timeouts::{
     ConnectionTimeouts, ConnectionTimer, GuardedBody, TimedStream, Verdict,
 };
+use super::handler::Handler;
 use super::listener::{HttpListener, IncomingConnection};
 use super::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin, TrustedLocalClient};
 use super::response::{Refusal, budgeted};
@@ -69,23 +69,22 @@ impl Default for Limits {
     }
 }
 
-/// Serves requests until the agent stops, then waits for those in flight. `service` is anything
-/// that answers a request, such as an axum router; it is cloned for each request.
-pub async fn serve<S, B>(
+/// Serves requests until the agent stops, then waits for those in flight.
+pub fn serve(
     listener: HttpListener,
-    service: S,
+    handler: Handler,
     rules: HostRules,
     limits: Limits,
     audit: Option<AuditLog>,
     context: TaskContext,
-) where
-    S: Service<Request<DrainableBody<Incoming>>, Response = Response<B>, Error = Infallible>,
-    S: Clone + Send + Sync + 'static,
-    S::Future: Send,
-    B: http_body::Body<Data = Bytes> + From<&'static str> + Unpin + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let server = Arc::new(ServerContext { http1: http1(&limits), rules, limits, audit, context });
+) -> BoxFuture<'static, ()> {
+    let http1 = http1(&limits);
+    // Boxed, because the code of a future is compiled where it is polled.
+    accept(listener, Arc::new(ServerContext { handler, http1, rules, limits, audit, context }))
+        .boxed()
+}
+
+async fn accept(listener: HttpListener, server: Arc<ServerContext>) {
     let (context, limits) = (&server.context, &server.limits);
     let mut connections: JoinSet<()> = JoinSet::new();
     loop {
@@ -105,7 +104,7 @@ pub async fn serve<S, B>(
                 }
             },
         };
-        connections.spawn(receive(incoming, service.clone(), server.clone()));
+        connections.spawn(receive(incoming, server.clone()));
     }
     drop(listener);
     let all = async { while connections.join_next().await.is_some() {} };
@@ -117,6 +116,7 @@ pub async fn serve<S, B>(
 
 /// State shared by all connections of a listener.
 struct ServerContext {
+    handler: Handler,
     http1: http1::Builder,
     rules: HostRules,
     limits: Limits,
@@ -131,21 +131,14 @@ impl ServerContext {
 }
 
 /// Performs the TLS handshake, then serves the connection.
-async fn receive<S, B>(incoming: IncomingConnection, service: S, server: Arc<ServerContext>)
-where
-    S: Service<Request<DrainableBody<Incoming>>, Response = Response<B>, Error = Infallible>,
-    S: Clone + Send + Sync + 'static,
-    S::Future: Send,
-    B: http_body::Body<Data = Bytes> + From<&'static str> + Unpin + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
+async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>) {
     let from = server.audit.as_ref().map(|_| incoming.client().into()).unwrap_or_default();
     let audit = AuditedClient { log: server.audit.clone(), from, is_edge: false };
     let is_trusted = server.rules.trusts_local_clients && incoming.is_local();
     // Boxed, so that its memory is freed before the connection is served.
     match server.context.shutdown.or(incoming.handshake().boxed()).await {
         Some(Ok((stream, name))) => {
-            handle_connection(stream, name, is_trusted, audit, service, server).await;
+            handle_connection(stream, name, is_trusted, audit, server).await;
         }
         Some(Err(error)) => tracing::debug!(%error, "HTTP connection rejected"),
         None => {}
@@ -153,20 +146,13 @@ where
 }
 
 /// Serves one connection to its end.
-async fn handle_connection<S, B>(
+async fn handle_connection(
     stream: Connection,
     name: Option<ClientName>,
     is_trusted: bool,
     audit: AuditedClient,
-    service: S,
     server: Arc<ServerContext>,
-) where
-    S: Service<Request<DrainableBody<Incoming>>, Response = Response<B>, Error = Infallible>,
-    S: Clone + Send + Sync + 'static,
-    S::Future: Send,
-    B: http_body::Body<Data = Bytes> + From<&'static str> + Unpin + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
+) {
     let timer = ConnectionTimer::new(Instant::now());
     let stream = TimedStream::new(stream, timer.clone());
     let Some((version, stream)) = detect_in_time(stream, &timer, &server).await else { return };
@@ -182,8 +168,7 @@ async fn handle_connection<S, B>(
             }
             let refusal = Refusal::of(&request);
             let guarded = |body| GuardedBody { body, _guard: guard };
-            let answering =
-                audit.serve(request, |request| answer(service.clone(), &server, request));
+            let answering = audit.serve(request, |request| answer(&server, request));
             answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal))
         })
     };
@@ -313,21 +298,19 @@ fn log_panic(ended: Result<(), tokio::task::JoinError>) {
 /// Responds once the whole request has arrived, even if the handler does not read it. A client that
 /// sent `Expect` gets the response at once. This is no `async fn`, which would keep the request in
 /// memory beside the future that handles it.
-fn answer<S, B>(
-    service: S,
+fn answer(
     server: &ServerContext,
     request: Request<Incoming>,
-) -> impl Future<Output = Result<Response<B>, Infallible>> + use<S, B>
-where
-    S: Service<Request<DrainableBody<Incoming>>, Response = Response<B>, Error = Infallible>,
-    B: From<&'static str> + Send + 'static,
-{
+) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
     let verdict = origin(&server.rules, &request);
     let (head, body) = request.into_parts();
     let expects_continue = head.headers.contains_key(EXPECT);
     let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
     let answering = match rejection(verdict) {
-        None => Either::Left(in_progress(service.oneshot(Request::from_parts(head, body)))),
+        None => {
+            let request = Request::from_parts(head, Body::new(body));
+            Either::Left(in_progress(server.handler.call(request)))
+        }
         Some(refused) => {
             drop(body);
             Either::Right(ready(Ok(refused)))
@@ -341,7 +324,7 @@ where
 }
 
 /// Returns the response to a rejected request; none if the request is allowed.
-fn rejection<B: From<&'static str>>(verdict: Origin) -> Option<Response<B>> {
+fn rejection(verdict: Origin) -> Option<Response<Body>> {
     let (status, text) = match verdict {
         Origin::Allowed => return None,
         Origin::NoHost => return Some(missing_host()),
@@ -356,7 +339,7 @@ fn rejection<B: From<&'static str>>(verdict: Origin) -> Option<Response<B>> {
         }
     };
     AuditEntry::record(AuditEntry::deny);
-    let mut response = Response::new(B::from(text));
+    let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, plain);
@@ -364,9 +347,9 @@ fn rejection<B: From<&'static str>>(verdict: Origin) -> Option<Response<B>> {
 }
 
 /// Responds as Go's servers do, which then close the connection.
-fn missing_host<B: From<&'static str>>() -> Response<B> {
+fn missing_host() -> Response<Body> {
     let text = "400 Bad Request: missing required Host header";
-    let mut response = Response::new(B::from(text));
+    let mut response = Response::new(Body::from(text));
     *response.status_mut() = StatusCode::BAD_REQUEST;
     let reason = ReasonPhrase::from_static(b"Bad Request: missing required Host header");
     response.extensions_mut().insert(reason);

@@ -35,7 +35,7 @@ fn hold_clock() -> std::sync::mpsc::Sender<()> {
 
 /// Responds with the path and reads no body. `/slow` takes a while, `/who` returns the client's
 /// name.
-async fn echo<B>(request: Request<B>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn echo<B>(request: Request<B>) -> Result<Response<axum::body::Body>, Infallible> {
     if request.uri().path() == "/slow" {
         if request.uri().query() == Some("announce") {
             SLOW_BEGUN.notify_one();
@@ -45,9 +45,9 @@ async fn echo<B>(request: Request<B>) -> Result<Response<Full<Bytes>>, Infallibl
     if request.uri().path() == "/who" {
         let name = request.extensions().get::<ClientName>();
         let name = name.map_or_else(|| "nobody".to_owned(), |name| name.0.to_string());
-        return Ok(Response::new(Full::from(name)));
+        return Ok(Response::new(name.into()));
     }
-    Ok(Response::new(Full::from(request.uri().path().to_owned())))
+    Ok(Response::new(request.uri().path().to_owned().into()))
 }
 
 async fn serving(limits: Limits) -> (SocketAddr, TaskContext) {
@@ -62,8 +62,14 @@ async fn open(
     let addr = listener.local_addr().expect("an address");
     let context = TaskContext::default();
     let rules = HostRules::new(addr, &[]);
-    let serving =
-        serve(wrap(listener), tower::service_fn(echo), rules, limits, None, context.clone());
+    let serving = serve(
+        wrap(listener),
+        Handler::new(tower::service_fn(echo)),
+        rules,
+        limits,
+        None,
+        context.clone(),
+    );
     context.tasks.spawn("http", serving);
     (addr, context)
 }

@@ -1,6 +1,5 @@
 //! HTTP/2 on a connection between two agents, for requests that one passes on to the other.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +15,6 @@ use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tower::{Service, ServiceExt as _};
 
 use remora_lifecycle::Shutdown;
 use remora_model::limits;
@@ -24,6 +22,7 @@ use remora_model::limits;
 use crate::Connection;
 use crate::http::audit_log::{AuditLog, AuditedClient, request_report, take_report};
 use crate::http::body::in_progress::in_progress;
+use crate::http::handler::Handler;
 use crate::http::response::{Refusal, budgeted};
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
@@ -118,25 +117,20 @@ impl<F: Future<Output: Send> + Send + 'static> Executor<F> for ScopedExecutor {
 
 /// Serves the requests of one tunnel until it ends, or until the agent stops. `from` is what the
 /// audit log calls the other end.
-pub async fn serve_tunnel<S, B>(
+pub async fn serve_tunnel(
     stream: Connection,
     from: Arc<str>,
-    service: S,
+    handler: Handler,
     audit: Option<AuditLog>,
     shutdown: Shutdown,
-) where
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
-    S: Clone + Send + 'static,
-    S::Future: Send,
-    B: Body<Data = Bytes, Error: Into<BoxError>> + From<&'static str> + Unpin + Send + 'static,
-{
+) {
     let mut http2 = server::conn::http2::Builder::new(TokioExecutor::new());
     configure!(http2).max_concurrent_streams(limits::HTTP2_STREAMS);
     let audit = AuditedClient { log: audit, from, is_edge: true };
     let answer = service_fn(move |request: Request<Incoming>| {
         let refusal = Refusal::of(&request);
-        let answering =
-            audit.serve(request, |request| in_progress(service.clone().oneshot(request)));
+        let request = request.map(axum::body::Body::new);
+        let answering = audit.serve(request, |request| in_progress(handler.call(request)));
         answering.map_ok(move |response| budgeted(response, refusal))
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));

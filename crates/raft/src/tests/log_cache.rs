@@ -7,7 +7,6 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 
 use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_model::ClusterTime;
-use remora_state::Proposal;
 
 use super::world::{Cluster, config, dir, put};
 use crate::storage::open::open;
@@ -16,7 +15,7 @@ use crate::types::{EncodedProposal, Entry, log_id};
 
 fn entry(index: u64, term: u64) -> Entry {
     let command = put(&format!("{index:03}"), vec![term as u8; 1000]);
-    let proposal = EncodedProposal::encode(&Proposal { stamp: ClusterTime(0), command });
+    let proposal = EncodedProposal::encode(ClusterTime(0), &command);
     Entry { log_id: log_id(Position { index, term }), payload: EntryPayload::Normal(proposal) }
 }
 

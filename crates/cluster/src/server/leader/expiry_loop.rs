@@ -239,7 +239,7 @@ impl LeaderTasks {
     async fn decide(&self, term: u64, command: Command) {
         let mut logged = false;
         loop {
-            let Err(error) = self.raft.propose(command.clone()).await else { return };
+            let Err(error) = self.raft.propose(&command).await else { return };
             tracing::debug!(%error, "cannot expire an agent, lease or session yet");
             logged |= matches!(error, ProposeError::Unknown(_));
             if !logged || !self.leads(term) {
