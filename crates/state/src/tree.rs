@@ -27,6 +27,11 @@ const MIN_WIDTH: usize = MAX_WIDTH / 4;
 pub trait Item: Clone {
     /// Returns the revision that wrote the item, or the index for a row of the catalog.
     fn revision(&self) -> Revision;
+
+    /// Returns what the item adds to [`Tree::bytes`].
+    fn bytes(&self) -> usize {
+        0
+    }
 }
 
 /// A sorted sequence. A clone is O(1), and shares all nodes until one side changes them.
@@ -42,6 +47,7 @@ struct Subtree<T> {
     first: T,
     len: usize,
     newest: Revision,
+    bytes: usize,
     node: Arc<Node<T>>,
 }
 
@@ -109,6 +115,11 @@ impl<T: Item> Tree<T> {
     /// Returns the newest revision among the items with these ranks.
     pub fn newest(&self, ranks: Range<usize>) -> Option<Revision> {
         self.root.as_ref()?.newest_in(ranks)
+    }
+
+    /// Returns the sum of [`Item::bytes`] over the items with these ranks.
+    pub fn bytes(&self, ranks: Range<usize>) -> usize {
+        self.root.as_ref().map_or(0, |root| root.bytes_in(ranks))
     }
 
     /// Returns the items with these ranks that are newer than `revision`, in order. Subtrees without
@@ -220,6 +231,13 @@ impl<T: Item> Node<T> {
         }
     }
 
+    fn bytes(&self) -> usize {
+        match self {
+            Node::Leaf(items) => items.iter().map(Item::bytes).sum(),
+            Node::Branch(children) => children.iter().map(|child| child.bytes).sum(),
+        }
+    }
+
     fn append(&mut self, right: Node<T>) {
         match (self, right) {
             (Node::Leaf(left), Node::Leaf(right)) => left.extend(right),
@@ -232,17 +250,19 @@ impl<T: Item> Node<T> {
 impl<T: Item> Subtree<T> {
     fn of(node: Node<T>) -> Subtree<T> {
         let (first, len, newest) = (node.first().clone(), node.len(), node.newest());
-        Subtree { first, len, newest, node: Arc::new(node) }
+        Subtree { first, len, newest, bytes: node.bytes(), node: Arc::new(node) }
     }
 
     fn summarize(&mut self) {
         let node = &self.node;
         (self.first, self.len, self.newest) = (node.first().clone(), node.len(), node.newest());
+        self.bytes = node.bytes();
     }
 
     /// May leave this node one entry too wide, for its parent to split.
     fn insert(&mut self, item: T, order: &impl Fn(&T, &T) -> Ordering) -> Option<T> {
         let revision = item.revision();
+        self.bytes += item.bytes();
         let (at, replaced) = match Arc::make_mut(&mut self.node) {
             Node::Leaf(items) => match items.binary_search_by(|known| order(known, &item)) {
                 Ok(at) => (at, Some(std::mem::replace(&mut items[at], item))),
@@ -264,6 +284,7 @@ impl<T: Item> Subtree<T> {
             self.first = self.node.first().clone();
         }
         self.len += usize::from(replaced.is_none());
+        self.bytes -= replaced.as_ref().map_or(0, Item::bytes);
         if revision >= self.newest {
             self.newest = revision;
         } else if replaced.is_some() {
@@ -326,6 +347,20 @@ impl<T: Item> Subtree<T> {
             Node::Branch(children) => overlapping(children, ranks)
                 .filter_map(|(_, child, own)| child.newest_in(own))
                 .max(),
+        }
+    }
+
+    fn bytes_in(&self, ranks: Range<usize>) -> usize {
+        if ranks.start == 0 && ranks.end >= self.len {
+            return self.bytes;
+        }
+        match &*self.node {
+            Node::Leaf(items) => {
+                items.iter().take(ranks.end).skip(ranks.start).map(Item::bytes).sum()
+            }
+            Node::Branch(children) => {
+                overlapping(children, ranks).map(|(_, child, own)| child.bytes_in(own)).sum()
+            }
         }
     }
 

@@ -48,6 +48,10 @@ impl Item for Arc<KeyVersion> {
     fn revision(&self) -> Revision {
         self.revision
     }
+
+    fn bytes(&self) -> usize {
+        self.row.as_ref().map_or(0, |row| row.value.len())
+    }
 }
 
 impl Keyed for Arc<KeyVersion> {
@@ -138,6 +142,10 @@ impl<T: Keyed> KeyTable<T> {
     /// Returns the newest revision among the entries in a range.
     pub fn newest(&self, bounds: Bounds<'_>) -> Option<Revision> {
         self.0.newest(self.ranks(bounds))
+    }
+
+    pub fn bytes(&self, bounds: Bounds<'_>) -> usize {
+        self.0.bytes(self.ranks(bounds))
     }
 
     /// Returns the entries in a range that are newer than `revision`, in O(log n) each.

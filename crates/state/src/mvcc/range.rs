@@ -151,9 +151,9 @@ impl State {
         self.keys.newest(range.bounds())
     }
 
-    /// Returns the size of the values in a range, in bytes.
+    /// Returns the size of the values in a range, in bytes. Takes O(log n).
     pub fn value_bytes_in(&self, range: &KeyRange) -> usize {
-        self.keys_in(range).map(|(_, row)| row.value.len()).sum()
+        self.keys.bytes(range.bounds())
     }
 
     /// Returns the current keys that start with `prefix`, in order. An empty prefix matches all

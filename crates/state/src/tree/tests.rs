@@ -17,6 +17,10 @@ impl Item for Row {
         VISITS.set(VISITS.get() + 1);
         self.1
     }
+
+    fn bytes(&self) -> usize {
+        usize::try_from(self.1).unwrap()
+    }
 }
 
 fn put(tree: &mut Tree<Row>, row: Row) -> Option<Row> {
@@ -47,6 +51,7 @@ fn compare(tree: &Tree<Row>, model: &BTreeMap<u32, Row>, (from, to): (u32, u32),
     assert!(tree.range(ranks.clone()).rev().eq(rows.iter().rev().copied()));
     assert_eq!(tree.range(ranks.clone()).nth(9), rows.get(9).copied());
     assert_eq!(tree.newest(ranks.clone()), rows.iter().map(|row| row.1).max());
+    assert_eq!(tree.bytes(ranks.clone()), rows.iter().map(|row| row.bytes()).sum::<usize>());
     assert!(tree.newer_than(ranks, since).eq(rows.into_iter().filter(|row| row.1 > since)));
 }
 
