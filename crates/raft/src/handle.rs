@@ -43,6 +43,7 @@ use super::storage::log_store::LogStore;
 use super::storage::open::{Storage, open};
 use super::storage::state_machine::StateMachine;
 use super::types::{Types, applied};
+use super::write_batches::WriteQueue;
 
 /// openraft's own handle to the Raft node.
 pub(super) type Core = openraft::Raft<Types, StateMachine>;
@@ -104,6 +105,7 @@ impl PreparedRaft {
         .spawn();
         let proposer = Proposer {
             core: core.clone(),
+            queue: WriteQueue::start(core.clone()),
             replica,
             clock,
             pressure: opened.pressure.clone(),

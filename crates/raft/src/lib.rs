@@ -28,6 +28,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod types;
+mod write_batches;
 
 pub use config::{Config, LogSizes};
 pub use error::{MembershipError, OpenError, ProposeError, ReadIndexError, TakeSnapshotError};

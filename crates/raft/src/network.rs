@@ -4,4 +4,5 @@ pub mod client;
 pub mod codec;
 pub mod lost_log;
 pub mod messages;
+mod piggyback;
 pub mod server;

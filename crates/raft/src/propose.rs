@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
+use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -19,6 +19,7 @@ use super::error::ProposeError;
 use super::handle::Core;
 use super::storage::wal::FillLevel;
 use super::types::{EncodedProposal, Types, applied};
+use super::write_batches::WriteQueue;
 
 /// How long a proposal is retried while no quorum answers this leader. It may just have been
 /// elected.
@@ -28,6 +29,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_mi
 /// Proposes commands on the leader, and limits how many are in flight.
 pub(super) struct Proposer {
     pub(super) core: Core,
+    pub(super) queue: WriteQueue,
     pub(super) replica: Replica,
     pub(super) clock: Arc<ClusterClock>,
     pub(super) pressure: Arc<FillLevel>,
@@ -132,25 +134,25 @@ impl Proposer {
         deadline: Instant,
     ) -> Result<(Effect, Applied), WriteError> {
         let unknown = |why: String| WriteError::Other(ProposeError::Unknown(why));
-        match timeout_at(deadline, self.core.client_write(logged)).await {
-            Ok(Ok(response)) => {
-                let at = applied(response.log_id());
-                match response.data.0 {
+        match timeout_at(deadline, self.queue.write(logged)).await {
+            Ok(Ok(Ok(written))) => {
+                let at = applied(&written.log_id);
+                match written.response.0 {
                     Some(effect) => Ok((effect, at)),
                     None => {
                         Err(unknown(format!("entry {} was replaced by another leader's", at.index)))
                     }
                 }
             }
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
+            Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
                 Err(self.write_error(&forward))
             }
-            Ok(Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)))) => {
+            Ok(Ok(Err(ClientWriteError::LogEntryDiscarded(_)))) => {
                 Err(unknown("the leader changed meanwhile".to_owned()))
             }
             // The other errors concern membership changes.
-            Ok(Err(RaftError::APIError(error))) => Err(unknown(error.to_string())),
-            Ok(Err(RaftError::Fatal(fatal))) => Err(unknown(fatal.to_string())),
+            Ok(Ok(Err(error))) => Err(unknown(error.to_string())),
+            Ok(Err(fatal)) => Err(unknown(fatal.to_string())),
             Err(_) => Err(unknown(format!("no quorum committed it within {:?}", self.timeout))),
         }
     }

@@ -29,6 +29,7 @@ use remora_telemetry::{Labels, Metrics, latencies};
 use super::codec::PlainVote;
 use super::lost_log::{AckTracker, LogExtent};
 use super::messages::{self, AppendReply, Ballot, Chunk, ChunkReply, Request, Response};
+use super::piggyback::piggyback;
 use crate::storage::snapshot_store::StoredSnapshot;
 use crate::storage::state_machine::SnapshotSource;
 use crate::types::{Snapshot, Types, Vote};
@@ -260,7 +261,7 @@ impl NetStreamAppend<Types> for Peer {
     {
         // Requests are queued in the order in which they come, and responses are returned in that
         // order.
-        let answers = input.map(|request| {
+        let answers = piggyback(input, |request| request.entries.is_empty()).map(|request| {
             let prev = request.prev_log_id;
             let last = request.last_log_id();
             let answer = self.append(&request);

@@ -144,6 +144,24 @@ impl FillLevel {
     }
 }
 
+impl Writer {
+    /// Queues an operation behind all earlier ones. Returns it if the writer has ended.
+    fn send(&self, operation: Operation) -> Option<Operation> {
+        let mut lazy = self.lazy.lock();
+        if operation.done.is_none() && lazy.is_polled {
+            match &mut lazy.operation {
+                Some(earlier) => earlier.records.extend(operation.records),
+                None => lazy.operation = Some(operation),
+            }
+            return None;
+        }
+        if let Some(earlier) = lazy.operation.take() {
+            let _ = self.queue.send(earlier);
+        }
+        self.queue.send(operation).err().map(|refused| refused.0)
+    }
+}
+
 /// The open log. Dropping it writes what is queued and waits for the writer to end.
 pub struct Wal {
     open: Mutex<Option<Writer>>,
@@ -151,8 +169,18 @@ pub struct Wal {
     reader: EntryReader,
 }
 
+/// Records that no caller waits for. While the writer is active they wait here, because waking its
+/// thread for them would cost as much as waking it for an append.
+#[derive(Default)]
+struct LazyRecords {
+    operation: Option<Operation>,
+    /// True if the writer comes for the records within `LAZY`, without being woken.
+    is_polled: bool,
+}
+
 struct Writer {
     queue: UnboundedSender<Operation>,
+    lazy: Arc<Mutex<LazyRecords>>,
     worker: Worker,
 }
 
@@ -179,9 +207,10 @@ impl Wal {
         let pressure = Arc::new(FillLevel::default());
         let (shared, reader) = (pressure.clone(), journal.reader());
         let commits = GroupCommit::new(journal, floors, operations, shared);
+        let lazy = commits.lazy.clone();
         let worker = Worker::start("wal", commits.run())
             .map_err(WalError::io("start the writer of", dir))?;
-        let open = Mutex::new(Some(Writer { queue, worker }));
+        let open = Mutex::new(Some(Writer { queue, lazy, worker }));
         Ok((Wal { open, pressure, reader }, recovered))
     }
 
@@ -214,7 +243,10 @@ impl Wal {
     /// Writes what is queued, and waits for the writer to end. Later operations fail.
     pub fn close(&self) {
         let writer = self.open.lock().take();
-        if let Some(Writer { queue, worker }) = writer {
+        if let Some(Writer { queue, lazy, worker }) = writer {
+            if let Some(last) = lazy.lock().operation.take() {
+                let _ = queue.send(last);
+            }
             drop(queue);
             worker.join();
         }
@@ -223,7 +255,7 @@ impl Wal {
     fn send(&self, operation: Operation) {
         self.pressure.queued.fetch_add(size(&operation) as u64, Ordering::Relaxed);
         let refused = match self.open.lock().as_ref() {
-            Some(writer) => writer.queue.send(operation).err().map(|refused| refused.0),
+            Some(writer) => writer.send(operation),
             None => Some(operation),
         };
         if let Some(Operation { done: Some(done), .. }) = refused {
@@ -247,6 +279,7 @@ struct GroupCommit {
     journal: SegmentWriter,
     floors: FloorStore,
     operations: UnboundedReceiver<Operation>,
+    lazy: Arc<Mutex<LazyRecords>>,
     /// Operations that were taken from the queue while the disk was full, and are not written yet.
     deferred: VecDeque<Operation>,
     pressure: Arc<FillLevel>,
@@ -259,7 +292,8 @@ impl GroupCommit {
         operations: UnboundedReceiver<Operation>,
         pressure: Arc<FillLevel>,
     ) -> GroupCommit {
-        GroupCommit { journal, floors, operations, deferred: VecDeque::new(), pressure }
+        let (lazy, deferred) = (Arc::default(), VecDeque::new());
+        GroupCommit { journal, floors, operations, lazy, deferred, pressure }
     }
 
     async fn run(mut self) {
@@ -356,10 +390,15 @@ impl GroupCommit {
 
     /// Returns the queued operations up to a limit, or `None` once the log is closed.
     async fn next_batch(&mut self) -> Option<Vec<Operation>> {
-        let first = self.first().await?;
-        let mut batch = vec![first];
-        if self.deferred.is_empty() && batch.iter().all(|operation| operation.done.is_none()) {
-            batch.extend(timeout(LAZY, self.operations.recv()).await.ok().flatten());
+        let mut batch = Vec::new();
+        if self.deferred.is_empty() {
+            batch.extend(self.next_soon().await);
+        }
+        if batch.is_empty() {
+            batch.push(self.first().await?);
+            if self.deferred.is_empty() && batch.iter().all(|operation| operation.done.is_none()) {
+                batch.extend(self.next_soon().await);
+            }
         }
         let mut bytes: usize = batch.iter().map(size).sum();
         while bytes < BATCH {
@@ -371,6 +410,18 @@ impl GroupCommit {
             batch.push(operation);
         }
         Some(batch)
+    }
+
+    /// Returns the next operation within `LAZY`, or else the lazy records of that time.
+    async fn next_soon(&mut self) -> Option<Operation> {
+        self.lazy.lock().is_polled = true;
+        let next = timeout(LAZY, self.operations.recv()).await;
+        let mut lazy = self.lazy.lock();
+        // The queue comes first, because its operations are older.
+        let next = next.ok().flatten().or_else(|| self.operations.try_recv().ok());
+        let next = next.or_else(|| lazy.operation.take());
+        lazy.is_polled = next.is_some();
+        next
     }
 
     async fn first(&mut self) -> Option<Operation> {
