@@ -19,7 +19,7 @@ use remora_model::Revision;
 
 /// The maximum number of items or children in a node. A write to a shared tree copies one node per
 /// level, at the cost of a reference count per entry. Narrower nodes would take more memory.
-const MAX_WIDTH: usize = if cfg!(test) { 8 } else { 24 };
+const MAX_WIDTH: usize = if cfg!(test) { 8 } else { 16 };
 /// A node other than the root is merged with a neighbor below this width.
 const MIN_WIDTH: usize = MAX_WIDTH / 4;
 
@@ -51,10 +51,24 @@ struct Subtree<T> {
     node: Arc<Node<T>>,
 }
 
-#[derive(Clone)]
 enum Node<T> {
     Leaf(Vec<T>),
     Branch(Vec<Subtree<T>>),
+}
+
+/// A node is copied only to be changed, so the copy has room for another entry.
+impl<T: Clone> Clone for Node<T> {
+    fn clone(&self) -> Node<T> {
+        fn with_room<E: Clone>(entries: &[E]) -> Vec<E> {
+            let mut copy = Vec::with_capacity(entries.len() + 1);
+            copy.extend_from_slice(entries);
+            copy
+        }
+        match self {
+            Node::Leaf(items) => Node::Leaf(with_room(items)),
+            Node::Branch(children) => Node::Branch(with_room(children)),
+        }
+    }
 }
 
 impl<T> Default for Tree<T> {
