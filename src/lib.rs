@@ -9,6 +9,7 @@ compile_error!("Remora runs on Linux only. On other systems, use the container i
 
 pub mod admin;
 pub mod agent;
+pub mod allocator;
 pub mod cli;
 pub mod diagnosis;
 pub mod shell;
