@@ -1,6 +1,5 @@
 //! Filter expressions, and Go's regular expressions.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use remora_filter::{Datum, Fields, Kind, Row};
@@ -57,7 +56,7 @@ impl Row for &Instance {
 
 fn evaluate(input: &[u8]) -> Option<()> {
     let tree = remora_filter::parse(str::from_utf8(input).ok()?).ok()?;
-    let meta = BTreeMap::from([("zone".to_owned(), "a".to_owned())]);
+    let meta = remora_model::Meta::from([("zone".to_owned(), "a".to_owned())]);
     let row = &Instance { tags: vec!["v1".into()], meta };
     let holds = remora_filter::typecheck(&tree, FIELDS).ok()?.holds(&row);
     // The printed form may be longer or deeper than the limits allow, but not mean anything else.

@@ -1,6 +1,5 @@
 //! A state with keys, services and a prepared query, for the targets that read one.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -60,7 +59,7 @@ fn set_key(key: &'static str, value: &'static str) -> Command {
 }
 
 fn register(node: &str, address: &str, service: &str, status: Health) -> Command {
-    let meta = BTreeMap::from([("zone".to_owned(), "a".to_owned())]);
+    let meta = remora_model::Meta::from([("zone".to_owned(), "a".to_owned())]);
     let node_def = NodeDef {
         name: node.into(),
         agent: None,

@@ -1,6 +1,5 @@
 //! Tests of `/status/services` and `/status/changes` against a single-node cluster.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +21,8 @@ fn node(name: &str) -> CatalogOp {
         agent: None,
         uuid: String::new(),
         address: "10.0.0.1".into(),
-        tagged_addresses: BTreeMap::new(),
-        meta: BTreeMap::new(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
         presence_ttl: Duration::ZERO,
     })
 }

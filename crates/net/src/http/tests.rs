@@ -4,9 +4,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::{Request, Response};
-use http_body_util::Full;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -64,7 +62,7 @@ async fn open(
     let rules = HostRules::new(addr, &[]);
     let serving = serve(
         wrap(listener),
-        Handler::new(tower::service_fn(echo)),
+        super::Handler::new(tower::service_fn(echo)),
         rules,
         limits,
         None,

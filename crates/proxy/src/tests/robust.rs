@@ -1,5 +1,7 @@
 //! The proxy under misbehaving clients, vanishing instances and a lost cluster.
 
+use std::collections::BTreeMap;
+
 use remora_lifecycle::Shutdown;
 use remora_model::Endpoint;
 use remora_state::{SnapshotScope, State};

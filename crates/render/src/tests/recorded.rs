@@ -152,8 +152,8 @@ impl World {
     fn enter(&mut self, entry: Entry) {
         let node_def = NodeDef {
             address: entry.address.as_str().into(),
-            meta: entry.node_meta,
-            tagged_addresses: entry.tagged_addresses,
+            meta: entry.node_meta.into(),
+            tagged_addresses: entry.tagged_addresses.into(),
             ..node_def(&entry.node)
         };
         let node = Folded::new(&entry.node);
@@ -162,7 +162,7 @@ impl World {
         def.address = service.address.as_str().into();
         def.port = service.port;
         def.tags = service.tags.iter().map(|tag| tag.as_str().into()).collect();
-        def.meta = service.meta;
+        def.meta = service.meta.into();
         if let Some(WeightPair { passing, warning }) = service.weights {
             def.weights = Weights { passing, warning };
         }
