@@ -80,9 +80,9 @@ pub(super) fn is_signed(public: &[u8], message: &[u8], signature: &[u8]) -> bool
     UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, public).verify(message, signature).is_ok()
 }
 
-/// Returns the digest by which a public key is pinned. `spki` is an X.509 SubjectPublicKeyInfo.
-pub fn digest_of(spki: &[u8]) -> Digest {
-    Digest(sha256(spki))
+/// Returns the SHA-256 digest. A public key is pinned by that of its X.509 SubjectPublicKeyInfo.
+pub fn digest_of(bytes: &[u8]) -> Digest {
+    Digest(sha256(bytes))
 }
 
 /// Fills `bytes` with random bytes of the machine. In a simulation they come from its seed, so that

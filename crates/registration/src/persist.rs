@@ -5,7 +5,7 @@
 //!
 //! A new probe must be on disk before it is in the catalog. A busy agent does not rewrite the whole
 //! file for that: it writes what was registered since to a second one, which the next regular write
-//! removes.
+//! removes. That one starts with the digest of the first.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use remora_identity::{DataDir, IdentityError};
+use remora_identity::{DataDir, IdentityError, digest_of};
 use remora_lifecycle::disk::RealDisk;
 use remora_lifecycle::{Backoff, Tasks, run_blocking};
-use remora_model::{CheckDef, CheckKind, Index, ServiceDef, Source};
+use remora_model::{CheckDef, CheckKind, Digest, Index, ServiceDef, Source};
 
 use super::approved_checks::ApprovedChecks;
 use super::local_state::{Check, Edit, LocalState, Service};
@@ -90,7 +90,9 @@ impl PersistedState {
         let dir = DataDir::new(Arc::new(RealDisk), dir);
         if let Some(bytes) = dir.load_registrations()? {
             let mut kept = decode(&bytes).ok_or_else(|| dir.bad_registrations())?;
-            if let Some(added) = dir.load_added_registrations()?.as_deref().and_then(decode) {
+            let (added, whole) = (dir.load_added_registrations()?, digest_of(&bytes));
+            // After a crash or a rollback, it may belong to an older version of the first file.
+            if let Some(added) = added.and_then(|added| decode(added.strip_prefix(&whole.0)?)) {
                 kept.services.extend(added.services);
                 kept.checks.extend(added.checks);
             }
@@ -295,16 +297,23 @@ fn decode(bytes: &[u8]) -> Option<PersistedServices> {
     }
 }
 
-/// Writes the files that differ from `before`, the draft on disk if it is known. The second file
-/// goes last: until the first is replaced, it has registrations that the first lacks.
-fn store(dir: &DataDir, draft: &Draft, before: Option<&Draft>) -> Result<(), IdentityError> {
-    if before.is_none_or(|before| !Arc::ptr_eq(&before.kept, &draft.kept)) {
-        dir.store_registrations(&encode(&draft.kept))?;
-    }
-    if before.is_none_or(|before| before.added != draft.added) {
-        dir.store_added_registrations(draft.added.as_ref().map(encode).as_deref())?;
-    }
-    Ok(())
+/// A draft that is on disk, with the digest of its first file.
+type Stored = (Draft, Digest);
+
+/// Writes the files that differ from `before`, if that is known. The second file goes last: until the
+/// first is replaced, it has registrations that the first lacks.
+fn store(dir: &DataDir, draft: Draft, before: Option<Stored>) -> Result<Stored, IdentityError> {
+    let whole = match before {
+        Some((before, whole)) if Arc::ptr_eq(&before.kept, &draft.kept) => whole,
+        _ => {
+            let bytes = encode(&draft.kept);
+            dir.store_registrations(&bytes)?;
+            digest_of(&bytes)
+        }
+    };
+    let added = draft.added.as_ref().map(|added| [&whole.0[..], &encode(added)].concat());
+    dir.store_added_registrations(added.as_deref())?;
+    Ok((draft, whole))
 }
 
 /// Writes each change to the file. Ends after the last change, once the sender is dropped.
@@ -327,8 +336,7 @@ async fn write(dir: DataDir, mut changes: watch::Receiver<Draft>, tried: watch::
         let number = draft.number;
         let dir = dir.clone();
         let before = stored.take();
-        let written =
-            run_blocking(move || store(&dir, &draft, before.as_ref()).map(|()| draft)).await;
+        let written = run_blocking(move || store(&dir, draft, before)).await;
         failed = matches!(written, Ok(Err(_)));
         match written {
             Ok(Ok(draft)) => stored = Some(draft),

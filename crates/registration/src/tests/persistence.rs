@@ -131,6 +131,17 @@ async fn a_busy_agent_writes_only_the_new_probe_and_runs_it_after_a_crash() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(harness.check("a").is_some());
     assert_ne!(harness.check("a"), not_approved());
+
+    // A second file that outlives its first one must not bring back what was removed since.
+    harness.registration.deregister_check("a").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let stale = crash_copy(crashed.path());
+    std::fs::write(stale.path().join(ADDED), added).unwrap();
+    harness.end().await;
+    let harness = start_with_disk(stale.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(harness.state().instance(&Folded::new(NODE), "w0").is_some());
+    assert!(harness.check("a").is_none());
 }
 
 #[tokio::test(start_paused = true)]
