@@ -145,14 +145,17 @@ impl InstanceSeries {
         }
         table.instances.remove(key);
         if !table.stop_sharing(key) {
-            let labels = labels(&key.service, &key.node, &key.address);
-            self.latency.remove(&labels);
-            self.errors.remove(&labels);
-            self.ejections.remove(&labels);
+            self.remove(&labels(&key.service, &key.node, &key.address));
             table.free(&key.service);
             self.promote(&mut table);
         }
         self.report(&table, &key.service);
+    }
+
+    fn remove(&self, labels: &Labels) {
+        self.latency.remove(labels);
+        self.errors.remove(labels);
+        self.ejections.remove(labels);
     }
 
     /// Gives the room that has become free to an instance that uses shared series.
@@ -166,14 +169,17 @@ impl InstanceSeries {
         }
     }
 
-    /// Updates the gauge of a service. It exists while the service has an instance.
+    /// Updates the gauge of a service. It and the shared series exist while it has an instance.
     fn report(&self, table: &Table, service: &str) {
-        let labels = vec![("service", service.to_owned())];
+        let of_service = vec![("service", service.to_owned())];
         let sharing = table.sharing.get(service).map_or(0, BTreeSet::len);
         if sharing > 0 || table.own.contains_key(service) {
-            self.aggregated.get_or_create(&labels).set(i64::try_from(sharing).unwrap_or(i64::MAX));
+            self.aggregated
+                .get_or_create(&of_service)
+                .set(i64::try_from(sharing).unwrap_or(i64::MAX));
         } else {
-            self.aggregated.remove(&labels);
+            self.aggregated.remove(&of_service);
+            self.remove(&labels(service, OTHER, OTHER));
         }
     }
 }
@@ -316,6 +322,8 @@ mod tests {
         assert_eq!(scrape(&metrics, ERRORS), (2, 2), "the shared series keeps its count");
         assert_eq!(scrape(&metrics, AGGREGATED), (1, 0));
         assert_eq!(last.errors(), 2);
+        drop(last);
+        assert_eq!(scrape(&metrics, ERRORS), (0, 0), "no series outlives its service");
     }
 
     #[test]
