@@ -5,12 +5,13 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use prometheus_client::metrics::histogram::Histogram;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::run_blocking;
 use remora_telemetry::latencies;
@@ -23,6 +24,7 @@ use crate::types::{Entry, LogId, Types, Vote, log_id, position};
 
 /// Bytes of entries that replication reads at once. A single entry is returned whatever its size.
 const READ_AT_ONCE: u64 = 1024 * 1024;
+const READ_RETRY: Duration = Duration::from_millis(100);
 
 /// openraft's log storage. Clones are cheap and share one log.
 #[derive(Clone)]
@@ -164,6 +166,12 @@ impl LogStore {
             let records = match run_blocking(move || reader.read(evicted)).await? {
                 Ok(records) => records,
                 Err(_) if wanted.start < self.first() => continue,
+                // openraft stops for good on any error, and clients can use up the descriptors.
+                Err(error) if error.is_transient() => {
+                    tracing::debug!(%error, "cannot read the log yet");
+                    sleep(READ_RETRY).await;
+                    continue;
+                }
                 Err(error) => return Err(io::Error::other(error)),
             };
             wanted.start += records.len() as u64;

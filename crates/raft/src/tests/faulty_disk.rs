@@ -17,6 +17,8 @@ pub struct FaultyDisk {
     pub copies: AtomicBool,
     /// The disk is full after this many more bytes in new files. 0: no limit.
     pub room: AtomicU64,
+    /// The next read finds no free file descriptor.
+    pub lacks_descriptor: AtomicBool,
 }
 
 impl FaultyDisk {
@@ -52,6 +54,9 @@ impl Disk for SharedDisk {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        if self.0.lacks_descriptor.swap(false, Ordering::SeqCst) {
+            return Err(rustix::io::Errno::MFILE.into());
+        }
         RealDisk.read(path)
     }
 

@@ -1,13 +1,15 @@
 //! Committed entries leave the memory, and are read from the disk.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use openraft::EntryPayload;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 
-use remora_lifecycle::disk::{Disk, RealDisk};
+use remora_lifecycle::disk::Disk;
 use remora_model::ClusterTime;
 
+use super::faulty_disk::{FaultyDisk, SharedDisk};
 use super::world::{Cluster, config, dir, put};
 use crate::storage::open::open;
 use crate::storage::wal::Position;
@@ -21,7 +23,8 @@ fn entry(index: u64, term: u64) -> Entry {
 
 #[tokio::test]
 async fn committed_entries_are_evicted_and_read_back() {
-    let (dir, disk): (_, Arc<dyn Disk>) = (dir(), Arc::new(RealDisk));
+    let (dir, faulty) = (dir(), Arc::new(FaultyDisk::default()));
+    let disk: Arc<dyn Disk> = Arc::new(SharedDisk(faulty.clone()));
     let mut config = config(1, &dir);
     config.sizes.cache_bytes = 10_000;
     let mut log = open(&disk, &config).unwrap().log;
@@ -36,7 +39,9 @@ async fn committed_entries_are_evicted_and_read_back() {
         log.save_committed(Some(entries[198].log_id)).await.unwrap();
         log.save_committed(Some(entries[199].log_id)).await.unwrap();
         assert!(log.after(None).len() < 10, "restarted: {restarted}");
+        faulty.lacks_descriptor.store(true, Ordering::SeqCst);
         assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries);
+        assert!(!faulty.lacks_descriptor.load(Ordering::SeqCst));
         assert_eq!(log.limited_get_log_entries(95, 130).await.unwrap(), entries[95..130]);
         assert_eq!((log.first(), log.excess(150, 10_500)), (0, Some(140)));
         log.close();

@@ -16,7 +16,7 @@ use super::record::{self, Position, Record};
 use super::segment::{self, Header};
 
 /// Frames are indexed together up to this many bytes, which keeps the index small.
-const SPAN_BYTES: usize = if cfg!(test) { 1024 } else { 256 * 1024 };
+const SPAN_BYTES: usize = if cfg!(test) { 1024 } else { 64 * 1024 };
 
 /// Adjacent frames of one segment.
 #[derive(Debug, Clone)]

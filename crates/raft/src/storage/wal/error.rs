@@ -55,6 +55,12 @@ impl WalError {
         }
     }
 
+    /// Returns true if the process lacked descriptors or memory, which it may have again soon.
+    pub fn is_transient(&self) -> bool {
+        let WalError::Io { source, .. } = self else { return false };
+        matches!(Errno::from_io_error(source), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+    }
+
     /// Returns true if there was no room. Nothing counts as written, so the write can be retried.
     pub(super) fn is_full(&self) -> bool {
         matches!(self, WalError::NoRoom(_))
