@@ -101,26 +101,40 @@ impl State {
         asked.into_iter().take(limits::HELD_RANGES).map(decide).collect()
     }
 
+    /// Like `permitted_ranges`, but refuses each range that exceeds the room left by those before it.
+    pub(super) fn measured_ranges<'a>(
+        &self,
+        edge: NodeId,
+        asked: impl IntoIterator<Item = &'a KeyRange>,
+    ) -> Grants {
+        let mut grants = self.permitted_ranges(edge, asked);
+        let mut counted = BTreeSet::new();
+        let mut bytes = 0;
+        for (range, grant) in grants.iter_mut().filter(|(_, grant)| **grant == KeyGrant::Held) {
+            let new = self.keys_in(range).filter(|(key, _)| !counted.contains(key));
+            let mut sizes = new.map(|(key, row)| quota_usage::version(key, Some(row)));
+            let add = |sum: u64, size| Some(sum + size).filter(|sum| *sum <= limits::HELD_KEYS);
+            match sizes.try_fold(bytes, add) {
+                Some(sum) => {
+                    bytes = sum;
+                    counted.extend(self.keys_in(range).map(|(key, _)| key));
+                }
+                None => *grant = KeyGrant::TooLarge,
+            }
+        }
+        grants
+    }
+
     /// Returns the keys of the requested ranges that an edge may hold, with a grant for each range.
     pub fn readable_keys<'a>(
         &self,
         edge: NodeId,
         asked: impl IntoIterator<Item = &'a KeyRange>,
     ) -> HeldKeys {
-        let mut grants = self.permitted_ranges(edge, asked);
+        let grants = self.measured_ranges(edge, asked);
         let mut rows = BTreeMap::new();
-        let mut bytes = 0;
-        for (range, grant) in grants.iter_mut().filter(|(_, grant)| **grant == KeyGrant::Held) {
-            let new = self.keys_in(range).filter(|(key, _)| !rows.contains_key(*key));
-            let more: u64 = new.map(|(key, row)| quota_usage::version(key, Some(row))).sum();
-            if bytes + more > limits::HELD_KEYS {
-                *grant = KeyGrant::TooLarge;
-                continue;
-            }
-            bytes += more;
-            rows.extend(self.keys_in(range).map(|(key, row)| (key.clone(), row.clone())));
-        }
-        let rows = rows.into_iter().collect();
+        rows.extend(held_ranges(&grants).flat_map(|range| self.keys_in(range)));
+        let rows = rows.into_iter().map(|(key, row)| (key.clone(), row.clone())).collect();
         HeldKeys { grants: Arc::new(grants), rows, revision: self.revision }
     }
 

@@ -36,7 +36,8 @@ pub struct KnownKeys {
     size: u64,
     /// Asks for the grants even if none of the requested ranges has another one.
     pub needs_grants: bool,
-    /// [`HeldKeys::checksum`], to be verified if nothing has changed. That reads all keys.
+    /// [`HeldKeys::checksum`], to be verified. That reads all keys, and replaces them all if any has
+    /// changed meanwhile.
     pub checksum: Option<u32>,
 }
 
@@ -119,7 +120,7 @@ impl State {
     pub fn key_diff(&self, edge: NodeId, known: &KnownKeys) -> KeyDiff {
         let all_keys = || self.readable_keys(edge, known.ranges());
         let is_intact = |diff: &KeyDiff| {
-            !diff.is_empty() || known.checksum.is_none_or(|sum| sum == all_keys().checksum())
+            known.checksum.is_none_or(|sum| diff.is_empty() && sum == all_keys().checksum())
         };
         let diff = self.diff_since(edge, known).filter(is_intact);
         diff.unwrap_or_else(|| KeyDiff::replacing(all_keys(), Some(self.identity.lineage)))
@@ -133,9 +134,11 @@ impl State {
         }
         // While the edge has room for the difference, the ranges need not be measured.
         let room = limits::HELD_KEYS.saturating_sub(known.size);
-        self.diff_within(known, self.permitted_ranges(edge, known.ranges()), room).or_else(|| {
-            let grants = self.readable_keys(edge, known.ranges()).grants;
-            self.diff_within(known, Arc::unwrap_or_clone(grants), limits::HELD_KEYS)
+        let has_fit = !known.ranges.values().any(|grant| *grant == Some(KeyGrant::TooLarge));
+        let unmeasured =
+            || self.diff_within(known, self.permitted_ranges(edge, known.ranges()), room);
+        has_fit.then(unmeasured).flatten().or_else(|| {
+            self.diff_within(known, self.measured_ranges(edge, known.ranges()), limits::HELD_KEYS)
         })
     }
 

@@ -56,9 +56,9 @@ impl KeyFollower {
             };
             seen = state.applied().index.max(seen);
             let knows_diffs = state.identity().level >= KEY_DIFF_LEVEL;
-            if !knows_diffs || verified.elapsed() >= VERIFY_INTERVAL {
+            let verifies = !knows_diffs || verified.elapsed() >= VERIFY_INTERVAL;
+            if verifies {
                 known.checksum = state.held_keys().map(|keys| keys.checksum());
-                verified = Instant::now();
             }
             // A snapshot would keep withdrawn values in memory.
             drop(state);
@@ -100,6 +100,9 @@ impl KeyFollower {
                 continue;
             };
             seen = index;
+            if verifies {
+                verified = Instant::now();
+            }
             if !diff.is_empty() {
                 exposed.received(diff.held_ranges().unwrap_or(held));
             }

@@ -130,6 +130,11 @@ fn a_damaged_key_is_replaced_once_the_checksum_is_verified() {
     let repair = verify(&pair);
     pair.edge.hold_keys(&repair);
     assert_eq!(pair.edge.key(b"a"), pair.server.key(b"a"));
+    // A range that keeps changing is repaired too.
+    pair.edge.corrupt(b"a");
+    pair.set("ab");
+    pair.edge.hold_keys(&verify(&pair));
+    assert_eq!(pair.edge.key(b"a"), pair.server.key(b"a"));
 }
 
 #[test]
