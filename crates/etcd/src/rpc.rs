@@ -37,15 +37,19 @@ async fn serve(
     let mut requests = RequestMessages::new(body, frontend.config.message_limit());
     let responses = match services::handler(call) {
         Handler::Unary(handler) => {
-            let request = requests.single().await?;
+            let mut request = requests.single().await?;
+            let waits_for_others = matches!(call, Call::Lock | Call::Campaign);
             if call == Call::Txn {
                 check_txn(&request)?;
+            } else if waits_for_others {
+                // A slice would keep the connection's buffer in memory for the whole wait.
+                request = Bytes::copy_from_slice(&request);
             }
+            drop(requests);
             let begun = Instant::now();
             let response = async { handler(begin(frontend, call, &head).await?, request)?.await };
             let response = response.await;
-            // These wait for another client.
-            if !matches!(call, Call::Lock | Call::Campaign) {
+            if !waits_for_others {
                 frontend.requests.time("grpc", begun);
             }
             frontend.counts.handled.ended(call, response.as_ref().err().map(|error| error.code));

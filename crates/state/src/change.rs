@@ -143,7 +143,7 @@ impl Change {
         const ROW: usize = 512;
         match self {
             Change::Key(key, row) => {
-                ROW / 4 + key.len() + row.as_ref().map_or(0, |row| row.value.len())
+                ROW / 2 + key.len() + row.as_ref().map_or(0, |row| row.value.len())
             }
             Change::Check(_, Some(row)) => ROW + row.output.len(),
             Change::Query(_, Some(row)) => ROW + row.def.size(),

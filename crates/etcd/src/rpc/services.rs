@@ -38,7 +38,7 @@ pub(super) fn handler(call: Call) -> Handler {
     }
     macro_rules! server_stream {
         ($handler:path) => {
-            Handler::ServerStream(|ctx, request| Ok(encoded($handler(ctx, decode(request)?))))
+            Handler::ServerStream(|ctx, request| Ok(encoded($handler(ctx, decode(&request[..])?))))
         };
     }
     macro_rules! bidirectional {
