@@ -34,7 +34,8 @@ fn overrides(profile: &Value) -> impl Iterator<Item = &Value> {
 fn run_test_script(failing: &str) -> (Result<String, String>, String) {
     let checkout = Checkout::new(&["scripts/test", "scripts/need"]);
     checkout.stub("bin/cargo", RECORDER);
-    for script in ["install-test-tools", "lint", "sim-planted", "check-docs", "extra"] {
+    for script in ["install-test-tools", "lint", "test-bench", "sim-planted", "check-docs", "extra"]
+    {
         checkout.stub(&format!("scripts/{script}"), RECORDER);
     }
     let result = checkout.run(&[&format!("FAILING={failing}"), "scripts/test", "scripts/extra"]);

@@ -12,13 +12,15 @@ from functools import partial
 
 from benchmarks import fleet, load
 from benchmarks.client import Client, encode, require
-from benchmarks.figures import RESIDENT, Figures, Metric
+from benchmarks.figures import ANONYMOUS, RESIDENT, Figures, Metric
 from benchmarks.fleet import Server
 from benchmarks.suites.kv import grpc_put
 from benchmarks.workloads import Run, Suite, Workload
 
 VERSIONED_KEYS = 1000
 VERSION_BYTES = 100
+# Allocators return freed memory with a delay.
+SETTLE_SECONDS = 2
 
 
 def key(number: int) -> str:
@@ -47,7 +49,8 @@ def measure_keys(fill: Callable[[Server, int, str], None], run: Run) -> Figures:
     before = server.cpu()
     fill(server, run.size, "v" * run.options.value_bytes)
     cpu = server.cpu() - before
-    full = server.memory().resident
+    time.sleep(SETTLE_SECONDS)
+    full = server.memory()
 
     server.end(signal.SIGKILL)
     start = time.monotonic()
@@ -56,10 +59,12 @@ def measure_keys(fill: Callable[[Server, int, str], None], run: Run) -> Figures:
     restart = time.monotonic() - start
     restarted = server.memory().resident
     require(Client(server).count_keys("keys/") == run.size, "keys are missing after the restart")
+    per_key = (full.resident - empty) * 2**20 / run.size
     return {
         Metric("resident when empty, MB", 1): empty,
-        RESIDENT: full,
-        Metric("bytes per key, beyond its value"): (full - empty) * 2**20 / run.size - run.options.value_bytes,
+        RESIDENT: full.resident,
+        ANONYMOUS: full.anonymous,
+        Metric("bytes per key, beyond its value"): per_key - run.options.value_bytes,
         Metric("CPU time per written key, us", 1): cpu / run.size * 1e6,
         Metric("restart, ms"): restart * 1000,
         Metric("resident after the restart, MB", 1): restarted,
@@ -74,6 +79,7 @@ def measure_versions(run: Run) -> Figures:
     first_version["revision"] = client.etcd("kv/range", first_version)["header"]["revision"]
     before = server.memory().resident
     client.put_keys((key(number % VERSIONED_KEYS) for number in range(run.size)), "b" * VERSION_BYTES)
+    time.sleep(SETTLE_SECONDS)
     after = server.memory().resident
     value = client.etcd("kv/range", first_version)["kvs"][0]["value"]
     require(value == encode("a" * VERSION_BYTES), "the oldest version is gone")
