@@ -21,6 +21,9 @@ const OUTAGE: Duration = Duration::from_secs(8);
 fn scenario() -> Result<(), String> {
     let mut world = World::begin(3);
     world.bootstrap()?;
+    // The leader waits for one expiry before it proposes the next, so no other may be due.
+    world.clients.open = false;
+    world.until("the clients' leases end", |world| world.leases.left().is_empty())?;
     let (leader, cluster) = world.grant([(SECOND, TTL + LATER), (FIRST, TTL)])?;
     world.pass(TTL - STOP_BEFORE_EXPIRY)?;
     let followers = faults::followers(&world);
