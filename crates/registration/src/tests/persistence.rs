@@ -134,6 +134,8 @@ async fn a_busy_agent_writes_only_the_new_probe_and_runs_it_after_a_crash() {
 
     // A second file that outlives its first one must not bring back what was removed since.
     harness.registration.deregister_check("a").await.unwrap();
+    // Otherwise the first file would again be the very one that the second was written for.
+    harness.registration.register(service("later"), vec![], false).await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
     let stale = crash_copy(crashed.path());
     std::fs::write(stale.path().join(ADDED), added).unwrap();
