@@ -87,9 +87,6 @@ fn reads(state: &State) {
     measure("clone of the state", KEYS, |_| {
         black_box(state.clone());
     });
-    measure("the leader's scan of all presences", 100, |_| {
-        black_box(state.agent_health().count());
-    });
 }
 
 fn waiters(writer: &mut Writer, replica: &Replica) {

@@ -95,7 +95,6 @@ impl State {
                     Some(row) => self.leases.insert(*id, row.clone()),
                     None => self.leases.remove(id),
                 };
-                touch.topics.insert(Topic::Leases);
             }
             Change::Session(id, row) => self.sessions.apply_session(*id, row.as_ref(), touch),
             Change::LockDelay(key, delay) => self.sessions.apply_delay(key, *delay),

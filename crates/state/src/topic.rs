@@ -41,7 +41,7 @@ pub enum Topic {
     /// Any check. Its index is `State::checks_index`.
     Checks,
     /// The agents whose heartbeats are monitored, and which of them count as failed:
-    /// `State::agent_health`. Edges without a node are covered by `Topic::Members`.
+    /// `State::health_of_agent`. Edges without a node are covered by `Topic::Members`.
     Presences,
     /// The members of the cluster and its settings.
     Members,
@@ -49,8 +49,6 @@ pub enum Topic {
     Policies(NodeId),
     /// The claims of agents' names.
     Claims,
-    /// The granted leases, without the keys attached to them.
-    Leases,
     /// The sessions. Its index is `State::sessions_index`.
     Sessions,
     /// The prepared queries. Its index is `State::queries_index`.

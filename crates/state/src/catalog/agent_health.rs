@@ -38,14 +38,16 @@ pub struct AgentHealth<'a> {
 }
 
 impl State {
-    /// Returns every agent with a node, then every edge without one. The result changes only when
-    /// `Topic::Presences` or `Topic::Members` wakes its subscribers.
-    pub fn agent_health(&self) -> impl Iterator<Item = AgentHealth<'_>> {
+    /// Returns every agent with a node, then every edge without one.
+    #[cfg(test)]
+    pub(crate) fn agent_health(&self) -> impl Iterator<Item = AgentHealth<'_>> {
+        let agents = self.catalog.agents.iter();
         let edges = self.members().filter_map(|member| self.health_without_a_node(member));
-        self.agents_with_a_node().chain(edges)
+        agents.filter_map(|(agent, node)| self.health_on(*agent, node)).chain(edges)
     }
 
-    /// Returns the entries of [`State::agent_health`] for one agent.
+    /// Returns an entry for each node of the agent, or one for an edge without a node. The result
+    /// changes only when `Topic::Presences` or `Topic::Members` wakes its subscribers.
     pub fn health_of_agent(&self, agent: NodeId) -> impl Iterator<Item = AgentHealth<'_>> {
         let nodes = self.nodes_of_agent(agent).filter_map(move |node| self.health_on(agent, node));
         nodes.chain(self.member(agent).and_then(|member| self.health_without_a_node(member)))
@@ -54,10 +56,6 @@ impl State {
     /// Returns the health of one agent, if it has a node that doesn't count as failed.
     pub fn living_agent(&self, agent: NodeId) -> Option<AgentHealth<'_>> {
         self.health_of_agent(agent).filter(|health| !health.silent).last()
-    }
-
-    fn agents_with_a_node(&self) -> impl Iterator<Item = AgentHealth<'_>> {
-        self.catalog.agents.iter().filter_map(|(agent, node)| self.health_on(*agent, node))
     }
 
     fn health_on<'a>(&self, agent: NodeId, node: &'a Folded) -> Option<AgentHealth<'a>> {

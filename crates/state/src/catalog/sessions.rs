@@ -136,7 +136,8 @@ impl State {
     }
 
     /// Returns the keys under a lock delay, in order.
-    pub fn lock_delays(&self) -> impl Iterator<Item = (&Key, &LockDelay)> {
+    #[cfg(test)]
+    pub(crate) fn lock_delays(&self) -> impl Iterator<Item = (&Key, &LockDelay)> {
         self.sessions.delays.iter()
     }
 }

@@ -45,7 +45,6 @@ fn index_of(state: &State, topic: &Topic) -> u64 {
         Topic::Queries => state.queries_index(),
         Topic::Presences
         | Topic::Members
-        | Topic::Leases
         | Topic::Policies(_)
         | Topic::Claims
         | Topic::Acl
@@ -117,7 +116,6 @@ fn answer(state: &State, topic: &Topic) -> Option<String> {
         Topic::Queries => Some(format!("{:?}", state.queries().collect::<Vec<_>>())),
         Topic::Presences
         | Topic::Members
-        | Topic::Leases
         | Topic::Policies(_)
         | Topic::Claims
         | Topic::Acl
