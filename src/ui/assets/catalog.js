@@ -39,10 +39,14 @@ export function urlSelection(noun) {
   return { search: query, sort: column, descending, offset, limit: PAGE_SIZE, ...filters };
 }
 
-/** @type {(page: Object, ...filters: Object[]) => Object} The parts of a table that a page decides. */
-export const pagedTable = (page, ...filters) => ({
+/**
+ * Returns the parts of a table that a loaded entry of `catalog` decides.
+ * @type {(entry: import("./api.js").Entry, ...filters: Object[]) => Object}
+ */
+export const pagedTable = ({ data: page, stale }, ...filters) => ({
   rows: page.rows,
   total: page.matched,
+  stale,
   sort: "status",
   search: true,
   filters: [

@@ -39,13 +39,13 @@ const weightCell = ({ weights }) =>
     weights.passing, weights.warning !== weights.passing && muted(` / ${weights.warning}`));
 
 /**
- * @param {Object} page The response of `catalog("instances", …)`.
+ * @param {import("./api.js").Entry} entry A loaded `catalog("instances", …)`.
  * @param {"node" | "service"} other The column in which the instances differ.
  * @returns {Node}
  */
-export const instanceTable = (page, other) =>
+export const instanceTable = (entry, other) =>
   table({
-    ...pagedTable(page),
+    ...pagedTable(entry),
     noun: "instance",
     key: ({ node, id }) => JSON.stringify([node, id]),
     columns: [

@@ -110,7 +110,7 @@ function details(node) {
     summary(node),
     node.name === status.node && thisAgent(),
     node.registered && checksCard(node.checks, node.name),
-    card({ title: "Instances" }, loaded(instances, (page) => instanceTable(page, "service"))),
+    card({ title: "Instances" }, loaded(instances, () => instanceTable(instances, "service"))),
     card({ title: "Sessions and locks" }, loaded(sessions, (rows) => sessionTable(rows, node.name))),
   ];
 }

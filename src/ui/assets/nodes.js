@@ -22,9 +22,9 @@ function instancesCell({ instances }) {
   return isUnknown ? muted("none visible") : instanceHealth(instances);
 }
 
-const nodeTable = (page) =>
+const nodeTable = (entry) =>
   table({
-    ...pagedTable(page, { id: "role", label: "Any role", options: ROLES }),
+    ...pagedTable(entry, { id: "role", label: "Any role", options: ROLES }),
     noun: "node",
     key: ({ name }) => name,
     columns: [
@@ -44,6 +44,6 @@ export function nodes() {
   const entry = catalog("nodes", {}, urlSelection("node"));
   return [
     pageHeader({ title: "Nodes", status: statusTotals(entry.data), actions: newJoinToken() }),
-    card({ key: "nodes" }, loaded(entry, nodeTable)),
+    card({ key: "nodes" }, loaded(entry, () => nodeTable(entry))),
   ];
 }

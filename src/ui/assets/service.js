@@ -51,7 +51,7 @@ export function service({ subject: name, params }) {
       status: statusTotals(entry.data),
       lead: entry.data?.rows.some(({ source }) => source === "system") && BUILT_IN,
     }),
-    card({ key: "instances" }, loaded(entry, (page) => instanceTable(page, "node"))),
+    card({ key: "instances" }, loaded(entry, () => instanceTable(entry, "node"))),
     entry.data?.total > 0 && discovery(name),
   ];
 }

@@ -11,9 +11,9 @@ const MAX_TAGS = 5;
 
 const changeCell = ({ changed }) => changed && relativeTime(changed);
 
-const serviceTable = (page) =>
+const serviceTable = (entry) =>
   table({
-    ...pagedTable(page),
+    ...pagedTable(entry),
     noun: "service",
     key: ({ name }) => name,
     columns: [
@@ -33,6 +33,6 @@ export function services() {
   const entry = catalog("services", {}, urlSelection("service"));
   return [
     pageHeader({ title: "Services", status: statusTotals(entry.data) }),
-    card({ key: "services" }, loaded(entry, serviceTable)),
+    card({ key: "services" }, loaded(entry, () => serviceTable(entry))),
   ];
 }

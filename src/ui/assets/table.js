@@ -26,7 +26,7 @@ const collator = new Intl.Collator("en", { numeric: true });
  * @property {Column[]} columns
  * @property {any[]} rows
  * @property {number} [total] If set, the agent has searched, sorted and paged `rows`, by `tableState`.
- * @property {boolean} [stale] True while `rows` still answer the previous search.
+ * @property {boolean} [stale] True while `rows` and `total` still answer the previous search.
  * @property {(row: any) => string} key
  * @property {string} [sort] The default order: a column's id, after `-` if descending.
  * @property {((row: any) => string[]) | true} [search] The texts that the search looks at.
@@ -114,7 +114,8 @@ export function table(spec) {
   const lastOffset = Math.max(0, Math.ceil(total / PAGE_SIZE) - 1) * PAGE_SIZE;
   const offset = Math.min(state.offset, lastOffset);
   // Rows have gone, or the link is old. The agent must be asked for the last page.
-  if (isRemote && offset < state.offset && found.length === 0) change({ page: offset / PAGE_SIZE + 1 });
+  const isPastEnd = isRemote && !spec.stale && offset < state.offset && found.length === 0;
+  if (isPastEnd) change({ page: offset / PAGE_SIZE + 1 });
   const rows = isRemote ? found : found.slice(offset, offset + PAGE_SIZE);
   const isFiltered = spec.stale || state.query !== "" || filters.some((filter) => state.get(filter.id));
   const all = isRemote ? total : spec.rows.length;

@@ -120,6 +120,11 @@ def tables_and_commands(browser, address):
     lists(names[::-1][:50])
     fill(browser, "input[type=search]", "nothing")
     shows(browser, "No service matches")
+    # The empty result of the previous search must not decide which pages exist.
+    visit(browser, address, "services?q=svc&sort=service&page=2")
+    lists(names[50:100])
+    fill(browser, "input[type=search]", "nothing")
+    shows(browser, "No service matches")
     press(browser, "Clear filters")
     assert "q=" not in browser.run("location.hash")
     visit(browser, address, "services?q=svc&sort=service&page=99")
