@@ -87,7 +87,7 @@ def tables(browser, address):
     press(browser, "Next")
     last_page = [f"app-{n}" for n in (199, 197, 195, 193, 191, 19)]
     lists(browser, "Service", last_page)
-    browser.run("document.querySelector('main').replaceChildren(); location.reload()")
+    browser.reload()
     lists(browser, "Service", last_page)
     fill(browser, "main [aria-label='Any status']", "critical")
     press(browser, "Clear filters")
@@ -140,11 +140,13 @@ def instances(browser, server, edge):
         assert maintenance_reasons(server, node) == []
 
     # The agent that owns the node sees maintenance that was set elsewhere, and ends it.
+    # A row shows its reason until the next refresh, so the reason must not select another row.
+    reason = "-that's $(d) e/f"
     for row in ["api-e1", "external"]:
         press(browser, "Maintenance", row=row)
-        fill(browser, "dialog [name=reason]", AWKWARD)
+        fill(browser, "dialog [name=reason]", reason)
         run_dialog_command(browser)
-        eventually(lambda: AWKWARD in shell(f"remora maint --http-addr {edge}"))
+        eventually(lambda: reason in shell(f"remora maint --http-addr {edge}"))
         shell(f"remora maint --disable --service {row} --http-addr {edge}")
         assert maintenance_reasons(server, "e1") == []
 
