@@ -7,7 +7,7 @@ mod traffic;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use remora_testkit::{Agent, AgentSpec, eventually, kill_at_exit};
+use remora_testkit::{Agent, AgentSpec, eventually, kill_at_exit, sandbox};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
@@ -15,6 +15,8 @@ fn root() -> PathBuf {
 
 /// Runs a test of `ui/SCRIPT.py` with the addresses of agents.
 fn play(script: &str, test: &str, agents: &[&Agent]) {
+    // Chromium aborts its requests whenever a network interface changes, as at a container's start.
+    assert!(sandbox::is_inside(), "a browser needs its own network namespace");
     let axe = root().join("target/python/axe_playwright_python/axe.min.js");
     assert!(axe.is_file(), "{}: scripts/test installs it", axe.display());
     let output = kill_at_exit(&mut Command::new("python3"))
@@ -58,26 +60,41 @@ fn server_with_sample_data(name: &str) -> Agent {
 
 #[test]
 fn every_page_is_accessible_in_both_themes_and_on_a_phone() {
+    if !sandbox::enter() {
+        return;
+    }
     play("frame", "accessible", &[&server_with_sample_data("axe")]);
 }
 
 #[test]
 fn files_and_log_show_this_agent_and_control_it() {
+    if !sandbox::enter() {
+        return;
+    }
     play("frame", "files_and_log", &[&server_with_sample_data("files")]);
 }
 
 #[test]
 fn tables_keep_their_state_in_the_url_and_commands_are_quoted() {
+    if !sandbox::enter() {
+        return;
+    }
     play("frame", "tables_and_commands", &[&Agent::start(AgentSpec::server("tables"))]);
 }
 
 #[test]
 fn not_permitted_never_looks_empty_and_tokens_are_managed() {
+    if !sandbox::enter() {
+        return;
+    }
     play("frame", "access", &[&server_with_sample_data("access")]);
 }
 
 #[test]
 fn a_sidecar_without_its_cluster_says_how_old_its_view_is() {
+    if !sandbox::enter() {
+        return;
+    }
     let server = server_with_sample_data("lost");
     let edge = Agent::start(AgentSpec::edge("sidecar", vec![server.spec.loopback.peer()]));
     server.pause();

@@ -31,6 +31,7 @@ class Browser:
         self.rest, self.last, self.session = b"", 0, None
         # What the page has complained about: exceptions, and whatever the policy forbids.
         self.errors = []
+        self.failed_requests = []
         self.documents = []
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
         attached = self.call("Target.attachToTarget", targetId=target, flatten=True)
@@ -84,7 +85,9 @@ class Browser:
         if message.get("method") == "Log.entryAdded":
             entry = params["entry"]
             # Requests may fail: the page shows that.
-            if entry["level"] == "error" and entry["source"] != "network":
+            if entry["level"] == "error" and entry["source"] == "network":
+                self.failed_requests.append(f"{entry.get('url')}: {entry['text']}")
+            elif entry["level"] == "error":
                 self.errors.append(entry["text"])
         return message
 

@@ -1,6 +1,6 @@
 //! The web UI's pages of services, instances and nodes.
 
-use remora_testkit::{Agent, AgentSpec};
+use remora_testkit::{Agent, AgentSpec, sandbox};
 
 use super::play;
 
@@ -13,11 +13,17 @@ fn server_and_edge() -> (Agent, Agent) {
 
 #[test]
 fn large_catalogs_are_searched_sorted_and_paged_by_the_agent() {
+    if !sandbox::enter() {
+        return;
+    }
     play("catalog", "tables", &[&Agent::start(AgentSpec::server("s1"))]);
 }
 
 #[test]
 fn dialogs_of_instances_state_what_then_happens() {
+    if !sandbox::enter() {
+        return;
+    }
     let (server, mut edge) = server_and_edge();
     play("catalog", "instances", &[&server, &edge]);
     edge.kill();
@@ -26,6 +32,9 @@ fn dialogs_of_instances_state_what_then_happens() {
 
 #[test]
 fn the_page_of_a_node_controls_it_as_far_as_agent_and_token_can() {
+    if !sandbox::enter() {
+        return;
+    }
     let (server, edge) = server_and_edge();
     let join = vec![server.spec.loopback.peer()];
     let others =

@@ -137,6 +137,9 @@ def main(tests):
     try:
         tests[test](browser, *addresses)
         assert not browser.errors, browser.errors
+    except Exception:
+        print("failed requests:", *browser.failed_requests[-20:], sep="\n", file=sys.stderr)
+        raise
     finally:
         browser.close()
     print("done")

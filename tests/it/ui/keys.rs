@@ -1,9 +1,11 @@
 //! The web UI's pages of keys and locks.
 
-use remora_testkit::{Agent, AgentSpec};
+use remora_testkit::{Agent, AgentSpec, sandbox};
 
 fn play(test: &str) {
-    super::play("keys", test, &[&Agent::start(AgentSpec::server("keys"))]);
+    if sandbox::enter() {
+        super::play("keys", test, &[&Agent::start(AgentSpec::server("keys"))]);
+    }
 }
 
 #[test]

@@ -1,11 +1,14 @@
 //! The overview and the upstreams in a browser. The checks are in `traffic.py`.
 
-use remora_testkit::{Agent, AgentSpec, Cluster};
+use remora_testkit::{Agent, AgentSpec, Cluster, sandbox};
 
 use super::play;
 
 #[test]
 fn an_outage_shows_its_requests_and_errors_whatever_the_protocol() {
+    if !sandbox::enter() {
+        return;
+    }
     let spec = AgentSpec::server("outage");
     let ip = spec.loopback.0;
     let agent = Agent::start(spec.with(&format!(
@@ -23,6 +26,9 @@ fn an_outage_shows_its_requests_and_errors_whatever_the_protocol() {
 
 #[test]
 fn problems_stand_under_their_cause_and_instances_are_ejected_and_readmitted() {
+    if !sandbox::enter() {
+        return;
+    }
     let spec = AgentSpec::server("controls");
     let ip = spec.loopback.0;
     let server = Agent::start(spec.with(&format!(
@@ -35,6 +41,9 @@ fn problems_stand_under_their_cause_and_instances_are_ejected_and_readmitted() {
 
 #[test]
 fn a_dead_server_comes_first_with_the_services_that_it_took_down() {
+    if !sandbox::enter() {
+        return;
+    }
     let mut cluster = Cluster::with(3, |index, spec| {
         if index == 2 { spec.with("services: [{ name: mail, port: 25 }]") } else { spec }
     });
