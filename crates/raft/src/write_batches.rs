@@ -9,7 +9,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use openraft::errors::Fatal;
 use openraft::raft::{WriteOption, WriteResult};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use remora_model::limits;
 
@@ -45,20 +45,8 @@ impl WriteQueue {
 
 async fn submit(core: Core, mut waiting: mpsc::Receiver<(EncodedProposal, Reply)>) {
     let mut in_flight = FuturesUnordered::new();
-    loop {
-        let first = tokio::select! {
-            biased;
-            Some(()) = in_flight.next() => continue,
-            first = waiting.recv() => first,
-        };
-        let Some(first) = first else { return };
-        if !in_flight.is_empty() {
-            let earlier = async { while in_flight.next().await.is_some() {} };
-            let _ = timeout_at(Instant::now() + MAX_WAIT, earlier).await;
-        }
-        let rest = std::iter::from_fn(|| waiting.try_recv().ok());
-        let batch = std::iter::once(first).chain(rest).take(limits::BATCH_COMMANDS);
-        let (proposals, replies): (Vec<_>, Vec<_>) = batch.unzip();
+    while let Some(batch) = next_batch(&mut waiting, &mut in_flight).await {
+        let (proposals, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         match core.client_write_many(proposals, WriteOption::default()).await {
             Ok(mut results) => in_flight.push(async move {
                 for reply in replies {
@@ -68,5 +56,64 @@ async fn submit(core: Core, mut waiting: mpsc::Receiver<(EncodedProposal, Reply)
             }),
             Err(fatal) => replies.into_iter().for_each(|reply| _ = reply.send(Err(fatal.clone()))),
         }
+    }
+}
+
+/// Returns the next proposals to submit, or `None` once the queue is dropped. Drives the batches in
+/// flight meanwhile.
+async fn next_batch<P>(
+    waiting: &mut mpsc::Receiver<P>,
+    in_flight: &mut FuturesUnordered<impl Future<Output = ()>>,
+) -> Option<Vec<P>> {
+    let first = loop {
+        tokio::select! {
+            biased;
+            Some(()) = in_flight.next() => {}
+            first = waiting.recv() => break first?,
+        }
+    };
+    if !in_flight.is_empty() {
+        let earlier = async { while in_flight.next().await.is_some() {} };
+        let _ = timeout(MAX_WAIT, earlier).await;
+    }
+    let rest = std::iter::from_fn(|| waiting.try_recv().ok());
+    Some(std::iter::once(first).chain(rest).take(limits::BATCH_COMMANDS).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// Returns the first batch, and after how many simulated milliseconds it was ready. A round is
+    /// in flight for each of `rounds`, and a proposal arrives at each of `arrivals`.
+    async fn first_batch(rounds: &[u64], arrivals: &[u64]) -> (Vec<u64>, u128) {
+        let after = |millis: &u64| sleep(Duration::from_millis(*millis));
+        let (queue, mut waiting) = mpsc::channel(arrivals.len());
+        for at in arrivals.iter().copied() {
+            let (queue, arrival) = (queue.clone(), after(&at));
+            tokio::spawn(async move {
+                arrival.await;
+                queue.send(at).await
+            });
+        }
+        let start = Instant::now();
+        let batch = next_batch(&mut waiting, &mut rounds.iter().map(after).collect()).await;
+        (batch.unwrap(), start.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proposal_waits_only_for_a_round_in_flight_and_only_briefly() {
+        assert_eq!(first_batch(&[], &[1, 2]).await, (vec![1], 1));
+        assert_eq!(first_batch(&[1], &[2, 3]).await, (vec![2], 2));
+        assert_eq!(first_batch(&[4], &[1, 2, 3, 5]).await, (vec![1, 2, 3], 4));
+        assert_eq!(first_batch(&[2, 300], &[1, 3, 5, 7]).await, (vec![1, 3, 5], 6));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_is_bounded() {
+        let (batch, _) = first_batch(&[2], &vec![1; limits::BATCH_COMMANDS + 1]).await;
+        assert_eq!(batch.len(), limits::BATCH_COMMANDS);
     }
 }

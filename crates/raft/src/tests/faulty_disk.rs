@@ -5,12 +5,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::RwLock;
+
 use remora_lifecycle::disk::{Disk, DiskFile, RealDisk};
 
 /// The machine's disk, with failures that a test can turn on.
 #[derive(Default)]
 pub struct FaultyDisk {
     pub sync_fails: AtomicBool,
+    /// Syncs block while this is locked for writing.
+    pub sync_gate: RwLock<()>,
     /// There is no room for new files, nor for more bytes in them.
     pub full: AtomicBool,
     /// The disk is copy-on-write: overwriting a file needs room as well.
@@ -110,6 +114,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        drop(self.disk.sync_gate.read());
         if self.disk.sync_fails.load(Ordering::SeqCst) {
             return Err(io::Error::other("injected"));
         }

@@ -39,6 +39,24 @@ fn writes_reach_all_and_outlive_the_leader() {
 }
 
 #[test]
+fn replication_does_not_wait_for_the_leaders_sync() {
+    let cluster = Cluster::with_fixed_leader(3);
+    let leader = cluster.leader();
+    let raft = cluster.raft(leader);
+    let (_, before) = cluster.block_on(raft.propose(put("before", "v"))).unwrap();
+    std::thread::scope(|scope| {
+        let blocked = cluster.disk(leader).sync_gate.write();
+        let proposal = scope.spawn(|| cluster.block_on(raft.propose(put("during", "v"))));
+        cluster.wait("both followers have the entry", || {
+            let matched = cluster.status(leader).matched;
+            matched.iter().all(|(id, at)| id.0 == leader || *at > Some(before.index))
+        });
+        drop(blocked);
+        proposal.join().unwrap().unwrap();
+    });
+}
+
+#[test]
 fn a_follower_far_behind_is_given_a_snapshot() {
     let cluster = Cluster::with_fixed_leader(3);
     let leader = cluster.leader();
