@@ -55,6 +55,7 @@ mod release;
 mod released;
 mod render_command;
 mod request_limits;
+mod require_leader;
 mod resize;
 mod restarts;
 mod run_command;

@@ -26,6 +26,7 @@ use super::auth_interceptor::{CallContext, credential_of_gateway};
 use super::error::{Code, EtcdError, Transport};
 use super::forward::{self, ForwardedCall};
 use super::gateway_routes::{GatewayRoute, route_of};
+use super::require_leader::LeaderRequirement;
 use super::{
     EtcdContext, auth, election, grpc_timeout, json, kv, lease, lock, maintenance, members, watch,
 };
@@ -68,12 +69,7 @@ async fn serve(
         return Err(EtcdError::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let deadline = grpc_timeout::of(request.headers(), Instant::now())?;
-    let needs_leader = request.headers().get("grpc-metadata-hasleader");
-    if needs_leader.is_some_and(|needs_leader| needs_leader == "true")
-        && frontend.cluster.cluster_status().leader.is_none()
-    {
-        return Err(EtcdError::no_leader());
-    }
+    let leader = LeaderRequirement::of(&frontend.cluster, request.headers(), Transport::Gateway);
     let (head, body) = request.into_parts();
     forward::check_origin(Some(call), &head.extensions)?;
     let credential = credential_of_gateway(&head.headers);
@@ -82,7 +78,12 @@ async fn serve(
     let body = collect(body, 2 * most, limits::HTTP_BODY_TIMEOUT).await;
     let body = body.map_err(|error| EtcdError::from_body(&error, Transport::Gateway, most))?;
     check_json_size(&body).map_err(|error| EtcdError::invalid(error.to_string()))?;
+    let reject =
+        |error: EtcdError| if is_stream(call) { Ok(error.into_stream()) } else { Err(error) };
     let answer = async {
+        if let Err(error) = leader.check() {
+            return reject(error);
+        }
         if frontend.cluster.may_forward()
             && let Some(response) =
                 try_forward(frontend, call, &head, &credential, &body).boxed().await?
@@ -90,9 +91,8 @@ async fn serve(
             return Ok(response);
         }
         match CallContext::begin(frontend, call, credential, &head.extensions).await {
-            Ok(ctx) => dispatch(ctx, call, &body)?.await,
-            Err(error) if is_stream(call) => Ok(error.into_stream()),
-            Err(error) => Err(error),
+            Ok(ctx) => dispatch(ctx, call, leader, &body)?.await,
+            Err(error) => reject(error),
         }
     };
     let answer = grpc_timeout::within(deadline, answer).await;
@@ -181,7 +181,12 @@ fn call_at(path: &str) -> Option<Call> {
 }
 
 /// Starts a call. Each future is boxed, so that a put doesn't move as many bytes as the largest one.
-fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Reply, EtcdError> {
+fn dispatch(
+    ctx: CallContext,
+    call: Call,
+    leader: LeaderRequirement,
+    body: &Bytes,
+) -> Result<Reply, EtcdError> {
     let most = ctx.frontend.config.message_limit();
     match call {
         Call::Range => unary(ctx, body, kv::range),
@@ -193,17 +198,17 @@ fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Reply, EtcdErr
         Call::Compact => unary(ctx, body, kv::compact),
         Call::LeaseGrant => unary(ctx, body, lease::grant),
         Call::LeaseRevoke => unary(ctx, body, lease::revoke),
-        Call::LeaseKeepAlive => Ok(bidi_stream(ctx, body, lease::answers)),
+        Call::LeaseKeepAlive => Ok(streamed(leader, lease::answers(ctx, requests(body)))),
         Call::LeaseTimeToLive => unary(ctx, body, lease::time_to_live),
         Call::LeaseLeases => unary(ctx, body, lease::leases),
-        Call::Watch => Ok(bidi_stream(ctx, body, watch::answers)),
+        Call::Watch => Ok(streamed(leader, watch::answers(ctx, requests(body)))),
         Call::Lock => unary(ctx, body, lock::lock),
         Call::Unlock => unary(ctx, body, lock::unlock),
         Call::Campaign => unary(ctx, body, election::campaign),
         Call::Proclaim => unary(ctx, body, election::proclaim),
         Call::Leader => unary(ctx, body, election::leader),
         Call::Resign => unary(ctx, body, election::resign),
-        Call::Observe => Ok(lines(election::observe(ctx, json::read(body, most)?)).boxed()),
+        Call::Observe => Ok(streamed(leader, election::observe(ctx, json::read(body, most)?))),
         Call::MemberList => unary(ctx, body, members::list),
         Call::MemberAdd => unary(ctx, body, members::add),
         Call::MemberRemove => unary(ctx, body, members::remove),
@@ -214,7 +219,7 @@ fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Reply, EtcdErr
         Call::Defragment => unary(ctx, body, maintenance::defragment),
         Call::Hash => unary(ctx, body, maintenance::hash),
         Call::HashKv => unary(ctx, body, maintenance::hash_kv),
-        Call::Snapshot => Ok(lines(maintenance::snapshot(ctx, json::read(body, most)?)).boxed()),
+        Call::Snapshot => Ok(streamed(leader, maintenance::snapshot(ctx, json::read(body, most)?))),
         Call::MoveLeader => unary(ctx, body, maintenance::move_leader),
         Call::Downgrade => {
             let reply =
@@ -241,17 +246,19 @@ fn dispatch(ctx: CallContext, call: Call, body: &Bytes) -> Result<Reply, EtcdErr
     }
 }
 
-/// Handles a call with a stream of requests and a stream of responses, one per line.
-fn bidi_stream<Q, A>(
-    ctx: CallContext,
+/// Returns the requests of a call that has a stream of them.
+fn requests<Q: DeserializeOwned + Send + 'static>(
     body: &[u8],
-    handler: impl FnOnce(CallContext, BoxStream<'static, Result<Q, EtcdError>>) -> Answers<A>,
-) -> Reply
-where
-    Q: DeserializeOwned + Send + 'static,
-    A: Serialize + Send + 'static,
-{
-    lines(handler(ctx, stream::iter(json::each(body)).map(Ok).boxed())).boxed()
+) -> BoxStream<'static, Result<Q, EtcdError>> {
+    stream::iter(json::each(body)).map(Ok).boxed()
+}
+
+/// Replies with a stream of responses.
+fn streamed<A: Serialize + Send + 'static>(
+    leader: LeaderRequirement,
+    answers: Answers<A>,
+) -> Reply {
+    lines(leader.enforce(answers)).boxed()
 }
 
 /// Returns whether the call has a stream of responses. An error is then its last line.

@@ -24,6 +24,7 @@ mod maintenance;
 mod members;
 mod metrics;
 mod pages;
+mod require_leader;
 mod rpc;
 mod server_metrics;
 mod txn;

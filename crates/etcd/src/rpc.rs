@@ -2,7 +2,6 @@
 
 mod health;
 mod request_body;
-mod require_leader;
 mod response_body;
 mod router;
 mod services;
@@ -20,7 +19,8 @@ use remora_access::Call;
 
 use super::EtcdContext;
 use super::auth_interceptor::{CallContext, credential_of_rpc};
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Transport};
+use super::require_leader::LeaderRequirement;
 use request_body::{RequestMessages, check_txn};
 use services::{Handler, Messages};
 
@@ -71,9 +71,7 @@ async fn begin(
     call: Call,
     head: &Parts,
 ) -> Result<CallContext, EtcdError> {
-    if require_leader::is_requested(&head.headers) {
-        require_leader::check_leader(frontend)?;
-    }
+    LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc).check()?;
     let credential = credential_of_rpc(&head.headers, &head.extensions);
     CallContext::begin(frontend, call, credential, &head.extensions).await
 }
@@ -87,9 +85,8 @@ fn stream(
 ) -> Result<Response<Body>, EtcdError> {
     let handled = &frontend.counts.handled;
     let responses = responses.inspect_err(|error| handled.ended(call, Some(error.code)))?;
-    let needs_leader = require_leader::is_requested(&head.headers);
-    let responses = require_leader::until_leader_lost(frontend.clone(), needs_leader, responses);
-    Ok(response_body::streamed(handled.count_stream(call, responses)))
+    let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc);
+    Ok(response_body::streamed(handled.count_stream(call, leader.enforce(responses))))
 }
 
 /// Counts a response in the metrics of HTTP requests.

@@ -25,10 +25,11 @@ use remora_model::limits;
 use remora_net::http::collect;
 
 use super::request_body::{RequestMessages, decode};
-use super::{health, require_leader, serve};
+use super::{health, serve};
 use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
 use crate::error::{Code, EtcdError, Transport};
 use crate::forward::{self, ForwardedCall};
+use crate::require_leader::LeaderRequirement;
 use crate::{EtcdContext, grpc_metrics, grpc_timeout};
 
 /// The names of the services, as in request paths.
@@ -123,9 +124,7 @@ impl Rpc {
         if let Some(call) = call
             && let Some(forwarded) = ForwardedCall::of(frontend, call, &head, &credential).await?
         {
-            if require_leader::is_requested(&head.headers) {
-                require_leader::check_leader(frontend)?;
-            }
+            LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc).check()?;
             if call != Call::Range {
                 return Ok(Placed::Forwarded(forward::with_final_status(
                     forwarded.send(body).await?,

@@ -1,40 +1,52 @@
-//! The `hasleader` metadata: the call fails without a leader.
+//! The `hasleader` metadata: a call fails without a leader, over gRPC and through the gateway.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderMap;
 use tokio::time::sleep;
 
-use crate::EtcdContext;
-use crate::error::EtcdError;
+use remora_cluster::Cluster;
+
+use crate::error::{EtcdError, Transport};
 
 /// How often the leader is checked: an election in etcd may take as long.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive checks without a leader after which a stream ends.
 const MAX_MISSED_CHECKS: u32 = 3;
 
-pub(super) fn is_requested(metadata: &HeaderMap) -> bool {
-    metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
-}
+/// What a call requires of the agent's cluster: a leader, or nothing.
+pub(super) struct LeaderRequirement(Option<Cluster>);
 
-pub(super) fn check_leader(frontend: &EtcdContext) -> Result<(), EtcdError> {
-    frontend.cluster.cluster_status().leader.map(drop).ok_or_else(EtcdError::no_leader)
-}
-
-/// Returns the same stream. If the client requires a leader, it ends once there has been none for a
-/// while.
-pub(super) fn until_leader_lost<A: Send + 'static>(
-    frontend: Arc<EtcdContext>,
-    wanted: bool,
-    answers: BoxStream<'static, Result<A, EtcdError>>,
-) -> BoxStream<'static, Result<A, EtcdError>> {
-    if !wanted {
-        return answers;
+impl LeaderRequirement {
+    pub fn of(cluster: &Cluster, headers: &HeaderMap, transport: Transport) -> LeaderRequirement {
+        let name = match transport {
+            Transport::Grpc => "hasleader",
+            Transport::Gateway => "grpc-metadata-hasleader",
+        };
+        let is_required = headers.get(name).is_some_and(|value| value == "true");
+        LeaderRequirement(is_required.then(|| cluster.clone()))
     }
-    let lost = lost(move || check_leader(&frontend).is_ok());
-    until(answers, lost).boxed()
+
+    pub fn check(&self) -> Result<(), EtcdError> {
+        match &self.0 {
+            Some(cluster) if cluster.cluster_status().leader.is_none() => {
+                Err(EtcdError::no_leader())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the same stream, which ends once the requirement has failed for a while.
+    pub fn enforce<A: Send + 'static>(
+        self,
+        answers: BoxStream<'static, Result<A, EtcdError>>,
+    ) -> BoxStream<'static, Result<A, EtcdError>> {
+        if self.0.is_none() {
+            return answers;
+        }
+        until(answers, lost(move || self.check().is_ok())).boxed()
+    }
 }
 
 async fn lost(is_there: impl Fn() -> bool) {
@@ -60,6 +72,7 @@ fn until<A: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use tokio::time::Instant;
