@@ -1,6 +1,8 @@
 //! The heap memory of a server's state, in requested bytes. Unit tests can't measure it, because
 //! their trees have narrower nodes. `scripts/bench keys instances` measures resident memory.
 
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
 use std::time::Duration;
 
 use remora_model::{
