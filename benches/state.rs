@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use remora_model::{
-    Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeName, Role, ServiceDef,
+    Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeName, ServiceDef,
     Source,
 };
 use remora_replica::{Replica, Writer};
 use remora_state::{
-    Admission, CatalogOp, ClusterBootstrap, Command, KvCommand, NodeDef, Proposal, Put, Settings,
-    SnapshotScope, State, Topic,
+    CatalogOp, ClusterBootstrap, Command, KvCommand, NodeDef, Proposal, Put, SnapshotScope, State,
+    Topic,
 };
 
 const KEYS: usize = 100_000;
@@ -170,28 +170,7 @@ fn put(key: Bytes) -> Command {
 fn bootstrapped() -> (Writer, Replica) {
     let (mut writer, replica) = remora_replica::new(SnapshotScope::Server);
     let name = NodeName::new("node-0").unwrap_or_else(|error| unreachable!("{error}"));
-    let founder = Admission {
-        name,
-        nonce: 1,
-        role: Role::Server,
-        peer_addr: ([127, 0, 0, 1], 8300).into(),
-        client_urls: Vec::new(),
-        version: String::new(),
-        level: remora_state::LEVEL,
-        token: None,
-    };
-    let settings = Settings::default();
-    apply(
-        &mut writer,
-        Command::Bootstrap(ClusterBootstrap {
-            cluster: 1,
-            lineage: 1,
-            settings,
-            founder,
-            trust: Default::default(),
-            acl: None,
-        }),
-    );
+    apply(&mut writer, Command::Bootstrap(ClusterBootstrap::unshared(name)));
     (writer, replica)
 }
 

@@ -6,12 +6,11 @@
 use std::time::Duration;
 
 use remora_model::{
-    Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeName, Role, ServiceDef,
+    Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeName, ServiceDef,
     Source,
 };
 use remora_state::{
-    Admission, CatalogOp, ClusterBootstrap, Command, NodeDef, Outcome, Proposal, Put,
-    SnapshotScope, State,
+    CatalogOp, ClusterBootstrap, Command, NodeDef, Outcome, Proposal, Put, SnapshotScope, State,
 };
 
 const COUNT: usize = 5000;
@@ -25,18 +24,7 @@ fn apply(state: &mut State, command: Command) {
 }
 
 fn bootstrapped() -> State {
-    let founder = Admission {
-        name: NodeName::new("server").unwrap(),
-        nonce: 1,
-        role: Role::Server,
-        peer_addr: ([127, 0, 0, 1], 8300).into(),
-        client_urls: Vec::new(),
-        version: String::new(),
-        level: remora_state::LEVEL,
-        token: None,
-    };
-    let (settings, trust) = Default::default();
-    let cluster = ClusterBootstrap { cluster: 1, lineage: 1, settings, founder, trust, acl: None };
+    let cluster = ClusterBootstrap::unshared(NodeName::new("server").unwrap());
     let mut state = State::new(SnapshotScope::Server);
     apply(&mut state, Command::Bootstrap(cluster));
     state
