@@ -49,7 +49,8 @@ fn replication_does_not_wait_for_the_leaders_sync() {
         let proposal = scope.spawn(|| cluster.block_on(raft.propose(put("during", "v"))));
         cluster.wait("both followers have the entry", || {
             let matched = cluster.status(leader).matched;
-            matched.iter().all(|(id, at)| id.0 == leader || *at > Some(before.index))
+            matched.iter().filter(|(id, at)| id.0 != leader && **at > Some(before.index)).count()
+                == 2
         });
         drop(blocked);
         proposal.join().unwrap().unwrap();
