@@ -176,4 +176,7 @@ fn a_long_body_keeps_its_end() {
 fn an_expired_ttl_has_consuls_output() {
     assert_eq!(expired(""), "TTL expired");
     assert_eq!(expired("up"), "TTL expired (last output before timeout follows): up");
+    for last in ["", "up"] {
+        assert_eq!(expired(&expired(last)), expired(last));
+    }
 }
