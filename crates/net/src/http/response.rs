@@ -17,6 +17,7 @@ use http_body::{Body, Frame, SizeHint};
 
 use remora_model::limits;
 
+use super::conn::timeouts::ConnectionTimer;
 use super::etcd_routes::{GATEWAY_RANGE, GRPC_RANGE, gateway_call};
 use super::{GRPC_STATUS, url};
 use budget::{Reservation, ResponseBudget, WhenFull};
@@ -71,6 +72,9 @@ fn is_gateway_range(path: &str) -> bool {
 pub(super) struct BudgetedBody<B> {
     state: State<B>,
     is_grpc_read: bool,
+    /// Set if each frame becomes one chunk of HTTP/1. Some clients of etcd's gateway parse each chunk
+    /// as a message, so a frame is never split.
+    chunked: Option<ConnectionTimer>,
 }
 
 enum State<B> {
@@ -83,13 +87,20 @@ enum State<B> {
     Ended,
 }
 
-/// Puts a response under the budget. A read for which there is no memory gets 429.
-pub(super) fn budgeted<B>(response: Response<B>, refusal: Refusal) -> Response<BudgetedBody<B>>
+/// Puts a response under the budget. A read for which there is no memory gets 429. `http1` is the
+/// response's connection, if it has that version.
+pub(super) fn budgeted<B>(
+    response: Response<B>,
+    refusal: Refusal,
+    http1: Option<ConnectionTimer>,
+) -> Response<BudgetedBody<B>>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
     let (mut head, body) = response.into_parts();
-    let state = match body.size_hint().exact() {
+    let len = body.size_hint().exact();
+    let chunked = http1.filter(|_| len.is_none());
+    let state = match len {
         Some(len) if refusal == Refusal::Status && len > limits::RESPONSE_SMALL as u64 => {
             head.headers.insert(CONTENT_LENGTH, HeaderValue::from(len));
             hold_first_frame(body)
@@ -104,7 +115,7 @@ where
         head.headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
     let is_grpc_read = refusal == Refusal::GrpcTrailers;
-    Response::from_parts(head, BudgetedBody { state, is_grpc_read })
+    Response::from_parts(head, BudgetedBody { state, is_grpc_read, chunked })
 }
 
 /// Asks for room before the head is sent. Only a body that a server is still sending is pending.
@@ -123,9 +134,11 @@ where
 }
 
 fn hold<B: Send + 'static>(data: Bytes, body: B, when_full: WhenFull) -> State<B> {
-    let budget: &'static ResponseBudget =
-        if data.len() > limits::RESPONSE_MEDIUM { &LARGE } else { &MEDIUM };
-    budget.reserve(data, Box::new(body), when_full).map_or(State::Refused, State::Held)
+    budget_of(&data).reserve(data, Box::new(body), when_full).map_or(State::Refused, State::Held)
+}
+
+fn budget_of(data: &Bytes) -> &'static ResponseBudget {
+    if data.len() > limits::RESPONSE_MEDIUM { &LARGE } else { &MEDIUM }
 }
 
 fn resource_exhausted() -> HeaderMap {
@@ -148,7 +161,7 @@ where
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let BudgetedBody { state, is_grpc_read } = self.get_mut();
+        let BudgetedBody { state, is_grpc_read, chunked } = self.get_mut();
         let frame = loop {
             match state {
                 State::Open(body) => {
@@ -160,6 +173,9 @@ where
                         Ok(data) => break Frame::data(data),
                         Err(trailers) => break trailers,
                     };
+                    if let Some(connection) = chunked {
+                        break Frame::data(budget_of(&data).lend(data, connection.clone()));
+                    }
                     let when_full = if *is_grpc_read { WhenFull::Refuse } else { WhenFull::Evict };
                     if let State::Open(body) = mem::replace(state, State::Broken) {
                         *state = hold(data, body, when_full);

@@ -167,9 +167,10 @@ async fn handle_connection(
                 request.extensions_mut().insert(TrustedLocalClient);
             }
             let refusal = Refusal::of(&request);
+            let http1 = (request.version() != Version::HTTP_2).then(|| timer.clone());
             let guarded = |body| GuardedBody { body, _guard: guard };
             let answering = audit.serve(request, |request| answer(&server, request));
-            answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal))
+            answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal, http1))
         })
     };
     let stream = TokioIo::new(stream);
@@ -261,6 +262,8 @@ fn http1(limits: &Limits) -> http1::Builder {
         .max_buf_size(limits.header_bytes)
         // The size of the buffer is only approximate.
         .max_header_size(limits.header_bytes)
+        // Otherwise hyper copies each frame into a buffer that never shrinks, outside the budget.
+        .writev(true)
         // Some clients expect `X-Consul-Index` with Consul's capitalization.
         .title_case_headers(true);
     builder

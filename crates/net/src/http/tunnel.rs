@@ -131,7 +131,7 @@ pub async fn serve_tunnel(
         let refusal = Refusal::of(&request);
         let request = request.map(axum::body::Body::new);
         let answering = audit.serve(request, |request| in_progress(handler.call(request)));
-        answering.map_ok(move |response| budgeted(response, refusal))
+        answering.map_ok(move |response| budgeted(response, refusal, None))
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));
     let ended = tokio::select! {

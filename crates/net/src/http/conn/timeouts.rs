@@ -47,7 +47,9 @@ struct State {
     quiet_since: Instant,
     /// HTTP/2: bytes between requests are frames of the protocol, not headers of requests.
     multiplexed: bool,
-    /// Woken at the end of a request.
+    /// The connection is closed as soon as the client does not keep up.
+    is_evicted: bool,
+    /// Woken at the end of a request, and by an eviction.
     waker: Option<Waker>,
 }
 
@@ -62,6 +64,7 @@ impl ConnectionTimer {
             head_since: Some(now),
             quiet_since: now,
             multiplexed: false,
+            is_evicted: false,
             waker: None,
         })))
     }
@@ -101,6 +104,32 @@ impl ConnectionTimer {
         let mut state = self.state();
         if state.requests == 0 || state.multiplexed {
             return Poll::Ready(());
+        }
+        state.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    /// Makes a blocked write fail, which closes the connection and frees its unsent response.
+    pub fn evict(&self) {
+        let mut state = self.state();
+        state.is_evicted = true;
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Returns the result of a write, or an error if it blocks on an evicted connection.
+    fn unless_evicted<T>(
+        &self,
+        cx: &Context<'_>,
+        write: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if write.is_ready() {
+            return write;
+        }
+        let mut state = self.state();
+        if state.is_evicted {
+            return Poll::Ready(Err(io::Error::other("the response was cut off")));
         }
         state.waker = Some(cx.waker().clone());
         Poll::Pending
@@ -201,8 +230,9 @@ impl AsyncWrite for TimedStream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let TimedStream { stream, write_buffer, .. } = self.get_mut();
-        write_buffer.poll_write(stream, cx, buf)
+        let TimedStream { stream, write_buffer, timer, .. } = self.get_mut();
+        let write = write_buffer.poll_write(stream, cx, buf);
+        timer.unless_evicted(cx, write)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

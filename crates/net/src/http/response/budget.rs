@@ -1,7 +1,8 @@
 //! Owns the large frames of all responses until they are sent, and limits their memory.
 //!
 //! Connections only get copies of small chunks. An eviction therefore frees the memory at once,
-//! although the connection of a stalled client never polls its response.
+//! although the connection of a stalled client never polls its response. A connection that needs a
+//! frame in one piece borrows it, and is closed by the eviction.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -12,6 +13,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use remora_model::limits;
+
+use crate::http::conn::timeouts::ConnectionTimer;
 
 /// The body that produced a frame. It may refer to the frame's memory, so both are evicted.
 pub(super) type Source = Box<dyn Any + Send>;
@@ -43,6 +46,21 @@ struct HeldFrame {
     /// From this time on, the client counts as slow.
     due: Instant,
     source: Source,
+}
+
+/// The [`Source`] of a borrowed frame.
+struct Borrower(ConnectionTimer);
+
+/// A borrowed frame, which counts until the connection drops it.
+struct Loan {
+    data: Bytes,
+    _reservation: Option<Reservation<'static>>,
+}
+
+impl AsRef<[u8]> for Loan {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
 }
 
 /// One frame in the budget, which is released when this is dropped.
@@ -90,11 +108,22 @@ impl ResponseBudget {
         let id = table.fits(&frame.data, self.max).then(|| table.insert(frame));
         // Bodies run code when they are dropped, which must not happen under the lock.
         drop(table);
+        for Borrower(connection) in evicted.iter().filter_map(|frame| frame.source.downcast_ref()) {
+            connection.evict();
+        }
         if !evicted.is_empty() {
             let (closed, max) = (evicted.len(), self.max);
             tracing::warn!(closed, max, "unsent responses exceed their memory: closed the slowest");
         }
         id.map(|id| Reservation { budget: self, id })
+    }
+
+    /// Counts a frame for as long as a connection holds the result. The progress of its client is
+    /// unknown, so that counts as slow after [`limits::RESPONSE_LAG`].
+    pub(super) fn lend(&'static self, data: Bytes, connection: ConnectionTimer) -> Bytes {
+        let reservation =
+            self.reserve(data.clone(), Box::new(Borrower(connection)), WhenFull::Evict);
+        Bytes::from_owner(Loan { data, _reservation: reservation })
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -166,9 +195,13 @@ impl Drop for Reservation<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
+    use tokio::io::AsyncWriteExt as _;
     use tokio::time::advance;
 
     use super::*;
+    use crate::http::conn::timeouts::TimedStream;
 
     const MIB: usize = 1024 * 1024;
 
@@ -192,6 +225,25 @@ mod tests {
         assert_eq!(budget.lock().bytes, 5 * MIB);
         drop((fast, trickling, newcomer, write));
         assert_eq!(budget.lock().bytes, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_borrowed_frame_counts_until_it_is_sent_or_its_connection_is_closed() {
+        static BUDGET: LazyLock<ResponseBudget> = LazyLock::new(|| ResponseBudget::new(MIB));
+        let timer = ConnectionTimer::new(Instant::now());
+        drop(BUDGET.lend(vec![0; MIB].into(), timer.clone()));
+        assert_eq!(BUDGET.lock().bytes, 0);
+
+        let (_stalled_client, socket) = tokio::io::duplex(64);
+        let mut stream = TimedStream::new(Box::new(socket), timer.clone());
+        let frame = BUDGET.lend(vec![0; MIB].into(), timer);
+        let connection = tokio::spawn(async move { stream.write_all(&frame).await });
+        assert!(read(&BUDGET, MIB).is_none());
+        tokio::time::sleep(limits::RESPONSE_LAG).await;
+        assert!(!connection.is_finished());
+        assert!(read(&BUDGET, MIB).is_some());
+        let closed = tokio::time::timeout(limits::RESPONSE_LAG, connection).await;
+        assert!(closed.unwrap().unwrap().is_err());
     }
 
     #[tokio::test(start_paused = true)]
