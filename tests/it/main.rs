@@ -31,6 +31,7 @@ mod etcd_maintenance;
 mod examples;
 mod exposure;
 mod follow_consul;
+mod gateway_streams;
 mod generated;
 mod grpc;
 mod health_checks;

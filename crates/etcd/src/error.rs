@@ -51,7 +51,7 @@ impl Code {
 }
 
 /// How a request has arrived.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
     Grpc,
     /// As JSON, at `/v3/`.

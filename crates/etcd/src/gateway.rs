@@ -18,13 +18,13 @@ use tokio::time::Instant;
 
 use remora_access::Call;
 use remora_cluster::Credential;
-use remora_model::{check_json_size, limits};
-use remora_net::http::{collect, encode_body};
+use remora_net::http::encode_body;
 use remora_telemetry::set_route;
 
 use super::auth_interceptor::{CallContext, credential_of_gateway};
 use super::error::{Code, EtcdError, Transport};
 use super::forward::{self, ForwardedCall};
+use super::gateway_body::GatewayBody;
 use super::gateway_routes::{GatewayRoute, route_of};
 use super::require_leader::LeaderRequirement;
 use super::{
@@ -73,11 +73,7 @@ async fn serve(
     let (head, body) = request.into_parts();
     forward::check_origin(Some(call), &head.extensions)?;
     let credential = credential_of_gateway(&head.headers);
-    // Base64 of the largest message, with room for the field names.
-    let most = frontend.config.message_limit();
-    let body = collect(body, 2 * most, limits::HTTP_BODY_TIMEOUT).await;
-    let body = body.map_err(|error| EtcdError::from_body(&error, Transport::Gateway, most))?;
-    check_json_size(&body).map_err(|error| EtcdError::invalid(error.to_string()))?;
+    let mut body = GatewayBody::read(call, body, frontend.config.message_limit()).await?;
     let reject =
         |error: EtcdError| if is_stream(call) { Ok(error.into_stream()) } else { Err(error) };
     let answer = async {
@@ -86,12 +82,12 @@ async fn serve(
         }
         if frontend.cluster.may_forward()
             && let Some(response) =
-                try_forward(frontend, call, &head, &credential, &body).boxed().await?
+                try_forward(frontend, call, &head, &credential, &mut body).boxed().await?
         {
             return Ok(response);
         }
         match CallContext::begin(frontend, call, credential, &head.extensions).await {
-            Ok(ctx) => dispatch(ctx, call, leader, &body)?.await,
+            Ok(ctx) => dispatch(ctx, call, leader, &mut body)?.await,
             Err(error) => reject(error),
         }
     };
@@ -107,17 +103,18 @@ async fn try_forward(
     call: Call,
     head: &Parts,
     credential: &Credential,
-    body: &Bytes,
+    body: &mut GatewayBody,
 ) -> Result<Option<Response<Body>>, EtcdError> {
     let Some(forwarded) = ForwardedCall::of(frontend, call, head, credential).await? else {
         return Ok(None);
     };
     if call == Call::Range
-        && let Ok(request) = json::read(body, frontend.config.message_limit())
+        && let Ok(request) = json::read(&body.whole, frontend.config.message_limit())
     {
-        return forwarded.send_range(&request, body).await;
+        return forwarded.send_range(&request, &body.whole).await;
     }
-    forwarded.send(Body::from(body.clone())).await.map(Some)
+    let response = forwarded.send(body.take()).await?;
+    Ok(Some(if is_stream(call) { forward::with_whole_lines(response) } else { response }))
 }
 
 /// The calls by path, in sorted order. Three calls for leases also have an older path.
@@ -185,9 +182,10 @@ fn dispatch(
     ctx: CallContext,
     call: Call,
     leader: LeaderRequirement,
-    body: &Bytes,
+    input: &mut GatewayBody,
 ) -> Result<Reply, EtcdError> {
     let most = ctx.frontend.config.message_limit();
+    let body = &input.whole;
     match call {
         Call::Range => unary(ctx, body, kv::range),
         // This call has no path in the gateway, as in etcd.
@@ -198,10 +196,10 @@ fn dispatch(
         Call::Compact => unary(ctx, body, kv::compact),
         Call::LeaseGrant => unary(ctx, body, lease::grant),
         Call::LeaseRevoke => unary(ctx, body, lease::revoke),
-        Call::LeaseKeepAlive => Ok(streamed(leader, lease::answers(ctx, requests(body)))),
+        Call::LeaseKeepAlive => Ok(streamed(leader, lease::answers(ctx, input.requests(most)))),
         Call::LeaseTimeToLive => unary(ctx, body, lease::time_to_live),
         Call::LeaseLeases => unary(ctx, body, lease::leases),
-        Call::Watch => Ok(streamed(leader, watch::answers(ctx, requests(body)))),
+        Call::Watch => Ok(streamed(leader, watch::answers(ctx, input.requests(most)))),
         Call::Lock => unary(ctx, body, lock::lock),
         Call::Unlock => unary(ctx, body, lock::unlock),
         Call::Campaign => unary(ctx, body, election::campaign),
@@ -244,13 +242,6 @@ fn dispatch(
         Call::RoleGrantPermission => unary(ctx, body, auth::grant_permission),
         Call::RoleRevokePermission => unary(ctx, body, auth::revoke_permission),
     }
-}
-
-/// Returns the requests of a call that has a stream of them.
-fn requests<Q: DeserializeOwned + Send + 'static>(
-    body: &[u8],
-) -> BoxStream<'static, Result<Q, EtcdError>> {
-    stream::iter(json::each(body)).map(Ok).boxed()
 }
 
 /// Replies with a stream of responses.

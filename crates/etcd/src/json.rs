@@ -3,7 +3,6 @@
 use erased_serde::Deserializer as Erased;
 use prost::Message;
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
 use serde_json::{Deserializer, Map, Value};
 use serde_path_to_error::Track;
 
@@ -26,16 +25,40 @@ where
     if len > most { Err(EtcdError::message_too_long(len as u64, most)) } else { Ok(message) }
 }
 
-/// Parses the messages of a body one after the other, up to the first invalid one.
-pub(super) fn each<M: DeserializeOwned>(body: &[u8]) -> Vec<M> {
-    let values = Deserializer::from_slice(body).into_iter::<&RawValue>();
-    values.map_while(|value| first(value.ok()?.get().as_bytes()).ok()).collect()
+/// Finds the end of an object that arrives in pieces. A parser would have to start again with each.
+#[derive(Default)]
+pub(super) struct ObjectScanner {
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl ObjectScanner {
+    /// Scans the next piece. Returns how many of its bytes complete the object, if it ends there.
+    pub(super) fn find_end(&mut self, piece: &[u8]) -> Option<usize> {
+        piece.iter().position(|byte| self.ends_with(*byte)).map(|last| last + 1)
+    }
+
+    fn ends_with(&mut self, byte: u8) -> bool {
+        match byte {
+            _ if self.is_escaped => self.is_escaped = false,
+            b'"' => self.is_in_string = !self.is_in_string,
+            _ if self.is_in_string => self.is_escaped = byte == b'\\',
+            b'{' => self.depth += 1,
+            b'}' => {
+                self.depth = self.depth.saturating_sub(1);
+                return self.depth == 0;
+            }
+            _ => {}
+        }
+        false
+    }
 }
 
 /// Parses a message. JSON in etcd's own form is parsed directly. Other forms are normalized and
 /// parsed a second time, with an erased deserializer: each further type of deserializer would add a
 /// copy of the code of all messages to the binary.
-fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M, EtcdError> {
+pub(super) fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M, EtcdError> {
     let mut stream = Deserializer::from_slice(body);
     let strict = match M::deserialize(&mut stream) {
         Ok(message) => return Ok(message),

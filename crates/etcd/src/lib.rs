@@ -10,6 +10,7 @@ mod error;
 mod event;
 mod forward;
 mod gateway;
+mod gateway_body;
 mod gateway_routes;
 mod grpc_framing;
 mod grpc_metrics;

@@ -1,0 +1,166 @@
+//! Reads the body of a request to the JSON gateway: one message, or a stream of them.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use axum::body::{Body, BodyDataStream};
+use bytes::{Buf as _, Bytes};
+use futures::stream::{self, BoxStream, Fuse, StreamExt as _};
+use http_body::{Body as _, Frame};
+use serde::de::DeserializeOwned;
+
+use remora_access::Call;
+use remora_model::{check_json_size, limits};
+use remora_net::http::collect;
+
+use super::error::{EtcdError, Transport};
+use super::json::{self, ObjectScanner};
+
+pub(super) struct GatewayBody {
+    /// Empty if the body is open.
+    pub whole: Bytes,
+    /// A stream of requests that the client is still sending.
+    open: Option<Body>,
+}
+
+impl GatewayBody {
+    /// Waits for the whole body, unless it is a stream of requests without a length. A client that
+    /// announces a length may read no response until it has sent everything.
+    pub async fn read(call: Call, body: Body, max: usize) -> Result<GatewayBody, EtcdError> {
+        let has_many_requests = matches!(call, Call::Watch | Call::LeaseKeepAlive);
+        if has_many_requests && body.size_hint().exact().is_none() {
+            return Ok(GatewayBody { whole: Bytes::new(), open: Some(body) });
+        }
+        Ok(GatewayBody { whole: collect_json(body, max).await?, open: None })
+    }
+
+    pub fn take(&mut self) -> Body {
+        self.open.take().unwrap_or_else(|| Body::from(self.whole.clone()))
+    }
+
+    /// Returns each request as soon as it is complete. As in etcd, an invalid one ends the requests
+    /// without an error.
+    pub fn requests<Q: DeserializeOwned + 'static>(
+        &mut self,
+        max: usize,
+    ) -> BoxStream<'static, Result<Q, EtcdError>> {
+        let frames = self.take().into_data_stream().fuse();
+        let messages = Messages { frames, unread: Bytes::new(), scanner: None };
+        let requests = stream::try_unfold(messages, move |mut messages| async move {
+            let message = messages.next(max).await?;
+            let request = message.and_then(|message| json::first(&message).ok());
+            Ok(request.map(|request| (request, messages)))
+        });
+        requests.boxed()
+    }
+}
+
+/// Returns the longest JSON of a message of `max` bytes: base64, with room for the field names.
+pub(super) fn max_json_len(max: usize) -> usize {
+    2 * max
+}
+
+async fn collect_json<B>(body: B, max: usize) -> Result<Bytes, EtcdError>
+where
+    B: http_body::Body<Data = Bytes, Error = axum::Error> + Unpin,
+{
+    let json = collect(body, max_json_len(max), limits::HTTP_BODY_TIMEOUT).await;
+    let json = json.map_err(|error| EtcdError::from_body(&error, Transport::Gateway, max))?;
+    check_json_size(&json).map_err(|error| EtcdError::invalid(error.to_string()))?;
+    Ok(json)
+}
+
+/// The JSON objects of a body. As an `http_body::Body`, it has only the rest of the current one.
+struct Messages {
+    frames: Fuse<BodyDataStream>,
+    /// The rest of the last frame.
+    unread: Bytes,
+    /// None between two messages.
+    scanner: Option<ObjectScanner>,
+}
+
+impl Messages {
+    async fn next(&mut self, max: usize) -> Result<Option<Bytes>, EtcdError> {
+        // A stream may be idle between messages for any time.
+        while self.unread.trim_ascii_start().is_empty() {
+            let Some(frame) = self.frames.next().await else { return Ok(None) };
+            self.unread = frame.map_err(|error| EtcdError::cut(&error.to_string()))?;
+        }
+        self.unread.advance(self.unread.len() - self.unread.trim_ascii_start().len());
+        if !self.unread.starts_with(b"{") {
+            return Ok(None);
+        }
+        self.scanner = Some(ObjectScanner::default());
+        collect_json(self, max).await.map(Some)
+    }
+}
+
+impl http_body::Body for Messages {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let messages = self.get_mut();
+        let Some(scanner) = &mut messages.scanner else { return Poll::Ready(None) };
+        if messages.unread.is_empty() {
+            let Some(frame) = ready!(messages.frames.poll_next_unpin(cx)) else {
+                return Poll::Ready(None);
+            };
+            messages.unread = frame?;
+        }
+        let end = scanner.find_end(&messages.unread);
+        if end.is_some() {
+            messages.scanner = None;
+        }
+        let data = messages.unread.split_to(end.unwrap_or(messages.unread.len()));
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::error::Code;
+
+    /// Returns the requests of a body that sends `text` in frames of `size`, and stays open.
+    async fn open(text: &'static str, size: usize) -> BoxStream<'static, Result<Value, EtcdError>> {
+        let frames = text.as_bytes().chunks(size).map(Bytes::from_static).map(Ok::<_, Infallible>);
+        let body = Body::from_stream(stream::iter(frames).chain(stream::pending()));
+        GatewayBody::read(Call::Watch, body, 16).await.unwrap().requests(16)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_are_read_as_they_arrive_however_they_are_framed() {
+        let text = " {}{\"a\":{\"b\":[{}]}}\r\n\n{\"}\":\"\\\"{\\\\\"} ";
+        for size in 1..=text.len() {
+            let mut requests = open(text, size).await;
+            for expected in [json!({}), json!({"a": {"b": [{}]}}), json!({"}": "\"{\\"})] {
+                assert_eq!(requests.next().await.unwrap().unwrap(), expected, "{size}");
+            }
+            let idle = tokio::time::timeout(limits::HTTP_BODY_TIMEOUT * 2, requests.next());
+            assert!(idle.await.is_err(), "{size}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_bad_request_ends_the_stream() {
+        for (text, expected) in [
+            ("{}x{}", None),
+            ("{}{]}{}", None),
+            ("{}{\"stalls\":", Some(Code::Unavailable)),
+            ("{}{\"is too long\":\"aaaaaaaaaaaaaaaaaaaaaaaa", Some(Code::ResourceExhausted)),
+        ] {
+            let mut requests = open(text, 3).await;
+            assert_eq!(requests.next().await.unwrap().unwrap(), json!({}), "{text}");
+            assert_eq!(requests.next().await.map(|it| it.unwrap_err().code), expected, "{text}");
+            assert!(requests.next().await.is_none(), "{text}");
+        }
+    }
+}
