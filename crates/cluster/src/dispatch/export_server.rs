@@ -24,6 +24,7 @@ use crate::server::Server;
 pub fn export_service(peer_service: Arc<PeerService>) -> Streamer {
     Arc::new(move |_, request_bytes: Bytes, mut stream: StreamSender| {
         let peer_service = peer_service.clone();
+        stream.set_stall_timeout(limits::DOWNLOAD_STALL_TIMEOUT);
         async move {
             let heard = match peer_service.member_role() {
                 Some(MemberRole::Server(server)) => {
@@ -111,7 +112,7 @@ async fn forward(edge: &Edge, request_bytes: Bytes, stream: &mut StreamSender) -
         return send(stream, &Frame::NotYet).await;
     };
     let mut upstream = upstream?;
-    while let Some(frame) = upstream.next().await? {
+    while let Some(frame) = upstream.next_within(limits::EXPORT_TIMEOUT).await? {
         stream.push(frame).await?;
     }
     Ok(())

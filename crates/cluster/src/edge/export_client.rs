@@ -1,9 +1,9 @@
 //! Asks a server for an export, through this agent's upstream.
 
+use std::io;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use tokio::time::timeout;
 
 use remora_model::limits;
 use remora_net::rpc::{RpcChannel, StreamReceiver};
@@ -49,8 +49,10 @@ async fn begin(edge: &Edge, request: &Request) -> Result<(Frame, StreamReceiver)
 }
 
 async fn next(frames: &mut StreamReceiver, within: Duration) -> Result<Option<Frame>, ExportError> {
-    let frame = timeout(within, frames.next()).await;
-    let frame = frame.map_err(|_| ExportError::Broken(format!("no data for {within:?}")))??;
+    let frame = frames.next_within(within).await.map_err(|error| match error.kind() {
+        io::ErrorKind::TimedOut => ExportError::Broken(format!("no data for {within:?}")),
+        _ => error.into(),
+    })?;
     let frame = frame.map(|frame| messages::decode(&frame)).transpose();
     frame.map_err(|refused| ExportError::Broken(refused.0))
 }

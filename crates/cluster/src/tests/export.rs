@@ -1,9 +1,14 @@
 //! Checksums and backups requested through an edge, which has a server make them.
 
+use std::time::Duration;
+
 use futures::StreamExt as _;
+use futures::future::join_all;
+use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use remora_access::{Denied, UserCommand};
+use remora_model::limits;
 use remora_state::{Command, CommandRejected};
 
 use super::world::{Agent, World, until};
@@ -60,6 +65,27 @@ async fn an_edge_behind_a_relay_exports_a_servers_state() {
     }
     assert!(broken || (come as u64) < cut.len, "{come} of {} bytes", cut.len);
     for agent in [edge, server] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_waits_for_a_busy_server_and_for_a_slow_client() {
+    // Each is longer than the timeout that other connections between agents have for it.
+    const SERVER_PAUSE: Duration = Duration::from_secs(5);
+    const CLIENT_PAUSE: Duration = Duration::from_secs(12);
+    let (world, _network) = World::with_test_network();
+    let [server, relay, edge] = start_chain_with_data(&world).await;
+    let scan =
+        |_| server.cluster.scan(server.cluster.snapshot(), |_| std::thread::sleep(SERVER_PAUSE));
+    let mut scans = join_all((0..limits::SCANS).map(scan));
+    assert!(futures::poll!(&mut scans).is_pending());
+    let nobody = AuthenticatedCaller::nobody();
+    let (backup, _) = tokio::join!(edge.cluster.back_up(&nobody), scans);
+    let backup = backup.unwrap();
+    sleep(CLIENT_PAUSE).await;
+    assert_eq!(whole(backup).await, whole(server.cluster.back_up(&nobody).await.unwrap()).await);
+    for agent in [edge, relay, server] {
         agent.stop().await;
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::auth::connections::ConnectionGuard;
-use super::frame::{Frame, Kind, OpenConnection, Reader, SILENCE, Writer};
+use super::frame::{Frame, Kind, OpenConnection, Reader, Writer};
 
 /// A receiver that accepts nothing for this long is disconnected.
 const STALLED: Duration = Duration::from_secs(10);
@@ -26,6 +26,11 @@ impl StreamSender {
     #[cfg(feature = "test-util")]
     pub fn over(connection: crate::Connection) -> StreamSender {
         StreamSender::new(super::frame::halves(connection, 0).1)
+    }
+
+    /// Sets for how long the receiver may accept nothing, if it reads at the pace of a client.
+    pub fn set_stall_timeout(&mut self, timeout: Duration) {
+        self.writer.stalled = timeout;
     }
 
     /// Sends one frame. Waits while the receiver is slow, and fails once it is gone.
@@ -68,12 +73,8 @@ impl StreamReceiver {
         Ok(StreamReceiver { reader, guard, _writer: writer })
     }
 
-    /// Returns the next frame; none once the sender has closed the stream. Cancel safe.
-    pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        self.next_within(SILENCE).await
-    }
-
-    /// Returns the next frame. Fails once nothing at all has arrived for `silence`.
+    /// Returns the next frame; none once the sender has closed the stream. Fails once nothing at all
+    /// has arrived for `silence`: a stream has no pings. Cancel safe.
     pub async fn next_within(&mut self, silence: Duration) -> io::Result<Option<Bytes>> {
         let frame = tokio::select! {
             frame = self.reader.next_within(silence) => frame?,

@@ -306,9 +306,9 @@ async fn a_stream_brings_everything_in_order_and_ends() {
         .await
         .unwrap();
     for n in 0..9 {
-        assert_eq!(pushed.next().await.unwrap().unwrap(), vec![n]);
+        assert_eq!(pushed.next_within(PATIENT).await.unwrap().unwrap(), vec![n]);
     }
-    assert_eq!(pushed.next().await.unwrap(), None);
+    assert_eq!(pushed.next_within(PATIENT).await.unwrap(), None);
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use remora_lifecycle::{Shutdown, Tasks};
 use remora_model::{NodeId, Role, limits};
 
 use super::identities::{Authority, TestCredentials, later};
-use super::{SOON, call, pool_of};
+use super::{PATIENT, SOON, call, pool_of};
 use crate::rpc::{
     CallError, ConnectionPool, Handler, Peer, PeerCaller, PeerTls, RpcChannel, Service,
     StreamSender, serve,
@@ -256,7 +256,7 @@ async fn removed_members_are_disconnected_in_both_directions_and_others_are_not(
     assert!(why.contains("rejected this agent"), "and it does not come back: {why}");
     kept.call(Bytes::new(), SOON).await.unwrap();
     let mut stays = stays;
-    assert!(stays.next().await.unwrap().is_some());
+    assert!(stays.next_within(PATIENT).await.unwrap().is_some());
     // The other direction: the caller learns that the server was removed.
     let identities = TestCredentials::of(&authority, 3, Role::Server);
     let peer_tls = PeerTls::new(identities.clone());
@@ -266,7 +266,7 @@ async fn removed_members_are_disconnected_in_both_directions_and_others_are_not(
         pool.open_stream(server.addr, RpcChannel::Replication, Bytes::new()).await.unwrap();
     identities.retire(1);
     peer_tls.recheck();
-    let ended = async { while pushed.next().await.is_ok() {} };
+    let ended = async { while pushed.next_within(PATIENT).await.is_ok() {} };
     tokio::time::timeout(SOON, ended).await.expect("the stream is cut");
     // The call may have been in flight when its connection was closed.
     let refused = at(&pool, server.addr, RpcChannel::Control).await.unwrap_err();
