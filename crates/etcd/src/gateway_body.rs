@@ -7,6 +7,7 @@ use axum::body::{Body, BodyDataStream};
 use bytes::{Buf as _, Bytes};
 use futures::stream::{self, BoxStream, Fuse, StreamExt as _};
 use http_body::{Body as _, Frame};
+use prost::Message;
 use serde::de::DeserializeOwned;
 
 use remora_access::Call;
@@ -21,6 +22,7 @@ pub(super) struct GatewayBody {
     pub whole: Bytes,
     /// A stream of requests that the client is still sending.
     open: Option<Body>,
+    call: Call,
 }
 
 impl GatewayBody {
@@ -29,9 +31,9 @@ impl GatewayBody {
     pub async fn read(call: Call, body: Body, max: usize) -> Result<GatewayBody, EtcdError> {
         let has_many_requests = matches!(call, Call::Watch | Call::LeaseKeepAlive);
         if has_many_requests && body.size_hint().exact().is_none() {
-            return Ok(GatewayBody { whole: Bytes::new(), open: Some(body) });
+            return Ok(GatewayBody { whole: Bytes::new(), open: Some(body), call });
         }
-        Ok(GatewayBody { whole: collect_json(body, max).await?, open: None })
+        Ok(GatewayBody { whole: collect_json(body, max).await?, open: None, call })
     }
 
     pub fn take(&mut self) -> Body {
@@ -40,16 +42,21 @@ impl GatewayBody {
 
     /// Returns each request as soon as it is complete. As in etcd, an invalid one ends the requests
     /// without an error.
-    pub fn requests<Q: DeserializeOwned + 'static>(
+    pub fn requests<Q: Message + DeserializeOwned + 'static>(
         &mut self,
         max: usize,
     ) -> BoxStream<'static, Result<Q, EtcdError>> {
         let frames = self.take().into_data_stream().fuse();
         let messages = Messages { frames, unread: Bytes::new(), scanner: None };
+        let outlives_requests = self.call == Call::Watch;
         let requests = stream::try_unfold(messages, move |mut messages| async move {
             let message = messages.next(max).await?;
-            let request = message.and_then(|message| json::first(&message).ok());
-            Ok(request.map(|request| (request, messages)))
+            if let Some(request) = message.and_then(|message| json::first(&message).ok()) {
+                return Ok(Some((json::within_limit(request, max)?, messages)));
+            }
+            // Only reading shows that the client has disconnected.
+            while outlives_requests && messages.next_frame().await?.is_some() {}
+            Ok(None)
         });
         requests.boxed()
     }
@@ -80,11 +87,15 @@ struct Messages {
 }
 
 impl Messages {
+    async fn next_frame(&mut self) -> Result<Option<Bytes>, EtcdError> {
+        self.frames.next().await.transpose().map_err(|error| EtcdError::cut(&error.to_string()))
+    }
+
     async fn next(&mut self, max: usize) -> Result<Option<Bytes>, EtcdError> {
         // A stream may be idle between messages for any time.
         while self.unread.trim_ascii_start().is_empty() {
-            let Some(frame) = self.frames.next().await else { return Ok(None) };
-            self.unread = frame.map_err(|error| EtcdError::cut(&error.to_string()))?;
+            let Some(frame) = self.next_frame().await? else { return Ok(None) };
+            self.unread = frame;
         }
         self.unread.advance(self.unread.len() - self.unread.trim_ascii_start().len());
         if !self.unread.starts_with(b"{") {
@@ -122,27 +133,36 @@ impl http_body::Body for Messages {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
+    use std::io;
 
-    use serde_json::{Value, json};
+    use remora_etcd_proto::PutRequest;
 
     use super::*;
     use crate::error::Code;
 
-    /// Returns the requests of a body that sends `text` in frames of `size`, and stays open.
-    async fn open(text: &'static str, size: usize) -> BoxStream<'static, Result<Value, EtcdError>> {
-        let frames = text.as_bytes().chunks(size).map(Bytes::from_static).map(Ok::<_, Infallible>);
+    const MAX: usize = 64;
+
+    /// Returns the requests of a body that sends `text` in frames of `size`. It then breaks off, or
+    /// stays open.
+    async fn open(
+        call: Call,
+        text: &str,
+        size: usize,
+        breaks: bool,
+    ) -> BoxStream<'static, Result<PutRequest, EtcdError>> {
+        let frames = text.as_bytes().chunks(size).map(Bytes::copy_from_slice).map(Ok);
+        let frames: Vec<_> = frames.chain(breaks.then(|| Err(io::Error::other("reset")))).collect();
         let body = Body::from_stream(stream::iter(frames).chain(stream::pending()));
-        GatewayBody::read(Call::Watch, body, 16).await.unwrap().requests(16)
+        GatewayBody::read(call, body, MAX).await.unwrap().requests(MAX)
     }
 
     #[tokio::test(start_paused = true)]
     async fn requests_are_read_as_they_arrive_however_they_are_framed() {
-        let text = " {}{\"a\":{\"b\":[{}]}}\r\n\n{\"}\":\"\\\"{\\\\\"} ";
+        let text = " {}{\"a\":{\"b\":[{}]},\"lease\":1}\r\n\n{\"}\":\"\\\"{\\\\\",\"lease\":2} ";
         for size in 1..=text.len() {
-            let mut requests = open(text, size).await;
-            for expected in [json!({}), json!({"a": {"b": [{}]}}), json!({"}": "\"{\\"})] {
-                assert_eq!(requests.next().await.unwrap().unwrap(), expected, "{size}");
+            let mut requests = open(Call::Watch, text, size, false).await;
+            for lease in 0..3 {
+                assert_eq!(requests.next().await.unwrap().unwrap().lease, lease, "{size}");
             }
             let idle = tokio::time::timeout(limits::HTTP_BODY_TIMEOUT * 2, requests.next());
             assert!(idle.await.is_err(), "{size}");
@@ -151,16 +171,26 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_bad_request_ends_the_stream() {
+        let with_key = |len: usize| format!("{{}}{{\"key\":\"{}\"}}", "aaaa".repeat(len / 3));
         for (text, expected) in [
             ("{}x{}", None),
             ("{}{]}{}", None),
             ("{}{\"stalls\":", Some(Code::Unavailable)),
-            ("{}{\"is too long\":\"aaaaaaaaaaaaaaaaaaaaaaaa", Some(Code::ResourceExhausted)),
+            (&with_key(MAX + 3), Some(Code::ResourceExhausted)),
+            (&with_key(MAX * 3), Some(Code::ResourceExhausted)),
         ] {
-            let mut requests = open(text, 3).await;
-            assert_eq!(requests.next().await.unwrap().unwrap(), json!({}), "{text}");
+            let mut requests = open(Call::LeaseKeepAlive, text, 3, false).await;
+            assert!(requests.next().await.unwrap().is_ok(), "{text}");
             assert_eq!(requests.next().await.map(|it| it.unwrap_err().code), expected, "{text}");
             assert!(requests.next().await.is_none(), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_watch_notices_a_disconnect_after_an_invalid_request() {
+        for text in ["x{}", "{]}{}", "{\"lease\":[]}"] {
+            let mut requests = open(Call::Watch, text, 3, true).await;
+            assert!(requests.next().await.unwrap().is_err(), "{text}");
         }
     }
 }

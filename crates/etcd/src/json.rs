@@ -20,8 +20,12 @@ where
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(M::default());
     }
-    let message = first(body)?;
-    let len = M::encoded_len(&message);
+    within_limit(first(body)?, most)
+}
+
+/// Returns the message, unless its protobuf encoding has more than `most` bytes.
+pub(super) fn within_limit<M: Message>(message: M, most: usize) -> Result<M, EtcdError> {
+    let len = message.encoded_len();
     if len > most { Err(EtcdError::message_too_long(len as u64, most)) } else { Ok(message) }
 }
 
