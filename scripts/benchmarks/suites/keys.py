@@ -57,6 +57,7 @@ def measure_keys(fill: Callable[[Server, int, str], None], run: Run) -> Figures:
     server.start()
     await_read(server)
     restart = time.monotonic() - start
+    time.sleep(SETTLE_SECONDS)
     restarted = server.memory().resident
     require(Client(server).count_keys("keys/") == run.size, "keys are missing after the restart")
     per_key = (full.resident - empty) * 2**20 / run.size
