@@ -1,6 +1,6 @@
 //! Records the last changes of health in the catalog, as this agent has seen them since its start.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -81,11 +81,10 @@ impl HealthChanges {
     }
 
     fn record(&self, before: &State, now: &State, at: &Arc<str>) {
-        let names = changed_services(before, now);
+        let services = changed_instances(before, now);
         let mut recorded = self.lock();
         let mut nodes = BTreeMap::new();
-        for name in names {
-            let instances = pairs(before, now, &name);
+        for (name, instances) in services {
             let is_changed =
                 instances.values().any(|[old, new]| old.map(status) != new.map(status));
             if !now.has_service(name.as_str()) {
@@ -115,33 +114,30 @@ impl ChangeLog {
     }
 }
 
-fn changed_services(before: &State, now: &State) -> BTreeSet<Folded> {
-    match now.services_changed_since(before.index()) {
-        Some(names) => names.cloned().collect(),
-        // The agent has just received its first state, in which nothing is new.
-        None if before.index() == 0 => BTreeSet::new(),
-        None => before.service_names().chain(now.service_names()).cloned().collect(),
+/// Instances by node and id, as they were and as they are.
+type Pairs<'a> = BTreeMap<(&'a str, &'a str), [Option<InstanceView<'a>>; 2]>;
+
+/// Returns the changed instances of each service that this agent holds.
+fn changed_instances<'a>(before: &'a State, now: &'a State) -> BTreeMap<Folded, Pairs<'a>> {
+    let mut services: BTreeMap<Folded, Pairs<'_>> = BTreeMap::new();
+    // The agent has just received its first state, in which nothing is new.
+    if before.index() == 0 && now.services_changed_since(0).is_none() {
+        return services;
     }
-}
-
-type Pair<'a> = [Option<InstanceView<'a>>; 2];
-
-/// Returns each instance of a service by node and id, as it was and as it is.
-fn pairs<'a>(
-    before: &'a State,
-    now: &'a State,
-    service: &Folded,
-) -> BTreeMap<(&'a str, &'a str), Pair<'a>> {
-    let mut pairs: BTreeMap<_, Pair<'_>> = BTreeMap::new();
-    for (at, state) in [before, now].into_iter().enumerate() {
-        for view in state.instances(service.as_str()) {
-            let key = (view.instance.node.as_str(), &*view.instance.def.id);
-            if let Some(place) = pairs.entry(key).or_default().get_mut(at) {
+    for key in now.instance_views_changed_since(before) {
+        for (at, state) in [before, now].into_iter().enumerate() {
+            let view = state.instance_view(&key);
+            let Some(view) = view.filter(|view| state.has_service(&view.instance.def.name)) else {
+                continue;
+            };
+            let pairs = services.entry(Folded::of(&view.instance.def.name)).or_default();
+            let pair = pairs.entry((view.instance.node.as_str(), &view.instance.def.id));
+            if let Some(place) = pair.or_default().get_mut(at) {
                 *place = Some(view);
             }
         }
     }
-    pairs
+    services
 }
 
 /// Returns `maintenance`, or the health of an instance.

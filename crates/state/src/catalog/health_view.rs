@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use remora_access::table_diff::changed;
 use remora_model::{Endpoint, Folded, Health, Index, Locality, fold, host_of};
 
 use super::{InstanceEntry, NodeEntry, ServiceEntry};
@@ -271,6 +272,21 @@ impl State {
     /// duplicates. Returns `None` if the log of recent changes doesn't reach back that far.
     pub fn services_changed_since(&self, since: Index) -> Option<impl Iterator<Item = &Folded>> {
         self.recent_changes.since(since, self.index)
+    }
+
+    /// Returns the instances whose row, checks or node's checks differ from those in `old`, possibly
+    /// with duplicates. The time depends on the changes, not on the size of the catalog.
+    pub fn instance_views_changed_since<'a>(
+        &'a self,
+        old: &'a State,
+    ) -> impl Iterator<Item = InstanceKey> + 'a {
+        let (was, is) = (&old.catalog, &self.catalog);
+        let checks = |entry: Option<&'a NodeEntry>| entry.map(|entry| &entry.checks);
+        let nodes = changed(&was.nodes, &is.nodes)
+            .filter(move |(name, entry)| checks(was.nodes.get(*name)) != checks(*entry));
+        let on_nodes = nodes.flat_map(|(name, _)| is.instances.on(name)).map(|it| it.row.key());
+        let keys = is.instances.changed_since(&was.instances).chain(on_nodes);
+        keys.map(|(node, id)| InstanceKey { node: node.clone(), id: id.clone() })
     }
 
     fn node_entry(&self, node: &str) -> Option<&NodeEntry> {

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use remora_model::{ClusterTime, Folded, ServiceDef, Source, limits};
 
 use super::TestStore;
-use super::commands::{SERVICES, command};
-use crate::{CatalogOp, Command, NodeDef, SnapshotScope, State};
+use super::commands::{SERVICES, catalog_op, command};
+use crate::{CatalogOp, Command, InstanceKey, NodeDef, SnapshotScope, State};
 
 /// Returns the known services whose index differs between the states.
 fn differing(earlier: &State, later: &State) -> BTreeSet<Folded> {
@@ -23,8 +23,38 @@ fn moved(later: &State, since: u64) -> Option<BTreeSet<Folded>> {
     Some(later.services_changed_since(since)?.cloned().collect())
 }
 
+/// Returns the instances whose row or checks differ between the states, by comparing all of them.
+fn differing_instances(earlier: &State, later: &State) -> BTreeSet<InstanceKey> {
+    let rows = [earlier, later].into_iter().flat_map(|state| state.catalog.instances.iter());
+    let keys = rows.map(|it| InstanceKey { node: it.row.node.clone(), id: it.row.def.id.clone() });
+    keys.filter(|key| {
+        let [old, new] = [earlier, later].map(|state| {
+            state.instance_view(key).map(|view| (view.instance, view.checks, view.node_checks))
+        });
+        old != new
+    })
+    .collect()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
+    #[test]
+    fn changed_instances_are_exact_between_any_two_states(
+        ops in proptest::collection::vec(catalog_op(), 1..60),
+    ) {
+        let mut store = TestStore::founded();
+        let mut states = vec![store.state.catalog_only()];
+        for op in ops {
+            let (_, changes) = store.decide(Default::default(), Command::Catalog(vec![op]));
+            store.state.apply_changes(&changes);
+            for earlier in &states {
+                let changed: BTreeSet<_> = store.state.instance_views_changed_since(earlier).collect();
+                prop_assert_eq!(changed, differing_instances(earlier, &store.state));
+            }
+            states.push(store.state.catalog_only());
+        }
+    }
+
     #[test]
     fn changed_services_are_complete_between_any_two_states(
         commands in proptest::collection::vec(command(), 1..40),
