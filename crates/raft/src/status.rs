@@ -33,6 +33,9 @@ pub struct Status {
     pub role: Role,
     /// The voters. While they change, the old and the new ones.
     pub voters: Vec<NodeId>,
+    /// The voters after the last change that is complete. A change takes two entries, and until
+    /// both are committed, the new voters do not form a quorum without the old ones.
+    pub settled_voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
     /// The last entry of the log, whether committed or not.
     pub last_log: Option<Applied>,
@@ -77,6 +80,8 @@ impl Status {
 
     pub(super) fn of(server: &RaftServerMetrics<Types>, data: &RaftDataMetrics<Types>) -> Status {
         let membership = server.membership_config.membership();
+        // A joint configuration lists the old voters first.
+        let committed = server.committed_membership_config.membership().get_joint_config();
         let position = |id: &Option<LogId>| id.as_ref().map(applied);
         let id = NodeId(server.id);
         let matched = data.replication.iter().flatten();
@@ -87,6 +92,7 @@ impl Status {
             leader: server.current_leader.map(NodeId),
             role: role(server.state),
             voters: node_ids(membership.voter_ids()),
+            settled_voters: node_ids(committed.iter().take(1).flatten().copied()),
             learners: node_ids(membership.non_write_voter_ids()),
             last_log: position(&data.last_log),
             committed: position(&data.cluster_committed).max(position(&data.last_applied)),

@@ -43,7 +43,7 @@ pub struct ClusterStatus {
     pub term: u64,
     /// Index of the last log entry that is known to be committed; 0 if unknown.
     pub committed: u64,
-    /// Servers that vote, as far as this agent knows.
+    /// Servers that vote, as far as this agent knows. A change shows only once it is complete.
     pub voters: Vec<NodeId>,
     /// Index of the log entry that set these voters; 0 if unknown.
     pub membership: u64,

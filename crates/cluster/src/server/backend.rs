@@ -446,7 +446,7 @@ impl Server {
         let leader = status.leader.filter(|_| heard.is_some_and(|ago| ago < LEADERLESS));
         let role = match status.role {
             remora_raft::Role::Leader => RaftRole::Leader,
-            _ if status.voters.contains(&self.me.node) => RaftRole::Voter,
+            _ if status.settled_voters.contains(&self.me.node) => RaftRole::Voter,
             _ => RaftRole::Learner,
         };
         let leader_addr = match leader {
@@ -462,7 +462,7 @@ impl Server {
             leader_addr,
             term: status.term,
             committed: status.committed.map_or(0, |committed| committed.index),
-            voters: status.voters.clone(),
+            voters: status.settled_voters.clone(),
             membership: self.raft.membership(),
             synced: self.is_synced(),
             last_contact: heard.unwrap_or_else(|| self.since.elapsed()),

@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use remora_lifecycle::{Level, StatusBoard};
-use remora_raft::Status;
 
 use crate::backend::{Backend, BackendSlot, Phase};
 use crate::membership::identity_store::IdentityStore;
@@ -34,13 +33,13 @@ impl BootstrapWait {
         loop {
             let now = status.borrow_and_update().clone();
             let needed = self.needed();
-            if self.is_complete(&now, needed) {
+            if self.server.is_synced() && now.settled_voters.len() >= needed {
                 break;
             }
             let text = format!(
                 "the cluster is bootstrapped, and serves once {needed} servers vote: {} do; start those \
                  that are missing",
-                now.voters.len()
+                now.settled_voters.len()
             );
             if Instant::now() >= warn_at && !std::mem::replace(&mut warned, true) {
                 tracing::warn!("{text}");
@@ -67,16 +66,5 @@ impl BootstrapWait {
     fn needed(&self) -> usize {
         let wanted = self.server.replica.snapshot().identity().settings.voters;
         self.identity_store.expects().min(wanted) as usize
-    }
-
-    /// Returns true if enough servers vote, and the change of voters is complete. Such a change
-    /// takes two log entries: after the first one, losing the bootstrapping server would still lose
-    /// the quorum.
-    fn is_complete(&self, status: &Status, needed: usize) -> bool {
-        let raft = &self.server.raft;
-        let entry = raft.membership();
-        let is_committed = status.committed.is_some_and(|committed| committed.index >= entry);
-        let is_final = is_committed && !raft.is_halfway() && raft.membership() == entry;
-        self.server.is_synced() && is_final && status.voters.len() >= needed
     }
 }
