@@ -89,7 +89,7 @@ impl ListenerInfo {
 /// Returns the endpoints as a router without a fallback, and starts to record health changes.
 pub fn router(parts: AdminParts) -> Router {
     let parts = Arc::new(parts);
-    let ready = any(probes::ready).layer(Extension(probes::LeaderSeen::now()));
+    let ready = any(probes::ready).layer(Extension(probes::Started(tokio::time::Instant::now())));
     Router::new()
         .route("/", any(home))
         .route("/livez", any(probes::live))

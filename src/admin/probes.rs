@@ -8,10 +8,9 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use http::header::{ALLOW, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use remora_cluster::{Cluster, Consistency, ReadError};
+use remora_cluster::{Cluster, Consistency, OTHER_CLUSTER, ReadError};
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_state::AlarmKind;
 
@@ -20,8 +19,8 @@ use super::{AdminParts, TEXT, build_response};
 /// How long a probe waits for a leader.
 const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// How long a server without a leader fails `?startup`. A rolling update waits that long for an
-/// election, and must not go on to the next server meanwhile.
+/// How long a server that is not being updated fails `?startup` for lack of other servers. After
+/// that, its clients need it for lookups.
 const STARTUP_LEADER_WAIT: Duration = Duration::from_secs(20);
 
 /// etcd's text for this error.
@@ -29,6 +28,9 @@ const NO_LEADER: &str = "etcdserver: request timed out";
 
 /// The only check that needs a leader.
 const LINEARIZABLE: &str = "linearizable_read";
+
+/// The check of `?startup` that lets a rolling update go on to the next server.
+const FAILURE_TOLERANCE: &str = "failure_tolerance";
 
 /// The status entries of an agent that is refused its name, and of its registrations.
 const NAME: &str = "cluster/name";
@@ -41,26 +43,9 @@ const JOIN: &str = "cluster";
 /// The name of a check, and its error if it failed.
 type Check = (&'static str, Option<String>);
 
-/// When a probe last found a leader; before that, when the agent began to serve. The status'
-/// `last_contact` does not tell: it also counts the candidates of a minority.
-#[derive(Clone)]
-pub struct LeaderSeen(Arc<Mutex<Instant>>);
-
-impl LeaderSeen {
-    pub fn now() -> LeaderSeen {
-        LeaderSeen(Arc::new(Mutex::new(Instant::now())))
-    }
-
-    /// Returns how long there has been no leader; none while there is one.
-    fn absence(&self, has_leader: bool) -> Option<Duration> {
-        let mut seen = self.0.lock();
-        if has_leader {
-            *seen = Instant::now();
-            return None;
-        }
-        Some(seen.elapsed())
-    }
-}
+/// When the agent began to serve.
+#[derive(Clone, Copy)]
+pub struct Started(pub Instant);
 
 /// How a probe treats the checks that need a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,13 +58,13 @@ enum LeaderNeed {
     Waived,
 }
 
-/// Decides for `?startup`, which a kubelet repeats each second. `absence`: how long there has been
-/// no leader.
-fn startup_need(is_server: bool, absence: Option<Duration>) -> LeaderNeed {
-    match absence {
-        None => LeaderNeed::Required,
-        Some(absence) if is_server && absence >= STARTUP_LEADER_WAIT => LeaderNeed::Waived,
-        Some(_) => LeaderNeed::Missing,
+/// Decides for `?startup`, which a kubelet repeats each second. `may_waive`: this is a server that
+/// has waited for the others, and no rolling update waits for it.
+fn startup_need(has_leader: bool, may_waive: bool) -> LeaderNeed {
+    match (has_leader, may_waive) {
+        (true, _) => LeaderNeed::Required,
+        (false, true) => LeaderNeed::Waived,
+        (false, false) => LeaderNeed::Missing,
     }
 }
 
@@ -100,17 +85,22 @@ pub async fn live(
 
 pub async fn ready(
     State(parts): State<Arc<AdminParts>>,
-    Extension(leader_seen): Extension<LeaderSeen>,
+    Extension(Started(started)): Extension<Started>,
     only: Option<Path<String>>,
     request: Request<Body>,
 ) -> Response<Body> {
     let status = parts.cluster.cluster_status();
     let is_server = status.raft.is_some();
-    let absence = leader_seen.absence(status.leader.is_some());
+    let is_startup = parameters(&request).any(|(name, _)| name == "startup");
+    let may_waive =
+        is_server && !parts.cluster.may_be_updating() && started.elapsed() >= STARTUP_LEADER_WAIT;
+    let is_replaced = problem(&parts.context, OTHER_CLUSTER).is_some();
     let need = if is_excluded(&request, LINEARIZABLE) {
         LeaderNeed::Waived
-    } else if parameters(&request).any(|(name, _)| name == "startup") {
-        startup_need(is_server, absence)
+    } else if is_replaced {
+        LeaderNeed::Missing
+    } else if is_startup {
+        startup_need(status.leader.is_some(), may_waive)
     } else {
         LeaderNeed::Required
     };
@@ -120,7 +110,9 @@ pub async fn ready(
         let is_open = parts.context.readiness_gates.is_open(gate);
         match gate {
             // Its data may be arbitrarily old.
-            Gate::Synced if is_open => problem(&parts.context, REMOVED),
+            Gate::Synced if is_open => {
+                problem(&parts.context, REMOVED).or_else(|| problem(&parts.context, OTHER_CLUSTER))
+            }
             // Gates do not close again, but an agent can lose its name after its start.
             Gate::Registered if is_open => problem(&parts.context, NAME),
             Gate::Registered if may_be_unregistered => refusal(&parts.context),
@@ -140,6 +132,9 @@ pub async fn ready(
         LeaderNeed::Required | LeaderNeed::Waived => None,
     };
     checks.push((LINEARIZABLE, failure));
+    if is_startup && is_server && !may_waive {
+        checks.push((FAILURE_TOLERANCE, parts.cluster.update_obstacle().await));
+    }
     // etcd's learners serve no reads and are not ready. A standby serves everything, so it is
     // ready.
     checks.push(("non_learner", None));
@@ -158,6 +153,9 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
         return why;
     }
     if gate == Gate::Synced {
+        if let Some(why) = problem(context, OTHER_CLUSTER) {
+            return why;
+        }
         let mut entries = context.status_board.entries().into_iter();
         let join = entries.find(|(subject, entry)| subject == JOIN && entry.level != Level::Ok);
         if let Some((_, entry)) = join {
@@ -276,22 +274,4 @@ fn nosniff(mut response: Response<Body>) -> Response<Body> {
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, nosniff);
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn only_a_server_starts_without_a_leader_and_only_after_the_wait() {
-        let seen = LeaderSeen::now();
-        let need = |is_server, has_leader| startup_need(is_server, seen.absence(has_leader));
-        tokio::time::advance(STARTUP_LEADER_WAIT - Duration::from_secs(1)).await;
-        assert_eq!(need(true, false), LeaderNeed::Missing);
-        tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(need(true, false), LeaderNeed::Waived);
-        assert_eq!(need(false, false), LeaderNeed::Missing);
-        assert_eq!(need(true, true), LeaderNeed::Required);
-        assert_eq!(need(true, false), LeaderNeed::Missing, "the wait begins again");
-    }
 }

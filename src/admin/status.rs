@@ -1,6 +1,6 @@
 //! `/status`: one JSON page about this agent, its readiness, and the cluster's members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use remora_access::{RequiredPermission, Resource, Visibility};
-use remora_cluster::{ClusterStatus, Credential, RaftRole};
+use remora_cluster::{ClusterStatus, Credential, Liveness, RaftRole, ServerFault};
 use remora_lifecycle::{Gate, Level};
 use remora_model::{NodeId, Role};
 
@@ -77,6 +77,8 @@ struct Cluster {
     leader_address: Option<SocketAddr>,
     term: u64,
     voters: Vec<u64>,
+    /// Number of unreachable agents whose nodes the leader does not fail yet.
+    paused_expiries: u64,
     index: u64,
     revision: i64,
     applied: u64,
@@ -116,6 +118,8 @@ struct Member<'a> {
     alive: bool,
     /// True if the member is an edge or relay that has stopped cleanly, which is not a problem.
     left: bool,
+    /// Why a server that responds does not count toward the failure tolerance.
+    fault: Option<ServerFault>,
 }
 
 #[derive(Serialize)]
@@ -144,7 +148,7 @@ pub(super) async fn write_page<T>(
     write: impl FnOnce(&Page<'_>) -> T,
 ) -> T {
     let caller = parts.caller(credential).await;
-    let silent = parts.cluster.silent().await;
+    let liveness = parts.cluster.liveness().await;
     let state = parts.cluster.snapshot();
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
     let read = RequiredPermission::Rule(
@@ -157,7 +161,7 @@ pub(super) async fn write_page<T>(
     let cluster_status = parts.cluster.cluster_status();
     write(&Page {
         agent: agent(parts, &cluster_status),
-        cluster: cluster(&state, &cluster_status),
+        cluster: cluster(&state, &cluster_status, &liveness),
         held: held(&state, cluster_status.id),
         readiness_gates: Gate::ALL
             .iter()
@@ -166,7 +170,7 @@ pub(super) async fn write_page<T>(
         listeners: may_read_agent.then(|| listeners(parts, &cluster_status)),
         upstreams: may_read_agent.then(|| parts.frontends.upstreams()),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
-        members: members.map(|member| describe(&state, &cluster_status, &silent, member)).collect(),
+        members: members.map(|member| describe(&state, &cluster_status, &liveness, member)).collect(),
         status_board: may_read_agent.then(|| status_board(parts)),
     })
 }
@@ -198,7 +202,7 @@ fn date(at: SystemTime) -> String {
     humantime::format_rfc3339_seconds(at).to_string()
 }
 
-fn cluster(state: &remora_state::State, cluster_status: &ClusterStatus) -> Cluster {
+fn cluster(state: &remora_state::State, cluster_status: &ClusterStatus, liveness: &Liveness) -> Cluster {
     Cluster {
         cluster_id: format!("{:032x}", state.identity().cluster),
         history_id: format!("{:016x}", state.identity().lineage),
@@ -206,6 +210,7 @@ fn cluster(state: &remora_state::State, cluster_status: &ClusterStatus) -> Clust
         leader_address: cluster_status.leader_addr,
         term: cluster_status.term,
         voters: cluster_status.voters.iter().map(|id| id.0).collect(),
+        paused_expiries: liveness.health.paused_expiries,
         index: state.index(),
         revision: state.revision(),
         applied: state.applied().index,
@@ -229,7 +234,7 @@ fn held(state: &remora_state::State, id: NodeId) -> HeldData {
 fn describe<'a>(
     state: &remora_state::State,
     cluster_status: &ClusterStatus,
-    silent: &BTreeSet<NodeId>,
+    liveness: &Liveness,
     member: &'a remora_model::Member,
 ) -> Member<'a> {
     Member {
@@ -241,8 +246,9 @@ fn describe<'a>(
         host: member.peer_addr.ip(),
         port: cluster_port(member),
         version: &member.version,
-        alive: !silent.contains(&member.id),
+        alive: !liveness.unreachable.contains(&member.id),
         left: state.has_left(member),
+        fault: liveness.health.faults.get(&member.id).copied(),
     }
 }
 

@@ -147,10 +147,6 @@ fn set(common: &CommonArgs, settings: &SettingsArgs) -> Result {
 
 fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
     let api = common.api.open()?;
-    // If the list cannot be read, the transfer itself reports the cause.
-    if let (Some(server), Ok(list)) = (server, api.get("/admin/servers")?.json::<ServerList>()) {
-        check_reachable(&list.servers, server)?;
-    }
     let body = serde_json::to_vec(&json!({ "id": server }))?;
     let response: Value = api.post("/admin/servers/transfer-leader", body)?.success()?.json()?;
     if common.output.json {
@@ -164,18 +160,6 @@ fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
     match list.into_iter().flat_map(|list| list.servers).find(|server| server.id == id) {
         Some(server) => output::print(&format!("leader: {} (id {id})", server.name)),
         None => output::print(&format!("leader: server {id}")),
-    }
-}
-
-/// Fails if the server with this name or ID is known to be down: a transfer would only time out.
-fn check_reachable(servers: &[Server], target: &str) -> Result {
-    let named = servers.iter().find(|server| server.name == target);
-    match named.or_else(|| servers.iter().find(|server| server.id.to_string() == target)) {
-        Some(Server { name, alive: Some(false), .. }) => Err(anyhow!(
-            "server {name:?} is unreachable, so it cannot lead: start it, or choose another"
-        )
-        .into()),
-        _ => Ok(()),
     }
 }
 

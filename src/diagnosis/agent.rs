@@ -3,6 +3,8 @@
 
 use std::time::SystemTime;
 
+use remora_cluster::OTHER_CLUSTER;
+
 use super::cluster::{NAME_CONFLICT, Outage};
 use super::facts::BoardEntry;
 use super::{AgentStatus, Kind, Level, Problem, upstreams};
@@ -28,7 +30,7 @@ pub(super) fn find(
     for entry in status.board_problems() {
         let subject = entry.subject.as_str();
         let is_reported = match subject {
-            NAME_CONFLICT | "cluster/leader" => outage.is_some(),
+            NAME_CONFLICT | OTHER_CLUSTER | "cluster/leader" => outage.is_some(),
             "cluster/members" => outage.is_some() || has_unreachable_nodes,
             _ => subject.starts_with(upstreams::SUBJECT_PREFIX),
         };

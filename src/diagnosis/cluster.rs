@@ -1,5 +1,7 @@
 //! Problems of the cluster as a whole: why writes fail, or soon will.
 
+use remora_cluster::OTHER_CLUSTER;
+
 use crate::shell;
 use crate::units::{count, human_bytes};
 
@@ -15,6 +17,8 @@ pub(super) const NAME_CONFLICT: &str = "cluster/name";
 pub struct Quorum {
     pub voters: usize,
     pub alive: usize,
+    /// Those that are alive, and store entries.
+    pub working: usize,
 }
 
 impl Quorum {
@@ -23,12 +27,13 @@ impl Quorum {
         let voters: Vec<_> =
             status.voters.iter().map(|id| status.member(*id)).collect::<Option<_>>()?;
         let alive = voters.iter().filter(|voter| voter.alive).count();
-        (!voters.is_empty()).then_some(Quorum { voters: voters.len(), alive })
+        let working = voters.iter().filter(|voter| voter.alive && voter.fault.is_none()).count();
+        (!voters.is_empty()).then_some(Quorum { voters: voters.len(), alive, working })
     }
 
     /// Returns how many more voters may fail before writes do. None: the quorum is lost.
     pub fn failure_tolerance(self) -> Option<usize> {
-        self.alive.checked_sub(self.voters / 2 + 1)
+        self.working.checked_sub(self.voters / 2 + 1)
     }
 }
 
@@ -55,12 +60,16 @@ pub(super) fn is_isolated(status: &AgentStatus) -> bool {
 }
 
 fn lost_quorum(status: &AgentStatus) -> Option<Quorum> {
-    Quorum::of(status).filter(|quorum| quorum.failure_tolerance().is_none())
+    Quorum::of(status).filter(|quorum| quorum.alive * 2 <= quorum.voters)
 }
 
 pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
     if let Some(entry) = status.board_problems().find(|entry| entry.subject == NAME_CONFLICT) {
         let headline = "This agent's node name is in use".to_owned();
+        return Some(Outage::new(headline, &entry.text, String::new()));
+    }
+    if let Some(entry) = status.board_problems().find(|entry| entry.subject == OTHER_CLUSTER) {
+        let headline = "This agent's servers were replaced by a different cluster".to_owned();
         return Some(Outage::new(headline, &entry.text, String::new()));
     }
     if status.id == 0 {
@@ -74,7 +83,7 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
         let advice = "Check the network, and the status on a server.".to_owned();
         return Some(Outage::new(headline, summary, advice));
     }
-    if let Some(Quorum { voters, alive }) = lost_quorum(status) {
+    if let Some(Quorum { voters, alive, .. }) = lost_quorum(status) {
         let headline = format!("No quorum: {alive} of {} alive", count(voters, "server"));
         let voters = status.voters.iter().filter_map(|id| status.member(*id));
         let dead: Vec<&str> =
@@ -88,6 +97,21 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
     status.leader.is_none().then(|| {
         let advice = "If no election succeeds soon, the servers' logs have the reason.".to_owned();
         Outage::new("No leader".to_owned(), "no leader, so writes fail", advice)
+    })
+}
+
+pub(super) fn paused_expiry(status: &AgentStatus) -> Option<Problem> {
+    let agents = usize::try_from(status.paused_expiries).ok().filter(|agents| *agents > 0)?;
+    let summary = format!(
+        "expiry of nodes is paused for {} without a heartbeat: most agents became unreachable \
+         together, or the servers have moved",
+        count(agents, "agent")
+    );
+    Some(Problem {
+        advice: "Check the network between agents and servers. Their instances stay in lookups for \
+                 up to `cluster.max_expiry_pause`."
+            .to_owned(),
+        ..Problem::new(Level::Warning, Kind::Cluster, "cluster", summary)
     })
 }
 

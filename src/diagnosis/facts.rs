@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 
+use remora_cluster::ServerFault;
 use remora_model::Health;
 
 /// The page `/status`. Every field has a default, because the agent may be of another release.
@@ -26,6 +27,8 @@ pub struct AgentStatus {
     pub certificate_ends: Option<String>,
     pub leader: Option<u64>,
     pub voters: Vec<u64>,
+    /// Number of unreachable agents whose nodes the leader does not fail yet.
+    pub paused_expiries: u64,
     pub keys: usize,
     /// Bytes.
     pub size: u64,
@@ -63,6 +66,8 @@ pub struct Member {
     pub alive: bool,
     /// True if it has stopped cleanly, which is not a problem.
     pub left: bool,
+    /// Why a server that responds does not count toward the failure tolerance.
+    pub fault: Option<ServerFault>,
 }
 
 #[derive(Debug, Default, Deserialize)]

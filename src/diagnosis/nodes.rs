@@ -35,6 +35,14 @@ pub(super) fn find(status: &AgentStatus, catalog: &Catalog) -> Nodes {
         problem.since = catalog.node_changes.get(&problem.name).cloned();
     }
     if !cluster::is_isolated(status) {
+        for member in status.members.iter().filter(|member| member.alive) {
+            let Some(fault) = member.fault else { continue };
+            let problem = member_problem(status, member, &format!("is impaired: {fault}"));
+            let key = member.name.to_lowercase();
+            // A failed node explains why its instances fail.
+            let state = nodes.get(&key).map_or(NodeState::Degraded, |node| node.state);
+            nodes.insert(key, Node { state, problem });
+        }
         for member in status.members.iter().filter(|member| !member.alive && !member.left) {
             let key = member.name.to_lowercase();
             let mut problem = unreachable_member(status, member);
@@ -57,7 +65,8 @@ fn failing_node(name: &str, failure: &Failure) -> Node {
     Node { state, problem }
 }
 
-fn unreachable_member(status: &AgentStatus, member: &Member) -> Problem {
+/// Returns the problem of a member, with its consequence for the quorum.
+fn member_problem(status: &AgentStatus, member: &Member, condition: &str) -> Problem {
     let quorum = Quorum::of(status).filter(|_| status.voters.contains(&member.id));
     let tolerance = quorum.map(Quorum::failure_tolerance);
     let consequence = match tolerance {
@@ -65,9 +74,13 @@ fn unreachable_member(status: &AgentStatus, member: &Member) -> Problem {
         Some(Some(spare)) => format!("; if {} more servers fail, writes fail", spare + 1),
         Some(None) | None => String::new(),
     };
-    let summary = format!("{} is unreachable{consequence}", member.role);
+    let summary = format!("{} {condition}{consequence}", member.role);
     let level = if tolerance == Some(None) { Level::Critical } else { Level::Warning };
-    let problem = Problem::new(level, Kind::Node, &member.name, summary);
+    Problem::new(level, Kind::Node, &member.name, summary)
+}
+
+fn unreachable_member(status: &AgentStatus, member: &Member) -> Problem {
+    let problem = member_problem(status, member, "is unreachable");
     // A removal is a write.
     if cluster::outage(status).is_some() {
         return problem;

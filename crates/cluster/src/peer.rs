@@ -8,6 +8,7 @@ pub mod config;
 pub mod configured_access;
 pub mod error;
 pub mod export;
+pub mod in_flight;
 pub mod messages;
 pub mod own_tokens;
 pub mod raft_transport;

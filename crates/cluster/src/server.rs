@@ -5,6 +5,7 @@ pub mod backend;
 pub mod closing;
 pub mod followed_keys;
 pub mod force_recovery;
+pub mod health;
 pub mod history;
 pub mod join_limit;
 pub mod join_server;
@@ -15,6 +16,8 @@ pub mod liveness;
 pub mod login;
 pub mod propagation;
 pub mod removed;
+pub mod rolling_update;
+pub mod shutdown;
 pub mod tasks;
 pub mod token_comparison;
 

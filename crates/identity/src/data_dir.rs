@@ -27,6 +27,8 @@ const RESET: &str = "acl-reset";
 /// The services that apps registered by API.
 const REGISTRATIONS: &str = "registrations";
 const ADDED_REGISTRATIONS: &str = "registrations.added";
+/// An empty file that a server leaves at a clean stop.
+const RESTART_MARK: &str = "restarting";
 
 const IDENTITY_VERSION: u32 = 1;
 const CHAIN_VERSION: u8 = 1;
@@ -293,6 +295,14 @@ impl DataDir {
             Some(bytes) => self.write(ADDED_REGISTRATIONS, bytes),
             None => self.forget(&[ADDED_REGISTRATIONS]),
         }
+    }
+
+    pub fn has_restart_mark(&self) -> bool {
+        self.disk.mode(&self.dir.join(RESTART_MARK)).is_ok()
+    }
+
+    pub fn store_restart_mark(&self, is_set: bool) -> Result<(), IdentityError> {
+        if is_set { self.write(RESTART_MARK, &[]) } else { self.forget(&[RESTART_MARK]) }
     }
 
     /// Removes key, chain and authority, because the server has lost its log and must join again.

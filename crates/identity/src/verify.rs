@@ -97,6 +97,13 @@ pub fn verify_for_renewal(
     }
 }
 
+/// Returns the holder that a certificate states. Nothing is verified, so the result may only
+/// explain a rejection.
+pub fn stated_holder(leaf: &[u8]) -> Option<Holder> {
+    let der = CertificateDer::from(leaf);
+    EndEntityCert::try_from(&der).ok()?.valid_uri_names().find_map(Holder::parse)
+}
+
 /// Verifies everything but the dates.
 fn verify(
     leaf: &[u8],

@@ -489,6 +489,16 @@ impl RaftHandle {
         self.inner.service.pressure().is_short()
     }
 
+    /// Returns how long the disk has not completed a write of the log, if it counts as hung.
+    pub fn disk_hung_for(&self) -> Option<Duration> {
+        self.inner.service.pressure().hung_for()
+    }
+
+    /// Returns the index of the last entry that is on this server's disk.
+    pub fn last_durable(&self) -> u64 {
+        self.inner.log.next_durable().saturating_sub(1)
+    }
+
     /// Returns the index of the oldest entry in the log.
     pub fn first_entry(&self) -> u64 {
         self.inner.log.first()

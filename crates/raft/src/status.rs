@@ -64,11 +64,6 @@ impl Status {
         }
     }
 
-    /// Returns the other voter that has most of the log, if this server leads.
-    pub fn transferee(&self) -> Option<NodeId> {
-        self.transfer_candidates().into_iter().next()
-    }
-
     /// Returns the other voters that answer this leader, those with most of the log first.
     pub fn transfer_candidates(&self) -> Vec<NodeId> {
         let others = self.matched.iter().filter(|(id, _)| self.voters.contains(id));

@@ -362,7 +362,9 @@ fn timings(section: &ClusterSection) -> Result<remora_cluster::RaftTimings, Conf
         );
         return Err(ConfigError::setting("cluster.retire_after", message));
     }
-    Ok(remora_cluster::RaftTimings { replace_after, retire_after, ..default })
+    let max_expiry_pause =
+        section.max_expiry_pause.map_or(default.max_expiry_pause, |period| period.0);
+    Ok(remora_cluster::RaftTimings { replace_after, retire_after, max_expiry_pause, ..default })
 }
 
 /// Returns the lifetimes of certificates. The grace period for a renewal is as long as the TTL.

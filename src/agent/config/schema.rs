@@ -160,6 +160,7 @@ pub struct ClusterSection {
     pub expect: Option<u32>,
     pub replace_after: Option<Period>,
     pub retire_after: Option<Period>,
+    pub max_expiry_pause: Option<Period>,
     pub token_file: Option<PathBuf>,
     pub voters: Option<u32>,
     pub standbys: Option<u32>,

@@ -29,7 +29,7 @@ export const makeLeader = (server) =>
 /** Returns how many voters remain without a server, and how many failures they then tolerate. */
 function remainingVoters(id) {
   const others = status.voters.filter((voter) => voter !== id);
-  const alive = status.members.filter((member) => member.alive && others.includes(member.id)).length;
+  const alive = status.members.filter((member) => member.alive && !member.fault && others.includes(member.id)).length;
   return { voters: others.length, tolerance: alive - Math.floor(others.length / 2) - 1 };
 }
 

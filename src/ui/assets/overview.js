@@ -25,7 +25,7 @@ const figure = (value, remark) => [value, " ", h("small", null, remark)];
 /** Returns a level and a sentence for what the next failure of a server would do. */
 function tolerance(alive, voters) {
   const spare = alive - Math.floor(voters / 2) - 1;
-  if (spare < 0) return ["critical", `Writes fail until ${Math.floor(voters / 2) + 1} servers are alive`];
+  if (spare < 0) return ["critical", `Writes fail until ${Math.floor(voters / 2) + 1} servers are alive and store entries`];
   if (!status.leader) return ["critical", "No leader: writes fail"];
   if (voters === 1) return ["neutral", "If this one server fails, writes fail"];
   if (spare === 0) return ["warning", "If one more server fails, writes fail"];
@@ -45,7 +45,7 @@ function quorumTile() {
     return { ...tile, value, detail: hiddenBy("node") };
   }
   const alive = known.filter((member) => member.alive).length;
-  const [level, sentence] = tolerance(alive, voters.length);
+  const [level, sentence] = tolerance(known.filter((member) => member.alive && !member.fault).length, voters.length);
   const leaderName = known.find(({ id }) => id === leader)?.name;
   return {
     ...tile,

@@ -177,9 +177,9 @@ impl RequestAuthorizer {
         let redacted = async move {
             let answer = answer.await?;
             match messages::decode(&answer)? {
-                PeerResponse::Hello(mut me) => {
+                PeerResponse::Hello(mut me, _) => {
                     me.others.clear();
-                    Ok(messages::encode(&PeerResponse::Hello(me)))
+                    Ok(messages::encode(&PeerResponse::Hello(me, None)))
                 }
                 _ => Ok(answer),
             }

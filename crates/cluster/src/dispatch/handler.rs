@@ -21,6 +21,7 @@ use crate::backend::{Backend, BackendSlot, Phase};
 use crate::edge::relay::Relay;
 use crate::membership::credentials::AgentCredentials;
 use crate::peer::export::ScanLimiter;
+use crate::peer::in_flight::WritesInFlight;
 use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
 use crate::replication::downstream::{UpstreamState, replication_service};
@@ -31,6 +32,7 @@ pub struct PeerService {
     pub backend_slot: Arc<BackendSlot>,
     /// Shared with this agent's own clients.
     pub scans: ScanLimiter,
+    pub writes: WritesInFlight,
     /// The answer to `Hello` until this agent has joined.
     peer_info: Mutex<PeerInfo>,
     /// Serves the requests of clients that edges pass on. The APIs are built on the cluster's
@@ -60,6 +62,7 @@ impl PeerService {
         PeerService {
             backend_slot,
             scans: ScanLimiter::default(),
+            writes: WritesInFlight::default(),
             peer_info: Mutex::new(peer_info),
             client_service: OnceLock::new(),
         }
@@ -135,12 +138,20 @@ impl PeerService {
 
     /// Answers a request that has been authorized.
     pub fn answer(&self, request: PeerRequest) -> Answer {
+        let is_write = matches!(request, PeerRequest::Propose { .. } | PeerRequest::JwtLogin(_));
+        let write = is_write.then(|| self.writes.begin()).flatten();
         match (self.member_role(), request) {
-            (Some(member_role), request) => {
-                async move { Ok(messages::encode(&member_role.answer(request).await)) }.boxed()
+            _ if is_write && write.is_none() => {
+                ready(Err(NotHandled("the agent is stopping".to_owned()))).boxed()
             }
+            (Some(member_role), request) => async move {
+                let response = member_role.answer(request).await;
+                drop(write);
+                Ok(messages::encode(&response))
+            }
+            .boxed(),
             (None, PeerRequest::Hello(_)) => {
-                ready(Ok(messages::encode(&PeerResponse::Hello(self.peer_info())))).boxed()
+                ready(Ok(messages::encode(&PeerResponse::Hello(self.peer_info(), None)))).boxed()
             }
             (None, _) => ready(Err(not_joined())).boxed(),
         }

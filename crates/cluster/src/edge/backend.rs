@@ -1,6 +1,5 @@
 //! The backend of an agent without a log: sends every request to its upstream.
 
-use std::collections::BTreeSet;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -32,6 +31,7 @@ use crate::membership::token_cache::TokenCache;
 use crate::peer::authorization::is_own;
 use crate::peer::calls::{self, Call};
 use crate::peer::error::ProposeError;
+use crate::peer::messages::health::Liveness;
 use crate::peer::messages::join::nonce_hash;
 use crate::peer::messages::{Forwarding, Heartbeat, ReadIndex, ReadIndexUnavailable};
 use crate::peer::read_batch::ReadBatcher;
@@ -188,20 +188,18 @@ impl Edge {
     /// Returns the members that do not answer, as the upstream sees it. If the upstream does not
     /// say, the replicated state decides. If this agent is cut off, servers and relays count as
     /// silent too.
-    pub async fn silent(&self) -> BTreeSet<NodeId> {
-        let mut silent =
-            match self.call_upstream(&calls::list_unreachable(), LIST_SILENT_TIMEOUT).await {
-                Some(silent) => silent,
-                None => {
-                    let (state, cut_off) = (self.replica.snapshot(), self.is_cut_off());
-                    let is_silent = |member: &&Arc<Member>| {
-                        !state.is_alive(member) || cut_off && member.role != Role::Edge
-                    };
-                    state.members().filter(is_silent).map(|member| member.id).collect()
-                }
+    pub async fn liveness(&self) -> Liveness {
+        let reported = self.call_upstream(&calls::list_unreachable(), LIST_SILENT_TIMEOUT).await;
+        let mut liveness = reported.unwrap_or_else(|| {
+            let (state, cut_off) = (self.replica.snapshot(), self.is_cut_off());
+            let is_silent = |member: &&Arc<Member>| {
+                !state.is_alive(member) || cut_off && member.role != Role::Edge
             };
-        silent.remove(&self.id());
-        silent
+            let unreachable = state.members().filter(is_silent).map(|member| member.id).collect();
+            Liveness { unreachable, ..Liveness::default() }
+        });
+        liveness.unreachable.remove(&self.id());
+        liveness
     }
 
     /// Asks a server whether all servers and relays have sent the entry at `index`.
@@ -221,7 +219,7 @@ impl Edge {
     }
 
     /// Returns once the agent at `addr` is no longer the upstream.
-    async fn upstream_changed(&self, addr: SocketAddr) {
+    pub async fn upstream_changed(&self, addr: SocketAddr) {
         let elsewhere =
             |now: &Option<Upstream>| now.as_ref().is_none_or(|u| u.lost || u.addr != addr);
         let _ = self.upstream.clone().wait_for(elsewhere).await;
@@ -249,7 +247,7 @@ impl Edge {
     }
 
     /// Returns the address of the current upstream.
-    fn upstream_addr(&self) -> Option<SocketAddr> {
+    pub fn upstream_addr(&self) -> Option<SocketAddr> {
         self.upstream.borrow().as_ref().filter(|upstream| !upstream.lost).map(|u| u.addr)
     }
 
@@ -401,11 +399,17 @@ impl LeaderClient for Edge {
         let before = losses(&self.upstream.borrow());
         let mut upstream = self.upstream.clone();
         let lost = async {
-            let _ = upstream.wait_for(|now| losses(now) != before).await;
+            if upstream.wait_for(|now| losses(now) != before).await.is_err() {
+                // This agent stops, and finishes the writes that it forwards.
+                pending::<()>().await;
+            }
             sleep(DEPOSED_LEADER_GRACE).await;
         };
         tokio::select! {
-            answer = answer => answer.unwrap_or_else(ProposeAttempt::from),
+            answer = answer => answer.unwrap_or_else(|error| {
+                self.avoid_server(addr);
+                ProposeAttempt::from(error)
+            }),
             () = lost => ProposeAttempt::Failed(ProposeError::Unknown(format!(
                 "the replication source was lost before {addr} responded"
             ))),

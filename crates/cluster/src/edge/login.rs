@@ -9,10 +9,11 @@ use zeroize::Zeroizing;
 use remora_access::Caller;
 use remora_lifecycle::Backoff;
 use remora_model::{AclId, limits};
+use remora_net::rpc::CallError;
 
 use super::Edge;
 use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};
-use crate::peer::calls::{self, Call};
+use crate::peer::calls::{self, Call, RequestError};
 use crate::peer::error::ReadError;
 use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret};
 
@@ -72,14 +73,23 @@ impl Edge {
         self.ask_with_retry(&call).await.flatten().map(|secret| secret.0)
     }
 
-    /// Sends a request that contains a secret, without retries. An agent with policies sends the
+    /// Sends a request that contains a secret, at most once. An agent with policies sends the
     /// request to a server, so that no relay can read it.
     pub async fn ask_upstream<T>(&self, call: &Call<T>) -> Option<T> {
-        if self.has_policies() {
-            self.ask_server(call, limits::LEADER_TIMEOUT).await
-        } else {
-            self.call_upstream(call, limits::LEADER_TIMEOUT).await
+        let deadline = Instant::now() + limits::LEADER_TIMEOUT;
+        let mut pauses = Backoff::new(BACKOFF.0, BACKOFF.1);
+        while Instant::now() < deadline {
+            if let Some(addr) =
+                if self.has_policies() { self.server_addr() } else { self.upstream_addr() }
+            {
+                match call.send_traced(&self.pool, addr, limits::LEADER_TIMEOUT).await {
+                    Err(RequestError::Call(CallError::NotSent(_))) => self.avoid_server(addr),
+                    response => return response.ok(),
+                }
+            }
+            sleep(pauses.next_delay()).await;
         }
+        None
     }
 
     /// Like `ask_upstream`, but retries with backoff until a timeout. The request must be safe to
@@ -88,7 +98,12 @@ impl Edge {
         let deadline = Instant::now() + limits::LEADER_TIMEOUT;
         let mut pauses = Backoff::new(BACKOFF.0, BACKOFF.1);
         loop {
-            if let Some(response) = timeout_at(deadline, self.ask_upstream(call)).await.ok()? {
+            let response = if self.has_policies() {
+                timeout_at(deadline, self.ask_server(call, limits::LEADER_TIMEOUT)).await
+            } else {
+                timeout_at(deadline, self.call_upstream(call, limits::LEADER_TIMEOUT)).await
+            };
+            if let Some(response) = response.ok()? {
                 return Some(response);
             }
             if Instant::now() >= deadline {

@@ -12,20 +12,19 @@ use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Backoff, Gate, Level, TaskContext, rng};
 use remora_model::{Member, Role};
-use remora_net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
+use remora_net::rpc::{ConnectionPool, PeerRejected, RpcChannel, StreamReceiver};
 use remora_replica::Writer;
 
 use super::Edge;
 use super::followed_keys::{KeyFollower, KeyUpdate};
 use super::local_node::LocalNode;
+use crate::peer::status::{LEADERLESS, OTHER_CLUSTER};
 use crate::replication::apply_stream::{StreamApplier, StreamError};
 use crate::replication::checksum::{ChecksumComparison, compute_checksums};
 use crate::replication::messages::UpstreamStatus;
 use crate::replication::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
 
-/// An upstream that has lost the leader for this long is replaced if there are others.
-const LEADERLESS: Duration = Duration::from_secs(3);
-/// Minimum time between two such replacements.
+/// Minimum time between two replacements of an upstream that has lost the leader.
 const MIN_SWITCH_INTERVAL: Duration = Duration::from_secs(15);
 /// Maximum delay after an upstream has failed, so that its receivers do not all reconnect at once.
 const JITTER: Duration = Duration::from_millis(150);
@@ -82,6 +81,8 @@ pub struct ReplicationReceiver {
     upstream: watch::Sender<Option<Upstream>>,
     /// Addresses that have failed since the last success.
     failed: BTreeSet<SocketAddr>,
+    /// Those of them at which a member of another cluster answers.
+    foreign: BTreeSet<SocketAddr>,
     /// Last log index that the current upstream had applied when the stream began.
     begun_at: Option<u64>,
     last_switch: Option<Instant>,
@@ -111,6 +112,7 @@ impl ReplicationReceiver {
             applier,
             upstream: watch::Sender::new(None),
             failed: BTreeSet::new(),
+            foreign: BTreeSet::new(),
             begun_at: None,
             last_switch: None,
             losses: 0,
@@ -130,13 +132,15 @@ impl ReplicationReceiver {
         let shutdown = self.context.shutdown.clone();
         let summing = compute_checksums(self.applier.replica(), self.applier.comparison().own());
         let (arrivals, arrived) = mpsc::channel(1);
+        let requests = edge.pool.clone();
         let key_follower = KeyFollower { replica: self.applier.replica(), edge, arrived: arrivals };
-        let all = async { tokio::join!(self.replicate(arrived), summing, key_follower.run()) };
+        let all = async { tokio::join!(self.replicate(arrived, &requests), summing, key_follower.run()) };
         shutdown.or(all).await;
     }
 
     /// Replicates from one upstream after the other. `keys` arrive apart from the streams.
-    async fn replicate(&mut self, mut keys: mpsc::Receiver<KeyUpdate>) {
+    /// `requests` is the pool of this agent's other calls.
+    async fn replicate(&mut self, mut keys: mpsc::Receiver<KeyUpdate>, requests: &ConnectionPool) {
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         loop {
             let mut candidates = self.member_candidates();
@@ -149,6 +153,10 @@ impl ReplicationReceiver {
                 None => format!("none of {} can be reached", self.join.join(", ")),
             };
             tracing::debug!(upstream = ?next, why, "replication connection closed");
+            if self.upstream.borrow().as_ref().is_some_and(|last| !last.lost && last.is_relay()) {
+                // A stopping relay cuts the connections to servers that lead through it.
+                requests.reconnect();
+            }
             if !std::mem::take(&mut self.leaving) {
                 self.mark_lost(why).await;
             }
@@ -157,10 +165,32 @@ impl ReplicationReceiver {
                 // cause a delay.
                 Some(addr) if self.failed.insert(addr) => {}
                 _ => {
+                    self.report_other_cluster().await;
                     self.failed.clear();
                     sleep(backoff.next_delay()).await;
                 }
             }
+        }
+    }
+
+    /// Reports that the servers were replaced, after all candidates have failed. Only an address in
+    /// `join` shows that: any cluster may reuse one that a server had earlier.
+    async fn report_other_cluster(&mut self) {
+        let foreign = std::mem::take(&mut self.foreign);
+        if foreign.is_empty() {
+            return;
+        }
+        let mut configured = self.join_candidates().await.into_iter().map(|it| it.addr);
+        let Some(addr) = configured.find(|addr| foreign.contains(addr)) else { return };
+        let text = format!(
+            "the agent at {addr} in `cluster.join` belongs to a different cluster, and none of this \
+             agent's cluster is reachable. If the servers were installed again, restart this agent \
+             without its old data_dir, and with a join token of the new cluster"
+        );
+        let board = &self.context.status_board;
+        if board.entries().iter().all(|(subject, _)| subject != OTHER_CLUSTER) {
+            tracing::error!("{text}");
+            board.set(OTHER_CLUSTER, Level::Failed, text);
         }
     }
 
@@ -240,7 +270,12 @@ impl ReplicationReceiver {
         let request = self.applier.position().encode();
         let mut stream = match self.pool.open_stream(addr, RpcChannel::Replication, request).await {
             Ok(stream) => stream,
-            Err(error) => return format!("cannot replicate from the agent at {addr}: {error}"),
+            Err(error) => {
+                if matches!(PeerRejected::of(&error), Some(PeerRejected::OtherCluster(_))) {
+                    self.foreign.insert(addr);
+                }
+                return format!("cannot replicate from the agent at {addr}: {error}");
+            }
         };
         loop {
             match self.step(addr, &mut stream, keys).await {
@@ -248,6 +283,7 @@ impl ReplicationReceiver {
                 Ok(true) => {
                     backoff.reset();
                     self.failed.clear();
+                    self.foreign.clear();
                 }
                 Err(why) => return format!("the agent at {addr}: {why}"),
             }
@@ -315,6 +351,7 @@ impl ReplicationReceiver {
         if synced {
             self.context.readiness_gates.open(Gate::Synced);
             self.context.status_board.clear(SUBJECT);
+            self.context.status_board.clear(OTHER_CLUSTER);
         }
         Ok(synced)
     }

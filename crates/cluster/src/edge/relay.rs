@@ -49,7 +49,7 @@ impl Relay {
 
     pub async fn answer(&self, request: PeerRequest) -> PeerResponse {
         match request {
-            PeerRequest::Hello(_) => PeerResponse::Hello(self.peer_info()),
+            PeerRequest::Hello(_) => PeerResponse::Hello(self.peer_info(), None),
             PeerRequest::Propose { command, reach: Forwarding::Cluster } => {
                 match retry::propose(&*self.edge, &command).await {
                     Ok((effect, index)) => PeerResponse::proposed(effect, index),
@@ -70,7 +70,7 @@ impl Relay {
                 .ask_upstream(&calls::forward(request))
                 .await
                 .unwrap_or(PeerResponse::NotLeader),
-            PeerRequest::ListUnreachable => PeerResponse::Unreachable(self.edge.silent().await),
+            PeerRequest::ListUnreachable => self.edge.liveness().await.into(),
             PeerRequest::WaitReplicated { index, everywhere: false } => {
                 PeerResponse::Replicated(propagation::is_sent(&self.replica, index).await)
             }

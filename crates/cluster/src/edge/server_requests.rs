@@ -96,9 +96,14 @@ impl Edge {
         let _ = upstream.wait_for(|now| condition(self.server_behind(now.as_ref()))).await;
     }
 
-    /// Returns once this agent asks another server than the one at `addr`.
+    /// Returns once this agent asks another server than the one at `addr`, or has lost the relay
+    /// through which its connections may lead.
     pub async fn server_changed(self: Arc<Self>, addr: SocketAddr) {
-        self.until_server(|now| now.is_some_and(|now| now != addr)).await;
+        let relay = self.relay_addr();
+        tokio::select! {
+            () = self.until_server(|now| now.is_some_and(|now| now != addr)) => {}
+            () = self.upstream_changed(relay.unwrap_or(addr)), if relay.is_some() => {}
+        }
     }
 
     /// Returns once the server at `addr` lacks changes that this agent has from another one, or

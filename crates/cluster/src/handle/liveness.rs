@@ -8,7 +8,9 @@ use tokio::time::sleep;
 use remora_model::NodeId;
 
 use super::Cluster;
-use crate::server::liveness::{reaches_quorum, silent};
+use crate::peer::messages::health::Liveness;
+use crate::server::liveness::{liveness, reaches_quorum};
+use crate::server::rolling_update;
 
 /// Interval at which a stopping agent checks whether the cluster is reachable.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -16,14 +18,32 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 impl Cluster {
     /// Returns the members that do not answer, as this agent or its upstream sees it.
     pub async fn silent(&self) -> BTreeSet<NodeId> {
+        self.liveness().await.unreachable
+    }
+
+    /// Like [`Cluster::silent`], with the faults of servers that answer.
+    pub async fn liveness(&self) -> Liveness {
         if let Some(server) = self.backend_slot.server() {
-            return silent(&server);
+            return liveness(&server);
         }
         if let Some(edge) = self.backend_slot.edge() {
-            return edge.silent().await;
+            return edge.liveness().await;
         }
         let state = self.snapshot();
-        state.members().filter(|member| !state.is_alive(member)).map(|member| member.id).collect()
+        let unreachable = state.members().filter(|member| !state.is_alive(member));
+        Liveness { unreachable: unreachable.map(|member| member.id).collect(), ..Liveness::default() }
+    }
+
+    /// Returns why a rolling update must not stop another server now, or `None` if it may. Calls
+    /// the other voters.
+    pub async fn update_obstacle(&self) -> Option<String> {
+        rolling_update::obstacle(&*self.backend_slot.server()?).await
+    }
+
+    /// Returns true if this server's start may be a step of a rolling update: it was stopped while
+    /// the cluster had a leader, or it is new.
+    pub fn may_be_updating(&self) -> bool {
+        self.backend_slot.server().is_some_and(|server| server.may_be_updating)
     }
 
     /// Returns once this agent cannot report that it leaves: no quorum of voters answers, or no

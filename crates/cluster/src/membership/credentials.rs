@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use remora_identity::{
     AgentCertificate, BootstrapAuthority, CertificateAuthority, CertificateRejected, DataDir,
-    Holder, Identity, IdentityError, JoinToken, Key, Lifetimes, Trust, is_due, verify_chain,
+    Holder, Identity, IdentityError, JoinToken, Key, Lifetimes, Trust, is_due, stated_holder, verify_chain,
     verify_for_renewal,
 };
 use remora_lifecycle::rng;
@@ -490,6 +490,14 @@ impl AgentCredentials {
     }
 }
 
+/// Returns true if a chain states a cluster other than this member's. A bootstrap candidate, such
+/// as a server that has lost its disk, states none.
+fn is_of_other_cluster(chain: &[&[u8]], trust: &Trust) -> bool {
+    let Trust::Root { cluster, .. } = trust else { return false };
+    let holder = chain.first().and_then(|leaf| stated_holder(leaf));
+    holder.is_some_and(|holder| holder.cluster != 0 && holder.cluster != *cluster)
+}
+
 /// Explains why a certificate chain is rejected, and what to do about it.
 fn explained(rejection: &CertificateRejected, trust: &Trust, now: SystemTime) -> String {
     match (rejection, trust) {
@@ -525,7 +533,11 @@ impl PeerAuthenticator for AgentCredentials {
         let (verified, late) = match verify_chain(chain, &trust, self.now(), self.lifetimes.grace) {
             Ok(verified) => (verified, false),
             Err(CertificateRejected::InGrace(verified)) => (verified, true),
-            Err(rejection) => return Err(explained(&rejection, &trust, self.now()).into()),
+            Err(rejection) => {
+                let why = explained(&rejection, &trust, self.now());
+                let is_foreign = is_of_other_cluster(chain, &trust);
+                return Err(if is_foreign { PeerRejected::OtherCluster(why) } else { why.into() });
+            }
         };
         let peer = Peer { id: verified.holder.node, role: verified.holder.role };
         self.check_peer(peer)?;

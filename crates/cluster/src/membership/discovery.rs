@@ -14,7 +14,7 @@ use crate::peer::calls::{self, RequestError};
 use crate::peer::messages::PeerInfo;
 
 /// Timeout for an agent to say who it is.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Asks the agent at `addr` who it is, and tells it about this agent.
 pub async fn hello(
@@ -22,7 +22,7 @@ pub async fn hello(
     addr: SocketAddr,
     me: &PeerInfo,
 ) -> Result<PeerInfo, RequestError> {
-    calls::hello(me.clone()).send(pool, addr, HELLO_TIMEOUT).await
+    Ok(calls::hello(me.clone()).send(pool, addr, HELLO_TIMEOUT).await?.0)
 }
 
 /// Like [`hello`], for an agent that may belong to no cluster or another one, or may not be
@@ -54,7 +54,7 @@ pub async fn hello_over(
     connection: &mut DedicatedConnection,
     me: &PeerInfo,
 ) -> Result<PeerInfo, RequestError> {
-    calls::hello(me.clone()).send_over(connection, HELLO_TIMEOUT).await
+    Ok(calls::hello(me.clone()).send_over(connection, HELLO_TIMEOUT).await?.0)
 }
 
 /// Asks all agents behind the names in `join` who they are.

@@ -16,6 +16,7 @@ use super::messages::admin::{AdminRequest, AdminResponse};
 use super::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
 use super::messages::checksum::{ChecksumReport, ChecksumVerdict};
 use super::messages::denial::Denial;
+use super::messages::health::{Liveness, ServerReport};
 use super::messages::join::{JoinRefusal, JoinRequest, JoinResponse};
 use super::messages::{
     FollowedKeys, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
@@ -97,9 +98,9 @@ pub fn forward(request: PeerRequest) -> Call<PeerResponse> {
     Call::new(request, Some)
 }
 
-pub fn hello(me: PeerInfo) -> Call<PeerInfo> {
+pub fn hello(me: PeerInfo) -> Call<(PeerInfo, Option<ServerReport>)> {
     Call::new(PeerRequest::Hello(me), |response| match response {
-        PeerResponse::Hello(other) => Some(other),
+        PeerResponse::Hello(other, report) => Some((other, report)),
         _ => None,
     })
 }
@@ -195,9 +196,11 @@ pub fn read_token_secret(accessor: AclId, token: Secret) -> Call<Option<Secret>>
     })
 }
 
-pub fn list_unreachable() -> Call<BTreeSet<NodeId>> {
+pub fn list_unreachable() -> Call<Liveness> {
     Call::new(PeerRequest::ListUnreachable, |response| match response {
-        PeerResponse::Unreachable(members) => Some(members),
+        PeerResponse::Unreachable(unreachable, health) => {
+            Some(Liveness { unreachable, health: health.unwrap_or_default() })
+        }
         _ => None,
     })
 }

@@ -115,6 +115,8 @@ pub struct RaftTimings {
     /// A server without a vote that has been silent for this long is removed for good. The leader
     /// measures the time, and starts again after each change of the leader.
     pub retire_after: Duration,
+    /// How long the leader delays the expiry of nodes if it suspects the network or the servers.
+    pub max_expiry_pause: Duration,
     /// Interval at which servers compare their states, if anything has changed.
     pub compare_after: Duration,
     /// Servers also compare their states after this many log entries. 0: only at the interval.
@@ -130,6 +132,7 @@ impl Default for RaftTimings {
             stabilization_time: Duration::from_secs(2),
             replace_after: Duration::from_secs(30),
             retire_after: Duration::from_secs(72 * 3600),
+            max_expiry_pause: Duration::from_secs(120),
             compare_after: Duration::from_secs(60),
             compare_entries: 0,
         }

@@ -4,6 +4,7 @@ pub mod admin;
 pub mod auth;
 pub mod checksum;
 pub mod denial;
+pub mod health;
 pub mod join;
 
 use std::collections::BTreeSet;
@@ -25,6 +26,7 @@ use admin::{AdminRequest, AdminResponse};
 use auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
 use checksum::{ChecksumReport, ChecksumVerdict};
 use denial::Denial;
+use health::{ClusterHealth, Liveness, ServerReport};
 use join::{BootstrapCandidate, JoinRequest, JoinResponse};
 
 /// Request from one agent to another. Released variants are frozen; a change is a new variant.
@@ -136,7 +138,8 @@ pub enum RequestKind {
 /// Response to a [`PeerRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerResponse {
-    Hello(PeerInfo),
+    /// A server adds its report for members. Older releases neither send nor read it.
+    Hello(PeerInfo, #[serde(deserialize_with = "if_sent")] Option<ServerReport>),
     Proposed {
         outcome: Outcome,
         /// Log index of the entry.
@@ -166,7 +169,8 @@ pub enum PeerResponse {
     TokenInfo(TokenInfo),
     LoggedIn(Result<Secret, LoginError>),
     TokenSecret(Option<Secret>),
-    Unreachable(BTreeSet<NodeId>),
+    /// Older releases neither send nor read the second field.
+    Unreachable(BTreeSet<NodeId>, #[serde(deserialize_with = "if_sent")] Option<ClusterHealth>),
     JwtLogin(Result<LoggedIn, JwtLoginError>),
     /// True if the entry was replicated in time.
     Replicated(bool),
@@ -288,6 +292,12 @@ impl From<Result<ReadIndex, ReadIndexUnavailable>> for PeerResponse {
             Err(ReadIndexUnavailable::NoQuorum) => PeerResponse::NoQuorum,
             Err(ReadIndexUnavailable::NotYet) => PeerResponse::NotLeader,
         }
+    }
+}
+
+impl From<Liveness> for PeerResponse {
+    fn from(liveness: Liveness) -> PeerResponse {
+        PeerResponse::Unreachable(liveness.unreachable, Some(liveness.health))
     }
 }
 

@@ -9,6 +9,8 @@ use remora_model::{NodeId, Role};
 
 /// Entry of the cluster on the status board.
 pub const SUBJECT: &str = "cluster";
+/// Entry of an edge or relay that finds another cluster in the place of its own.
+pub const OTHER_CLUSTER: &str = "cluster/replaced";
 
 /// A leader that has been silent for this long may have been deposed.
 pub const LEADERLESS: Duration = Duration::from_secs(2);

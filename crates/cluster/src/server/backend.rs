@@ -1,14 +1,14 @@
 //! The backend of a server: uses the local Raft on the leader, and otherwise forwards to the
 //! leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
@@ -23,6 +23,7 @@ use remora_state::{Command, CommandRejected};
 use remora_telemetry::Metrics;
 
 use super::authenticator::Authenticator;
+use super::health::ServerProbes;
 use super::history;
 use super::join_server::is_reachable;
 use super::leader::consistency_check;
@@ -34,6 +35,7 @@ use crate::peer::calls;
 use crate::peer::error::ProposeError;
 use crate::peer::messages::auth::Secret;
 use crate::peer::messages::denial::Denial;
+use crate::peer::messages::health::{ServerFault, ServerReport};
 use crate::peer::messages::{
     Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
@@ -50,8 +52,6 @@ use crate::replication::propagation::is_sent;
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one read-index request: three round trips between servers that are far apart.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout of a leadership transfer. An election takes less.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The backend of an agent that holds the Raft log.
 pub struct Server {
@@ -65,23 +65,18 @@ pub struct Server {
     /// The credentials in this server's config, if it has any.
     pub initial_access: Option<InitialAccess>,
     pub contacts: PeerContacts,
+    pub probes: Mutex<ServerProbes>,
+    /// See [`Cluster::may_be_updating`](crate::Cluster::may_be_updating).
+    pub may_be_updating: bool,
     pub read_batcher: ReadBatcher,
     /// Constant part of the answer to `Hello`. The method `peer_info` adds the rest.
     peer_info: PeerInfo,
     /// When each server last sent a Raft message.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
     read_index_batcher: ReadIndexBatcher,
-    server_count: Mutex<ServerCount>,
-    since: Instant,
-}
-
-/// Which servers are up, as far as this server knows.
-#[derive(Default)]
-struct ServerCount {
     /// True if servers are missing, as the leader last reported. `None` before its first report.
-    needs_servers: Option<bool>,
-    /// On the leader: the servers that answered the last check.
-    reachable: BTreeSet<NodeId>,
+    needs_servers: Mutex<Option<bool>>,
+    since: Instant,
 }
 
 /// The arguments of [`Server::start`].
@@ -94,6 +89,8 @@ pub struct ServerParts {
     pub peer_info: PeerInfo,
     pub authenticator: Authenticator,
     pub initial_access: Option<InitialAccess>,
+    pub may_be_updating: bool,
+    pub max_expiry_pause: Duration,
     pub metrics: Metrics,
 }
 
@@ -108,11 +105,13 @@ impl Server {
             mut peer_info,
             authenticator,
             initial_access,
+            may_be_updating,
+            max_expiry_pause,
             metrics,
         } = parts;
         peer_info.cluster = me.cluster;
         peer_info.id = me.node;
-        let leader_tasks = LeaderTasks::new(raft.clone(), replica.clone(), &metrics);
+        let leader_tasks = LeaderTasks::new(raft.clone(), replica.clone(), max_expiry_pause, &metrics);
         Arc::new_cyclic(|server| Server {
             read_index_batcher: Server::batch_read_indexes(server.clone(), context),
             read_batcher: ReadBatcher::start(context, server.clone(), replica.clone()),
@@ -125,9 +124,11 @@ impl Server {
             authenticator,
             initial_access,
             contacts: PeerContacts::default(),
+            probes: Mutex::default(),
+            may_be_updating,
             peer_info,
             heard: Mutex::default(),
-            server_count: Mutex::default(),
+            needs_servers: Mutex::default(),
             since: Instant::now(),
         })
     }
@@ -155,14 +156,27 @@ impl Server {
         peer_info
     }
 
-    fn server_count(&self) -> MutexGuard<'_, ServerCount> {
-        self.server_count.lock()
+    /// Returns this server's report on itself, for the other servers.
+    pub fn report(&self) -> ServerReport {
+        let status = self.raft.status().borrow().clone();
+        let is_hung = self.raft.disk_hung_for().map(|_| ServerFault::DiskHung);
+        let last_contact = self.since_leader_contact(&status).filter(|_| status.leader.is_some());
+        let unreachable = self.probes.lock().unreachable(Instant::now());
+        ServerReport {
+            durable: self.raft.last_durable(),
+            disk_fault: is_hung.or(self.raft.is_full().then_some(ServerFault::DiskFull)),
+            leader: status.leader.map(|leader| (status.term, leader)),
+            last_contact: last_contact.unwrap_or(self.raft.silence().min(self.since.elapsed())),
+            unreachable,
+            paused_expiries: self.leader_tasks.paused_expiries(),
+            uptime: self.since.elapsed(),
+        }
     }
 
     /// Returns whether the cluster needs more servers. Only the leader knows which servers are up.
     /// Without a report from the leader, this server counts the members.
     fn wants_servers(&self) -> bool {
-        let reported = self.server_count().needs_servers;
+        let reported = *self.needs_servers.lock();
         reported.unwrap_or_else(|| {
             let state = self.replica.snapshot();
             self.are_too_few(state.servers().count())
@@ -175,11 +189,9 @@ impl Server {
         servers < (settings.voters + settings.standbys) as usize
     }
 
-    /// Records the leader's last check: the number of servers that are not dead, this one included,
-    /// and the servers that answered just now.
-    pub fn record_live_servers(&self, servers: usize, reachable: BTreeSet<NodeId>) {
-        let needs_servers = Some(self.are_too_few(servers));
-        *self.server_count() = ServerCount { needs_servers, reachable };
+    /// Records the leader's last count of the servers that are not dead, this one included.
+    pub fn record_live_servers(&self, servers: usize) {
+        *self.needs_servers.lock() = Some(self.are_too_few(servers));
     }
 
     /// Records the address that a server of this cluster has announced for itself.
@@ -187,7 +199,7 @@ impl Server {
         if other.cluster == self.me.cluster && other.id != self.me.node {
             self.peer_addresses.record(other.id, other.addr, true);
             if self.raft.status().borrow().leader == Some(other.id) {
-                self.server_count().needs_servers = Some(other.wants_servers);
+                *self.needs_servers.lock() = Some(other.wants_servers);
             }
         }
     }
@@ -228,7 +240,7 @@ impl Server {
         match request {
             PeerRequest::Hello(other) => {
                 self.record_peer(&other);
-                PeerResponse::Hello(self.peer_info())
+                PeerResponse::Hello(self.peer_info(), Some(self.report()))
             }
             PeerRequest::Propose { command, reach: Forwarding::Leader } => {
                 match self.propose_here(&command).await {
@@ -284,7 +296,7 @@ impl Server {
             PeerRequest::WaitReplicated { index, everywhere: true } => {
                 PeerResponse::Replicated(is_sent_everywhere(self, index).await)
             }
-            PeerRequest::ListUnreachable => PeerResponse::Unreachable(liveness::silent(self)),
+            PeerRequest::ListUnreachable => liveness::liveness(self).into(),
             // The authorizer answers these requests, because it knows the caller.
             PeerRequest::FollowKeys { .. }
             | PeerRequest::FollowKeyDiff { .. }
@@ -328,7 +340,24 @@ impl Server {
         }
     }
 
-    /// Forwards a proposal to the leader that Raft knows. Sends it at most once.
+    /// Returns the leader that gets this server's requests. Raft does not learn of a new leader
+    /// that cannot connect to this server, or while the disk hangs. The heartbeats of this server's
+    /// node must reach that leader nevertheless.
+    fn leader(&self, status: &remora_raft::Status) -> Option<NodeId> {
+        self.probes.lock().leader_after(status.term).or(status.leader)
+    }
+
+    /// Returns once requests go to another leader, or Raft has ended.
+    async fn until_replaced(&self, leader: NodeId) {
+        let mut status = self.raft.status();
+        let _ = status.wait_for(|now| self.leader(now).is_some_and(|now| now != leader)).await;
+    }
+
+    fn note_answer<T, E>(&self, leader: NodeId, answer: Result<T, E>) -> Result<T, E> {
+        answer.inspect(|_| self.probes.lock().record_traffic(leader, Instant::now()))
+    }
+
+    /// Forwards a proposal to the leader. Sends it at most once.
     async fn forward(&self, leader: NodeId, command: &Command) -> ProposeAttempt {
         let Some(addr) = self.peer_addresses.addr(leader) else { return ProposeAttempt::NotYet };
         let answer = calls::propose(command.clone(), Forwarding::Leader).send_traced(
@@ -336,14 +365,12 @@ impl Server {
             addr,
             FORWARD_TIMEOUT,
         );
-        let mut status = self.raft.status();
-        let deposed = async move {
-            let other = |now: &remora_raft::Status| now.leader.is_some_and(|now| now != leader);
-            let _ = status.wait_for(other).await;
+        let deposed = async {
+            self.until_replaced(leader).await;
             sleep(DEPOSED_LEADER_GRACE).await;
         };
         tokio::select! {
-            answer = answer => answer.unwrap_or_else(ProposeAttempt::from),
+            answer = answer => self.note_answer(leader, answer).unwrap_or_else(ProposeAttempt::from),
             () = deposed => ProposeAttempt::Failed(ProposeError::Unknown(format!(
                 "server {leader} lost the leadership before it responded"
             ))),
@@ -371,7 +398,8 @@ impl Server {
         &self,
         heartbeats: Vec<Heartbeat>,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
-        let leader = self.raft.status().borrow().leader.ok_or(ReadIndexUnavailable::NotYet)?;
+        let leader = self.leader(&self.raft.status().borrow());
+        let leader = leader.ok_or(ReadIndexUnavailable::NotYet)?;
         if leader == self.me.node {
             return self.confirm_here(heartbeats).await;
         }
@@ -381,11 +409,11 @@ impl Server {
             addr,
             READ_INDEX_TIMEOUT,
         );
-        let mut status = self.raft.status();
-        let other = status.wait_for(|now| now.leader.is_some_and(|now| now != leader));
         tokio::select! {
-            answer = answer => answer.unwrap_or(Err(ReadIndexUnavailable::NotYet)),
-            _ = other => Err(ReadIndexUnavailable::NotYet),
+            answer = answer => {
+                self.note_answer(leader, answer).unwrap_or(Err(ReadIndexUnavailable::NotYet))
+            }
+            () = self.until_replaced(leader) => Err(ReadIndexUnavailable::NotYet),
         }
     }
 
@@ -403,17 +431,18 @@ impl Server {
 
     /// Returns the time since the leader was last heard from, or any server if there is no leader.
     /// On the leader itself, a quorum counts. Returns `None` if there was no message since the
-    /// start: the leader that Raft remembers from before may be gone.
+    /// start: the leader that Raft remembers from before may be gone. A leader that this server
+    /// hears but cannot call is of no use to its clients, so that time counts too.
     fn since_leader_contact(&self, status: &remora_raft::Status) -> Option<Duration> {
         if status.leader == Some(self.me.node) {
             return Some(reported_silence(status.quorum_silence(Instant::now())));
         }
-        let heard = self.heard.lock();
-        let last = match status.leader {
-            Some(id) => heard.get(&id),
-            None => heard.values().max(),
+        let Some(leader) = status.leader else {
+            return self.heard.lock().values().max().map(Instant::elapsed);
         };
-        last.map(Instant::elapsed)
+        let heard = self.heard.lock().get(&leader)?.elapsed();
+        let unanswered = self.probes.lock().leader_silence(leader, Instant::now());
+        Some(heard.max(reported_silence(unanswered)))
     }
 
     pub fn is_synced(&self) -> bool {
@@ -478,40 +507,17 @@ impl Server {
             leader: cluster_status.leader,
             term: cluster_status.term,
             voters: cluster_status.voters,
-            last_contact: cluster_status.last_contact,
+            // The state of a server with a hung disk falls behind, so its receivers should leave.
+            last_contact: self.raft.disk_hung_for().unwrap_or(cluster_status.last_contact),
             applied: self.replica.snapshot().applied(),
             path: Vec::new(),
         }
-    }
-
-    /// Transfers leadership to another server, then stops Raft.
-    pub async fn stop(&self) {
-        let mut status = self.raft.status();
-        let now = status.borrow().clone();
-        let reachable = self.server_count().reachable.clone();
-        let transferee = now
-            .transfer_candidates()
-            .into_iter()
-            .find(|id| reachable.is_empty() || reachable.contains(id));
-        if let Some(transferee) = transferee {
-            let handed = async {
-                self.raft.transfer_leader(transferee).await?;
-                let _ = status.wait_for(|status| !status.leads()).await;
-                Ok::<(), remora_raft::MembershipError>(())
-            };
-            match tokio::time::timeout(TRANSFER_TIMEOUT, handed).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
-                Err(_) => tracing::warn!(%transferee, "leadership transfer timed out"),
-            }
-        }
-        self.raft.shutdown().await;
     }
 }
 
 impl LeaderClient for Server {
     async fn propose(&self, command: &Command) -> ProposeAttempt {
-        let leader = self.raft.status().borrow().leader;
+        let leader = self.leader(&self.raft.status().borrow());
         match leader {
             Some(leader) if leader == self.me.node => self.propose_here(command).await,
             // Boxed, so that proposals on the leader don't carry the memory of this future.

@@ -3,7 +3,9 @@
 pub mod admin;
 pub mod consistency_check;
 pub mod expiry_loop;
+pub mod expiry_pause;
 pub mod feature_level;
+pub mod handover;
 pub mod removal_plan;
 pub mod state_checksum;
 pub mod ttl_table;

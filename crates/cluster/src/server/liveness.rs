@@ -14,13 +14,14 @@ use remora_model::{Member, NodeId, Role};
 use remora_state::State;
 
 use super::Server;
-use crate::membership::discovery::hello;
-use crate::peer::status::LEADERLESS;
+use super::health::CallStart;
+use crate::membership::discovery::HELLO_TIMEOUT;
+use crate::peer::calls;
+use crate::peer::messages::health::{ClusterHealth, Liveness};
+use crate::peer::status::{ClusterStatus, LEADERLESS};
 
 /// A server whose calls have failed for this long does not answer.
 pub const SILENCE: Duration = LEADERLESS;
-/// Timeout of a call to a candidate for the leadership.
-const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Last contact with one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,10 +109,22 @@ impl LivenessCheck<'_> {
     }
 }
 
-/// Returns the members that do not answer, as this server sees it.
-pub fn silent(server: &Server) -> BTreeSet<NodeId> {
+/// Returns the members as this server sees them.
+pub fn liveness(server: &Server) -> Liveness {
     let state = server.replica.snapshot();
-    silent_among(server, &state, state.members())
+    let unreachable = silent_among(server, &state, state.members());
+    Liveness { unreachable, health: health(server) }
+}
+
+/// Returns the faults of the voters, this server included, and what the leader reports.
+pub fn health(server: &Server) -> ClusterHealth {
+    let ClusterStatus { leader, voters, .. } = server.cluster_status();
+    let own = server.report();
+    let probes = server.probes.lock();
+    let others = voters.iter().filter_map(|id| Some((*id, probes.fault(*id, leader.is_some())?)));
+    let faults = others.chain(own.disk_fault.map(|fault| (server.id(), fault))).collect();
+    let of_leader = leader.and_then(|leader| probes.report(leader)).unwrap_or(&own);
+    ClusterHealth { faults, paused_expiries: of_leader.paused_expiries }
 }
 
 /// Returns those of the members that do not answer, as this server sees it.
@@ -144,24 +157,35 @@ pub async fn reaches_quorum(server: &Server) -> bool {
 }
 
 /// Returns the voters that answer right now, this server included.
-pub async fn answering_voters(server: &Server) -> BTreeSet<NodeId> {
+pub async fn answering_voters(server: &Server, within: Duration) -> BTreeSet<NodeId> {
     let voters = server.raft.status().borrow().voters.clone();
     let others = voters.into_iter().filter(|id| *id != server.id());
-    let calls = others.map(|id| timeout(CALL_TIMEOUT, call(server, id)));
+    let calls = others.map(|id| timeout(within, call(server, id)));
     let answers = join_all(calls).await.into_iter().flatten();
     let reachable = answers.filter(|(_, missed)| missed.is_none()).map(|(id, _)| id);
     reachable.chain([server.id()]).collect()
 }
 
-/// Calls another server once. Returns its id, and the reason if the call failed.
+/// Calls another server once, and records the result. Returns its id, and the reason if the call
+/// failed.
 pub async fn call(server: &Server, id: NodeId) -> (NodeId, Option<String>) {
     let Some(addr) = server.peer_addresses.addr(id) else {
         return (id, Some("its address is not known".to_owned()));
     };
-    let missed = match hello(&server.pool, addr, &server.peer_info()).await {
-        Ok(other) if other.id == id => None,
-        Ok(_) => Some(format!("another agent is listening at {addr}")),
-        Err(error) => Some(error.to_string()),
+    let start = {
+        let status = server.raft.status();
+        let status = status.borrow();
+        let committed = status.committed.map_or(0, |committed| committed.index);
+        CallStart { at: Instant::now(), committed, leader: status.leader }
     };
-    (id, missed)
+    let why = match calls::hello(server.peer_info()).send(&server.pool, addr, HELLO_TIMEOUT).await {
+        Ok((other, report)) if other.id == id => {
+            server.probes.lock().record_answer(id, start, report, Instant::now());
+            return (id, None);
+        }
+        Ok(_) => format!("another agent is listening at {addr}"),
+        Err(error) => error.to_string(),
+    };
+    server.probes.lock().record_failure(id, start);
+    (id, Some(why))
 }

@@ -1,25 +1,25 @@
 //! The background tasks of a server.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::MutexGuard;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext, Tasks, run_blocking};
-use remora_model::limits;
+use remora_model::{NodeId, limits};
 use remora_raft::Role;
 use remora_state::{Admission, Topic};
 
 use super::Server;
 use super::closing::{self, close};
 use super::leader::{consistency_check, voters};
-use super::liveness::answering_voters;
 use super::removed::until_removed;
+use super::{rolling_update, shutdown};
 use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::{discover, hello};
@@ -27,6 +27,7 @@ use crate::membership::identity_store::IdentityStore;
 use crate::membership::member_row::contact;
 use crate::membership::server_copy::CopyCheck;
 use crate::peer::config::RaftTimings;
+use crate::peer::in_flight::WritesInFlight;
 use crate::peer::messages::PeerInfo;
 use crate::peer::retry;
 use crate::peer::settings_drift::{self, ConfiguredSettings};
@@ -36,8 +37,6 @@ const DISK: &str = "cluster/disk";
 const FULL: &str = "the disk has no room for more log: writes are refused until it has";
 /// Interval at which a server without a leader announces its address.
 const ANNOUNCE: Duration = Duration::from_millis(500);
-/// How long a stopping leader waits for a change of voters to complete.
-const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Everything that a server's background tasks need.
 pub struct ServerTasks {
@@ -55,6 +54,7 @@ pub struct ServerTasks {
     pub identity_store: IdentityStore,
     /// 1 while the states of servers are known to differ.
     pub replicas_differ: Gauge,
+    pub writes: WritesInFlight,
     pub context: TaskContext,
 }
 
@@ -71,6 +71,7 @@ impl ServerTasks {
             timings,
             identity_store,
             replicas_differ,
+            writes,
             context,
         } = self;
         let TaskContext { tasks, shutdown, readiness_gates, status_board } = context;
@@ -81,6 +82,11 @@ impl ServerTasks {
         let (membership, stop) = (server.clone(), shutdown.clone());
         tasks.spawn("membership", async move {
             stop.or(voters::run(membership, timings, is_bootstrapping)).await;
+        });
+        let (mover, stop) = (server.clone(), shutdown.clone());
+        let (addresses, own_addr) = (server_addresses(&server), own.peer_addr);
+        tasks.spawn("moved servers", async move {
+            stop.or(detect_move(&mover, addresses, own_addr)).await;
         });
         let (announcer, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
         tasks.spawn("announce", async move {
@@ -118,17 +124,25 @@ impl ServerTasks {
         tasks.spawn("peers noted", async move {
             stop.or(save_peers(&subject, &store)).await;
         });
+        let (subject, store, stop) = (server.clone(), identity_store.clone(), shutdown.clone());
+        tasks.spawn("rolling update", async move {
+            stop.or(rolling_update::clear_mark(&subject, &store)).await;
+        });
         let guard = MembershipGuard {
             server: server.clone(),
             status_board,
-            identity_store,
+            identity_store: identity_store.clone(),
             shutdown: shutdown.clone(),
         };
         guard.spawn(&tasks, agent_credentials);
         tasks.spawn("server stop", async move {
             shutdown.begun().await;
-            stop_server(&server).await;
+            let has_leader = server.cluster_status().leader.is_some();
+            shutdown::stop(&server, &writes).await;
             closing.begin();
+            if has_leader {
+                rolling_update::set_mark(&identity_store, true).await;
+            }
         });
     }
 }
@@ -167,28 +181,6 @@ impl MembershipGuard {
             }
         });
     }
-}
-
-async fn stop_server(server: &Server) {
-    let leads = server.raft.status().borrow().leads();
-    let _frozen = if leads { complete_voter_change(server).await } else { None };
-    if server.raft.status().borrow().leads() {
-        // A voter that has just stopped must not become the next leader.
-        let reachable = answering_voters(server).await;
-        server.record_live_servers(reachable.len(), reachable);
-    }
-    server.stop().await;
-}
-
-/// Completes a change of voters that the shutdown has interrupted. Halfway through, a quorum needs
-/// a majority of the old voters too, which the other servers may not have without this one.
-async fn complete_voter_change(server: &Server) -> Option<MutexGuard<'_, ()>> {
-    match timeout(VOTER_CHANGE_TIMEOUT, server.raft.freeze_membership()).await {
-        Ok(Ok(frozen)) => return Some(frozen),
-        Ok(Err(error)) => tracing::warn!(%error, "cannot complete the change of voters"),
-        Err(_) => tracing::warn!("the change of voters timed out"),
-    }
-    None
 }
 
 const LOST: &str = "this server's log has lost acknowledged entries: the agent stops, and joins \
@@ -244,6 +236,29 @@ async fn save_peers(server: &Server, identity_store: &IdentityStore) {
             tracing::warn!(%error, "cannot save the other servers' addresses");
         }
         watch.changed().await;
+    }
+}
+
+fn server_addresses(server: &Server) -> BTreeMap<NodeId, SocketAddr> {
+    server.replica.snapshot().servers().map(|member| (member.id, member.peer_addr)).collect()
+}
+
+/// Pauses the expiry of nodes if no server is left at the address that it had before this start.
+/// Edges then have to find the servers by their names, which caches of DNS delay.
+async fn detect_move(server: &Server, before: BTreeMap<NodeId, SocketAddr>, own: SocketAddr) {
+    if before.get(&server.id()).is_none_or(|addr| *addr == own) {
+        return;
+    }
+    while server.cluster_status().leader.is_none() {
+        sleep(ANNOUNCE).await;
+    }
+    let me = server.peer_info();
+    let calls = before.iter().map(async |(id, addr)| {
+        hello(&server.pool, *addr, &me).await.is_ok_and(|other| other.id == *id)
+    });
+    if !join_all(calls).await.contains(&true) {
+        tracing::info!("all servers have moved: nodes do not expire while agents look for them");
+        server.leader_tasks.await_all_agents();
     }
 }
 

@@ -65,6 +65,7 @@ impl Startup {
 
     /// Spawns the tasks that keep the agent's name and its row in the member table.
     fn keep_membership(self, edge: Arc<Edge>, admission: Admission) {
+        let writes = self.peer_service.writes.clone();
         let Startup { agent_credentials, pool, replica, config, context, closing, .. } = self;
         let rejoin = Rejoin {
             edge: edge.clone(),
@@ -93,6 +94,7 @@ impl Startup {
             // the name back from a successor.
             edge.released.or(membership).await;
             context.shutdown.begun().await;
+            writes.drain().await;
             closing.begin();
         });
     }

@@ -56,6 +56,7 @@ impl Startup {
             pool: self.pool.clone(),
         };
         let raft = ready.run(writer, Arc::new(raft_transport), &self.metrics).await?;
+        let is_new = !self.replica.snapshot().is_bootstrapped();
         let parts = ServerParts {
             me,
             raft,
@@ -65,6 +66,8 @@ impl Startup {
             peer_info: self.peer_service.peer_info(),
             authenticator,
             initial_access,
+            may_be_updating: is_new || identity_store.files().has_restart_mark(),
+            max_expiry_pause: self.config.timings.max_expiry_pause,
             metrics: self.metrics.clone(),
         };
         let server = Server::start(parts, &self.context);
@@ -94,6 +97,7 @@ impl Startup {
             timings: self.config.timings,
             identity_store,
             replicas_differ,
+            writes: self.peer_service.writes.clone(),
             context: self.context,
         };
         server_tasks.spawn(self.closing);

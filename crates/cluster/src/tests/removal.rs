@@ -18,7 +18,6 @@ fn servers(voters: &[u64], learners: &[u64], answering: &[u64]) -> Servers {
         voters: ids(voters),
         learners: ids(learners),
         answering: ids(answering),
-        transferee: voters.iter().copied().filter(|id| *id != 1).max().map(NodeId),
     }
 }
 
@@ -48,10 +47,7 @@ fn a_server_that_the_quorum_does_not_need_is_removed() {
 #[test]
 fn the_leader_transfers_leadership_before_its_removal() {
     let three = servers(&[1, 2, 3], &[], &[1, 2, 3]);
-    assert_eq!(decide(&three, NodeId(1)), Ok(RemovalPlan::TransferFirst(NodeId(3))));
-    // The best candidate for a transfer does not answer.
-    let three = servers(&[1, 2, 3, 4], &[], &[1, 2, 3]);
-    assert_eq!(decide(&three, NodeId(1)), Ok(RemovalPlan::TransferFirst(NodeId(2))));
+    assert_eq!(decide(&three, NodeId(1)), Ok(RemovalPlan::TransferFirst));
 }
 
 #[test]

@@ -122,10 +122,11 @@ async fn all<'a>(
     state: &'a State,
     cluster_status: &ClusterStatus,
 ) -> Vec<Server<'a>> {
-    let silent = cluster.silent().await;
+    let liveness = cluster.liveness().await;
     let contact_threshold = state.autopilot().settings.contact_threshold();
     let server = |member: &'a Member| {
-        let alive = !silent.contains(&member.id);
+        let alive = !liveness.unreachable.contains(&member.id);
+        let works = alive && !liveness.health.faults.contains_key(&member.id);
         let own = member.id == cluster_status.id;
         // An agent knows whether other servers are alive, but not when they sent their last
         // heartbeat.
@@ -137,7 +138,7 @@ async fn all<'a>(
             voter: cluster_status.voters.contains(&member.id),
             last_contact,
             last_index: if own { state.applied().index } else { cluster_status.committed },
-            healthy: alive && (contact_threshold.is_zero() || last_contact <= contact_threshold),
+            healthy: works && (contact_threshold.is_zero() || last_contact <= contact_threshold),
             stable_since: format_rfc3339_seconds(cluster.stable_since(member.id)).to_string(),
             member,
         }

@@ -127,8 +127,9 @@ async fn exchange_calls(open: OpenConnection, first: Call, queue: &mut mpsc::Rec
             ended = write_calls(&mut writer, first, queue, &pending, &leave) => ended?,
             ended = read_responses(&mut reader, &pending, &leave) => ended?,
         }
-        // Calls that were written before the `Leave` arrived are answered or refused.
-        while leave.has_begun() && !pending.lock().is_empty() {
+        // Calls that were written before a `Leave` arrived or the queue was closed are answered or
+        // refused.
+        while !pending.lock().is_empty() {
             let Some(frame) = reader.next().await? else { break };
             take(frame, &pending, &leave)?;
         }

@@ -73,6 +73,11 @@ impl ConnectionPool {
         &self.shared.network
     }
 
+    /// Makes later calls use new connections. The present ones close once their calls are answered.
+    pub fn reconnect(&self) {
+        self.shared.connections.lock().clear();
+    }
+
     /// Resolves `host:port` to all its addresses, anew at every call.
     pub async fn resolve(&self, name: &str) -> Result<Vec<SocketAddr>, ResolveError> {
         self.shared.network.resolve(name).await

@@ -27,7 +27,7 @@ pub enum Request {
     /// Tells the receiver that its log lacks entries which it had acknowledged. Carries the log's
     /// extent as the receiver has reported it.
     Lost(LogExtent),
-    /// Asks whether the receiver's disk has room for more entries.
+    /// Asks whether the receiver's disk takes more entries.
     Room,
 }
 

@@ -123,7 +123,9 @@ impl RaftService {
                 }
                 Ok(Response::Noted)
             }
-            Request::Room => Ok(Response::Room(!self.pressure.is_short())),
+            Request::Room => {
+                Ok(Response::Room(!self.pressure.is_short() && self.pressure.hung_for().is_none()))
+            }
         }
     }
 

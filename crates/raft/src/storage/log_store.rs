@@ -98,7 +98,12 @@ impl LogStore {
     /// Returns true if the log is durable up to this entry. openraft assumes so once a later vote
     /// is durable. But on a full disk, votes are written before entries that wait for room.
     pub fn keeps(&self, last: &LogId) -> bool {
-        last.index < self.shared.durable.load(Ordering::Acquire)
+        last.index < self.next_durable()
+    }
+
+    /// Returns the index after the last durable entry.
+    pub fn next_durable(&self) -> u64 {
+        self.shared.durable.load(Ordering::Acquire)
     }
 
     /// Returns the index after the last entry, or `None` if a term later than `term` has begun

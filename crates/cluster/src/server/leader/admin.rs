@@ -3,24 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use remora_model::{Member, NodeId, limits};
 use remora_raft::MembershipError;
 use remora_state::{Command, CommandRejected, Outcome, State};
 
+use super::handover::{self, Ineligible};
 use super::removal_plan::{self, RemovalPlan, Servers};
 use super::voters::is_caught_up;
-use crate::membership::discovery::hello;
+use crate::membership::discovery::HELLO_TIMEOUT;
 use crate::peer::calls::{self, RequestError};
 use crate::peer::error::ProposeError;
 use crate::peer::messages::admin::{AdminRequest, AdminResponse};
 use crate::peer::retry;
 use crate::server::Server;
+use crate::server::liveness::answering_voters;
 
-/// Timeout for the transferee to become the leader.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a request at the leader. A change of voters takes two log entries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -67,8 +66,6 @@ impl From<CommandRejected> for AdminError {
 }
 
 pub const NO_OTHER_VOTER: &str = "there is no other voter to transfer leadership to";
-const NO_TRANSFEREE: &str =
-    "no other server has responded to the leader yet, so none can take over the leadership";
 
 /// Sends a request to the leader. Retries until a timeout while there is no leader, or while the
 /// leader changes or is not ready.
@@ -153,38 +150,44 @@ impl Server {
         if !status.leads() {
             return AdminResponse::Elsewhere;
         }
-        let any_voter = to.is_none();
-        let to = match to.or_else(|| status.transferee()) {
-            Some(to) if status.voters.contains(&to) => to,
-            Some(to) => {
-                return AdminResponse::Refused(format!(
-                    "server {to} does not vote, so it cannot become the leader"
-                ));
-            }
-            None if status.voters.len() > 1 => {
-                return AdminResponse::NotYet(NO_TRANSFEREE.to_owned());
-            }
-            None => return AdminResponse::Refused(NO_OTHER_VOTER.to_owned()),
+        answering_voters(self, HELLO_TIMEOUT).await;
+        let transferee = match self.choose_transferee(to) {
+            Ok(transferee) => transferee,
+            Err(response) => return response,
         };
-        match self.transfer_to(to).await {
-            AdminResponse::NotYet(_) if any_voter && !self.raft.status().borrow().leads() => {
+        match handover::transfer(self, transferee).await {
+            Ok(leader) if leader == transferee || to.is_none() && leader != self.id() => {
                 AdminResponse::Done
             }
-            operated => operated,
+            Ok(leader) => {
+                AdminResponse::Failed(format!("server {leader} was elected, not {transferee}"))
+            }
+            Err(error) => failed(&error),
         }
     }
 
-    async fn transfer_to(&self, to: NodeId) -> AdminResponse {
-        if let Err(error) = self.raft.transfer_leader(to).await {
-            return failed(&error);
+    /// Returns the requested server or else the best one, if it can take over.
+    fn choose_transferee(&self, requested: Option<NodeId>) -> Result<NodeId, AdminResponse> {
+        let status = self.raft.status().borrow().clone();
+        if !status.leads() {
+            return Err(AdminResponse::Elsewhere);
         }
-        let mut status = self.raft.status();
-        let led = status.wait_for(|status| status.leader == Some(to));
-        match timeout(TRANSFER_TIMEOUT, led).await {
-            Ok(Ok(_)) => AdminResponse::Done,
-            // The transferee may have lacked the newest entry when it was asked.
-            _ => AdminResponse::NotYet(format!("server {to} did not take over in time")),
-        }
+        let probes = self.probes.lock();
+        let best = handover::successors(&status, &probes, Instant::now()).first().copied();
+        let others = status.voters.iter().copied().filter(|id| *id != status.id);
+        // Without a successor, the error concerns a voter that may still become one.
+        let nearest = others.max_by_key(|id| probes.answers(*id));
+        let id = requested.or(best).or(nearest);
+        let id = id.ok_or_else(|| AdminResponse::Refused(NO_OTHER_VOTER.to_owned()))?;
+        handover::check(&status, &probes, id).map(|()| id).map_err(|why| {
+            let state = self.replica.snapshot();
+            let name = state.member(id).map_or(id.to_string(), |member| member.name.to_string());
+            let text = format!("server {name} cannot become the leader: {why}");
+            match why {
+                Ineligible::CatchingUp => AdminResponse::NotYet(text),
+                _ => AdminResponse::Refused(text),
+            }
+        })
     }
 
     /// Removes a server from Raft first, then from the member table. Of two voters, one cannot vote
@@ -197,8 +200,8 @@ impl Server {
         let _leaving = self.peer_addresses.remove(id);
         match removal_plan::decide(&servers, id) {
             Err(stays) => return AdminResponse::Refused(stays.to_string()),
-            Ok(RemovalPlan::TransferFirst(transferee)) => {
-                return match self.transfer_to(transferee).await {
+            Ok(RemovalPlan::TransferFirst) => {
+                return match self.transfer(None).await {
                     AdminResponse::Done => AdminResponse::Elsewhere,
                     other => other,
                 };
@@ -227,19 +230,12 @@ impl Server {
     async fn servers(&self) -> Servers {
         let status = self.raft.status().borrow().clone();
         let state = self.replica.snapshot();
-        let me = self.peer_info();
-        let others = status.voters.iter().copied().filter(|id| *id != self.id());
-        let calls = others.map(async |id| {
-            let addr = self.peer_addresses.addr(id)?;
-            let other = hello(&self.pool, addr, &me).await.ok()?;
-            (other.id == id).then_some(id)
-        });
-        let answering = join_all(calls).await.into_iter().flatten().chain([self.id()]).collect();
+        let mut answering = answering_voters(self, HELLO_TIMEOUT).await;
+        answering.retain(|id| self.probes.lock().storage_fault(*id).is_none());
         let leads = status.leads();
         Servers {
             leader: if leads { self.id() } else { NodeId(0) },
             members: state.servers().map(|m| m.id).collect(),
-            transferee: status.transferee(),
             voters: status.voters.into_iter().collect(),
             learners: status.learners.into_iter().collect(),
             answering,

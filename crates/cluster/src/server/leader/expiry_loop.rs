@@ -45,7 +45,7 @@ pub struct LeaderTasks {
 }
 
 impl LeaderTasks {
-    pub fn new(raft: RaftHandle, replica: Replica, metrics: &Metrics) -> LeaderTasks {
+    pub fn new(raft: RaftHandle, replica: Replica, max_expiry_pause: Duration, metrics: &Metrics) -> LeaderTasks {
         let batches = metrics.register(
             "cluster_confirmations",
             "Batches of heartbeats and read-index requests handled as the leader",
@@ -54,7 +54,8 @@ impl LeaderTasks {
         // Signals of replayed entries are discarded. The table below starts from the state.
         raft.take_signals();
         let origin = Instant::now();
-        let deadlines = Mutex::new(TtlTable::begin(&replica.snapshot(), origin.elapsed()));
+        let deadlines = TtlTable::begin(&replica.snapshot(), origin.elapsed());
+        let deadlines = Mutex::new(deadlines.with_pause(raft.id(), max_expiry_pause));
         let checksum_reports = ChecksumReports::default();
         LeaderTasks { raft, replica, origin, deadlines, checksum_reports, batches }
     }
@@ -69,6 +70,16 @@ impl LeaderTasks {
         let now = self.now();
         self.raft.take_signals().iter().for_each(|signal| deadlines.apply_signal(signal, now));
         deadlines
+    }
+
+    /// Pauses the expiry of every node until its agent's next heartbeat.
+    pub fn await_all_agents(&self) {
+        self.deadlines().await_all_agents(self.now());
+    }
+
+    /// Returns the number of nodes that this server, as the leader, keeps beyond their TTL.
+    pub fn paused_expiries(&self) -> u64 {
+        self.leading().map_or(0, |_| self.deadlines.lock().paused_expiries() as u64)
     }
 
     /// Renews TTLs by heartbeats, after a quorum has confirmed this leader. Returns None if this
@@ -121,7 +132,7 @@ impl LeaderTasks {
         while self.raft.status().borrow().role != Role::Stopped {
             if std::mem::replace(&mut lineage, self.lineage()) != lineage {
                 // Nothing in a restored state has been kept alive yet, so every TTL starts anew.
-                *self.deadlines() = TtlTable::begin(&self.replica.snapshot(), self.now());
+                self.deadlines().restart(&self.replica.snapshot(), self.now());
             }
             if let Some(term) = self.leading() {
                 self.lead(term, lineage).await;
@@ -208,7 +219,12 @@ impl LeaderTasks {
     fn take_due(&self) -> Due {
         let (mut deadlines, now) = (self.deadlines(), self.now());
         deadlines.sync(&self.replica.snapshot(), now);
-        deadlines.tick(now)
+        let was_paused = deadlines.paused_expiries() > 0;
+        let due = deadlines.tick(now);
+        if !was_paused && deadlines.paused_expiries() > 0 {
+            tracing::warn!("expiry of nodes paused: most agents are unreachable, or servers moved");
+        }
+        due
     }
 
     /// Proposes the expirations. Each command carries the term, and is void in an entry of another

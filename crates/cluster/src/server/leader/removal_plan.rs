@@ -12,10 +12,8 @@ pub struct Servers {
     pub members: BTreeSet<NodeId>,
     pub voters: BTreeSet<NodeId>,
     pub learners: BTreeSet<NodeId>,
-    /// Servers that answer now, including this one.
+    /// Servers that answer now and store entries, including this one.
     pub answering: BTreeSet<NodeId>,
-    /// The voter with the most complete log, other than the leader.
-    pub transferee: Option<NodeId>,
 }
 
 /// The next step in the removal of a server.
@@ -25,8 +23,8 @@ pub enum RemovalPlan {
     RemoveFromRaft,
     /// Remove the server from the member table. Raft does not know it.
     RemoveMember,
-    /// The server is the leader: transfer leadership to this voter, then send it the request.
-    TransferFirst(NodeId),
+    /// The server is the leader: transfer leadership to another voter, then send it the request.
+    TransferFirst,
 }
 
 /// The reason why a server cannot be removed.
@@ -62,12 +60,5 @@ pub fn decide(servers: &Servers, id: NodeId) -> Result<RemovalPlan, RemovalError
     if answer * 2 <= left.len() {
         return Err(RemovalError::NoQuorum { id, left: left.len(), answer });
     }
-    if id != servers.leader {
-        return Ok(RemovalPlan::RemoveFromRaft);
-    }
-    let transferee = servers
-        .transferee
-        .filter(|transferee| left.contains(transferee) && servers.answering.contains(transferee));
-    let transferee = transferee.or_else(|| left.intersection(&servers.answering).next().copied());
-    transferee.map(RemovalPlan::TransferFirst).ok_or(RemovalError::LastVoter(id))
+    Ok(if id == servers.leader { RemovalPlan::TransferFirst } else { RemovalPlan::RemoveFromRaft })
 }

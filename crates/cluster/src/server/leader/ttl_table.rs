@@ -14,6 +14,7 @@ use remora_model::{Index, LeaseId, NodeId, SessionId};
 use remora_raft::StatusSignal;
 use remora_state::{Command, Key, LivenessRows, State};
 
+use super::expiry_pause::{ExpiryPause, Presence};
 use crate::peer::messages::{Heartbeat, TtlVerdict};
 
 /// Monotonic time since a fixed moment in this process.
@@ -26,6 +27,8 @@ pub const TICK: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of expirations in one tick, so that heartbeats are handled in between.
 const MAX_EXPIRATIONS: usize = 1024;
+/// Interval at which a node whose expiry is paused is checked again.
+const PAUSE_REVIEW: Duration = Duration::from_secs(1);
 
 /// The subject of a deadline.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -164,6 +167,10 @@ pub struct TtlTable {
     term: u64,
     /// True if the leader of `term` logs first heartbeats. Leaders of older releases do not.
     logs_heartbeats: bool,
+    /// The leader, which is this server whenever the table is acted on.
+    me: NodeId,
+    servers: BTreeSet<NodeId>,
+    pause: ExpiryPause,
 }
 
 impl TtlTable {
@@ -181,9 +188,55 @@ impl TtlTable {
             last_tick: now,
             term,
             logs_heartbeats: false,
+            me: NodeId(0),
+            servers: BTreeSet::new(),
+            pause: ExpiryPause::new(Duration::ZERO),
         };
         deadlines.sync(state, now);
         deadlines
+    }
+
+    /// Lets the server `me` pause the expiry of nodes, for at most `max`.
+    pub fn with_pause(self, me: NodeId, max: Duration) -> TtlTable {
+        TtlTable { me, pause: ExpiryPause::new(max), ..self }
+    }
+
+    /// Gives everything its full TTL, after the state was replaced.
+    pub fn restart(&mut self, state: &State, now: Moment) {
+        let old = std::mem::replace(self, TtlTable::begin(state, now));
+        (self.me, self.pause) = (old.me, old.pause);
+    }
+
+    /// Pauses the expiry of every node until its agent's next heartbeat.
+    pub fn await_all_agents(&mut self, now: Moment) {
+        let agents = self.presences();
+        self.pause.await_all(agents.iter().map(|agent| agent.id), now);
+    }
+
+    /// Returns the number of nodes that would have expired without a pause.
+    pub fn paused_expiries(&self) -> usize {
+        self.pause.overdue()
+    }
+
+    fn presences(&self) -> Vec<Presence> {
+        // Agents come first in the table.
+        let agents = self.table.iter().map_while(|(subject, deadline)| match subject {
+            TtlOwner::Presence(id) => Some(Presence {
+                id: *id,
+                is_server: self.servers.contains(id),
+                deadline: deadline.at,
+                ttl: deadline.entry.ttl,
+            }),
+            _ => None,
+        });
+        agents.filter(|agent| agent.id != self.me).collect()
+    }
+
+    /// Ends the pause for a subject that was renewed, or is gone.
+    fn release(&mut self, subject: &TtlOwner) {
+        if let TtlOwner::Presence(id) = subject {
+            self.pause.release(*id);
+        }
     }
 
     /// Returns the current term if its leader logs first heartbeats.
@@ -204,6 +257,9 @@ impl TtlTable {
         {
             self.visits += subjects.len();
         }
+        if !subjects.is_empty() {
+            self.servers = state.servers().map(|server| server.id).collect();
+        }
         for subject in subjects {
             let entry = ttl_entry(state, &subject);
             self.set(subject, entry, now);
@@ -215,6 +271,7 @@ impl TtlTable {
         if self.table.get(&subject).map(|deadline| deadline.entry) == entry {
             return;
         }
+        self.release(&subject);
         if let Some(old) = self.table.remove(&subject) {
             self.queue.remove(&(old.queued, subject.clone()));
             self.overdue.remove(&subject);
@@ -234,6 +291,7 @@ impl TtlTable {
             StatusSignal::Void(command) => {
                 self.logs_heartbeats = true;
                 for subject in named(command) {
+                    self.release(&subject);
                     if let Some(deadline) = self.table.get_mut(&subject) {
                         deadline.at = deadline.at.max(now + deadline.entry.ttl);
                         deadline.term = self.term;
@@ -331,6 +389,10 @@ impl TtlTable {
         while self.queue.first().is_some_and(|(queued, _)| *queued <= now) {
             self.overdue.extend(self.queue.pop_first().map(|(_, subject)| subject));
         }
+        if self.has_expired_agent(now) {
+            let agents = self.presences();
+            self.pause.review(&agents, now);
+        }
         let mut due = Due::default();
         let mut expirations = 0;
         let mut renewed = Vec::new();
@@ -343,9 +405,16 @@ impl TtlTable {
                 self.visits += 1;
             }
             let Some(deadline) = self.table.get_mut(subject) else { continue };
-            if deadline.at > now {
-                deadline.queued = deadline.at;
-                renewed.push((deadline.at, subject.clone()));
+            let next_turn = match subject {
+                _ if deadline.at > now => Some(deadline.at),
+                TtlOwner::Presence(id) if !deadline.ending && self.pause.holds(*id, now) => {
+                    Some(now + PAUSE_REVIEW)
+                }
+                _ => None,
+            };
+            if let Some(at) = next_turn {
+                deadline.queued = at;
+                renewed.push((at, subject.clone()));
             } else if !deadline.ending {
                 deadline.ending = true;
                 due.push(subject.clone(), deadline.entry);
@@ -357,6 +426,11 @@ impl TtlTable {
             self.queue.insert((at, subject));
         }
         due
+    }
+
+    fn has_expired_agent(&self, now: Moment) -> bool {
+        let agents = self.overdue.iter().take_while(|it| matches!(it, TtlOwner::Presence(_)));
+        agents.filter_map(|agent| self.table.get(agent)).any(|it| it.at <= now && !it.ending)
     }
 
     /// Applies a heartbeat or answers a question about a TTL, after a quorum has confirmed this
@@ -376,6 +450,7 @@ impl TtlTable {
 
     /// Renews a TTL, after a quorum has confirmed this leader.
     pub fn renew(&mut self, subject: TtlOwner, now: Moment) -> TtlVerdict {
+        self.release(&subject);
         match self.table.get_mut(&subject) {
             Some(deadline) if deadline.ending => TtlVerdict::Undecided,
             Some(deadline) => {

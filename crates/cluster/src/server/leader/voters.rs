@@ -11,7 +11,7 @@ use remora_model::NodeId;
 use remora_raft::{MembershipError, Status};
 use remora_state::{Command, Topic};
 
-use super::feature_level;
+use super::{feature_level, handover};
 use super::voter_plan::{ServerView, VoterChange, next_step};
 use crate::peer::config::RaftTimings;
 use crate::server::Server;
@@ -23,7 +23,7 @@ const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which a server that is not the leader calls the other servers.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A learner this many entries behind counts as caught up.
-const MAX_LAG: u64 = 256;
+pub const MAX_LAG: u64 = 256;
 
 /// Runs on every server, to find out which other servers answer. Changes the membership only on the
 /// leader.
@@ -61,11 +61,9 @@ pub async fn run(
             }
         }
         probe_servers(&server, &mut answered).await;
+        handover::give_way_if_unfit(&server).await;
         let view = view(&server, &status, &answered, timings);
-        server.record_live_servers(
-            view.members.difference(&view.dead).count(),
-            view.reachable.clone(),
-        );
+        server.record_live_servers(view.members.difference(&view.dead).count());
         let Some(step) = next_step(&view) else { continue };
         // An operator may have begun to remove the server since the servers were called.
         if matches!(step, VoterChange::AddLearner(id) if !server.peer_addresses.keeps(id)) {
@@ -108,6 +106,7 @@ async fn probe_servers(server: &Server, answered: &mut BTreeMap<NodeId, Reachabi
     let others: Vec<NodeId> = others.map(|m| m.id).collect();
     answered.retain(|id, _| others.contains(id));
     server.contacts.prune(&state);
+    server.probes.lock().retain(&others);
     for (id, missed) in join_all(others.into_iter().map(|id| call(server, id))).await {
         let (now, reachable) = (Instant::now(), missed.is_none());
         match missed {
@@ -159,7 +158,10 @@ fn view(
         silent.map(|(id, _)| *id)
     };
     let learners: BTreeSet<NodeId> = status.learners.iter().copied().collect();
-    let reachable = answered.iter().filter(|(id, one)| one.reachable && !lost.contains(id));
+    // A change of voters must not rely on a server that stores no entries.
+    let probes = server.probes.lock();
+    let works = |id: &NodeId| !lost.contains(id) && probes.storage_fault(*id).is_none();
+    let reachable = answered.iter().filter(|(id, one)| one.reachable && works(id));
     ServerView {
         leader: status.id,
         members: state.servers().map(|m| m.id).collect(),

@@ -1,6 +1,7 @@
 //! The local certificate, and how the peer's certificate is verified.
 
 use std::fmt;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -51,8 +52,18 @@ pub enum PeerRejected {
     /// so.
     #[error("member {0} was retired")]
     Retired(NodeId),
+    /// The peer states that it is a member of another cluster.
+    #[error("{0}")]
+    OtherCluster(String),
     #[error("{0}")]
     Other(String),
+}
+
+impl PeerRejected {
+    /// Returns why this agent rejected the peer, if that is why a connection failed.
+    pub fn of(error: &io::Error) -> Option<&PeerRejected> {
+        error.get_ref()?.downcast_ref()
+    }
 }
 
 impl From<String> for PeerRejected {

@@ -238,7 +238,7 @@ fn binding<Data>(connection: &ConnectionCommon<Data>) -> io::Result<Binding> {
 /// Describes why a handshake failed.
 fn explained(error: io::Error, verifier: &PeerVerifier) -> io::Error {
     match verifier.why() {
-        Some(why) => io::Error::new(io::ErrorKind::PermissionDenied, why.to_string()),
+        Some(why) => io::Error::new(io::ErrorKind::PermissionDenied, why.clone()),
         None => describe_tls_error(error),
     }
 }

@@ -65,7 +65,9 @@ impl PeerVerifier {
             Ok(_) => None,
             Err(PeerRejected::Retired(_)) => Some(CertificateError::Revoked),
             // The peer receives the alert "access denied".
-            Err(PeerRejected::Other(_)) => Some(CertificateError::ApplicationVerificationFailure),
+            Err(PeerRejected::Other(_) | PeerRejected::OtherCluster(_)) => {
+                Some(CertificateError::ApplicationVerificationFailure)
+            }
         };
         if self.outcome.set(verified).is_err() {
             // A peer sends one certificate message per handshake.

@@ -28,6 +28,8 @@ const BATCH: usize = 4 * 1024 * 1024;
 const LAZY: Duration = Duration::from_millis(50);
 /// Interval of the retries on a full disk.
 const FULL_RETRY: Duration = Duration::from_secs(1);
+/// A write that takes this long has outlasted the leader's wait for its acknowledgment.
+const HUNG_AFTER: Duration = Duration::from_secs(3);
 
 /// Called once with the result, when the records are durable or have failed.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -83,6 +85,8 @@ pub struct FillLevel {
     written: AtomicU64,
     /// Duration of the disk's syncs.
     syncs: Histogram,
+    /// When the write in progress began.
+    writing_since: Mutex<Option<Instant>>,
 }
 
 impl Default for FillLevel {
@@ -93,6 +97,7 @@ impl Default for FillLevel {
             queued: AtomicU64::default(),
             written: AtomicU64::default(),
             syncs: latencies(),
+            writing_since: Mutex::default(),
         }
     }
 }
@@ -115,6 +120,12 @@ impl FillLevel {
     pub fn refuses(&self, bytes: usize) -> bool {
         let wanted = self.queued.load(Ordering::Relaxed) + bytes as u64 + OVERHEAD;
         self.is_short() && wanted > self.room.load(Ordering::Relaxed)
+    }
+
+    /// Returns how long the disk has not completed a write, if that is so long that it counts as
+    /// hung.
+    pub fn hung_for(&self) -> Option<Duration> {
+        self.writing_since.lock().map(|since| since.elapsed()).filter(|time| *time >= HUNG_AFTER)
     }
 
     /// Returns the bytes written since the log was opened, and those that were added by `count`.
@@ -309,7 +320,10 @@ impl GroupCommit {
     /// reserve. They may go ahead, because no waiting operation was acknowledged.
     async fn commit(&mut self, batch: &mut Vec<Operation>) -> Result<(), WalError> {
         loop {
-            match self.write(batch, FillLevel::update).await {
+            *self.pressure.writing_since.lock() = Some(Instant::now());
+            let written = self.write(batch, FillLevel::update).await;
+            *self.pressure.writing_since.lock() = None;
+            match written {
                 Err(error) if error.is_full() => self.wait(batch, error).await?,
                 written => return written,
             }

@@ -1,0 +1,213 @@
+//! What this server's own calls show of the other servers: who answers, and who stores entries.
+//!
+//! Raft's heartbeats cannot show that. They travel on the leader's connections only, and a quorum
+//! commits without a voter whose disk hangs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use remora_model::NodeId;
+
+use crate::peer::messages::health::{ServerFault, ServerReport};
+use crate::peer::status::LEADERLESS;
+
+/// A server that lacks an entry for this long after its commit is behind.
+const MAX_DELAY: Duration = Duration::from_secs(3);
+/// What a server reports of others counts once it has answered for this long. Before that, it may
+/// date from a partition that has just ended.
+const REPORT_SETTLED: Duration = Duration::from_secs(3);
+
+/// This server's view of the log when it called another one.
+#[derive(Debug, Clone, Copy)]
+pub struct CallStart {
+    pub at: Instant,
+    pub committed: u64,
+    pub leader: Option<NodeId>,
+}
+
+/// The calls to one server.
+#[derive(Debug)]
+struct Probe {
+    /// Since when it has answered every call. `None` if the last call failed.
+    answers_since: Option<Instant>,
+    /// When it last answered, or was first called.
+    last_answer: Instant,
+    /// When it was first called as the leader, if it still is.
+    leads_since: Option<Instant>,
+    /// `None` if the last call failed, or the server is of an older release.
+    report: Option<ServerReport>,
+    /// The oldest call whose commit index it has not stored yet.
+    lacking: Option<CallStart>,
+    is_behind: bool,
+}
+
+/// The results of this server's calls, with one row per other server. Pure.
+#[derive(Debug, Default)]
+pub struct ServerProbes {
+    probes: BTreeMap<NodeId, Probe>,
+    /// The highest term in any report, with its leader.
+    newest_leader: Option<(u64, NodeId)>,
+}
+
+impl ServerProbes {
+    fn probe(&mut self, id: NodeId, call: CallStart) -> &mut Probe {
+        let probe = self.probes.entry(id).or_insert(Probe {
+            answers_since: None,
+            last_answer: call.at,
+            leads_since: None,
+            report: None,
+            lacking: None,
+            is_behind: false,
+        });
+        let leads = call.leader == Some(id);
+        probe.leads_since = leads.then(|| probe.leads_since.unwrap_or(call.at));
+        probe
+    }
+
+    pub fn record_failure(&mut self, id: NodeId, call: CallStart) {
+        let probe = self.probe(id, call);
+        probe.answers_since = None;
+        probe.report = None;
+        probe.lacking = None;
+        probe.is_behind = false;
+    }
+
+    pub fn record_answer(
+        &mut self,
+        id: NodeId,
+        call: CallStart,
+        report: Option<ServerReport>,
+        now: Instant,
+    ) {
+        self.newest_leader = self.newest_leader.max(report.as_ref().and_then(|it| it.leader));
+        let probe = self.probe(id, call);
+        probe.answers_since.get_or_insert(now);
+        probe.last_answer = now;
+        let durable = report.as_ref().map_or(u64::MAX, |report| report.durable);
+        probe.lacking = probe.lacking.into_iter().chain([call]).find(|it| it.committed > durable);
+        probe.is_behind = probe.lacking.is_some_and(|oldest| call.at - oldest.at >= MAX_DELAY);
+        probe.report = report;
+    }
+
+    /// Records an answer to a forwarded request. A probe can time out behind those on a busy
+    /// connection, which must not count as a partition.
+    pub fn record_traffic(&mut self, id: NodeId, now: Instant) {
+        if let Some(probe) = self.probes.get_mut(&id) {
+            probe.last_answer = now;
+        }
+    }
+
+    pub fn retain(&mut self, servers: &[NodeId]) {
+        self.probes.retain(|id, _| servers.contains(id));
+    }
+
+    /// Returns true if the server has answered the last call.
+    pub fn answers(&self, id: NodeId) -> bool {
+        self.probes.get(&id).is_some_and(|probe| probe.answers_since.is_some())
+    }
+
+    pub fn report(&self, id: NodeId) -> Option<&ServerReport> {
+        self.probes.get(&id)?.report.as_ref()
+    }
+
+    /// Returns the leader of a term after `term`, if another server knows one.
+    pub fn leader_after(&self, term: u64) -> Option<NodeId> {
+        self.newest_leader.filter(|(newest, _)| *newest > term).map(|(_, leader)| leader)
+    }
+
+    /// Returns how long the calls to a server have failed while it was the leader.
+    pub fn leader_silence(&self, leader: NodeId, now: Instant) -> Duration {
+        let failing = self.probes.get(&leader).filter(|probe| probe.answers_since.is_none());
+        let since = failing.and_then(|probe| Some(probe.leads_since?.max(probe.last_answer)));
+        since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+
+    /// Returns the servers that have not answered for some time.
+    pub fn unreachable(&self, now: Instant) -> BTreeSet<NodeId> {
+        let failing = self.probes.iter().filter(|(_, probe)| {
+            probe.answers_since.is_none() && now >= probe.last_answer + LEADERLESS
+        });
+        failing.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the number of servers which report that they cannot reach this one.
+    pub fn complaints(&self, about: NodeId, now: Instant) -> usize {
+        let settled = self.probes.values().filter(|probe| {
+            probe.answers_since.is_some_and(|since| now >= since + REPORT_SETTLED)
+        });
+        let reports = settled.filter_map(|probe| probe.report.as_ref());
+        reports.filter(|report| report.unreachable.contains(&about)).count()
+    }
+
+    /// Returns why a server that answers does not store entries.
+    pub fn storage_fault(&self, id: NodeId) -> Option<ServerFault> {
+        let probe = self.probes.get(&id)?;
+        probe.report.as_ref()?.disk_fault.or(probe.is_behind.then_some(ServerFault::Behind))
+    }
+
+    /// Returns the fault of a server that answers. `has_leader`: this server has one.
+    pub fn fault(&self, id: NodeId, has_leader: bool) -> Option<ServerFault> {
+        let is_cut_off = has_leader && self.report(id)?.last_contact > LEADERLESS;
+        self.storage_fault(id).or(is_cut_off.then_some(ServerFault::NoLeader))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ME: NodeId = NodeId(1);
+    const OTHER: NodeId = NodeId(2);
+
+    fn call(start: Instant, second: u64, committed: u64, leader: NodeId) -> CallStart {
+        CallStart { at: start + Duration::from_secs(second), committed, leader: Some(leader) }
+    }
+
+    #[test]
+    fn a_server_is_behind_once_it_lacks_an_old_commit() {
+        let start = Instant::now();
+        for (case, durable, expected) in [
+            ("current", [10, 20, 30, 40, 50], None),
+            ("always one call late", [0, 10, 20, 30, 40], None),
+            ("stuck", [10, 10, 10, 10, 10], Some(ServerFault::Behind)),
+            ("stuck for two seconds", [10, 20, 20, 20, 20], None),
+            ("caught up", [0, 0, 0, 0, 50], None),
+        ] {
+            let mut probes = ServerProbes::default();
+            for (second, durable) in (0..).zip(durable) {
+                let call = call(start, second, 10 * (second + 1), ME);
+                let report = ServerReport { durable, ..ServerReport::default() };
+                probes.record_answer(OTHER, call, Some(report), call.at);
+            }
+            assert_eq!(probes.fault(OTHER, true), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_complaint_from_before_a_partition_ended_does_not_count() {
+        let (start, mut probes) = (Instant::now(), ServerProbes::default());
+        let report = ServerReport { unreachable: [ME].into(), ..ServerReport::default() };
+        probes.record_failure(OTHER, call(start, 0, 0, ME));
+        for (second, expected) in [(10, 0), (12, 0), (13, 1)] {
+            let call = call(start, second, 0, ME);
+            probes.record_answer(OTHER, call, Some(report.clone()), call.at);
+            assert_eq!(probes.complaints(ME, call.at), expected, "second {second}");
+        }
+    }
+
+    #[test]
+    fn only_failures_of_a_leader_without_other_answers_count_as_its_silence() {
+        let (start, mut probes) = (Instant::now(), ServerProbes::default());
+        let at = |second| start + Duration::from_secs(second);
+        probes.record_failure(OTHER, call(start, 0, 0, ME));
+        assert_eq!(probes.leader_silence(OTHER, at(9)), Duration::ZERO, "it was down before");
+        probes.record_failure(OTHER, call(start, 10, 0, OTHER));
+        assert_eq!(probes.leader_silence(OTHER, at(13)), Duration::from_secs(3));
+        probes.record_traffic(OTHER, at(12));
+        assert_eq!(probes.leader_silence(OTHER, at(13)), Duration::from_secs(1));
+        assert!(probes.unreachable(at(13)).is_empty());
+        assert_eq!(probes.unreachable(at(14)), [OTHER].into());
+    }
+}

@@ -1,0 +1,157 @@
+//! Delays the expiry of nodes whose silence is probably not their fault. Pure.
+//!
+//! If most agents fall silent together, the network or the servers are the likelier cause, and
+//! failing the nodes would empty every lookup while the apps run. Kubernetes' node controller and
+//! Eureka reason alike. Leases and sessions with a TTL expire regardless.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use remora_model::NodeId;
+
+use super::ttl_table::Moment;
+
+/// After a partition, agents return one by one. The last ones get this long once they no longer
+/// are the majority.
+const RECOVERY: Duration = Duration::from_secs(10);
+
+/// An agent whose node counts as alive. The leader itself is not one of them.
+#[derive(Debug, Clone, Copy)]
+pub struct Presence {
+    pub id: NodeId,
+    pub is_server: bool,
+    pub deadline: Moment,
+    pub ttl: Duration,
+}
+
+impl Presence {
+    /// Agents send a heartbeat after each third of their TTL, so this one has missed at least one.
+    fn is_silent(&self, now: Moment) -> bool {
+        now + self.ttl / 2 > self.deadline
+    }
+}
+
+/// The agents whose nodes do not expire for now.
+#[derive(Debug)]
+pub struct ExpiryPause {
+    max: Duration,
+    /// Until when each agent is awaited.
+    awaited: BTreeMap<NodeId, Moment>,
+    /// Those of them whose TTL has ended.
+    overdue: BTreeSet<NodeId>,
+}
+
+impl ExpiryPause {
+    pub fn new(max: Duration) -> ExpiryPause {
+        ExpiryPause { max, awaited: BTreeMap::new(), overdue: BTreeSet::new() }
+    }
+
+    /// Awaits each of these agents, because the servers have moved.
+    pub fn await_all(&mut self, agents: impl Iterator<Item = NodeId>, now: Moment) {
+        self.awaited.extend(agents.map(|id| (id, now + self.max)));
+    }
+
+    /// Awaits the silent agents if they are most of all agents, or most of the edges and relays.
+    pub fn review(&mut self, agents: &[Presence], now: Moment) {
+        let followers = agents.iter().filter(|agent| !agent.is_server);
+        if !are_most_silent(agents.iter(), now) && !are_most_silent(followers, now) {
+            return;
+        }
+        for agent in agents.iter().filter(|agent| agent.is_silent(now)) {
+            let until = (now + RECOVERY).min(agent.deadline + self.max);
+            let awaited = self.awaited.entry(agent.id).or_default();
+            *awaited = until.max(*awaited);
+        }
+    }
+
+    /// Returns true if the node of this agent, whose TTL has ended, must not expire yet.
+    pub fn holds(&mut self, id: NodeId, now: Moment) -> bool {
+        let holds = self.awaited.get(&id).is_some_and(|until| now < *until);
+        if holds {
+            self.overdue.insert(id);
+        } else {
+            self.release(id);
+        }
+        holds
+    }
+
+    /// Stops awaiting an agent: it has sent a heartbeat, or is gone.
+    pub fn release(&mut self, id: NodeId) {
+        self.awaited.remove(&id);
+        self.overdue.remove(&id);
+    }
+
+    /// Returns the number of nodes that would have expired without the pause.
+    pub fn overdue(&self) -> usize {
+        self.overdue.len()
+    }
+}
+
+/// One agent is never most of them, and two are only if no other is left: they may share a host.
+fn are_most_silent<'a>(agents: impl Iterator<Item = &'a Presence> + Clone, now: Moment) -> bool {
+    let total = agents.clone().count();
+    match agents.filter(|agent| agent.is_silent(now)).count() {
+        0 | 1 => false,
+        2 => total == 2,
+        silent => silent * 2 > total,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(5);
+    const MAX: Duration = Duration::from_secs(60);
+
+    /// Capital letters are alive, small ones have been silent since moment 0: `S`ervers, `E`dges.
+    fn agents(letters: &str, now: Moment) -> Vec<Presence> {
+        let agent = |(id, letter): (u64, char)| Presence {
+            id: NodeId(id),
+            is_server: letter.eq_ignore_ascii_case(&'s'),
+            deadline: if letter.is_uppercase() { now + TTL } else { TTL },
+            ttl: TTL,
+        };
+        (0..).zip(letters.chars()).map(agent).collect()
+    }
+
+    /// Returns whether the first agent is held.
+    fn holds(pause: &mut ExpiryPause, letters: &str, now: Moment) -> bool {
+        pause.review(&agents(letters, now), now);
+        pause.holds(NodeId(0), now)
+    }
+
+    #[test]
+    fn nodes_are_held_only_if_most_agents_are_silent() {
+        for letters in ["ee", "eeSS", "eeeSS", "eeeEESS", "ess", "ss"] {
+            assert!(holds(&mut ExpiryPause::new(MAX), letters, TTL), "{letters}");
+        }
+        for letters in ["e", "eSS", "eE", "eeE", "eeeEEE", "sS", "ssSS", "esS"] {
+            assert!(!holds(&mut ExpiryPause::new(MAX), letters, TTL), "{letters}");
+        }
+    }
+
+    #[test]
+    fn a_pause_ends_after_its_maximum_or_soon_after_most_agents_are_back() {
+        let mut pause = ExpiryPause::new(MAX);
+        assert!(holds(&mut pause, "eee", MAX));
+        assert_eq!(pause.overdue(), 1);
+        assert!(!holds(&mut pause, "eee", MAX + TTL));
+        assert_eq!(pause.overdue(), 0);
+
+        assert!(holds(&mut pause, "eee", TTL));
+        assert!(holds(&mut pause, "eEE", TTL + RECOVERY / 2));
+        assert!(!holds(&mut pause, "eEE", TTL + RECOVERY));
+        assert!(!holds(&mut ExpiryPause::new(Duration::ZERO), "eee", TTL));
+    }
+
+    #[test]
+    fn after_a_move_an_agent_is_awaited_until_its_first_heartbeat() {
+        let mut pause = ExpiryPause::new(MAX);
+        pause.await_all([NodeId(0), NodeId(1)].into_iter(), Duration::ZERO);
+        pause.release(NodeId(1));
+        assert!(!pause.holds(NodeId(1), TTL));
+        assert!(holds(&mut pause, "eEE", MAX - TTL));
+        assert!(!holds(&mut pause, "eEE", MAX));
+    }
+}

@@ -1,0 +1,86 @@
+//! Decides whether a rolling update may go on to the next server.
+//!
+//! A server that has just started cannot tell a cluster without a quorum, whose clients need it for
+//! lookups, from one that it cannot reach, where the next stop would end the quorum. So a clean
+//! stop leaves a mark in the data directory, which stays until the update may go on.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use remora_lifecycle::run_blocking;
+
+use super::Server;
+use super::leader::voters::MAX_LAG;
+use super::liveness::{answering_voters, health};
+use crate::membership::discovery::HELLO_TIMEOUT;
+use crate::membership::identity_store::IdentityStore;
+use crate::peer::status::ClusterStatus;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns why no other server may stop now, or `None` if one may.
+pub async fn obstacle(server: &Server) -> Option<String> {
+    let ClusterStatus { leader, voters, committed, .. } = server.cluster_status();
+    if leader.is_none() || voters.is_empty() {
+        return Some("no cluster leader".to_owned());
+    }
+    let answering = answering_voters(server, HELLO_TIMEOUT).await;
+    let (faults, own) = (health(server).faults, server.report());
+    let probes = server.probes.lock();
+    let working = voters.iter().filter(|id| {
+        let report = probes.report(**id).unwrap_or(&own);
+        answering.contains(id) && !faults.contains_key(id) && report.durable + MAX_LAG >= committed
+    });
+    // A server of an older release sends no report.
+    let is_oldest = answering.iter().filter(|id| **id != server.id()).all(|id| {
+        probes.report(*id).is_some_and(|report| report.uptime < own.uptime)
+    });
+    let working = working.count();
+    (!may_continue(voters.len(), working, is_oldest)).then(|| {
+        format!(
+            "only {working} of {} voters store entries: another stop would end the quorum",
+            voters.len()
+        )
+    })
+}
+
+/// `is_oldest`: every other server has started after this one. No update waits for this server
+/// then, and after a restart of the whole cluster it may be the only one that becomes ready.
+fn may_continue(voters: usize, working: usize, is_oldest: bool) -> bool {
+    // One or two voters never tolerate a stop, so their update can only wait for all of them.
+    let needed = (voters / 2 + 2).min(voters);
+    working >= needed || is_oldest
+}
+
+/// Removes the mark of the last stop, once the update may go on.
+pub async fn clear_mark(server: &Server, identity_store: &IdentityStore) {
+    if !identity_store.files().has_restart_mark() {
+        return;
+    }
+    while obstacle(server).await.is_some() {
+        sleep(CHECK_INTERVAL).await;
+    }
+    set_mark(identity_store, false).await;
+}
+
+pub async fn set_mark(identity_store: &IdentityStore, is_set: bool) {
+    let files = identity_store.files().clone();
+    if let Ok(Err(error)) = run_blocking(move || files.store_restart_mark(is_set)).await {
+        tracing::warn!(%error, "cannot record the planned restart");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_continues_only_if_the_quorum_survives_another_stop() {
+        for (voters, needed) in [(1, 1), (2, 2), (3, 3), (4, 4), (5, 4), (7, 5)] {
+            assert!(may_continue(voters, needed, false), "{needed} of {voters}");
+            assert!(!may_continue(voters, needed - 1, false), "{} of {voters}", needed - 1);
+        }
+        assert!(may_continue(3, 2, true));
+    }
+}
