@@ -95,6 +95,7 @@ struct EtcdContext {
     context: TaskContext,
     events: Events,
     far_starts: watch::FarStartLog,
+    grants: lock_queue::RecentGrants,
     counts: EtcdMetrics,
 }
 
@@ -115,6 +116,7 @@ impl EtcdContext {
             context,
             events: Events::default(),
             far_starts: watch::FarStartLog::default(),
+            grants: lock_queue::RecentGrants::default(),
             counts,
         })
     }

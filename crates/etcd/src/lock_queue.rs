@@ -3,16 +3,28 @@
 //! Each waiter has a key `NAME/LEASE`, attached to its lease. The key that was created first holds
 //! the lock or leads the election. Other keys below `NAME/` aren't part of the queue, such as those
 //! of a lock `NAME/OTHER`.
+//!
+//! Calls with one lease share one entry. They may overlap and run at different agents, and the
+//! clean-up of a failed one may be applied at any later time. So the clean-up's own transaction
+//! proves that no other call has been granted the entry, or has claimed it since:
+//!
+//! * A call writes the entry that it finds, unless no clean-up can remove it (`is_settled`).
+//! * A clean-up requires that its call's write is still the last one (`withdrawal`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use remora_access::RequiredPermission;
 use remora_cluster::{Consistency, KeepAlive, TtlStatus};
-use remora_model::{KeyRange, LeaseId, Revision, lease_of_lock_key, lock_key};
+use remora_model::{KeyRange, LeaseId, Revision, lease_of_lock_key, limits, lock_key};
+use remora_net::http::AuditEntry;
 use remora_state::{
     Command, Compare, DeleteRange, Key, KeyRow, Outcome, Put, Relation, State, Target, Topic, Txn,
     TxnOp,
@@ -27,8 +39,10 @@ use super::lease;
 
 /// TTL of a lease that is granted to a caller without one.
 const LEASE: Duration = Duration::from_secs(60);
+/// Attempts to leave a queue. One fails if the leader changes, or the preceding waiter leaves.
+const LEAVE_ATTEMPTS: usize = 8;
 
-/// A waiter's entry that has reached the front of the queue.
+/// A waiter's entry in the queue, as one call knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct QueueEntry {
     pub key: Key,
@@ -37,6 +51,29 @@ pub(super) struct QueueEntry {
     pub lease: LeaseId,
     /// The store's revision when the entry was created, or was found to exist.
     pub entered: Revision,
+    /// The key's mod revision after the call's write.
+    written: Revision,
+}
+
+/// The create revisions of the newest entries that this agent has granted. It saves the write of a
+/// holder that calls again, for which etcd writes nothing. Forgetting an entry is safe.
+#[derive(Default)]
+pub(super) struct RecentGrants(Mutex<BTreeSet<Revision>>);
+
+impl RecentGrants {
+    fn insert(&self, created: Revision) {
+        let mut grants = self.0.lock();
+        grants.insert(created);
+        if grants.len() > limits::RECENT_LOCK_GRANTS {
+            grants.pop_first();
+        }
+    }
+
+    /// Returns true if no clean-up can remove this entry at the front of its queue. Only that of
+    /// the call which created it could, and only until the next write.
+    fn is_settled(&self, row: &KeyRow) -> bool {
+        row.modified != row.create || self.0.lock().contains(&row.create)
+    }
 }
 
 /// Returns the prefix of all keys of a queue.
@@ -50,6 +87,11 @@ pub(super) fn created_at(key: &Key, revision: Revision) -> Compare {
     Compare { range, relation: Relation::Equal, target: Target::Create(revision) }
 }
 
+/// Returns the condition that the key was last written at that revision; 0: that it doesn't exist.
+fn modified_at(key: &Key, revision: Revision) -> Compare {
+    Compare { target: Target::Modified(revision), ..created_at(key, 0) }
+}
+
 /// Returns the operation that writes a waiter's key.
 pub(super) fn put(key: &Key, value: &Bytes, lease: LeaseId) -> TxnOp {
     let (key, value) = (key.clone(), value.clone());
@@ -59,23 +101,26 @@ pub(super) fn put(key: &Key, value: &Bytes, lease: LeaseId) -> TxnOp {
 
 /// Returns the command that deletes a waiter's key, if the key still has that create revision.
 pub(super) fn leave(key: &Key, created: Revision) -> Command {
-    leave_if(key, created_at(key, created))
+    leave_if(key, vec![created_at(key, created)])
 }
 
-/// Returns the command that deletes a waiter's key if it was created after this revision. It is for
-/// a caller that doesn't know whether its own write was applied.
-fn leave_taken_after(key: &Key, before: Revision) -> Command {
-    let later = Compare { relation: Relation::Greater, ..created_at(key, before) };
-    leave_if(key, later)
+/// Returns the command by which a failed call leaves the queue, or none if its entry has to stay.
+fn withdrawal(state: &State, prefix: &Key, entry: &QueueEntry) -> Option<Command> {
+    let mut compare = vec![modified_at(&entry.key, entry.written)];
+    if entry.written != entry.created {
+        // Another call created the entry, and may hold the lock unless a waiter is still ahead.
+        let ahead = predecessor(state, prefix, entry).ok()??;
+        compare.push(created_at(&ahead, state.key(&ahead)?.create));
+        // A key that has moved to another lease can drop out of the queue without a change.
+        let target = Target::Lease(lease_of_lock_key(&ahead)?);
+        compare.push(Compare { target, ..created_at(&ahead, 0) });
+    }
+    Some(leave_if(&entry.key, compare))
 }
 
-fn leave_if(key: &Key, compare: Compare) -> Command {
+fn leave_if(key: &Key, compare: Vec<Compare>) -> Command {
     let delete = DeleteRange { range: KeyRange::one(key.clone()), prev_kv: false };
-    Command::EtcdTxn(Txn {
-        compare: vec![compare],
-        success: vec![TxnOp::Delete(delete)],
-        failure: Vec::new(),
-    })
+    Command::EtcdTxn(Txn { compare, success: vec![TxnOp::Delete(delete)], failure: Vec::new() })
 }
 
 /// Returns the holder: the key of the queue that was created first.
@@ -115,79 +160,109 @@ pub(super) async fn queue(
     lease: i64,
     value: &Bytes,
 ) -> Result<QueueEntry, EtcdError> {
-    ctx.audit(|entry| entry.add_range(&KeyRange::prefix(&queue_prefix(name))));
+    let prefix = queue_prefix(name);
+    ctx.audit(|entry| entry.add_range(&KeyRange::prefix(&prefix)));
     let (lease, owns_lease) = match lease {
         0 => (grant_lease(ctx).await?, true),
         lease => (LeaseId(lease), false),
     };
     let key = Key::from(lock_key(name, lease));
-    let enter = Txn {
-        compare: vec![created_at(&key, 0)],
-        success: vec![put(&key, value, lease)],
-        failure: vec![put(&key, value, lease)],
-    };
-    let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
-    let rights = ctx.authorizer(&state)?;
-    let (own, queue) = (KeyRange::one(key.clone()), KeyRange::prefix(&queue_prefix(name)));
+    let mut state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
+    let (own, queue) = (KeyRange::one(key.clone()), KeyRange::prefix(&prefix));
     for need in [
         RequiredPermission::Write(&own),
         RequiredPermission::Read(&own),
         RequiredPermission::Read(&queue),
     ] {
-        rights.may(need)?;
+        ctx.authorizer(&state)?.may(need)?;
     }
-    let known = state.key(&key).filter(|row| row.value == *value && row.lease == lease);
-    if let Some(created) = known.map(|row| row.create) {
-        let turn = QueueEntry { key: key.clone(), created, lease, entered: state.revision() };
-        // The entry reached the front in an earlier call, so a failure of this call must not remove
-        // it.
-        if predecessor(&state, &queue_prefix(name), &turn)?.is_none() {
-            return Ok(turn);
+    let own_lease = owns_lease.then_some(lease);
+    let mut waiter =
+        WaiterGuard { ctx: ctx.clone(), prefix: prefix.clone(), own_lease, write: None };
+    let turn = loop {
+        let found = state.key(&key).cloned();
+        if let Some(row) = &found
+            && row.value == *value
+            && row.lease == lease
+            && ctx.frontend.grants.is_settled(row)
+            && queue_holder(&state, &prefix).is_some_and(|(holder, _)| *holder == key)
+        {
+            let (created, entered, written) = (row.create, state.revision(), row.modified);
+            return Ok(QueueEntry { key, created, lease, entered, written });
         }
-    }
-    // A client that disconnects while its entry is being created leaves the queue, too.
-    let mut waiting = WaiterGuard { ctx: ctx.clone(), leave: None };
-    if known.is_none() {
-        waiting.leave = Some(leave_taken_after(&key, state.revision()));
-    }
-    let (created, entered) = match known {
-        Some(row) => (row.create, state.revision()),
-        None => match propose(ctx, Command::EtcdTxn(enter)).await? {
-            Outcome::Txn { done, revision } if done.succeeded => (revision, revision),
-            Outcome::Txn { revision, .. } => {
-                let created = ctx.frontend.cluster.snapshot().key(&key).map_or(0, |row| row.create);
-                (created, revision - 1)
-            }
-            other => return Err(unexpected(&other)),
-        },
+        let write = enter(ctx.clone(), key.clone(), value.clone(), lease, found).boxed().shared();
+        waiter.write = Some(write.clone());
+        match write.await? {
+            Some(turn) => break turn,
+            None => state = ctx.frontend.cluster.snapshot(),
+        }
     };
-    let turn = QueueEntry { key, created, lease, entered };
-    waiting.leave = Some(leave(&turn.key, created));
+    // The wait may be long, and an old state holds on to replaced rows.
+    drop(state);
     tokio::select! {
-        reached = wait_for_turn(ctx, name, &turn, owns_lease) => reached?,
+        reached = wait_for_turn(ctx, &prefix, &turn, owns_lease) => reached?,
         () = ctx.frontend.context.shutdown.begun() => {
             return Err(EtcdError::stopped());
         }
     }
-    waiting.leave = None;
+    // The audit log keeps a call running after its client has disconnected.
+    if ctx.entry.as_ref().is_some_and(AuditEntry::is_abandoned) {
+        return Err(EtcdError::new(Code::Unknown, "context canceled"));
+    }
+    waiter.write = None;
+    ctx.frontend.grants.insert(turn.created);
     Ok(turn)
+}
+
+/// Creates the caller's entry, or claims the one that it `found`. Returns none if the key has
+/// changed since, so a write that is applied late doesn't replace that of a later call.
+async fn enter(
+    ctx: CallContext,
+    key: Key,
+    value: Bytes,
+    lease: LeaseId,
+    found: Option<Arc<KeyRow>>,
+) -> Result<Option<QueueEntry>, EtcdError> {
+    let txn = Txn {
+        compare: vec![modified_at(&key, found.as_ref().map_or(0, |row| row.modified))],
+        success: vec![put(&key, &value, lease)],
+        failure: Vec::new(),
+    };
+    match propose(&ctx, Command::EtcdTxn(txn)).await? {
+        Outcome::Txn { done, revision } if done.succeeded => {
+            let (created, entered) =
+                found.map_or((revision, revision), |row| (row.create, revision - 1));
+            Ok(Some(QueueEntry { key, created, lease, entered, written: revision }))
+        }
+        Outcome::Txn { .. } => Ok(None),
+        other => Err(unexpected(&other)),
+    }
 }
 
 /// Waits for the preceding entry only, so that a release wakes only one waiter.
 async fn wait_for_turn(
     ctx: &CallContext,
-    name: &Bytes,
+    prefix: &Key,
     turn: &QueueEntry,
     owns_lease: bool,
 ) -> Result<(), EtcdError> {
-    let (frontend, prefix) = (&ctx.frontend, queue_prefix(name));
+    let frontend = &ctx.frontend;
     let mut renewal = Instant::now() + LEASE / 3;
     loop {
-        let before = predecessor(&frontend.cluster.snapshot(), &prefix, turn)?;
-        let Some(before) = before else { break };
+        let before = predecessor(&frontend.cluster.snapshot(), prefix, turn)?;
+        let Some(before) = before else {
+            // This agent's state may be stale: the lease may have ended during the wait, or a
+            // restore may have brought older entries back.
+            let now = frontend.cluster.read(Consistency::Linearizable).await?;
+            ctx.may(&now, RequiredPermission::Read(&KeyRange::prefix(prefix)))?;
+            if predecessor(&now, prefix, turn)?.is_none() {
+                return Ok(());
+            }
+            continue;
+        };
         let topics = [Topic::Key(before.clone()), Topic::Key(turn.key.clone())];
         let mut watch = frontend.cluster.watch(topics);
-        if predecessor(&frontend.cluster.snapshot(), &prefix, turn)? != Some(before) {
+        if predecessor(&frontend.cluster.snapshot(), prefix, turn)? != Some(before) {
             continue;
         }
         tokio::select! {
@@ -201,10 +276,6 @@ async fn wait_for_turn(
             }
         }
     }
-    // This agent's state may be stale: the lease may have ended during the wait.
-    let now = frontend.cluster.read(Consistency::Linearizable).await?;
-    ctx.may(&now, RequiredPermission::Read(&KeyRange::prefix(&prefix)))?;
-    predecessor(&now, &prefix, turn).map(|_| ())
 }
 
 /// Returns the key right before this one in the queue.
@@ -220,23 +291,50 @@ fn expired() -> EtcdError {
     EtcdError::new(Code::Unknown, "mutex: session is expired")
 }
 
-/// A waiter in the queue. It leaves the queue if it is dropped before it reaches the front.
+/// A call's write of its entry, which may still be in flight.
+type EntryWrite = Shared<BoxFuture<'static, Result<Option<QueueEntry>, EtcdError>>>;
+
+/// A waiter in the queue. It leaves the queue if it is dropped before it is granted its entry.
 struct WaiterGuard {
     ctx: CallContext,
-    /// The command that leaves the queue; none if the entry is kept.
-    leave: Option<Command>,
+    prefix: Key,
+    /// The lease that was granted for this call alone.
+    own_lease: Option<LeaseId>,
+    /// None if there is nothing to clean up.
+    write: Option<EntryWrite>,
 }
 
 impl Drop for WaiterGuard {
     fn drop(&mut self) {
-        let Some(leave) = self.leave.take() else { return };
-        let ctx = self.ctx.clone();
-        let gone = async move {
-            if let Err(error) = propose(&ctx, leave).await {
-                tracing::debug!(%error, "cannot delete a waiter's key: it expires with its lease");
+        let Some(write) = self.write.take() else { return };
+        let (ctx, prefix, own_lease) = (self.ctx.clone(), self.prefix.clone(), self.own_lease);
+        self.ctx.frontend.context.tasks.spawn("leave a queue", async move {
+            match (write.await, own_lease) {
+                (Ok(Some(entry)), _) => withdraw(&ctx, &prefix, &entry).await,
+                (Err(_), Some(lease)) => {
+                    // If this fails too, the lease expires: nobody renews it.
+                    let _ = propose(&ctx, Command::LeaseRevoke(lease)).await;
+                }
+                // After an unknown outcome, an entry may as well be that of a retry. As in etcd, it
+                // stays until it is unlocked or its lease ends.
+                (Ok(None), _) | (Err(_), None) => {}
             }
-        };
-        self.ctx.frontend.context.tasks.spawn("leave a queue", gone);
+        });
+    }
+}
+
+/// Removes the entry of a failed call, unless another call relies on it.
+async fn withdraw(ctx: &CallContext, prefix: &Key, entry: &QueueEntry) {
+    let cluster = &ctx.frontend.cluster;
+    for _ in 0..LEAVE_ATTEMPTS {
+        let Some(command) = withdrawal(&cluster.snapshot(), prefix, entry) else { return };
+        if let Err(error) = propose(ctx, command).await {
+            tracing::debug!(%error, "cannot delete a waiter's key");
+        }
+        let modified = cluster.snapshot().key(&entry.key).map(|row| row.modified);
+        if modified != Some(entry.written) || ctx.frontend.context.shutdown.has_begun() {
+            return;
+        }
     }
 }
 

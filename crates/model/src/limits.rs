@@ -56,6 +56,9 @@ pub const ALARMS: usize = 1024;
 pub const LEASE_TTL_MIN: Duration = Duration::from_secs(2);
 /// Maximum TTL of a lease (etcd's limit).
 pub const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
+/// Number of granted etcd locks that an agent remembers, so that their holders can call again
+/// without a write.
+pub const RECENT_LOCK_GRANTS: usize = 4096;
 /// Grace period for an agent to return after a clean shutdown. The sessions that depend on its node
 /// end afterwards.
 pub const AGENT_RESTART_GRACE: Duration = Duration::from_secs(15);

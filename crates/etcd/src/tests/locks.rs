@@ -6,16 +6,18 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
+use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
 use remora_cluster::Cluster;
 use remora_lifecycle::TaskContext;
-use remora_model::{LeaseId, NodeName};
-use remora_state::{Command, Put};
+use remora_model::{KeyRange, LeaseId, NodeName};
+use remora_state::{Command, DeleteRange, Key, Put};
 
 use super::{api, api_of, api_with_context, send};
 use crate::GrpcRouter;
@@ -114,6 +116,207 @@ async fn a_cancelled_waiter_leaves_the_queue_and_a_lost_lease_is_an_error() {
     ask(&api, "lease/revoke", json!({"ID": 3})).await;
     let (status, expired) = end(waits).await;
     assert_eq!((status, &expired["message"]), (500, &json!("mutex: session is expired")));
+}
+
+const ACQUIRING_CALLS: [&str; 2] = ["lock/lock", "election/campaign"];
+/// On paused time, this passes once no task can make progress.
+const IDLE: Duration = Duration::from_millis(1);
+
+/// A call that runs only while the test polls it. Dropping it cancels it.
+type Call = LocalBoxFuture<'static, (u16, Value)>;
+
+/// Runs a call until it waits. Returns its status if it has ended.
+async fn drive(call: &mut Call) -> Option<u16> {
+    timeout(IDLE, call).await.ok().map(|(status, _)| status)
+}
+
+/// Two agents of one cluster with the leases 1 to 3, and the queue `job`, which lease 1 holds.
+struct Contest {
+    cluster: Cluster,
+    agents: [GrpcRouter; 2],
+    method: &'static str,
+}
+
+impl Contest {
+    async fn new(method: &'static str) -> Contest {
+        let cluster = Cluster::solo(NodeName::new("n1").unwrap());
+        let agents = [api_of(cluster.clone()), api_of(cluster.clone())];
+        for lease in 1..4 {
+            grant(&agents[0], lease).await;
+        }
+        let contest = Contest { cluster, agents, method };
+        assert_eq!(drive(&mut contest.call(0, 1)).await, Some(200));
+        contest
+    }
+
+    fn call(&self, agent: usize, lease: i64) -> Call {
+        let (api, method) = (self.agents[agent].clone(), self.method);
+        let body = json!({"name": b64("job"), "lease": lease});
+        async move { ask(&api, method, body).await }.boxed_local()
+    }
+
+    /// Lets a new call make its first read. Its write stays in flight until the guard is dropped.
+    async fn stall_write(&self, call: &mut Call) -> OwnedMutexGuard<()> {
+        let read = self.cluster.hold().await;
+        assert_eq!(drive(call).await, None);
+        let mut write = pin!(self.cluster.hold());
+        assert!(write.as_mut().now_or_never().is_none());
+        drop(read);
+        assert_eq!(drive(call).await, None);
+        write.await
+    }
+
+    /// Unlocks for lease 1, and lets no task run.
+    fn release(&self) {
+        let range = KeyRange::one(Key::from("job/1"));
+        self.cluster.overtake(Command::DeleteRange(DeleteRange { range, prev_kv: false }));
+    }
+
+    /// Returns the leases that have an entry once all clean-ups have run.
+    async fn entries(&self) -> Vec<i64> {
+        sleep(IDLE).await;
+        let state = self.cluster.snapshot();
+        state.keys_with_prefix(b"job/").map(|(_, row)| row.lease.0).collect()
+    }
+}
+
+/// How far a call has got when it is cancelled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Writing,
+    Waiting,
+    AtFront,
+}
+
+const STAGES: [Stage; 3] = [Stage::Writing, Stage::Waiting, Stage::AtFront];
+
+/// Cancels a call of lease 2 at the first agent. Its clean-up runs when the test next waits.
+async fn cancel_at(contest: &Contest, stage: Stage) {
+    let mut call = contest.call(0, 2);
+    if stage == Stage::Writing {
+        let _stalled = contest.stall_write(&mut call).await;
+        assert_eq!(contest.entries().await, [1]);
+    } else {
+        assert_eq!(drive(&mut call).await, None);
+        assert_eq!(contest.entries().await, [1, 2]);
+    }
+    if stage == Stage::AtFront {
+        contest.release();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_cancelled_at_any_stage_leaves_the_queue() {
+    for method in ACQUIRING_CALLS {
+        for stage in STAGES {
+            let contest = Contest::new(method).await;
+            cancel_at(&contest, stage).await;
+            assert!(!contest.entries().await.contains(&2), "{method} {stage:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_clean_up_of_a_cancelled_call_never_undoes_its_retry() {
+    for method in ACQUIRING_CALLS {
+        for stage in STAGES {
+            for agent in 0..2 {
+                let case = format!("{method} {stage:?}, retried at agent {agent}");
+                let contest = Contest::new(method).await;
+                cancel_at(&contest, stage).await;
+                let mut retry = contest.call(agent, 2);
+                if stage != Stage::AtFront {
+                    assert_eq!(drive(&mut retry).await, None, "{case}");
+                    assert_eq!(contest.entries().await, [1, 2], "{case}");
+                    contest.release();
+                }
+                assert_eq!(drive(&mut retry).await, Some(200), "{case}");
+                assert_eq!(contest.entries().await, [2], "{case}");
+                assert_eq!(drive(&mut contest.call(agent, 3)).await, None, "{case}: two holders");
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_enters_again_if_the_clean_up_overtakes_its_write() {
+    for method in ACQUIRING_CALLS {
+        let contest = Contest::new(method).await;
+        let mut first = contest.call(0, 2);
+        assert_eq!(drive(&mut first).await, None);
+        // The requests line up: the retry's read, the clean-up, and then the retry's write.
+        let held = contest.cluster.hold().await;
+        let mut retry = contest.call(1, 2);
+        assert_eq!(drive(&mut retry).await, None);
+        drop(first);
+        contest.release();
+        assert_eq!(contest.entries().await, [2], "{method}");
+        drop(held);
+        assert_eq!(drive(&mut retry).await, Some(200), "{method}");
+        assert_eq!(contest.entries().await, [2], "{method}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_keeps_the_lock_when_its_repeated_call_is_cancelled() {
+    for method in ACQUIRING_CALLS {
+        let contest = Contest::new(method).await;
+        // The other agent doesn't know that the entry was granted, so it writes.
+        let mut again = contest.call(1, 1);
+        let stalled = contest.stall_write(&mut again).await;
+        drop(again);
+        drop(stalled);
+        assert_eq!(contest.entries().await, [1], "{method}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_leaves_the_queue_when_both_of_its_calls_are_cancelled() {
+    for method in ACQUIRING_CALLS {
+        let contest = Contest::new(method).await;
+        let (mut first, mut second) = (contest.call(0, 2), contest.call(1, 2));
+        assert_eq!((drive(&mut first).await, drive(&mut second).await), (None, None));
+        drop(first);
+        assert_eq!(contest.entries().await, [1, 2], "{method}");
+        drop(second);
+        assert_eq!(contest.entries().await, [1], "{method}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_clean_up_spares_an_entry_that_an_overlapping_call_is_granted() {
+    for method in ACQUIRING_CALLS {
+        let contest = Contest::new(method).await;
+        let (mut first, mut second) = (contest.call(0, 2), contest.call(1, 2));
+        assert_eq!((drive(&mut first).await, drive(&mut second).await), (None, None));
+        // The clean-up is proposed while lease 1 holds the lock, and applied after its release.
+        let held = contest.cluster.hold().await;
+        drop(second);
+        assert_eq!(contest.entries().await, [1, 2], "{method}");
+        contest.release();
+        drop(held);
+        assert_eq!(drive(&mut first).await, Some(200), "{method}");
+        assert_eq!(contest.entries().await, [2], "{method}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_late_write_of_a_cancelled_call_changes_nothing() {
+    for method in ACQUIRING_CALLS {
+        let contest = Contest::new(method).await;
+        let mut first = contest.call(0, 2);
+        let stalled = contest.stall_write(&mut first).await;
+        drop(first);
+        // A retry's entry overtakes the write.
+        let (key, value, lease) = ("job/2".into(), "later".into(), LeaseId(2));
+        let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
+        let put = Put { key, value, lease, prev_kv, ignore_value, ignore_lease };
+        contest.cluster.overtake(Command::Put(put));
+        let revision = contest.cluster.snapshot().revision();
+        drop(stalled);
+        assert_eq!(contest.entries().await, [1, 2], "{method}");
+        assert_eq!(contest.cluster.snapshot().revision(), revision, "{method}");
+    }
 }
 
 #[tokio::test]

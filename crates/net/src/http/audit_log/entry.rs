@@ -202,6 +202,11 @@ impl AuditEntry {
         self.lock().progress.has_proposed = true;
     }
 
+    /// Returns true if the client has disconnected, so that the response reaches nobody.
+    pub fn is_abandoned(&self) -> bool {
+        self.lock().progress.is_abandoned
+    }
+
     /// Ends one operation of a stream that has many, such as the creation of a watch. Once the
     /// response has begun, each gets a line of its own.
     pub fn end_operation(&self) {
