@@ -43,16 +43,13 @@ impl HeldLock<'_> {
     }
 
     /// Renews the leases until the command has to be stopped, and returns the reason. Calls
-    /// `set_deadline` with the current deadline after each check.
-    pub(super) async fn renew_until_lost(
-        &self,
-        mut set_deadline: impl FnMut(Uptime),
-    ) -> anyhow::Error {
+    /// `checked` after each check, when the deadline may have moved.
+    pub(super) async fn renew_until_lost(&self, mut checked: impl FnMut()) -> anyhow::Error {
         let every = self.request.renewal_interval();
         let renewing = join(self.queue_lease.keep_alive(every), self.guard.keep_alive(every));
         let watching = async {
             loop {
-                set_deadline(self.deadline());
+                checked();
                 let (Some(queue_lease), Some(guard)) =
                     (self.queue_lease.expires_at(), self.guard.expires_at())
                 else {
@@ -66,7 +63,8 @@ impl HeldLock<'_> {
                     );
                 }
                 let pause = left.min(every);
-                if let Ok(Ok(false)) = timeout(pause, self.has_key()).await {
+                let exists = has_key(self.api, self.request.name, self.queue_lease.id, self.fence);
+                if let Ok(Ok(false)) = timeout(pause, exists).await {
                     let what = "the lease was lost, or somebody deleted the key";
                     return anyhow!("{what} {:?}: the command had to end", self.key());
                 }
@@ -78,21 +76,23 @@ impl HeldLock<'_> {
             never = async { renewing.await; std::future::pending().await } => never,
         }
     }
+}
 
-    /// Returns whether the queue key still exists, with the same create revision and lease.
-    async fn has_key(&self) -> Result<bool> {
-        #[derive(Deserialize)]
-        struct Row {
-            create_revision: String,
-            #[serde(default)]
-            lease: String,
-        }
-        let body = json!({ "key": STANDARD.encode(self.key()), "keys_only": true }).to_string();
-        let reply = self.api.send(Method::POST, "/v3/kv/range", body.into_bytes()).await?;
-        let listed: Value = reply.success()?.json()?;
-        let Some(row) = listed["kvs"].get(0) else { return Ok(false) };
-        let row: Row = serde_json::from_value(row.clone())?;
-        let (fence, lease) = (self.fence.to_string(), self.queue_lease.id.to_string());
-        Ok(row.create_revision == fence && row.lease == lease)
+/// Returns whether a lease's key in the queue of the lock `name` still exists, with the same create
+/// revision and lease.
+pub(super) async fn has_key(api: &Api, name: &str, lease: i64, fence: u64) -> Result<bool> {
+    #[derive(Deserialize)]
+    struct Row {
+        create_revision: String,
+        #[serde(default)]
+        lease: String,
     }
+    let key = STANDARD.encode(queue_key(name, lease));
+    let body = json!({ "key": key, "keys_only": true }).to_string();
+    let reply = api.send(Method::POST, "/v3/kv/range", body.into_bytes()).await?;
+    let listed: Value = reply.success()?.json()?;
+    let Some(row) = listed["kvs"].get(0) else { return Ok(false) };
+    let row: Row = serde_json::from_value(row.clone())?;
+    let (fence, lease) = (fence.to_string(), lease.to_string());
+    Ok(row.create_revision == fence && row.lease == lease)
 }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::api::{Api, Reply};
+use super::lease_lock::MARGIN;
 use super::{CliError, Result};
 
 /// Delay between attempts to reach the agent.
@@ -82,6 +83,12 @@ impl<'a> Lease<'a> {
         Some(Uptime(self.renewed_at.get()?.0 + self.ttl))
     }
 
+    /// Returns the time until which the lease can be revoked safely. Later, the id of a guard lease
+    /// may belong to the next holder.
+    pub(super) fn owned_until(&self) -> Uptime {
+        Uptime(self.expires_at().map_or(Duration::ZERO, |at| at.0.saturating_sub(MARGIN)))
+    }
+
     /// Renews the lease at the given interval, until it is gone or may have expired. A lease with a
     /// chosen id is granted again if it vanished early, as after a restore. That succeeds only if
     /// no other process has the id.
@@ -113,6 +120,15 @@ impl<'a> Lease<'a> {
         let body = json!({ "ID": self.id }).to_string().into_bytes();
         let reply = self.api.send(Method::POST, "/v3/lease/keepalive", body).await?;
         Ok(reply.success()?.json::<Value>()?["result"]["TTL"].is_string())
+    }
+}
+
+/// Revokes a lease whose id other processes use too, but only while it is certainly this one's.
+/// Otherwise the lease has expired, or will.
+pub(super) async fn revoke_shared(api: &Api, id: i64, owned_until: Uptime) {
+    let left = owned_until.left();
+    if !left.is_zero() {
+        let _ = timeout(left, revoke(api, id)).await;
     }
 }
 

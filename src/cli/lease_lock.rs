@@ -154,7 +154,7 @@ async fn run_command(lock: &HeldLock<'_>, args: &HoldArgs, mut signals: Signals)
     let mut tree = start(args, lock).await?;
     let watchdog =
         Watchdog::new(&tree, &args.api, lock).context("cannot start the command's watchdog")?;
-    let lost = lock.renew_until_lost(|deadline| watchdog.set_deadline(deadline));
+    let lost = lock.renew_until_lost(|| watchdog.update(lock));
     tokio::pin!(lost);
     let mut signalled = false;
     let status = loop {

@@ -15,9 +15,9 @@ use remora_identity::Sha256;
 use remora_model::{LeaseId, lease_of_lock_key, lock_key};
 
 use super::api::{Api, Reply, escape_path};
-use super::held_lock::HeldLock;
+use super::held_lock::{HeldLock, has_key};
 use super::kv::{RangeResponse, RangeRow, prefix_range};
-use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke};
+use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke, revoke_shared};
 use super::lease_lock::LockRequest;
 use super::{CliError, Result, output};
 
@@ -107,9 +107,11 @@ impl<'a> LockAttempt<'a> {
                 Some(pending_guard) => pending_guard.await.ok().flatten(),
                 None => None,
             };
-            let leases = pending_guard.or(guard).map(|guard| guard.id).into_iter();
-            for lease in leases.chain(queue_lease.map(|lease| lease.id)) {
-                let _ = revoke(self.api, lease).await;
+            if let Some(guard) = pending_guard.or(guard) {
+                revoke_shared(self.api, guard.id, guard.owned_until()).await;
+            }
+            if let Some(queue_lease) = queue_lease {
+                let _ = revoke(self.api, queue_lease.id).await;
             }
         };
         let _ = timeout(REVOKE_TIMEOUT, revoke_all).await;
@@ -152,7 +154,15 @@ impl<'a> LockAttempt<'a> {
                 continue;
             }
             match self.take_guard(at).await {
-                Ok(true) => return Ok(entries.get(at).map(|entry| entry.created)),
+                Ok(true) => {
+                    // If the key was lost since the queue was read, later waiters may have had the
+                    // lock already, with higher fencing tokens.
+                    let fence = entries.get(at).map_or(0, |entry| entry.created);
+                    match has_key(self.api, name, queue_lease.id, fence).await {
+                        Ok(exists) => return Ok(exists.then_some(fence)),
+                        Err(failure) => self.tolerate(failure)?,
+                    }
+                }
                 Ok(false) => self.wait_for(PREVIOUS_STILL_RUNNING.to_owned())?,
                 Err(failure) => self.tolerate(failure)?,
             }
@@ -164,6 +174,10 @@ impl<'a> LockAttempt<'a> {
     /// Tries to take a free guard lease, of which each slot has one. Returns true on success.
     async fn take_guard(&mut self, at: usize) -> Result<bool> {
         let (api, slots) = (self.api, self.request.slots);
+        // The guard of an earlier round has not been renewed.
+        if let Some(guard) = self.guard.take() {
+            revoke_shared(api, guard.id, guard.owned_until()).await;
+        }
         let first = u32::try_from(at).unwrap_or_default();
         for slot in (0..slots).map(|nth| (first + nth) % slots) {
             let body = grant_request(guard_id(self.request.name, slot), self.request.lease_ttl());

@@ -19,7 +19,7 @@ use remora_lifecycle::process::{self, Tree};
 use super::Result;
 use super::api::ApiArgs;
 use super::held_lock::HeldLock;
-use super::lease::{Uptime, revoke};
+use super::lease::{Uptime, revoke, revoke_shared};
 
 /// Timeout for revoking the leases, which expire anyway.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ pub(super) struct Args {
     /// Process id of the command's keeper
     #[arg(long)]
     keeper: i32,
-    /// Leases to revoke once the command has exited
+    /// Leases to revoke once the command has exited: the guard, then that of the queue key
     #[arg(long, value_delimiter = ',', allow_hyphen_values = true)]
     leases: Vec<i64>,
     #[command(flatten)]
@@ -47,16 +47,18 @@ impl Watchdog {
         // The watchdog gets its own process group, so that it outlives this process.
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let watchdog = Watchdog(command.spawn()?);
-        watchdog.set_deadline(lock.deadline());
+        watchdog.update(lock);
         Ok(watchdog)
     }
 
-    /// Sets the time at which the watchdog kills the command, unless a later call moves it.
-    pub(super) fn set_deadline(&self, deadline: Uptime) {
-        let deadline = u64::try_from(deadline.0.as_millis()).unwrap_or(u64::MAX);
+    /// Sets the time at which the watchdog kills the command, and the time until which it may
+    /// revoke the guard lease, unless a later call moves them.
+    pub(super) fn update(&self, lock: &HeldLock<'_>) {
+        let times = [lock.deadline(), lock.guard.owned_until()]
+            .map(|time| u64::try_from(time.0.as_millis()).unwrap_or(u64::MAX).to_le_bytes());
         if let Some(mut input) = self.0.stdin.as_ref() {
             // Errors are ignored: a watchdog that has exited needs no deadline.
-            let _ = input.write_all(&deadline.to_le_bytes());
+            let _ = input.write_all(times.as_flattened());
         }
     }
 }
@@ -73,11 +75,15 @@ impl Drop for Watchdog {
 pub(super) fn run(args: &Args) -> Result {
     // An outer `remora lock` signals its whole tree, and the inner command may still need this.
     process::block_signals()?;
-    wait()?;
+    let guard_owned_until = wait()?;
     process::kill_descendants(args.keeper);
     let api = args.api.open()?;
     let revoke_all = async {
-        for lease in &args.leases {
+        let Some((guard, others)) = args.leases.split_first() else { return };
+        // This time is never after the deadline. So a holder that was only stopped finds its guard
+        // untouched, and the guard isn't revoked twice.
+        revoke_shared(&api, *guard, guard_owned_until).await;
+        for lease in others {
             let _ = revoke(&api, *lease).await;
         }
     };
@@ -87,23 +93,27 @@ pub(super) fn run(args: &Args) -> Result {
 }
 
 /// Blocks until standard input is closed, at the latest by the holder's death, or the last deadline
-/// read from it has passed. After a suspend, a missed deadline fires at once.
-fn wait() -> io::Result<()> {
+/// read from it has passed. After a suspend, a missed deadline fires at once. Returns the time until
+/// which the guard lease may be revoked.
+fn wait() -> io::Result<Uptime> {
+    let mut guard_owned_until = Uptime(Duration::ZERO);
     let (input, timer) =
         (io::stdin(), timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?);
     loop {
         let mut ready = [PollFd::new(&input, PollFlags::IN), PollFd::new(&timer, PollFlags::IN)];
         retry_on_intr(|| poll(&mut ready, None))?;
         if ready.first().is_some_and(|input| input.revents().is_empty()) {
-            return Ok(());
+            return Ok(guard_owned_until);
         }
-        let mut deadline = [0; 8];
-        match retry_on_intr(|| rustix::io::read(&input, &mut deadline)) {
-            Ok(8) => {}
-            Ok(_) | Err(Errno::IO) => return Ok(()),
+        let mut times = [[0_u8; 8]; 2];
+        match retry_on_intr(|| rustix::io::read(&input, times.as_flattened_mut())) {
+            Ok(16) => {}
+            Ok(_) | Err(Errno::IO) => return Ok(guard_owned_until),
             Err(error) => return Err(error.into()),
         }
-        let deadline = Duration::from_millis(u64::from_le_bytes(deadline));
+        let [deadline, owned_until] =
+            times.map(|millis| Duration::from_millis(u64::from_le_bytes(millis)));
+        guard_owned_until = Uptime(owned_until);
         // A time of zero would disarm the timer.
         let at =
             Timespec::try_from(deadline.max(Duration::from_millis(1))).map_err(io::Error::other)?;

@@ -413,6 +413,28 @@ fn a_command_whose_holder_is_paused_is_killed_before_the_next_begins() {
     assert!(stderr.contains("the lease was lost"), "{stderr}");
 }
 
+/// All holders of a lock use one id for their guard lease.
+#[test]
+fn a_holder_that_resumes_too_late_leaves_the_next_holders_leases_alone() {
+    let fixture = Fixture::new();
+    let verb = ["lock", "job", "--grace", "0s"];
+    let late = fixture.start_for(SHORT_TTL, &fixture.server, &verb, "touch begun; exec sleep 600");
+    wait_for_file(&fixture.file("begun"));
+    run("kill", &["-STOP", &late.id().to_string()]).unwrap();
+    let work = "touch next; while [ ! -e go ]; do sleep 0.05; done";
+    let next = fixture.start_for("120s", &fixture.server, &["lock", "job"], work);
+    wait_for_file(&fixture.file("next"));
+    // Stopped, the next holder cannot hide a revocation by granting its guard again.
+    run("kill", &["-STOP", &next.id().to_string()]).unwrap();
+    run("kill", &["-CONT", &late.id().to_string()]).unwrap();
+    assert_eq!(wait_for_output(late).0, Some(1));
+    let leases = fixture.etcdctl(&["lease", "list"]);
+    run("kill", &["-CONT", &next.id().to_string()]).unwrap();
+    assert!(leases.starts_with("found 2 leases"), "{leases}");
+    fs::write(fixture.file("go"), "").unwrap();
+    assert_eq!(wait_for_output(next).0, Some(0));
+}
+
 #[test]
 fn a_lock_outlives_a_backup_that_is_restored() {
     let fixture = Fixture::new();
