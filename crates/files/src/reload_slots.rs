@@ -155,9 +155,14 @@ impl Slot {
     pub(super) async fn during<T>(self, work: impl Future<Output = T>) -> T {
         let renewing = async {
             loop {
-                sleep(RENEWAL).await;
-                if let Err(error) = self.renew().await {
-                    tracing::debug!(error, "cannot renew the slot of a reload");
+                // The wait for the slot may have used up a part of the TTL, so the first renewal
+                // comes at once, and a failed one doesn't wait for the next interval.
+                match self.renew().await {
+                    Ok(()) => sleep(RENEWAL).await,
+                    Err(error) => {
+                        tracing::debug!(error, "cannot renew the slot of a reload");
+                        sleep(RETRY).await;
+                    }
                 }
             }
         };
