@@ -1,6 +1,6 @@
 //! Addresses of the servers: from the member table, and from what they announced since.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -23,8 +23,9 @@ struct AnnouncedAddress {
 pub struct PeerAddresses {
     replica: Replica,
     heard: Mutex<BTreeMap<NodeId, AnnouncedAddress>>,
-    /// Servers that are being removed. Raft removes them before the member table does.
-    leaving: Mutex<BTreeSet<NodeId>>,
+    /// Servers that are being removed. Raft removes them before the member table does. A server
+    /// is listed once per removal, because a retry may overlap the request that it repeats.
+    leaving: Mutex<Vec<NodeId>>,
 }
 
 /// Marks a server as being removed, until this is dropped.
@@ -35,7 +36,10 @@ pub struct RemovalGuard<'a> {
 
 impl Drop for RemovalGuard<'_> {
     fn drop(&mut self) {
-        self.peer_addresses.leaving().remove(&self.id);
+        let mut leaving = self.peer_addresses.leaving();
+        if let Some(at) = leaving.iter().position(|id| *id == self.id) {
+            leaving.swap_remove(at);
+        }
     }
 }
 
@@ -44,13 +48,13 @@ impl PeerAddresses {
         PeerAddresses { replica, heard: Mutex::default(), leaving: Mutex::default() }
     }
 
-    fn leaving(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+    fn leaving(&self) -> MutexGuard<'_, Vec<NodeId>> {
         self.leaving.lock()
     }
 
     /// Marks a server as being removed. The caller holds the guard until the removal has ended.
     pub fn remove(&self, id: NodeId) -> RemovalGuard<'_> {
-        self.leaving().insert(id);
+        self.leaving().push(id);
         RemovalGuard { peer_addresses: self, id }
     }
 
@@ -121,7 +125,10 @@ mod tests {
         assert!(peer_addresses.keeps(NodeId(1)));
         let removal = peer_addresses.remove(NodeId(1));
         assert!(!peer_addresses.keeps(NodeId(1)), "though its row is still there");
+        let retry = peer_addresses.remove(NodeId(1));
         drop(removal);
+        assert!(!peer_addresses.keeps(NodeId(1)), "the retry still runs");
+        drop(retry);
         assert!(peer_addresses.keeps(NodeId(1)), "it has failed");
         assert!(!peer_addresses.keeps(NodeId(2)), "no member");
     }
