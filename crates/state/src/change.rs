@@ -109,6 +109,8 @@ impl Changes {
                     | Change::Secret(..)
                     | Change::TokenPolicies(..)
                     | Change::Name(NameChange::TokenServices(..))
+                    | Change::Name(NameChange::MemberToken(..))
+                    | Change::Name(NameChange::TokenTracked(..))
             )
         };
         if !self.rows.iter().any(is_secret) {

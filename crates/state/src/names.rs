@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use remora_model::{
@@ -109,14 +109,21 @@ pub enum NameChange {
     MemberServices(NodeId, Option<ServiceNames>),
     /// Servers only; not replicated to edges.
     TokenServices(TokenId, Option<ServiceNames>),
+    /// The join token that a member last joined with. Servers only, from feature level 5 on.
+    MemberToken(NodeId, Option<TokenId>),
+    /// Whether every member that joined with this token has a `MemberToken` row: true for the tokens
+    /// created from feature level 5 on. Servers only.
+    TokenTracked(TokenId, bool),
 }
 
-/// The tables of claims and of service limits.
+/// The tables of claims, of service limits, and of the tokens that members joined with.
 #[derive(Clone, Default)]
 pub(super) struct Names {
     pub claims: OrdMap<NodeId, Arc<NameClaim>>,
     pub member_services: OrdMap<NodeId, ServiceNames>,
     pub token_services: OrdMap<TokenId, ServiceNames>,
+    pub member_tokens: OrdMap<NodeId, TokenId>,
+    pub tracked_tokens: OrdSet<TokenId>,
 }
 
 impl Names {
@@ -131,6 +138,9 @@ impl Names {
                 touch.topics.insert(Topic::Policies(*id));
             }
             NameChange::TokenServices(id, row) => put(&mut self.token_services, *id, row.clone()),
+            NameChange::MemberToken(id, token) => put(&mut self.member_tokens, *id, *token),
+            NameChange::TokenTracked(id, true) => _ = self.tracked_tokens.insert(*id),
+            NameChange::TokenTracked(id, false) => _ = self.tracked_tokens.remove(id),
         }
     }
 

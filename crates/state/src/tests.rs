@@ -25,6 +25,7 @@ mod restore;
 mod scan_budget;
 mod sessions;
 mod snapshots;
+mod spent_tokens;
 mod summaries;
 mod table;
 mod tokens;

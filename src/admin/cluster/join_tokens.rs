@@ -197,7 +197,7 @@ fn policies(
 
 /// Returns an error if the cluster already keeps `limits::JOIN_TOKENS` tokens. No token is removed
 /// automatically, not even one that admits no new agents: an agent that joined with it may need it
-/// to join again, and nothing records which agents did.
+/// to join again.
 fn check_token_limit(cluster: &Cluster) -> Result<(), ApiError> {
     let state = cluster.snapshot();
     let known = state.tokens().count();

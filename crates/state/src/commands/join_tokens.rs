@@ -6,6 +6,7 @@ use remora_model::{AclId, Member, NodeId, Role, TokenId, limits};
 
 use super::change_identity;
 use super::change_set::ChangeSet;
+use crate::State;
 use crate::change::Change;
 use crate::command::{Admission, CommandRejected, Outcome, TokenPut, Trust};
 use crate::names::NameChange;
@@ -13,6 +14,8 @@ use crate::rows::TokenRow;
 
 /// The feature level from which on join tokens can have policies.
 const TOKEN_POLICIES_LEVEL: u32 = 3;
+/// The feature level from which on the state records the token that each member joined with.
+const MEMBER_TOKENS_LEVEL: u32 = 5;
 
 /// Returns the bootstrap join token: the one whose key the cluster was created with, if any.
 pub(super) fn founding(trust: &Trust) -> Option<TokenId> {
@@ -41,6 +44,9 @@ pub(super) fn put(
     let ends = put.ttl.map(|ttl| change_set.stamp().plus(ttl));
     let row = TokenRow { def: put.def.clone(), ends, left: put.uses, offline: false };
     change_set.push(Change::Token(id, Some(row)));
+    if change_set.base().identity.level >= MEMBER_TOKENS_LEVEL {
+        change_set.push(Change::Name(NameChange::TokenTracked(id, true)));
+    }
     Ok(Outcome::Done)
 }
 
@@ -64,14 +70,28 @@ pub(super) fn put_for(
     Ok(outcome)
 }
 
-/// Gives a member the policies of the join token that it presents. A member that presents no token
-/// keeps its policies.
-pub(super) fn give_policies(change_set: &mut ChangeSet<'_>, id: NodeId, admission: &Admission) {
+/// Records the join token that a member presents, and gives the member its policies. A member that
+/// presents no token keeps both.
+pub(super) fn give(change_set: &mut ChangeSet<'_>, id: NodeId, admission: &Admission) {
     let Some(token) = admission.token else { return };
-    let state = change_set.state();
-    let policies = state.token_policies.get(&token).cloned();
-    if state.member_policies.get(&id) != policies.as_ref() {
-        change_set.push(Change::MemberPolicies(id, policies));
+    let base = change_set.base();
+    let policies = base.token_policies.get(&token);
+    if base.member_policies.get(&id) != policies {
+        change_set.push(Change::MemberPolicies(id, policies.cloned()));
+    }
+    let is_recorded = base.names.member_tokens.get(&id) == Some(&token);
+    if base.identity.level >= MEMBER_TOKENS_LEVEL && !is_recorded {
+        change_set.push(Change::Name(NameChange::MemberToken(id, Some(token))));
+    }
+}
+
+/// Removes the policies and the token of an agent that is no longer known.
+pub(super) fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
+    if change_set.state().member_policies.contains_key(&id) {
+        change_set.push(Change::MemberPolicies(id, None));
+    }
+    if change_set.state().names.member_tokens.contains_key(&id) {
+        change_set.push(Change::Name(NameChange::MemberToken(id, None)));
     }
 }
 
@@ -86,7 +106,11 @@ pub(super) fn retire(
     if state.identity.founding != Some(id) {
         let has_policies = state.token_policies.contains_key(&id);
         let has_services = state.token_services(id).is_some();
+        let is_tracked = state.names.tracked_tokens.contains(&id);
         change_set.push(Change::Token(id, None));
+        if is_tracked {
+            change_set.push(Change::Name(NameChange::TokenTracked(id, false)));
+        }
         if has_services {
             change_set.push(Change::Name(NameChange::TokenServices(id, None)));
         }
@@ -120,12 +144,7 @@ pub(super) fn check(
     if !admits(row.def.role, admission.role) {
         return Err(CommandRejected::TokenRole { token: row.def.role, asked: admission.role });
     }
-    // Edges have no persistent state: one that rejoins under its name isn't a new agent.
-    let (state, name) = (change_set.state(), admission.name.as_str());
-    let is_back = admission.role.follows()
-        && row.def.role.follows()
-        && state.member_named(name).or_else(|| state.lost_member_named(name)).is_some();
-    if known.is_some() || is_back {
+    if is_returning(change_set.state(), admission, &row, known) {
         return Ok(());
     }
     if row.ends.is_some_and(|ends| ends <= change_set.stamp()) {
@@ -140,6 +159,41 @@ pub(super) fn check(
         }
     }
     Ok(())
+}
+
+/// Returns true if the agent is a member that returns with its own token. That is no new use, so
+/// the token may be expired or used up.
+fn is_returning(
+    state: &State,
+    admission: &Admission,
+    token: &TokenRow,
+    known: Option<&Member>,
+) -> bool {
+    let name = admission.name.as_str();
+    let namesake = state.member_named(name).or_else(|| state.lost_member_named(name));
+    let namesake = namesake.map(|member| &**member);
+    // Edges have no persistent state: one that rejoins under its name isn't a new agent.
+    let is_back = admission.role.follows() && token.def.role.follows() && namesake.is_some();
+    if known.is_none() && !is_back {
+        return false;
+    }
+    // The admission changes the member with the nonce, and replaces the one with the name.
+    let mut affected = known.into_iter().chain(namesake);
+    state.identity.level < MEMBER_TOKENS_LEVEL
+        || affected.all(|member| joined_with(state, member, token.def.id, admission.role))
+}
+
+/// Returns true if the member joined with this token. That is unknown if both are older than
+/// [`MEMBER_TOKENS_LEVEL`]. The token then counts as the member's if it changes none of its rights,
+/// given that the agent asks for `role`.
+fn joined_with(state: &State, member: &Member, token: TokenId, role: Role) -> bool {
+    if let Some(recorded) = state.names.member_tokens.get(&member.id) {
+        return *recorded == token;
+    }
+    !state.names.tracked_tokens.contains(&token)
+        && member.role == role
+        && state.member_policies.get(&member.id) == state.token_policies.get(&token)
+        && state.member_services(member.id) == state.token_services(token)
 }
 
 /// Returns true if a token of role `token` admits an agent of role `asked`. A server token also

@@ -54,7 +54,7 @@ pub(super) fn add(
             remove_nodes_of(change_set, known.id);
         }
         put(change_set, member(known.id, admission));
-        join_tokens::give_policies(change_set, known.id, admission);
+        join_tokens::give(change_set, known.id, admission);
         service_limit::give(change_set, known.id, admission);
         return Ok(Outcome::Admitted { id: known.id, cluster });
     }
@@ -65,7 +65,7 @@ pub(super) fn add(
     identity.next_node += 1;
     change_set.push(Change::Identity(identity));
     change_set.push(Change::Member(id, Some(member(id, admission))));
-    join_tokens::give_policies(change_set, id, admission);
+    join_tokens::give(change_set, id, admission);
     service_limit::give(change_set, id, admission);
     Ok(Outcome::Admitted { id, cluster })
 }
@@ -155,13 +155,11 @@ pub(super) fn mark_lost(change_set: &mut ChangeSet<'_>, member: &Member) {
     }
 }
 
-/// Removes the claim, the limit and the policies of an agent that is no longer known.
+/// Removes the claim, the limit, the policies and the token of an agent that is no longer known.
 fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
     names::forget(change_set, id);
     service_limit::forget(change_set, id);
-    if change_set.state().member_policies.contains_key(&id) {
-        change_set.push(Change::MemberPolicies(id, None));
-    }
+    join_tokens::forget(change_set, id);
 }
 
 /// The new addresses and release of a member.

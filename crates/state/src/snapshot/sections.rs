@@ -75,6 +75,9 @@ const TOKEN_SERVICES: u8 = 136;
 /// The record of the last import, and its list of keys. Absent if nothing was imported.
 const IMPORT: u8 = 137;
 const IMPORT_OWN_KEYS: u8 = 138;
+/// Both are absent below feature level 5.
+const MEMBER_TOKENS: u8 = 139;
+const TRACKED_TOKENS: u8 = 140;
 
 /// A version of a key in the history. A row that is still current is stored in the shared part
 /// only.
@@ -129,6 +132,8 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
             state.tokens.iter().try_for_each(|row| out.row(TOKENS, &row))?;
             state.token_policies.iter().try_for_each(|row| out.row(TOKEN_POLICIES, &row))?;
             state.names.token_services.iter().try_for_each(|row| out.row(TOKEN_SERVICES, &row))?;
+            state.names.member_tokens.iter().try_for_each(|row| out.row(MEMBER_TOKENS, &row))?;
+            state.names.tracked_tokens.iter().try_for_each(|id| out.row(TRACKED_TOKENS, id))?;
             if let Some(record) = &state.import {
                 out.row(IMPORT, &record.head)?;
                 record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
@@ -288,6 +293,12 @@ impl Tables {
             }),
             TOKEN_SERVICES => each(rows, |(id, services): (TokenId, ServiceNames)| {
                 self.state.names.token_services.insert(id, services);
+            }),
+            MEMBER_TOKENS => each(rows, |(id, token): (NodeId, TokenId)| {
+                self.state.names.member_tokens.insert(id, token);
+            }),
+            TRACKED_TOKENS => each(rows, |id: TokenId| {
+                self.state.names.tracked_tokens.insert(id);
             }),
             IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
             IMPORT_OWN_KEYS => each(rows, |key: Key| {
