@@ -6,9 +6,11 @@ use std::sync::Arc;
 use minijinja::machinery::{Instruction, get_compiled_template};
 use minijinja::{Environment, Error, ErrorKind, Template, Value};
 
+use remora_model::limits;
+
 use super::binary::source::{BinaryTag, to_utf8};
 use super::dependencies::Session;
-use super::{namespaces, whitespace};
+use super::{namespaces, nesting, whitespace};
 
 /// The name prefix of an inline template, which has no file.
 pub const INLINE: &str = "contents for ";
@@ -59,11 +61,37 @@ pub(super) fn load_from_host(engine: &mut Environment<'static>, session: &Arc<Se
         }
         let fail = |what: String| Error::new(ErrorKind::InvalidOperation, what);
         let source = session.host.read_file(path).map_err(fail)?;
-        prepare(&source).map(Some).map_err(|error| fail(format!("{path}:{}: {error}", error.line)))
+        prepare(&source)
+            .map(Some)
+            .map_err(|error| fail(format!("{path}:{}: {error}", error.line())))
     });
 }
 
+/// Why the engine must not get a template's file.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SourceError {
+    #[error(transparent)]
+    Binary(#[from] BinaryTag),
+    #[error(
+        "more than {max} nested operators, filters, brackets and `elif` branches",
+        max = limits::TEMPLATE_SYNTAX_DEPTH
+    )]
+    TooDeep { line: usize },
+}
+
+impl SourceError {
+    pub(super) fn line(&self) -> usize {
+        match self {
+            SourceError::Binary(BinaryTag { line }) | SourceError::TooDeep { line } => *line,
+        }
+    }
+}
+
 /// Returns the text that the engine gets for a template's file.
-pub(super) fn prepare(source: &[u8]) -> Result<String, BinaryTag> {
-    Ok(namespaces::guard(&whitespace::prepare(&to_utf8(source)?)))
+pub(super) fn prepare(source: &[u8]) -> Result<String, SourceError> {
+    let prepared = namespaces::guard(&whitespace::prepare(&to_utf8(source)?));
+    match nesting::find_too_deep(&prepared) {
+        Some(line) => Err(SourceError::TooDeep { line }),
+        None => Ok(prepared),
+    }
 }

@@ -20,6 +20,7 @@ mod host_functions;
 mod include;
 mod names;
 mod namespaces;
+mod nesting;
 mod objects;
 mod output;
 mod replace;

@@ -118,7 +118,7 @@ impl Template {
         output::install(&mut engine);
         include::install(&mut engine);
         let prepared = include::prepare(source).map_err(|error| Error::Syntax {
-            place: Place::of(name, source, Some(error.line)),
+            place: Place::of(name, source, Some(error.line())),
             what: error.to_string(),
         })?;
         engine.add_template_owned(name.to_owned(), prepared).map_err(fail)?;

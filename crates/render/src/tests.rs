@@ -11,6 +11,7 @@ mod includes;
 mod key_paths;
 mod lines;
 mod namespaces;
+mod nesting;
 mod patterns;
 mod reads;
 mod recorded;
