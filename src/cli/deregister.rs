@@ -8,7 +8,7 @@ use serde_json::json;
 
 use remora_consul::Definition;
 
-use super::api::{Api, escape};
+use super::api::{Api, Reply, escape};
 use super::local_catalog::Placement;
 use super::output::{self, CommonArgs, printable};
 use super::{CliError, Result, local_catalog, register};
@@ -86,17 +86,14 @@ fn deregister(api: &Api, id: &str, any_node: bool) -> Result<String> {
         )
         .into());
     }
+    // The catalog hides an instance from a token that may not read its node, so its absence there
+    // proves nothing. The agent must confirm that the instance is its own.
+    if placement.is_none() && !any_node {
+        check_reply(api.get(&format!("/v1/agent/service/{}", escape(id)))?, id)?;
+    }
     let instances = local_catalog::instances(api);
     let checks = local_catalog::checks(api).unwrap_or_default();
-    let reply = api.put(&format!("/v1/agent/service/deregister/{}", escape(id)), Vec::new())?;
-    if reply.status == StatusCode::NOT_FOUND {
-        let advice = "`remora services NAME` lists the IDs and their nodes";
-        return Err(anyhow!("not deregistered: the agent has no instance {id:?}; {advice}").into());
-    }
-    let hint =
-        "in a preStop hook, use `remora drain`: it needs no token at an agent with --sidecar";
-    let hint = (reply.status == StatusCode::FORBIDDEN).then(|| hint.to_owned());
-    reply.success().map_err(|error| error.with_hint(hint))?;
+    check_reply(api.put(&format!("/v1/agent/service/deregister/{}", escape(id)), Vec::new())?, id)?;
     let checks = checks.values().filter(|check| check["ServiceID"] == id).count();
     let detail = match &placement {
         Some(Placement { node, is_local: false, .. }) => {
@@ -112,4 +109,17 @@ fn deregister(api: &Api, id: &str, any_node: bool) -> Result<String> {
         ""
     };
     Ok(format!("deregistered {}{detail}{aftermath}", printable(id)))
+}
+
+/// Fails unless the agent has accepted a request about the instance.
+fn check_reply(reply: Reply, id: &str) -> Result {
+    if reply.status == StatusCode::NOT_FOUND {
+        let advice = "`remora services NAME` lists the IDs and their nodes, and one on another \
+                      node needs --any-node";
+        return Err(anyhow!("not deregistered: the agent has no instance {id:?}; {advice}").into());
+    }
+    let hint =
+        "in a preStop hook, use `remora drain`: it needs no token at an agent with --sidecar";
+    let hint = (reply.status == StatusCode::FORBIDDEN).then(|| hint.to_owned());
+    reply.success().map(drop).map_err(|error| error.with_hint(hint))
 }

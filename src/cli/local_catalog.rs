@@ -1,7 +1,7 @@
 //! What is registered with the agent itself, for commands that report how much they have changed.
 //!
-//! These reads only add details to a report. If one fails, or if ACLs may hide something, the
-//! command still does its work, and reports it without them.
+//! These reads return `None` if they fail, or if ACLs may hide something. A report then lacks the
+//! detail. A guard must not take `None` for "safe".
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Client, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Client, Process, eventually, fails, run, run_ok};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const BIN: &str = env!("CARGO_BIN_EXE_remora");
@@ -375,4 +375,27 @@ fn dns_upstreams_and_templates_do_not_take_a_denied_service_for_a_missing_one() 
     shows(denied, &|| Ok(here.at(&format!("{ip}:9001")).get("/")?.text()));
     shows(&format!(r#"{denied} \"api\""#), &|| Ok(here.get("/status")?.text()));
     assert_eq!(fs::read_to_string(&file).unwrap(), "1", "the file stays");
+}
+
+#[test]
+fn deregister_spares_an_instance_on_a_node_that_the_token_cannot_read() {
+    let cluster = RestrictedCluster::start();
+    let manager = cluster.manager();
+    let token = create_token(&manager, "db", r#"service "db" { policy = "write" }"#);
+    let deregister = format!("remora deregister db --token {token}");
+    let count = || manager.get("/v1/catalog/service/db").unwrap().json().as_array().unwrap().len();
+    let elsewhere =
+        json!({ "Node": "far", "Address": "127.0.0.9", "Service": { "Service": "db" } });
+    assert_eq!(manager.put("/v1/catalog/register", elsewhere.to_string()).unwrap().status, 200);
+    for agent in [&cluster.server, &cluster.edge] {
+        assert!(fails(agent, &deregister).1.contains("--any-node"));
+    }
+    assert_eq!(count(), 1);
+    run_ok(&cluster.server, &format!("{deregister} --any-node"));
+    assert_eq!(count(), 0);
+
+    let own = json!({ "Name": "db" }).to_string();
+    assert_eq!(manager.put("/v1/agent/service/register", own).unwrap().status, 200);
+    run_ok(&cluster.server, &deregister);
+    assert_eq!(count(), 0);
 }
