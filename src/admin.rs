@@ -1,6 +1,7 @@
 //! The agent's own endpoints: `/livez`, `/readyz`, `/metrics`, `/status`, and `/admin/`.
 
 mod agent;
+mod authorization;
 mod caller;
 mod cluster;
 mod credentials;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::middleware::map_request;
+use axum::middleware::{from_fn_with_state, map_request};
 use axum::routing::{any, get, post};
 use axum::{Extension, Router};
 use http::header::{ACCEPT, LOCATION};
@@ -108,6 +109,8 @@ pub fn router(parts: AdminParts) -> Router {
         // The routes from here on depend on keys, so edges with policies forward them.
         .route("/status/keys", get(keys::list))
         .route("/status/locks", get(locks::list))
+        // This stays last, so that it covers every route.
+        .route_layer(from_fn_with_state(parts.clone(), authorization::authorize_request))
         .with_state(parts)
 }
 

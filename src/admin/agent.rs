@@ -73,34 +73,30 @@ pub trait Frontends: Send + Sync {
     fn drain(&self) -> BoxFuture<'_, Result<bool, String>>;
 }
 
-/// Returns the routes. All are behind the authorization layer, except `/status/dns/`, which filters
-/// its own response.
+/// Returns the routes. `/status/dns/` filters its own response.
 pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     Router::new()
         .route("/status/files", get(files))
         .route("/status/checks", get(checks))
         .route("/status/traffic", traffic::route(parts))
+        .route_layer(from_fn_with_state(parts.clone(), authorize_read))
         .route("/admin/agent/eject", post(eject))
         .route("/admin/agent/readmit", post(readmit))
         .route("/admin/agent/render", post(render))
-        .route_layer(from_fn_with_state(parts.clone(), authorize_request))
         .route("/status/dns/{service}", get(dns))
 }
 
-/// Authorizes a request: safe methods need `agent:read` on this agent, the others `agent:write`.
-async fn authorize_request(
+/// Requires `agent:read` on this agent.
+async fn authorize_read(
     State(parts): State<Arc<AdminParts>>,
     Query(token_param): Query<TokenParam>,
     request: Request<Body>,
     next: Next,
 ) -> Response<Body> {
-    let (level, credential) = if request.method().is_safe() {
-        (Level::Read, token_param.or_default(request.headers(), &parts.cluster))
-    } else {
-        (Level::Write, token_param.credential(request.headers()))
-    };
+    let credential = token_param.or_default(request.headers(), &parts.cluster);
     let caller = parts.caller(&credential).await;
-    let need = RequiredPermission::Rule(Resource::Agent, parts.cluster.name().as_str(), level);
+    let need =
+        RequiredPermission::Rule(Resource::Agent, parts.cluster.name().as_str(), Level::Read);
     match parts.cluster.snapshot().authorize(&caller, need) {
         Ok(()) => next.run(request).await,
         Err(denied) => respond::<()>(&parts, Err(denied.into())),

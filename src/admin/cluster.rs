@@ -14,30 +14,25 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodRouter, delete, get, post, put};
 use bytes::Bytes;
-use http::header::CACHE_CONTROL;
 use http::{HeaderValue, Request, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use remora_access::{Denied, RequiredPermission};
-use remora_cluster::{
-    AdminError, AuthenticatedCaller, Consistency, Credential, ProposeError, ReadError,
-};
+use remora_access::Denied;
+use remora_cluster::{AdminError, ProposeError, ReadError};
 
-use super::credentials::TokenParam;
 use super::{AdminParts, TEXT, build_response, import, snapshot};
 
 pub use referral::Referral;
 
-/// Returns all routes behind one authorization layer, so that none is without it.
 pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     let add = |router: Router<Arc<AdminParts>>, (path, handler)| router.route(path, handler);
     let router = endpoints().into_iter().fold(Router::new(), add);
-    router.route_layer(from_fn_with_state(parts.clone(), authorize_request))
+    router.route_layer(from_fn_with_state(parts.clone(), refer_to_server))
 }
 
 fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 11] {
@@ -58,39 +53,17 @@ fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 11] {
     ]
 }
 
-/// Authorizes a request. Once authentication or ACLs are enabled, the caller needs the role root or
-/// a management token. The handler finds the caller in the request's extensions.
-async fn authorize_request(
+/// Adds a live server to the response of an agent that is none.
+async fn refer_to_server(
     State(parts): State<Arc<AdminParts>>,
-    Query(token_param): Query<TokenParam>,
-    mut request: Request<Body>,
+    request: Request<Body>,
     next: Next,
 ) -> Response<Body> {
-    let credential = token_param.credential(request.headers());
-    let mut response = match authenticate(&parts, &credential).await {
-        Ok(requester) => {
-            request.extensions_mut().insert(requester);
-            next.run(request).await
-        }
-        Err(api_error) => respond::<()>(&parts, Err(api_error)),
-    };
+    let mut response = next.run(request).await;
     if response.status() == StatusCode::MISDIRECTED_REQUEST {
         referral::add(&parts.cluster, &mut response).await;
     }
-    // No cache may store a response.
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
-}
-
-async fn authenticate(
-    parts: &AdminParts,
-    credential: &Credential,
-) -> Result<AuthenticatedCaller, ApiError> {
-    // Fails until the state is synced: rules that have not arrived yet may forbid the request.
-    let state = parts.cluster.read(Consistency::Local).await?;
-    let requester = parts.cluster.authenticate(credential).await?;
-    state.authorize(&requester.caller, RequiredPermission::Root)?;
-    Ok(requester)
 }
 
 /// Why an operator's request is rejected.

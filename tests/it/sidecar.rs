@@ -147,6 +147,34 @@ fn with_acls_a_sidecar_drains_without_a_token_and_leaves_nothing_behind() {
 }
 
 #[test]
+fn with_etcd_users_only_root_and_the_pod_of_a_sidecar_drain() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let host = Agent::start(edge_of(&server, "host"));
+    let pod = Agent::start(edge_of(&server, "pod").with_args(&["--sidecar"]));
+    let root = json!({ "name": "root", "password": "secret" });
+    for (path, body) in [
+        ("/v3/auth/user/add", root.clone()),
+        ("/v3/auth/user/grant", json!({ "user": "root", "role": "root" })),
+        ("/v3/auth/enable", json!({})),
+    ] {
+        assert_eq!(server.client().post(path, body.to_string()).unwrap().status, 200, "{path}");
+    }
+    let login = server.client().post("/v3/auth/authenticate", root.to_string()).unwrap().json();
+    for agent in [&pod, &host, &server] {
+        eventually("authentication is enabled", TIMEOUT, || {
+            let caller = get(&agent.client(), "/status/caller");
+            if caller["users"] == true { Ok(()) } else { Err(caller.to_string()) }
+        });
+    }
+    run_ok(&pod, "remora drain");
+    for agent in [&host, &server] {
+        assert_eq!(agent.client().post(DRAIN, "").unwrap().status, 403);
+        let root = agent.client().with_token(login["token"].as_str().unwrap());
+        assert_eq!(root.post(DRAIN, "").unwrap().status, 200);
+    }
+}
+
+#[test]
 fn a_sidecar_trusts_no_client_beyond_loopback() {
     if !sandbox::enter() {
         return;

@@ -29,6 +29,14 @@ const ENDPOINTS: [(&str, &str, &str); 13] = [
     ("/admin/acl", "POST", "["),
 ];
 
+/// The endpoints that control one agent, with a request body.
+const AGENT_ENDPOINTS: [(&str, &str, &str); 4] = [
+    ("/admin/agent/drain", "POST", ""),
+    ("/admin/agent/eject", "POST", "{}"),
+    ("/admin/agent/readmit", "POST", "{}"),
+    ("/admin/agent/render", "POST", "{}"),
+];
+
 const MANAGER: &str = "00000001-2222-3333-4444-555555555555";
 const WEAK: &str = "00000002-2222-3333-4444-555555555555";
 const READER: &str = "00000003-2222-3333-4444-555555555555";
@@ -82,14 +90,17 @@ impl Harness {
         walked.dedup();
         let served: Vec<&str> = endpoints().iter().map(|(path, _)| *path).collect();
         assert_eq!(walked, served, "each page has its line here");
-        for (path, methods, body) in ENDPOINTS {
+        for (path, methods, body) in ENDPOINTS.into_iter().chain(AGENT_ENDPOINTS) {
             let path = path.replace("{id}", "9").replace("{node}", "ghost");
             for method in methods.split(' ') {
                 for (token, why) in refused {
                     let (status, response) = self.ask_as(token, method, &path, body).await;
                     let text = response.as_str().unwrap_or_default();
                     let denied = status == 403 && text.starts_with(why);
-                    assert!(denied, "{method} {path} with {token:?}: {status} {response}");
+                    // That token has `node:write`.
+                    let may_drain = path == "/admin/agent/drain" && *token == WEAK;
+                    let is_expected = if may_drain { status == 200 } else { denied };
+                    assert!(is_expected, "{method} {path} with {token:?}: {status} {response}");
                 }
                 for token in allowed {
                     let (status, response) = self.ask_as(token, method, &path, body).await;
@@ -137,6 +148,15 @@ async fn with_both_enabled_admin_accepts_root_or_a_management_token() {
     let (root, bob) = harness.with_users().await;
     let refused = [("", DENIED), (WEAK, DENIED), (&*bob, DENIED), ("x", UNKNOWN), ("x.y", UNKNOWN)];
     harness.check_all_endpoints(&refused, &[&root, MANAGER]).await;
+}
+
+#[tokio::test]
+async fn with_users_enabled_a_default_policy_of_allow_opens_no_endpoint() {
+    let harness = harness();
+    let enable = AclCommand::Enable { default: DefaultPolicy::Allow, created: 0 };
+    harness.propose(Command::Acl(enable)).await;
+    let (root, bob) = harness.with_users().await;
+    harness.check_all_endpoints(&[("", DENIED), ("anonymous", ""), (&bob, DENIED)], &[&root]).await;
 }
 
 #[tokio::test]

@@ -1,0 +1,114 @@
+//! Authorizes every request under `/admin/`. It goes by the path, so a route cannot opt out, and a
+//! new one requires an operator.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Query, Request, State};
+use axum::middleware::Next;
+use axum::response::IntoResponse as _;
+use http::header::CACHE_CONTROL;
+use http::{HeaderValue, Response};
+
+use remora_access::{ANONYMOUS, Caller, Denied, Level, RequiredPermission, Resource};
+use remora_cluster::{AuthenticatedCaller, Consistency, Credential, OwnToken};
+use remora_net::http::TrustedLocalClient;
+
+use super::cluster::{ApiError, respond};
+use super::credentials::TokenParam;
+use super::{AdminParts, reject_forwarded};
+
+/// What a route requires. Among etcd's users, only the role root has any of these.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Right {
+    /// A management token.
+    Operator,
+    /// `agent:write` on this agent.
+    ControlAgent,
+    /// `node:write` on this node, like node maintenance, which has the same effect.
+    Drain,
+}
+
+impl Right {
+    fn of(path: &str) -> Option<Right> {
+        Some(match path.strip_prefix("/admin/")? {
+            "agent/drain" => Right::Drain,
+            "agent/eject" | "agent/readmit" | "agent/render" => Right::ControlAgent,
+            _ => Right::Operator,
+        })
+    }
+
+    fn check(self, state: &remora_state::State, caller: &Caller, node: &str) -> Result<(), Denied> {
+        let authorizer = state.authorizer_or_anonymous(caller)?;
+        let write = |resource| RequiredPermission::Rule(resource, node, Level::Write);
+        // etcd's authentication leaves the catalog open, so there `node:write` proves nothing
+        // unless the caller has an ACL token. The anonymous token's secret is public.
+        let has_token = authorizer.token().is_some_and(|token| token != ANONYMOUS);
+        let has_node_rules = has_token || !state.accounts().enabled();
+        authorizer.may(match self {
+            Right::ControlAgent => write(Resource::Agent),
+            Right::Drain if has_node_rules => write(Resource::Node),
+            Right::Drain | Right::Operator => RequiredPermission::Root,
+        })
+    }
+}
+
+/// The layer around all routes. The handler finds the caller in the request's extensions.
+pub(super) async fn authorize_request(
+    State(parts): State<Arc<AdminParts>>,
+    request: Request,
+    next: Next,
+) -> Response<Body> {
+    let Some(right) = Right::of(request.uri().path()) else {
+        return next.run(request).await;
+    };
+    let mut response = match admit(&parts, right, request).await {
+        Ok(request) => next.run(request).await,
+        Err(rejection) => *rejection,
+    };
+    // No cache may store a response.
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+async fn admit(
+    parts: &AdminParts,
+    right: Right,
+    request: Request,
+) -> Result<Request, Box<Response<Body>>> {
+    let mut request = reject_forwarded(request).await.map_err(|why| why.into_response())?;
+    // A sidecar registers its pod's services without a token, so its pod has none to send.
+    if right == Right::Drain && request.extensions().get::<TrustedLocalClient>().is_some() {
+        return Ok(request);
+    }
+    let Query(token_param) =
+        Query::<TokenParam>::try_from_uri(request.uri()).map_err(|why| why.into_response())?;
+    let credential = token_param.credential(request.headers());
+    let requester = authorize(parts, right, credential).await;
+    let requester = requester.map_err(|error| respond::<()>(parts, Err(error)))?;
+    request.extensions_mut().insert(requester);
+    Ok(request)
+}
+
+async fn authorize(
+    parts: &AdminParts,
+    right: Right,
+    credential: Credential,
+) -> Result<AuthenticatedCaller, ApiError> {
+    let cluster = &parts.cluster;
+    // Both fail until the state is synced: rules that have not arrived yet may forbid the request.
+    // A hook does not retry, so a drain waits.
+    let state = match right {
+        Right::Drain => cluster.synced().await?,
+        Right::Operator | Right::ControlAgent => cluster.read(Consistency::Local).await?,
+    };
+    let takes_default_token = right == Right::Drain && !state.accounts().enabled();
+    let credential = match (credential, cluster.own_token(OwnToken::Default)) {
+        (Credential::Nothing, Some(token)) if takes_default_token => Credential::Token(token),
+        (credential, _) => credential,
+    };
+    let requester = cluster.authenticate(&credential).await?;
+    // Authentication may have waited for a newer state, which has the token.
+    right.check(&cluster.snapshot(), &requester.caller, cluster.name().as_str())?;
+    Ok(requester)
+}
