@@ -420,9 +420,9 @@ pub const RENDERED_FILE: usize = 16 * 1024 * 1024;
 pub const TEMPLATE_FUEL: u64 = 8_000_000;
 /// Maximum nesting of blocks and macro calls in a template, as the engine counts it.
 pub const TEMPLATE_DEPTH: usize = 200;
-/// Maximum depth of a Jinja template's syntax: its chained operators, filters, brackets and `elif`
-/// branches. The engine recurses that deep, which must fit a 2 MiB stack in a debug build.
-pub const TEMPLATE_SYNTAX_DEPTH: usize = 500;
+/// Maximum depth of a Jinja template's syntax: chained operators, filters and `elif` branches, in
+/// blocks and brackets. At this depth, the engine needs about 1 MiB of stack in a debug build.
+pub const TEMPLATE_SYNTAX_DEPTH: usize = 400;
 /// Maximum nesting of a value that a Jinja template assigns to a `namespace`.
 pub const TEMPLATE_VALUE_DEPTH: usize = 64;
 /// Maximum namespaces to which one rendering assigns other namespaces.

@@ -73,7 +73,7 @@ pub(super) enum SourceError {
     #[error(transparent)]
     Binary(#[from] BinaryTag),
     #[error(
-        "more than {max} nested operators, filters, brackets and `elif` branches",
+        "more than {max} levels of operators, filters, brackets, blocks and `elif` branches",
         max = limits::TEMPLATE_SYNTAX_DEPTH
     )]
     TooDeep { line: usize },

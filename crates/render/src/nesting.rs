@@ -9,6 +9,11 @@ use minijinja::syntax::SyntaxConfig;
 
 use remora_model::limits;
 
+/// The levels that a block and the inside of brackets count as. The parser needs that much more
+/// stack for them than for an `elif`, which takes 2.5 KiB in a debug build.
+const BLOCK_LEVELS: usize = 4;
+const BRACKET_LEVELS: usize = 7;
+
 /// Returns the line at which the template exceeds `limits::TEMPLATE_SYNTAX_DEPTH`, if it does.
 /// Syntax errors are left to the engine, which parses nothing after them.
 pub(super) fn find_too_deep(source: &str) -> Option<usize> {
@@ -30,10 +35,12 @@ pub(super) fn find_too_deep(source: &str) -> Option<usize> {
 
 #[derive(Default)]
 struct Nesting {
-    /// The levels of all open `if` blocks: one for each `if` and `elif`.
-    branches: usize,
-    /// For each open `if` block, the value of `branches` before it.
-    open_ifs: Vec<usize>,
+    /// The levels of all open blocks and their `elif` branches.
+    blocks: usize,
+    /// For each open block, the value of `blocks` before it.
+    open_blocks: Vec<usize>,
+    /// True in a `set` tag, which opens a block unless it has a `=`.
+    is_set: bool,
     /// The innermost open group, and those around it.
     group: Group,
     outer: Vec<Group>,
@@ -70,27 +77,38 @@ impl Nesting {
     /// Reads the first word of a `{% %}` tag.
     fn read_keyword(&mut self, keyword: &str) {
         match keyword {
-            "if" => {
-                self.open_ifs.push(self.branches);
-                self.branches += 1;
+            "if" | "for" | "with" | "set" | "autoescape" | "filter" | "block" | "macro"
+            | "call" => {
+                self.open_blocks.push(self.blocks);
+                self.blocks += BLOCK_LEVELS;
             }
-            "elif" => self.branches += 1,
-            "endif" => self.branches = self.open_ifs.pop().unwrap_or_default(),
+            "elif" => self.blocks += 1,
+            _ if keyword.starts_with("end") => self.close_block(),
             _ => {}
         }
-        self.group = Group::at(self.branches);
+        self.is_set = keyword == "set";
+        self.group = Group::at(self.blocks);
+    }
+
+    fn close_block(&mut self) {
+        self.blocks = self.open_blocks.pop().unwrap_or_default();
     }
 
     fn read(&mut self, token: &Token<'_>) {
         match token {
             Token::VariableStart | Token::BlockStart => {
                 self.outer.clear();
-                self.group = Group::at(self.branches);
+                self.is_set = false;
+                self.group = Group::at(self.blocks);
+            }
+            Token::Assign if self.is_set && self.outer.is_empty() => {
+                self.is_set = false;
+                self.close_block();
             }
             Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
                 self.group.operators += 1;
                 self.outer.push(self.group);
-                self.group = Group::at(self.group.base + self.group.operators);
+                self.group = Group::at(self.group.base + self.group.operators + BRACKET_LEVELS);
             }
             Token::ParenClose | Token::BracketClose | Token::BraceClose => {
                 if let Some(outer) = self.outer.pop() {

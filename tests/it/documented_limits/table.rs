@@ -130,7 +130,7 @@ pub fn documented() -> Vec<Limit> {
         TEMPLATE_FUEL "Evaluation steps, plus one per 64 bytes of data"
         TEMPLATE_READS "Keys, prefixes and services per template"
         TEMPLATE_DEPTH "Nesting of blocks and macro calls"
-        TEMPLATE_SYNTAX_DEPTH "Chained operators, filters, brackets and `elif` branches in Jinja"
+        TEMPLATE_SYNTAX_DEPTH "Chained operators, filters and `elif` branches in Jinja"
         TEMPLATE_VALUE_DEPTH "Nesting of a value assigned to a `namespace`"
         TEMPLATE_NAMESPACE_PARENTS "Namespaces that contain other namespaces"
         NESTED_KEYS "Nesting in `explode`, `to_env` and `to_properties`"

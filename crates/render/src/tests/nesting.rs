@@ -6,7 +6,7 @@ use super::{World, no_host};
 use crate::{Syntax, Template};
 
 const MAX: usize = limits::TEMPLATE_SYNTAX_DEPTH;
-const TOO_DEEP: &str = "nested operators";
+const TOO_DEEP: &str = "levels of operators";
 
 /// Each kind of chain: the text before it, one link, the text after it, and the levels per link.
 const CHAINS: [(&str, &str, &str, usize); 23] = [
@@ -50,13 +50,29 @@ fn every_chain_is_safe_below_the_limit_and_rejected_above_it() {
     for (before, link, after, levels) in CHAINS {
         let chain = |count: usize| format!("{before}{}{after}", link.repeat(count));
         // The rest of the template takes a few levels.
-        let longest = chain((MAX - 4) / levels);
+        let longest = chain((MAX - 16) / levels);
         let template = Template::compile("t", &longest).unwrap();
         // These may fail on an undefined name, but must return.
         let _ = template.check(&no_host());
         template.defines_all_names(&no_host());
         World::new().render(&longest);
         assert!(is_too_deep(&chain(MAX + 1)), "{link}");
+    }
+}
+
+#[test]
+fn the_deepest_blocks_and_brackets_are_safe() {
+    for (before, open, close, after) in [
+        ("", "{% for a in x %}", "{% endfor %}", ""),
+        ("", "{% macro m() %}", "{% endmacro %}", ""),
+        ("", "{% set a | f(b=1) %}", "{% endset %}", ""),
+        ("{{ ", "f(", ")", " }}"),
+        ("{{ ", "[", "]", " }}"),
+    ] {
+        let nest = |count| format!("{before}{}1{}{after}", open.repeat(count), close.repeat(count));
+        let rejected = (1..MAX).find(|count| is_too_deep(&nest(*count))).unwrap();
+        assert!((40..=MAX / 4 + 1).contains(&rejected), "{open}: {rejected}");
+        World::new().render(&nest(rejected - 1));
     }
 }
 
@@ -82,7 +98,7 @@ fn a_long_but_flat_template_is_valid() {
     let count = 2 * MAX;
     for source in [
         format!("{{{{ [{}]|length }}}}", "{'a': (1 + 1)|string}, ".repeat(count)),
-        "{% if 1 + 1 %}a{% elif 1 %}b{% endif %}{{ 1 + 1 }}".repeat(count),
+        "{% if 1 + 1 %}a{% elif 1 %}b{% endif %}{% set a = 1 %}{{ 1 + 1 }}".repeat(count),
         format!("{{{{ '{0}' }}}}{0}{{# {0} #}}", "1 + (".repeat(count)),
     ] {
         World::new().run_template(source.as_bytes(), &Syntax::default()).unwrap();
@@ -93,5 +109,5 @@ fn a_long_but_flat_template_is_valid() {
 fn the_error_has_the_line() {
     let source = format!("a\n\n{{{{ 1{} }}}}", " + 1".repeat(MAX + 1));
     let error = World::new().run_template(source.as_bytes(), &Syntax::default()).unwrap_err();
-    assert!(error.starts_with("t:3: more than 500 nested"), "{error}");
+    assert!(error.starts_with("t:3: more than 400 levels"), "{error}");
 }
