@@ -29,6 +29,11 @@ const SECOND: Release = Release {
     session: "6637c6d5-f010-4487-916d-64f1e0f9ac90",
     management: Some("11111111-2222-4333-8444-555555555555"),
 };
+const THIRD: Release = Release {
+    directory: "released-6c4e996",
+    session: "03782ab1-9d22-4a10-9e8f-0a36f2d72f0d",
+    management: Some("11111111-2222-4333-8444-555555555555"),
+};
 
 fn fixture(release: &Release, name: &str) -> String {
     format!("{}/tests/fixtures/{}/{name}", env!("CARGO_MANIFEST_DIR"), release.directory)
@@ -174,6 +179,11 @@ fn a_data_directory_of_the_second_release_opens_whole() {
 }
 
 #[test]
+fn a_data_directory_of_the_third_release_opens_whole() {
+    check_data_directory(&THIRD);
+}
+
+#[test]
 fn a_backup_of_the_first_release_is_restored_whole() {
     check_backup(&FIRST);
 }
@@ -181,4 +191,9 @@ fn a_backup_of_the_first_release_is_restored_whole() {
 #[test]
 fn a_backup_of_the_second_release_is_restored_whole() {
     check_backup(&SECOND);
+}
+
+#[test]
+fn a_backup_of_the_third_release_is_restored_whole() {
+    check_backup(&THIRD);
 }
