@@ -1,6 +1,7 @@
 //! The test gate itself: a failed test, check or lint fails the run.
 
 use std::fs;
+use std::sync::LazyLock;
 
 use regex::Regex;
 use toml::{Table, Value};
@@ -112,4 +113,55 @@ fn the_lint_script_rejects_findings_in_new_scripts_only() {
         assert!(output.contains(file) && output.contains(finding), "{output}");
         fs::remove_file(checkout.path(file)).unwrap();
     }
+}
+
+/// Returns the numbers of the lines at which a test function returns without a value. It relies on
+/// rustfmt's indentation.
+fn early_returns(code: &str) -> Vec<usize> {
+    static RETURN: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"^[^/\x22]*\breturn( Ok\(\(\)\))?(;|,| \})").unwrap());
+    // A closure, a block or a function returns only from itself. A test that runs itself again in
+    // another process returns in one of the two.
+    static EXEMPT: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"(^|[(=,] ?|move )\||\basync\b|\bfn |\benter\(\)|\bIS_VICTIM\b").unwrap()
+    });
+    let mut found = Vec::new();
+    // The enclosing lines, with their indentation, from the test's signature on.
+    let mut scopes: Vec<(usize, &str)> = Vec::new();
+    let mut is_announced = false;
+    for (index, line) in code.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
+        let text = line.trim_start();
+        let indent = line.len() - text.len();
+        scopes.retain(|(outer, _)| *outer < indent);
+        is_announced |= text == "#[test]" || text.starts_with("#[tokio::test");
+        if is_announced && (text.starts_with("fn ") || text.starts_with("async fn ")) {
+            is_announced = false;
+            scopes.push((indent, ""));
+        } else if !scopes.is_empty() {
+            scopes.push((indent, text));
+            if RETURN.is_match(text) && !scopes.iter().any(|(_, scope)| EXEMPT.is_match(scope)) {
+                found.push(index + 1);
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn no_test_passes_by_returning_early() {
+    let planted = "#[test]\nfn a() {\n    if !is_root() {\n        return;\n    }\n}\n";
+    assert_eq!(early_returns(planted), [4]);
+
+    let mut found = Vec::new();
+    let mut paths = ["crates", "src", "tests"].map(|dir| workspace().join(dir)).to_vec();
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            for line in early_returns(&fs::read_to_string(&path).unwrap()) {
+                found.push(format!("{}:{line}", path.display()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "assert what these tests need:\n{}", found.join("\n"));
 }

@@ -185,6 +185,11 @@ fn names_in(directory: &Path) -> Vec<String> {
 /// An additional group of the guest user.
 const SHARED: u32 = 5002;
 
+/// Fails the test for any other user. A user namespace does not help: it maps only one id.
+fn require_root() {
+    assert!(geteuid().is_root(), "this test gives files to other users, which needs root");
+}
+
 /// Runs `work` as a user without root's rights, so that file permissions apply.
 fn as_unprivileged_user(work: impl FnOnce() + Send) {
     let guest = || {

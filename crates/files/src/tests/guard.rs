@@ -4,13 +4,11 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::time::Duration;
 
-use rustix::process::geteuid;
-
 use remora_lifecycle::Level;
 use remora_model::{Folded, ServiceDef, Source};
 use remora_state::{CatalogOp, Command, NodeDef};
 
-use super::{NOBODY, World, until};
+use super::{NOBODY, World, require_root, until};
 use crate::{Account, Attributes, ShrinkLimit};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -113,11 +111,7 @@ async fn owner_and_group_are_set_or_named_in_the_error() {
         world.status("unknown").1 == "/etc/passwd has no user \"no-such-user\""
     })
     .await;
-    if !geteuid().is_root() {
-        until("it is refused", || world.status("new").0 == Level::Failed).await;
-        assert!(world.status("new").1.starts_with("cannot set the owner of "));
-        return;
-    }
+    require_root();
     for value in ["1", "2"] {
         world.put("k", value).await;
         for name in ["new", "changed"] {

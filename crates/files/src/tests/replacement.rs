@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::buffer::spare_capacity;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
-use rustix::process::geteuid;
 use tempfile::TempDir;
 
-use super::{NOBODY, SHARED, as_unprivileged_user, names_in};
+use super::{NOBODY, SHARED, as_unprivileged_user, names_in, require_root};
 use crate::accounts::Owner;
 use crate::atomic_write::{
     InPlaceReason, RequiredAttributes, WriteMethod, overwrite, stage, sweep,
@@ -144,10 +143,7 @@ fn in_a_directory_of_others_a_file_is_written_in_place_with_its_mode() {
 
 #[test]
 fn a_mode_that_cannot_be_set_keeps_the_old_text() {
-    // Only root can create a file of another user.
-    if !geteuid().is_root() {
-        return;
-    }
+    require_root();
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("f");
     fs::write(&file, "old").expect("written");
@@ -277,19 +273,16 @@ fn acl_and_attributes_stay() {
     }
 }
 
-/// Creates a file with an owner, a group and a mode in a directory of the guest user. Returns
-/// `None` without root's rights.
-fn in_unprivileged_directory(owner: u32, group: u32, mode: u32) -> Option<(TempDir, PathBuf)> {
-    if !geteuid().is_root() {
-        return None;
-    }
+/// Creates a file with an owner, a group and a mode in a directory of the guest user.
+fn in_unprivileged_directory(owner: u32, group: u32, mode: u32) -> (TempDir, PathBuf) {
+    require_root();
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("f");
     fs::write(&file, "old").expect("written");
     chown(&file, Some(owner), Some(group)).expect("an owner");
     fs::set_permissions(&file, Permissions::from_mode(mode)).expect("a mode");
     chown(dir.path(), Some(NOBODY), Some(NOBODY)).expect("an owner");
-    Some((dir, file))
+    (dir, file)
 }
 
 /// Writes the file as a user without rights. Returns the way, and then owner, group and mode.
@@ -307,24 +300,24 @@ fn write_unprivileged(file: &Path) -> Result<(WriteMethod, (u32, u32, u32)), Str
 
 #[test]
 fn a_group_keeps_its_file() {
-    let Some((_dir, file)) = in_unprivileged_directory(0, SHARED, 0o640) else { return };
+    let (_dir, file) = in_unprivileged_directory(0, SHARED, 0o640);
     assert_eq!(write_unprivileged(&file), Ok((WriteMethod::Renamed, (NOBODY, SHARED, 0o640))));
 }
 
 #[test]
 fn a_foreign_owner_keeps_a_file_that_can_be_written_in_place() {
-    let Some((_dir, file)) = in_unprivileged_directory(5003, SHARED, 0o660) else { return };
+    let (_dir, file) = in_unprivileged_directory(5003, SHARED, 0o660);
     let in_place = WriteMethod::InPlace(InPlaceReason::Attributes);
     assert_eq!(write_unprivileged(&file), Ok((in_place, (5003, SHARED, 0o660))));
 }
 
 #[test]
 fn no_user_loses_read_access() {
-    let Some((_dir, file)) = in_unprivileged_directory(5003, 5003, 0o640) else { return };
+    let (_dir, file) = in_unprivileged_directory(5003, 5003, 0o640);
     let said = write_unprivileged(&file).expect_err("its owner could not read it any more");
     assert!(said.contains("some of its readers could not read a new one"), "{said}");
     assert_eq!(fs::read_to_string(&file).expect("read"), "old");
     // If all users can read the file, no user loses access.
-    let Some((_dir, file)) = in_unprivileged_directory(5003, 5003, 0o644) else { return };
+    let (_dir, file) = in_unprivileged_directory(5003, 5003, 0o644);
     assert_eq!(write_unprivileged(&file).map(|(way, _)| way), Ok(WriteMethod::Renamed));
 }
