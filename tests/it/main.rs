@@ -48,6 +48,7 @@ mod logging;
 mod logins;
 mod membership;
 mod names;
+mod open_streams;
 mod operate;
 mod peer_auth;
 mod process_trees;

@@ -125,7 +125,9 @@ pub(super) fn observe(
             }
             tokio::select! {
                 () = watch.changed() => {}
-                () = ctx.frontend.context.shutdown.begun() => return None,
+                () = ctx.frontend.context.shutdown.begun() => {
+                    return Some((Err(EtcdError::stopped()), None));
+                }
             }
         }
     });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::ready;
-use futures::stream::{BoxStream, StreamExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _};
 use rand::RngExt as _;
 
 use remora_access::RequiredPermission;
@@ -101,11 +101,22 @@ async fn keep_alive(
 }
 
 /// Responds to keep-alives in order. Those that arrive together are sent to the leader together, as
-/// etcd's clients renew all their leases on one stream. The first error ends the stream.
+/// etcd's clients renew all their leases on one stream. The first error ends the stream, and so
+/// does a shutdown.
 pub(super) fn answers(
     ctx: CallContext,
     asked: BoxStream<'static, Result<LeaseKeepAliveRequest, EtcdError>>,
 ) -> BoxStream<'static, Result<LeaseKeepAliveResponse, EtcdError>> {
+    let shutdown = ctx.frontend.context.shutdown.clone();
+    let asked = stream::unfold((asked, shutdown), async |(mut asked, shutdown)| {
+        let request = tokio::select! {
+            // Renewals that have arrived are answered first.
+            biased;
+            request = asked.next() => request?,
+            () = shutdown.begun() => Err(EtcdError::stopped()),
+        };
+        Some((request, (asked, shutdown)))
+    });
     let answers = asked.map(move |asked| {
         let ctx = ctx.clone();
         async move { keep_alive(&ctx, asked?).await }

@@ -65,8 +65,9 @@ pub struct Forwarder {
 
 impl Forwarder {
     pub fn new(cluster: &Cluster, context: &TaskContext) -> Forwarder {
-        let tunnel = || Arc::new(Tunnel::new(cluster.clone(), context.clone()));
-        Forwarder { cluster: cluster.clone(), short: tunnel(), long: tunnel() }
+        let short = Arc::new(Tunnel::new(cluster.clone(), context.clone(), Lifetime::Short));
+        let long = Arc::new(Tunnel::new(cluster.clone(), context.clone(), Lifetime::Long));
+        Forwarder { cluster: cluster.clone(), short, long }
     }
 
     /// Returns whether only a server can answer a request about `subject`. An edge that has just

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use futures::FutureExt as _;
 use http::Request;
+use tokio::sync::oneshot;
 use tower::service_fn;
 
 use remora_cluster::Cluster;
@@ -30,6 +31,7 @@ pub fn serve_edges(
     context: &TaskContext,
 ) {
     let shutdown = context.shutdown.clone();
+    let tasks = context.tasks.clone();
     cluster.serve_edges(Arc::new(move |caller, stream| {
         let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
         let from = format!("agent {edge} at {}", caller.addr).into();
@@ -38,6 +40,11 @@ pub fn serve_edges(
             request.extensions_mut().insert(FromEdge(edge));
             handler.call(request)
         }));
-        serve_tunnel(stream, from, from_edge, audit.clone(), shutdown.clone()).boxed()
+        // The tunnel runs on a task of the cluster. This one makes a stopping server answer the
+        // requests in flight before it stops its log, as it does for its own clients.
+        let (open, closed) = oneshot::channel::<()>();
+        tasks.spawn("requests of an edge", closed.map(drop));
+        let serving = serve_tunnel(stream, from, from_edge, audit.clone(), shutdown.clone());
+        serving.map(move |()| drop(open)).boxed()
     }));
 }

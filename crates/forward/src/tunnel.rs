@@ -15,10 +15,13 @@ use remora_lifecycle::{Backoff, TaskContext};
 use remora_model::limits;
 use remora_net::http::TunnelSender;
 
-use super::ForwardError;
+use super::{ForwardError, Lifetime};
 
 /// Grace period for requests in flight once their server has failed, or the agent stops.
 const GRACE: Duration = Duration::from_millis(500);
+/// The same for watches and waiters when the agent stops. They do not end by themselves, and their
+/// error has to reach the client within `limits::HTTP_STOP_GRACE`.
+const STREAM_GRACE: Duration = Duration::from_millis(100);
 
 /// The connection that new requests use.
 enum Current {
@@ -31,6 +34,7 @@ enum Current {
 pub struct Tunnel {
     cluster: Cluster,
     context: TaskContext,
+    lifetime: Lifetime,
     current: watch::Sender<Current>,
     /// Permits for open requests. More would queue behind those that never end.
     requests: Arc<Semaphore>,
@@ -39,10 +43,11 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    pub fn new(cluster: Cluster, context: TaskContext) -> Tunnel {
+    pub fn new(cluster: Cluster, context: TaskContext, lifetime: Lifetime) -> Tunnel {
         Tunnel {
             cluster,
             context,
+            lifetime,
             current: watch::Sender::new(Current::Closed),
             requests: Arc::new(Semaphore::new(limits::HTTP2_STREAMS as usize)),
             draining: Semaphore::new(limits::TUNNELS_DRAINING),
@@ -132,7 +137,8 @@ impl Tunnel {
             if draining_permit.is_some() {
                 failed.await;
             }
-            sleep(GRACE).await;
+            let ends_streams = self.lifetime == Lifetime::Long && shutdown.has_begun();
+            sleep(if ends_streams { STREAM_GRACE } else { GRACE }).await;
         };
         tokio::select! {
             () = connection => {}

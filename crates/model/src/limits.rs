@@ -146,6 +146,9 @@ pub const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(60);
 pub const REJECTED_BODY_DRAIN: Duration = Duration::from_millis(250);
 /// Grace period for HTTP requests in flight when the agent shuts down.
 pub const HTTP_DRAIN: Duration = Duration::from_secs(5);
+/// Grace period at shutdown for an HTTP connection on which no request is being processed: for
+/// streams, uploads, and clients that do not read or close.
+pub const HTTP_STOP_GRACE: Duration = Duration::from_millis(300);
 /// Maximum open client connections of one listener.
 pub const CONNECTIONS: usize = 32 * 1024;
 /// Maximum size of a file with certificates or a key.

@@ -68,6 +68,7 @@ pub fn documented() -> Vec<Limit> {
         HTTP_IDLE "Idle time of an HTTP connection"
         HTTP_HALF_CLOSE_TIMEOUT "Response time after the client half-closes"
         HTTP_DRAIN "Time for open requests at shutdown"
+        HTTP_STOP_GRACE "Time for streams and slow clients at shutdown"
         LEADER_TIMEOUT "Time that a request waits for a leader"
         INCOMPLETE_BODIES "Partly received bodies per agent"
         REQUEST_MEMORY_DIVISOR "Share of memory for large requests in progress"

@@ -7,4 +7,5 @@ pub mod h2_path;
 mod h2_rewrite;
 pub mod inline_executor;
 pub mod timeouts;
+pub mod work;
 pub mod write_buffer;

@@ -32,6 +32,7 @@ use super::conn::inline_executor::{InlineConnection, InlineExecutor};
 use super::conn::timeouts::{
     ConnectionTimeouts, ConnectionTimer, GuardedBody, TimedStream, Verdict,
 };
+use super::conn::work::Work;
 use super::handler::Handler;
 use super::listener::{HttpListener, IncomingConnection};
 use super::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin, TrustedLocalClient};
@@ -156,8 +157,9 @@ async fn handle_connection(
     let timer = ConnectionTimer::new(Instant::now());
     let stream = TimedStream::new(stream, timer.clone());
     let Some((version, stream)) = detect_in_time(stream, &timer, &server).await else { return };
+    let work = Work::default();
     let answer = {
-        let (timer, server) = (timer.clone(), server.clone());
+        let (timer, work, server) = (timer.clone(), work.clone(), server.clone());
         service_fn(move |mut request: Request<Incoming>| {
             let guard = timer.request();
             if let Some(name) = &name {
@@ -169,7 +171,7 @@ async fn handle_connection(
             let refusal = Refusal::of(&request);
             let http1 = (request.version() != Version::HTTP_2).then(|| timer.clone());
             let guarded = |body| GuardedBody { body, _guard: guard };
-            let answering = audit.serve(request, |request| answer(&server, request));
+            let answering = audit.serve(request, |request| answer(&server, &work, request));
             answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal, http1))
         })
     };
@@ -177,7 +179,7 @@ async fn handle_connection(
     let ended = match version {
         DetectedVersion::Http1 => {
             let connection = pin!(server.http1.serve_connection(stream, answer));
-            run_connection(InlineConnection::new(connection, None), &timer, &server).await
+            run_connection(InlineConnection::new(connection, None), &timer, &work, &server).await
         }
         // Boxed: it is twice as large as the one for HTTP/1.
         DetectedVersion::Http2 => {
@@ -188,6 +190,7 @@ async fn handle_connection(
             run_connection(
                 InlineConnection::new(connection.as_mut(), Some(executor)),
                 &timer,
+                &work,
                 &server,
             )
             .await
@@ -223,6 +226,7 @@ async fn detect_in_time(
 async fn run_connection<C>(
     mut both: InlineConnection<Pin<&mut C>>,
     timer: &ConnectionTimer,
+    work: &Work,
     server: &ServerContext,
 ) -> hyper::Result<()>
 where
@@ -233,10 +237,7 @@ where
     loop {
         tokio::select! {
             ended = &mut both => return ended,
-            () = server.context.shutdown.begun() => {
-                both.connection.as_mut().graceful_shutdown();
-                return both.await;
-            }
+            () = server.context.shutdown.begun() => break,
             () = tokio::time::sleep_until(look) => {}
         }
         match timer.check(Instant::now(), timeouts) {
@@ -245,11 +246,14 @@ where
             Verdict::Idle => {
                 both.connection.as_mut().graceful_shutdown();
                 // A connection that the client does not close in this time is cut off.
-                let closed = tokio::time::timeout(timeouts.head, both).await;
+                let closing = tokio::time::timeout(timeouts.head, &mut both);
+                let Some(closed) = server.context.shutdown.or(closing).await else { break };
                 return closed.unwrap_or(Ok(()));
             }
         }
     }
+    both.connection.as_mut().graceful_shutdown();
+    work.finish(&mut both).await
 }
 
 fn http1(limits: &Limits) -> http1::Builder {
@@ -303,6 +307,7 @@ fn log_panic(ended: Result<(), tokio::task::JoinError>) {
 /// memory beside the future that handles it.
 fn answer(
     server: &ServerContext,
+    work: &Work,
     request: Request<Incoming>,
 ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
     let verdict = origin(&server.rules, &request);
@@ -311,8 +316,8 @@ fn answer(
     let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
     let answering = match rejection(verdict) {
         None => {
-            let request = Request::from_parts(head, Body::new(body));
-            Either::Left(in_progress(server.handler.call(request)))
+            let request = Request::from_parts(head, body);
+            Either::Left(in_progress(work.call(&server.handler, request)))
         }
         Some(refused) => {
             drop(body);

@@ -13,6 +13,7 @@ use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -22,6 +23,7 @@ use remora_model::limits;
 use crate::Connection;
 use crate::http::audit_log::{AuditLog, AuditedClient, request_report, take_report};
 use crate::http::body::in_progress::in_progress;
+use crate::http::conn::work::Work;
 use crate::http::handler::Handler;
 use crate::http::response::{Refusal, budgeted};
 
@@ -127,10 +129,12 @@ pub async fn serve_tunnel(
     let mut http2 = server::conn::http2::Builder::new(TokioExecutor::new());
     configure!(http2).max_concurrent_streams(limits::HTTP2_STREAMS);
     let audit = AuditedClient { log: audit, from, is_edge: true };
+    let work = Work::default();
+    let counted = work.clone();
     let answer = service_fn(move |request: Request<Incoming>| {
         let refusal = Refusal::of(&request);
-        let request = request.map(axum::body::Body::new);
-        let answering = audit.serve(request, |request| in_progress(handler.call(request)));
+        let answering =
+            audit.serve(request, |request| in_progress(counted.call(&handler, request)));
         answering.map_ok(move |response| budgeted(response, refusal, None))
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));
@@ -138,7 +142,11 @@ pub async fn serve_tunnel(
         ended = &mut connection => ended,
         () = shutdown.begun() => {
             connection.as_mut().graceful_shutdown();
-            connection.await
+            let Ok(ended) = timeout(limits::HTTP_DRAIN, work.finish(connection)).await else {
+                tracing::warn!("forwarded requests still in flight were aborted");
+                return;
+            };
+            ended
         }
     };
     if let Err(error) = ended {

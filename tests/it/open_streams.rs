@@ -1,0 +1,266 @@
+//! Stops each kind of agent while each kind of long-lived request is open. The clients never read,
+//! close, or acknowledge anything. An agent that waited for one would reach its deadline, and log
+//! that it aborted requests.
+
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use remora_testkit::{Agent, AgentSpec, Client, eventually, tokens};
+
+use crate::edge_policies::RestrictedCluster;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+/// The key or name `lock`, which the lease 1 holds.
+const LOCK: &str = r#"{"name":"bG9jaw=="}"#;
+
+/// What a client gets before the agent stops.
+#[derive(Clone, Copy, PartialEq)]
+enum Expected {
+    Nothing,
+    Response,
+    /// The head of a chunked response, which must end with an error or without its last chunk.
+    FailingStream,
+    GrpcResponse,
+}
+
+fn head(request: &str, token: &str, headers: &str) -> String {
+    let token =
+        if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
+    format!("{request} HTTP/1.1\r\nHost: localhost\r\n{token}{headers}\r\n")
+}
+
+fn get(path: &str, token: &str) -> Vec<u8> {
+    head(&format!("GET {path}"), token, "").into_bytes()
+}
+
+fn post(path: &str, token: &str, body: &str) -> Vec<u8> {
+    let length = format!("Content-Length: {}\r\n", body.len());
+    (head(&format!("POST {path}"), token, &length) + body).into_bytes()
+}
+
+/// Returns a request whose body stays open after one chunk.
+fn open_body(request: &str, token: &str, chunk: &str) -> Vec<u8> {
+    let head = head(request, token, "Transfer-Encoding: chunked\r\n");
+    format!("{head}{:x}\r\n{chunk}\r\n", chunk.len()).into_bytes()
+}
+
+fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+    let len = u8::try_from(payload.len()).unwrap();
+    [&[0, 0, len, kind, flags, 0, 0, 0, 1][..], payload].concat()
+}
+
+/// Returns a gRPC call with one message. A library would acknowledge GOAWAY and PING.
+fn grpc(path: &str, token: &str, message: &[u8], flags: u8) -> Vec<u8> {
+    let mut block = Vec::new();
+    for (name, value) in [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":authority", "localhost"),
+        (":path", path),
+        ("content-type", "application/grpc"),
+        ("token", token),
+    ] {
+        if value.is_empty() {
+            continue;
+        }
+        // A literal field without indexing (RFC 7541, section 6.2.2).
+        block.push(0);
+        for text in [name, value] {
+            block.push(u8::try_from(text.len()).unwrap());
+            block.extend_from_slice(text.as_bytes());
+        }
+    }
+    let mut data = vec![0, 0, 0, 0, u8::try_from(message.len()).unwrap()];
+    data.extend_from_slice(message);
+    [PREFACE.to_vec(), frame(HEADERS, END_HEADERS, &block), frame(DATA, flags, &data)].concat()
+}
+
+fn requests(token: &str) -> Vec<(Expected, Vec<u8>)> {
+    use Expected::{FailingStream, GrpcResponse, Nothing, Response};
+    let watch = r#"{"create_request":{"key":"aw=="}}"#;
+    let campaign = r#"{"name":"bG9jaw==","lease":3}"#;
+    vec![
+        (Nothing, Vec::new()),
+        (Nothing, b"GET /v1/kv/k HTTP/1.1\r\nHo".to_vec()),
+        (Nothing, PREFACE[..10].to_vec()),
+        (Nothing, PREFACE.to_vec()),
+        (Nothing, open_body("PUT /v1/kv/k", token, "half")),
+        (Nothing, open_body("PUT /v1/snapshot", token, "h")),
+        (Nothing, open_body("POST /v3/kv/put", token, "{")),
+        (Nothing, open_body("POST /v3/lease/keepalive", token, "{")),
+        (Nothing, grpc("/etcdserverpb.KV/Put", token, b"\x0a\x01k", 0)),
+        (Nothing, get("/v1/kv/k?index=999999", token)),
+        (Nothing, get("/v1/health/service/web?index=999999", token)),
+        (Nothing, post("/v3/lock/lock", token, r#"{"name":"bG9jaw==","lease":2}"#)),
+        (Nothing, post("/v3/election/campaign", token, campaign)),
+        (Nothing, post("/v3/election/observe", token, r#"{"name":"bm9uZQ=="}"#)),
+        (Nothing, grpc("/v3lockpb.Lock/Lock", token, b"\x0a\x04lock\x10\x04", END_STREAM)),
+        (Nothing, get("/v1/agent/monitor", token)),
+        (Response, get("/livez", token)),
+        (Response, get("/v1/watch?key=k", token)),
+        (Response, get("/v1/agent/metrics/stream", token)),
+        (Response, get("/status/stream", token)),
+        (Response, get("/v1/snapshot", token)),
+        (Response, get("/v1/kv/large/?recurse", token)),
+        (FailingStream, open_body("POST /v3/watch", token, watch)),
+        (FailingStream, open_body("POST /v3/lease/keepalive", token, r#"{"ID":1}"#)),
+        (FailingStream, post("/v3/election/observe", token, LOCK)),
+        (FailingStream, post("/v3/maintenance/snapshot", token, "{}")),
+        (GrpcResponse, grpc("/etcdserverpb.Watch/Watch", token, b"\x0a\x03\x0a\x01k", 0)),
+        (GrpcResponse, grpc("/etcdserverpb.Lease/LeaseKeepAlive", token, b"\x08\x01", 0)),
+        (GrpcResponse, grpc("/v3electionpb.Election/Observe", token, b"\x0a\x04lock", END_STREAM)),
+        (GrpcResponse, grpc("/etcdserverpb.Maintenance/Snapshot", token, b"", END_STREAM)),
+        (GrpcResponse, grpc("/grpc.health.v1.Health/Watch", token, b"", END_STREAM)),
+    ]
+}
+
+/// Stores the leases 1 to 4, the lock, and more data than the buffers of a connection hold.
+fn prepare(client: &Client) {
+    for id in 1..=4 {
+        let lease = format!(r#"{{"ID":{id},"TTL":600}}"#);
+        assert_eq!(client.post("/v3/lease/grant", lease).unwrap().status, 200);
+    }
+    let holder = r#"{"name":"bG9jaw==","lease":1}"#;
+    assert_eq!(client.post("/v3/lock/lock", holder).unwrap().status, 200);
+    for number in 0..16 {
+        let mut value = vec![0; 500_000];
+        File::open("/dev/urandom").unwrap().read_exact(&mut value).unwrap();
+        assert_eq!(client.put(&format!("/v1/kv/large/{number}"), value).unwrap().status, 200);
+    }
+}
+
+fn send(address: &str, request: &[u8]) -> TcpStream {
+    let mut connection = TcpStream::connect(address).unwrap();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    connection.write_all(request).unwrap();
+    connection
+}
+
+fn read_bytes(connection: &mut TcpStream, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    connection.read_exact(&mut bytes).unwrap();
+    bytes
+}
+
+fn wait_for_grpc_response(connection: &mut TcpStream, name: &str) {
+    let mut kind = HEADERS;
+    while kind != DATA {
+        let head = read_bytes(connection, 9);
+        read_bytes(connection, usize::from(u16::from_be_bytes([head[1], head[2]])));
+        kind = head[3];
+        assert!(kind != HEADERS || head[4] & END_STREAM == 0, "the call has ended: {name}");
+    }
+}
+
+fn read_rest(mut connection: TcpStream) -> String {
+    let mut rest = Vec::new();
+    // The connection may be reset.
+    let _ = connection.read_to_end(&mut rest);
+    String::from_utf8_lossy(&rest).into_owned()
+}
+
+/// The open connections of one agent, each with its request as text.
+struct Connections(Vec<(String, Expected, TcpStream)>);
+
+impl Connections {
+    fn open(agent: &Agent, token: &str) -> Connections {
+        let loopback = agent.spec.loopback;
+        let mut open = Vec::new();
+        // The first byte of a DNS message's length, and of a TLS handshake.
+        for (address, byte) in [(format!("{}:8600", loopback.0), 0), (loopback.peer(), 0x16)] {
+            let connection = send(&address, &[byte]);
+            open.push((address, Expected::Nothing, connection));
+        }
+        for (expected, request) in requests(token) {
+            let name = format!("{} at {}", request.escape_ascii(), agent.spec.name);
+            let mut connection = send(&loopback.http(), &request);
+            match expected {
+                Expected::Nothing => {}
+                Expected::GrpcResponse => wait_for_grpc_response(&mut connection, &name),
+                Expected::Response | Expected::FailingStream => {
+                    let status = read_bytes(&mut connection, 12);
+                    assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200", "{name}");
+                }
+            }
+            open.push((name, expected, connection));
+        }
+        let client =
+            if token.is_empty() { agent.client() } else { agent.client().with_token(token) };
+        eventually("the holder and three waiters", TIMEOUT, || {
+            let queue = client.get("/v1/kv/lock/?keys")?.json();
+            if queue.as_array().map(Vec::len) == Some(4) { Ok(()) } else { Err(queue.to_string()) }
+        });
+        Connections(open)
+    }
+
+    fn assert_streams_fail(self) {
+        for (name, expected, connection) in self.0 {
+            if expected == Expected::FailingStream {
+                let rest = read_rest(connection);
+                let has_failed = rest.contains(r#""error""#) || !rest.ends_with("\r\n0\r\n\r\n");
+                assert!(has_failed, "the response looks complete: {name}");
+            }
+        }
+    }
+}
+
+fn stop(agent: &mut Agent) {
+    assert!(agent.stop().success(), "{}", agent.log());
+    let log = agent.log();
+    assert!(!log.contains("were aborted") && !log.contains("did not stop"), "{log}");
+}
+
+#[test]
+fn no_client_delays_the_stop_of_a_server() {
+    let mut server = Agent::start(AgentSpec::server("server"));
+    prepare(&server.client());
+    let connections = Connections::open(&server, "");
+    stop(&mut server);
+    connections.assert_streams_fail();
+}
+
+#[test]
+fn no_client_delays_the_stop_of_an_edge_or_a_relay() {
+    for (name, token) in [("edge", &tokens().edge), ("relay", &tokens().relay)] {
+        let server = Agent::start(AgentSpec::server("server"));
+        prepare(&server.client());
+        let spec = AgentSpec::edge(name, vec![server.spec.loopback.peer()]);
+        let mut agent = Agent::start(AgentSpec { token: token.clone(), ..spec });
+        let connections = Connections::open(&agent, "");
+        stop(&mut agent);
+        connections.assert_streams_fail();
+    }
+}
+
+#[test]
+fn no_forwarded_request_delays_the_stop_of_either_end() {
+    for stops_edge in [true, false] {
+        let mut agents = RestrictedCluster::start_with(|spec| spec);
+        prepare(&agents.manager());
+        let connections = Connections::open(&agents.edge, &agents.manager);
+        if stops_edge {
+            stop(&mut agents.edge);
+            connections.assert_streams_fail();
+        } else {
+            stop(&mut agents.server);
+        }
+    }
+}
+
+#[test]
+fn a_keep_alive_stream_ends_with_etcds_error() {
+    let mut server = Agent::start(AgentSpec::server("server"));
+    let request = open_body("POST /v3/lease/keepalive", "", r#"{"ID":1}"#);
+    let mut connection = send(&server.spec.loopback.http(), &request);
+    read_bytes(&mut connection, 1);
+    stop(&mut server);
+    let rest = read_rest(connection);
+    assert!(rest.contains("etcdserver: server stopped"), "{rest}");
+}
