@@ -299,6 +299,18 @@ fn write_unprivileged(file: &Path) -> Result<(WriteMethod, (u32, u32, u32)), Str
 }
 
 #[test]
+fn an_owner_that_cannot_be_set_is_an_error() {
+    let (dir, _file) = in_unprivileged_directory(NOBODY, NOBODY, 0o644);
+    let required = RequiredAttributes { owner: Owner { user: Some(5003), group: None }, ..KEPT };
+    as_unprivileged_user(|| {
+        let Err(error) = stage(&dir.path().join("new"), b"new", required, None) else {
+            panic!("a file was given to another user");
+        };
+        assert!(error.to_string().starts_with("cannot set the owner of "), "{error}");
+    });
+}
+
+#[test]
 fn a_group_keeps_its_file() {
     let (_dir, file) = in_unprivileged_directory(0, SHARED, 0o640);
     assert_eq!(write_unprivileged(&file), Ok((WriteMethod::Renamed, (NOBODY, SHARED, 0o640))));
