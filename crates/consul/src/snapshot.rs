@@ -11,7 +11,7 @@ use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Method, Response, StatusCode};
 
-use remora_cluster::{Consistency, ExportError, RestoreError};
+use remora_cluster::{Consistency, ExportError, RestoreError, RestoreOptions};
 use remora_model::limits;
 use remora_net::http::pieces;
 use remora_state::State;
@@ -89,7 +89,10 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         ));
     };
     let pieces = unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT));
-    cluster.restore(&call.requester, pieces).await?.map_err(restore_failure)?;
+    let options = RestoreOptions {
+        allow_open: call.params.all("allow_open").any(|value| matches!(value, "" | "true")),
+    };
+    cluster.restore_with(&call.requester, options, pieces).await?.map_err(restore_failure)?;
     Ok(response::empty(StatusCode::OK))
 }
 

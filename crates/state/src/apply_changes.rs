@@ -15,6 +15,7 @@ use super::mvcc::history_query::HistoryEvent;
 use super::mvcc::key_table::KeyVersion;
 use super::mvcc::quota_usage;
 use super::mvcc::recent_revisions::RecentRevisions;
+use super::replacement::REPLACE_LEVEL;
 use super::rows::{Key, KeyRow, TokenRow, Tombstone, unshared};
 use super::snapshot::head::Head;
 use super::topic::{Topic, Touch};
@@ -109,6 +110,9 @@ impl State {
             Change::Token(id, row) => self.apply_token(*id, row.as_ref()),
             Change::Rebased(revision) => {
                 self.apply_floor(*revision);
+                if self.identity.level >= REPLACE_LEVEL {
+                    self.advance_indexes(touch);
+                }
                 match self.history {
                     Some(_) => self.history = Some(History::beginning(*revision, &self.keys)),
                     None => self.recent = RecentRevisions::after(*revision),

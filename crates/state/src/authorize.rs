@@ -108,6 +108,7 @@ impl State {
             | Command::Stage { .. }
             | Command::Restore { .. }
             | Command::ImportEtcd { .. }
+            | Command::Replace(_)
             | Command::Unstage(_)
             | Command::Bootstrap(_)
             | Command::Close(..)

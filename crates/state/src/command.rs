@@ -23,6 +23,7 @@ use super::import::summary::{ImportRejected, ImportSummary};
 use super::mvcc::range::RangeError;
 use super::names::{NAMES_LEVEL, NameCommand};
 use super::prepared_query::{QueryDef, QueryRejected};
+use super::replacement::{REPLACE_LEVEL, Replacement};
 use super::rows::{Key, KeyRow, NodeDef, NodeRow, SessionDef, Settings};
 use super::snapshot::decode_depth;
 use super::txn_consul::{ConsulTxnOp, ConsulTxnResult};
@@ -174,6 +175,8 @@ pub enum Command {
         /// Existing data may be replaced and deleted.
         force: bool,
     },
+    /// Supersedes `Restore`, `ImportEtcd` and `Recover`. Valid from [`REPLACE_LEVEL`] on.
+    Replace(Box<Replacement>),
 }
 
 /// The feature level from which servers know [`Command::Close`].
@@ -210,6 +213,7 @@ impl Command {
             Command::OnBehalfOf(inner) => inner.command.min_level(),
             Command::Name(_) => NAMES_LEVEL,
             Command::ImportEtcd { .. } => IMPORT_LEVEL,
+            Command::Replace(_) => REPLACE_LEVEL,
             // A new cluster has no level yet, and will have that of its first server.
             Command::Close(..) if !self.is_bootstrap() => CLOSE_LEVEL,
             _ => 0,

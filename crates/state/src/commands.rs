@@ -16,6 +16,7 @@ mod names;
 mod node_ids;
 mod prepared_queries;
 mod quota;
+mod replace;
 mod response_budget;
 mod restore;
 mod service_limit;
@@ -137,8 +138,9 @@ fn evaluate(
         Command::Stage { id, offset, bytes } => restore::stage(change_set, *id, *offset, bytes),
         Command::Restore { id, lineage } => restore::restore(change_set, *id, *lineage),
         Command::ImportEtcd { id, lineage, force } => {
-            import::import_etcd(change_set, *id, *lineage, *force)
+            import::import_etcd(change_set, *id, *lineage, *force, None)
         }
+        Command::Replace(replacement) => replace::replace(change_set, replacement),
         Command::Unstage(id) => Ok(restore::unstage(change_set, *id)),
         Command::Recover { survivor, lineage } => restore::recover(change_set, *survivor, *lineage),
         Command::EtcdTxn(txn) => txn_etcd::txn(change_set, txn),

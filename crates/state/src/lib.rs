@@ -21,6 +21,7 @@ mod mirror;
 mod mvcc;
 pub mod names;
 mod prepared_query;
+mod replacement;
 mod rows;
 mod size_limits;
 mod snapshot;
@@ -83,6 +84,7 @@ pub use mvcc::range::{RangeError, RangeQuery, RangeResult, SortBy};
 pub use prepared_query::{
     QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
 };
+pub use replacement::{REPLACE_LEVEL, Replacement, ReplacementSource, Safeguards};
 pub use rows::{
     Behavior, CheckKey, CheckRow, Identity, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, Lock,
     LockDelay, NodeDef, NodeRow, ServiceCheck, SessionDef, SessionRow, Settings, TokenRow,

@@ -20,6 +20,7 @@ mod queries;
 mod quota;
 mod range_cost;
 mod recent_changes;
+mod replacement;
 mod replication;
 mod restore;
 mod scan_budget;

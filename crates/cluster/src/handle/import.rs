@@ -8,7 +8,7 @@ use remora_lifecycle::{rng, run_blocking};
 use remora_model::limits;
 use remora_state::{
     BackupError, BackupReader, Command, CommandRejected, IMPORT_LEVEL, ImportRejected,
-    ImportSummary, Outcome, State,
+    ImportSummary, Outcome, REPLACE_LEVEL, Replacement, ReplacementSource, Safeguards, State,
 };
 
 use super::Cluster;
@@ -31,12 +31,21 @@ pub enum ImportError {
     Level,
     #[error(transparent)]
     Refused(CommandRejected),
-    #[error(transparent)]
+    #[error("nothing was imported: {0}")]
     Read(#[from] ReadError),
-    #[error(transparent)]
+    #[error("nothing was imported: {0}")]
     Staging(ProposeError),
     #[error("the result of the import is unknown, and it is safe to run it again: {0}")]
     Unknown(String),
+}
+
+/// How etcd's data is imported.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ImportOptions {
+    /// Existing data may be replaced and deleted.
+    pub force: bool,
+    /// etcd may have taken writes after the data was saved, so numbers jump as in a restore.
+    pub stale: bool,
 }
 
 impl From<CommandRejected> for ImportError {
@@ -55,14 +64,16 @@ impl Cluster {
     pub async fn preview_import(
         &self,
         data: Bytes,
-        force: bool,
+        options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
         self.read(Consistency::Linearizable).await?;
         let state = self.snapshot();
         if state.identity().level < IMPORT_LEVEL {
             return Err(ImportError::Level);
         }
-        let preview = move || Ok(state.preview_import(&decode(&data)?, force)?);
+        let safeguards = self.import_safeguards(options);
+        let preview =
+            move || Ok(state.preview_import(&decode(&data)?, options.force, &safeguards)?);
         run_blocking(preview).await.map_err(|error| ImportError::Unknown(error.to_string()))?
     }
 
@@ -71,10 +82,10 @@ impl Cluster {
         &self,
         requester: &AuthenticatedCaller,
         data: Bytes,
-        force: bool,
+        options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
         // The command decides again, but data that would be refused need not enter the log.
-        let preview = self.preview_import(data.clone(), force).await?;
+        let preview = self.preview_import(data.clone(), options).await?;
         if preview.repeated {
             return Ok(preview);
         }
@@ -84,7 +95,7 @@ impl Cluster {
             self.unstage(id).await;
         }
         let id = (STAGING_TAG << 64) | u128::from(rng::random::<u64>());
-        let result = self.stage_and_import(requester, id, &data, force).await;
+        let result = self.stage_and_import(requester, id, &data, options).await;
         match &result {
             Ok(ImportSummary { revision, keys, .. }) => {
                 let (added, replaced, deleted) = (keys.added, keys.replaced, keys.deleted);
@@ -95,12 +106,21 @@ impl Cluster {
         result
     }
 
+    fn import_safeguards(&self, options: ImportOptions) -> Safeguards {
+        let mut safeguards = self.safeguards();
+        // Servers of earlier releases know no floor. They rely on the revision in the data.
+        if !options.stale || self.snapshot().identity().level < REPLACE_LEVEL {
+            safeguards.floor = 0;
+        }
+        safeguards
+    }
+
     async fn stage_and_import(
         &self,
         requester: &AuthenticatedCaller,
         id: u128,
         data: &[u8],
-        force: bool,
+        options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
         let mut offset = 0;
         for piece in data.chunks(limits::RESTORE_CHUNK) {
@@ -111,7 +131,14 @@ impl Cluster {
             }
             offset += piece.len() as u64;
         }
-        let command = Command::ImportEtcd { id, lineage: rng::random(), force };
+        let (lineage, force) = (rng::random(), options.force);
+        let command = if self.snapshot().identity().level >= REPLACE_LEVEL {
+            let source = ReplacementSource::Etcd { id, force };
+            let safeguards = self.import_safeguards(options);
+            Command::Replace(Box::new(Replacement { source, lineage, safeguards }))
+        } else {
+            Command::ImportEtcd { id, lineage, force }
+        };
         match self.propose_for(requester, command).await {
             Ok(Outcome::Imported(summary)) => Ok(*summary),
             Ok(Outcome::Refused(refusal)) => Err(refusal.into()),

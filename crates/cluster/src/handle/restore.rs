@@ -4,18 +4,21 @@
 //! abandoned restore are deleted: at once if possible, otherwise by the leader after a while.
 
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
-use remora_lifecycle::rng;
+use remora_lifecycle::{rng, run_blocking};
 use remora_model::{Revision, limits};
-use remora_state::{BackupError, BackupReader, CloseOn, Command, CommandRejected, Outcome};
+use remora_state::{
+    BackupError, BackupReader, Command, CommandRejected, Outcome, REPLACE_LEVEL, Replacement,
+    ReplacementSource, Safeguards,
+};
 
-use super::Cluster;
 use super::etcd_trailer::TrailerStripper;
+use super::{Cluster, Consistency};
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::ProposeError;
 
@@ -36,6 +39,13 @@ pub enum RestoreError {
     Cluster(#[from] ProposeError),
     #[error("an unexpected response type")]
     UnexpectedResponse,
+}
+
+/// What the operator allows a restore to do.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RestoreOptions {
+    /// The backup may disable access control that the server's config doesn't ask for.
+    pub allow_open: bool,
 }
 
 /// The result of a restore.
@@ -59,6 +69,9 @@ struct RestoreSession {
     stripper: TrailerStripper,
     gathered: BytesMut,
     offset: u64,
+    /// True once a piece was proposed. It may be staged even if the proposal failed.
+    has_proposed: bool,
+    options: RestoreOptions,
 }
 
 impl Cluster {
@@ -70,7 +83,17 @@ impl Cluster {
         requester: &AuthenticatedCaller,
         pieces: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<Result<Restored, RestoreError>, E> {
-        let mut restoring = self.begin_restore(requester.clone());
+        self.restore_with(requester, RestoreOptions::default(), pieces).await
+    }
+
+    /// Like [`Cluster::restore`], with options.
+    pub async fn restore_with<E>(
+        &self,
+        requester: &AuthenticatedCaller,
+        options: RestoreOptions,
+        pieces: impl Stream<Item = Result<Bytes, E>>,
+    ) -> Result<Result<Restored, RestoreError>, E> {
+        let mut restoring = self.begin_restore(requester.clone(), options);
         let mut pieces = pin!(pieces);
         while let Some(piece) = pieces.next().await {
             let pushed = match piece {
@@ -103,6 +126,17 @@ impl Cluster {
         Some(Restored { revision, keys })
     }
 
+    /// Returns the safeguards of a replacement that this server proposes now.
+    pub(super) fn safeguards(&self) -> Safeguards {
+        let server = self.backend_slot.server();
+        let now = server.as_ref().map_or_else(SystemTime::now, |server| server.authenticator.now());
+        Safeguards {
+            floor: Safeguards::floor_at(now.duration_since(UNIX_EPOCH).unwrap_or_default()),
+            access: server.and_then(|server| server.initial_access.clone()).unwrap_or_default(),
+            allow_open: false,
+        }
+    }
+
     /// Deletes the pieces that were staged under this id, if that is possible now.
     pub(super) async fn unstage(&self, id: u128) {
         if let Err(error) = self.propose(Command::Unstage(id)).await {
@@ -111,11 +145,22 @@ impl Cluster {
     }
 
     /// Begins to restore a backup. Must be called on a server.
-    fn begin_restore(&self, requester: AuthenticatedCaller) -> RestoreSession {
-        let (cluster, id) = (self.clone(), rng::random());
-        let (stripper, gathered) = (TrailerStripper::default(), BytesMut::new());
-        let lineage = rng::random();
-        RestoreSession { cluster, requester, id, lineage, stripper, gathered, offset: 0 }
+    fn begin_restore(
+        &self,
+        requester: AuthenticatedCaller,
+        options: RestoreOptions,
+    ) -> RestoreSession {
+        RestoreSession {
+            cluster: self.clone(),
+            requester,
+            id: rng::random(),
+            lineage: rng::random(),
+            stripper: TrailerStripper::default(),
+            gathered: BytesMut::new(),
+            offset: 0,
+            has_proposed: false,
+            options,
+        }
     }
 }
 
@@ -147,7 +192,10 @@ impl RestoreSession {
         {
             return Ok(restored);
         }
-        if matches!(done, Err(RestoreError::Refused(_) | RestoreError::Backup(_))) {
+        if matches!(
+            done,
+            Err(RestoreError::Refused(_) | RestoreError::Backup(_) | RestoreError::Staging(_))
+        ) {
             self.abandon().await;
         }
         done
@@ -159,10 +207,16 @@ impl RestoreSession {
         self.stage().await?;
         let id = self.id;
         let lineage = self.lineage;
-        let server = self.cluster.backend_slot.server();
-        let command = match server.and_then(|server| server.initial_access.clone()) {
-            Some(access) => Command::Close(CloseOn::Restore { id, lineage }, access.into()),
-            None => Command::Restore { id, lineage },
+        let allow_open = self.options.allow_open;
+        let safeguards = Safeguards { allow_open, ..self.cluster.safeguards() };
+        let replacement =
+            Replacement { source: ReplacementSource::Backup(id), lineage, safeguards };
+        let level = self.cluster.snapshot().identity().level;
+        let command = if level >= REPLACE_LEVEL {
+            Command::Replace(Box::new(replacement))
+        } else {
+            self.stage_result(replacement).await?;
+            Command::Restore { id, lineage }
         };
         match self.cluster.propose_for(&self.requester, command).await? {
             Outcome::Restored { revision, keys } => {
@@ -174,10 +228,23 @@ impl RestoreSession {
         }
     }
 
+    /// Stages the result of the replacement in place of the backup, for servers of earlier
+    /// releases, which apply a backup as it is.
+    async fn stage_result(&mut self, replacement: Replacement) -> Result<(), RestoreError> {
+        let state = self.cluster.read(Consistency::Linearizable).await;
+        let state = state.map_err(|_| RestoreError::Staging(ProposeError::NoLeader))?;
+        let result = run_blocking(move || state.back_up_replaced(replacement)).await;
+        let backup = result.map_err(|error| CommandRejected::Restore(error.to_string()))??;
+        self.cluster.unstage(self.id).await;
+        self.offset = 0;
+        self.gather(&backup).await?;
+        self.stage().await
+    }
+
     /// Deletes the staged pieces, if that is possible now.
     async fn abandon(self) {
         // No other restore can have staged anything under this id.
-        if self.offset > 0 {
+        if self.has_proposed {
             self.cluster.unstage(self.id).await;
         }
     }
@@ -195,6 +262,7 @@ impl RestoreSession {
         }
         let (id, offset, len) = (self.id, self.offset, bytes.len() as u64);
         let command = Command::Stage { id, offset, bytes };
+        self.has_proposed = true;
         let staged = self.cluster.propose_for(&self.requester, command).await;
         match staged.map_err(RestoreError::Staging)? {
             Outcome::Refused(refusal) => Err(refusal.into()),

@@ -299,6 +299,10 @@ fn permission_for(command: &Command) -> CommandPermission {
         | Command::Close(..)
         | Command::ImportEtcd { .. }
         | Command::Restore { .. } => CommandPermission::Servers,
+        Command::Replace(replacement) => match replacement.source {
+            remora_state::ReplacementSource::Survivor(_) => CommandPermission::Leader,
+            _ => CommandPermission::Servers,
+        },
         Command::Bootstrap(_)
         | Command::LeaseExpire { .. }
         | Command::SessionExpire { .. }

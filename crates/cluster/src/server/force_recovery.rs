@@ -2,13 +2,14 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use remora_identity::{DataDir, LocalMember};
 use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_lifecycle::rng;
 use remora_model::{NodeId, NodeName, Role};
 use remora_raft::RecoveredLog;
-use remora_state::{Command, State};
+use remora_state::{Command, Replacement, ReplacementSource, Safeguards, State};
 
 use crate::peer::error::ClusterError;
 
@@ -71,7 +72,13 @@ impl ForceRecovery {
             identity.expects = 0;
             self.dir.store_identity(&identity)?;
         }
-        let command = Command::Recover { survivor: self.me.node, lineage: rng::random() };
+        // The directory may be an old copy, and may have been recovered before.
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let command = Command::Replace(Box::new(Replacement {
+            source: ReplacementSource::Survivor(self.me.node),
+            lineage: rng::random(),
+            safeguards: Safeguards { floor: Safeguards::floor_at(now), ..Safeguards::default() },
+        }));
         self.remains.recover_as_single_voter(command).await?;
         Ok(())
     }

@@ -118,6 +118,11 @@ fn commands() -> [(&'static str, Vec<Command>); 5] {
         Command::Unstage(1),
         Command::Close(remora_state::CloseOn::Start, Box::default()),
         Command::Restore { id: 1, lineage: 1 },
+        Command::Replace(Box::new(remora_state::Replacement {
+            source: remora_state::ReplacementSource::Backup(1),
+            lineage: 1,
+            safeguards: remora_state::Safeguards::default(),
+        })),
         Command::ImportEtcd { id: 1, lineage: 1, force: true },
     ];
     let leader = vec![

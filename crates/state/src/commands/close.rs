@@ -21,14 +21,23 @@ pub(super) fn close(
             outcome
         }
     };
-    let state = change_set.state();
-    let acl_commands = access.acl_commands(&state.acl);
-    let user_commands = access.user_commands(&state.accounts);
-    apply(change_set, &acl_commands, &user_commands)?;
+    add_missing(change_set, access)?;
     Ok(outcome)
 }
 
-fn keep_closed(
+/// Applies the parts that the cluster never had.
+pub(super) fn add_missing(
+    change_set: &mut ChangeSet<'_>,
+    access: &InitialAccess,
+) -> Result<(), CommandRejected> {
+    let state = change_set.state();
+    let acl_commands = access.acl_commands(&state.acl);
+    let user_commands = access.user_commands(&state.accounts);
+    apply(change_set, &acl_commands, &user_commands)
+}
+
+/// Puts back the credentials that a restore has replaced.
+pub(super) fn keep_closed(
     change_set: &mut ChangeSet<'_>,
     access: &InitialAccess,
 ) -> Result<(), CommandRejected> {

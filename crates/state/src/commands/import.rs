@@ -6,6 +6,7 @@ use crate::command::{CommandRejected, Outcome};
 use crate::import::IMPORT_LEVEL;
 use crate::import::plan::{Plan, plan};
 use crate::import::summary::ImportRejected;
+use crate::replacement::Safeguards;
 use crate::rows::Identity;
 
 pub(super) fn import_etcd(
@@ -13,6 +14,7 @@ pub(super) fn import_etcd(
     id: u128,
     lineage: u64,
     force: bool,
+    safeguards: Option<&Safeguards>,
 ) -> Result<Outcome, CommandRejected> {
     let base = change_set.base();
     if base.identity.level < IMPORT_LEVEL {
@@ -21,14 +23,16 @@ pub(super) fn import_etcd(
     let staging = base.staging.as_ref().filter(|staging| staging.id == id);
     let staging = staging.ok_or_else(|| ImportRejected::Invalid("nothing was staged".into()))?;
     let source = staging.read().map_err(|error| ImportRejected::Invalid(error.to_string()))?;
-    let Plan { summary, rows, rebase } = plan(base, &source, id, force)?;
+    let Plan { summary, rows, rebase } = plan(base, &source, id, force, safeguards)?;
     for row in rows {
         change_set.push(row);
     }
     // The imported keys are no events of one revision. As after a restore, a new lineage makes
     // edges copy the state, and every watcher read again.
     if let Some(revision) = rebase {
-        change_set.jump(base.index + 1, revision);
+        let skipping = safeguards.filter(|safeguards| safeguards.floor > 0);
+        let index = skipping.map_or(base.index + 1, |safeguards| safeguards.skip(base.index));
+        change_set.jump(index, revision);
         let identity = Identity { lineage, restored: revision, ..base.identity.clone() };
         change_set.push(Change::Identity(identity));
         change_set.push(Change::Rebased(revision));

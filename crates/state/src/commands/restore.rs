@@ -61,15 +61,17 @@ pub(super) fn unstage(change_set: &mut ChangeSet<'_>, id: u128) -> Outcome {
     Outcome::Done
 }
 
-/// Restores keys, leases and catalog entries that no agent runs from the backup. Members, settings
-/// and the entries of the members' own agents stay as they are: those agents would correct them at
-/// once.
+/// Restores the staged backup as it is, without the safeguards of a replacement.
 pub(super) fn restore(
     change_set: &mut ChangeSet<'_>,
     id: u128,
     lineage: u64,
 ) -> Result<Outcome, CommandRejected> {
-    let base = change_set.base();
+    let backup = read_staged(change_set.base(), id)?;
+    Ok(apply_backup(change_set, &backup, lineage))
+}
+
+pub(super) fn read_staged(base: &State, id: u128) -> Result<State, CommandRejected> {
     let staging = base.staging.as_ref().filter(|staging| staging.id == id);
     let staging =
         staging.ok_or_else(|| CommandRejected::Restore("nothing was staged".to_owned()))?;
@@ -80,23 +82,35 @@ pub(super) fn restore(
             current: base.identity.level,
         });
     }
+    Ok(backup)
+}
+
+/// Restores keys, leases and catalog entries that no agent runs from the backup. Members, settings
+/// and the entries of the members' own agents stay as they are: those agents would correct them at
+/// once.
+pub(super) fn apply_backup(
+    change_set: &mut ChangeSet<'_>,
+    backup: &State,
+    lineage: u64,
+) -> Outcome {
+    let base = change_set.base();
     let revision = base.revision.max(backup.revision) + 1;
     change_set.jump(base.index.max(backup.index) + 1, revision);
     let mut identity = base.identity.clone();
     (identity.lineage, identity.restored) = (lineage, revision);
     change_set.push(Change::Identity(identity));
-    keys(change_set, base, &backup);
-    auth::restore(change_set, base, &backup);
-    acl::restore(change_set, base, &backup);
-    catalog(change_set, base, &backup);
-    queries(change_set, base, &backup);
-    sessions(change_set, base, &backup);
+    keys(change_set, base, backup);
+    auth::restore(change_set, base, backup);
+    acl::restore(change_set, base, backup);
+    catalog(change_set, base, backup);
+    queries(change_set, base, backup);
+    sessions(change_set, base, backup);
     if base.import != backup.import {
         change_set.push(Change::Imported(backup.import.clone()));
     }
     change_set.push(Change::Rebased(revision));
     change_set.push(Change::Staged(None));
-    Ok(Outcome::Restored { revision, keys: backup.keys.len() as u64 })
+    Outcome::Restored { revision, keys: backup.keys.len() as u64 }
 }
 
 fn keys(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
@@ -240,23 +254,34 @@ fn clear(change_set: &mut ChangeSet<'_>, base: &State, backup: &State, node: &Fo
     }
 }
 
-/// Makes one server the only one, with the state that it has. All other servers are removed from
-/// the members.
+/// Recovers with fixed gaps, for want of the floor of a replacement.
 pub(super) fn recover(
     change_set: &mut ChangeSet<'_>,
     survivor: NodeId,
     lineage: u64,
 ) -> Result<Outcome, CommandRejected> {
     let base = change_set.base();
+    let next = (base.index + INDEX_GAP, base.revision + REVISION_GAP);
+    recover_at(change_set, survivor, lineage, next)
+}
+
+/// Makes one server the only one, with the state that it has. All other servers are removed from
+/// the members.
+pub(super) fn recover_at(
+    change_set: &mut ChangeSet<'_>,
+    survivor: NodeId,
+    lineage: u64,
+    (index, revision): (Index, Revision),
+) -> Result<Outcome, CommandRejected> {
+    let base = change_set.base();
     if base.members.get(&survivor).is_none_or(|member| member.role != Role::Server) {
         return Err(CommandRejected::NoMember(survivor));
     }
+    change_set.jump(index, revision);
     let lost = base.servers().filter(|m| m.id != survivor);
     for member in lost {
         members::remove(change_set, member.id)?;
     }
-    let revision = base.revision + REVISION_GAP;
-    change_set.jump(base.index + INDEX_GAP, revision);
     let mut identity = base.identity.clone();
     (identity.lineage, identity.restored) = (lineage, revision);
     identity.next_node += ID_GAP;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use remora_model::{Index, LeaseId, Revision};
 
 use super::etcd_data::validate;
-use super::plan_accounts;
 use super::record::{ImportHead, ImportRecord};
 use super::summary::{Action, ImportCounts, ImportRejected, ImportSummary, Table};
+use super::{plan_accounts, safeguards};
 use crate::change::Change;
 use crate::mvcc::quota_usage;
+use crate::replacement::{REPLACE_LEVEL, Safeguards};
 use crate::rows::{Key, KeyRow, LeaseRow};
 use crate::{AlarmKind, SnapshotScope, State};
 
@@ -29,8 +30,18 @@ impl State {
         &self,
         source: &State,
         force: bool,
+        safeguards: &Safeguards,
     ) -> Result<ImportSummary, ImportRejected> {
-        plan(self, source, 0, force).map(|plan| plan.summary)
+        let guarded = plan(self, source, 0, force, Some(safeguards))?;
+        // Below that level, the import is proposed without safeguards, so it must not need them.
+        if self.identity.level < REPLACE_LEVEL
+            && !plan(self, source, 0, force, None).is_ok_and(|plan| plan.rows == guarded.rows)
+        {
+            let why = "the import would replace a lock or root's configured password, because some \
+                       agents run an older release: upgrade them first";
+            return Err(ImportRejected::Invalid(why.to_owned()));
+        }
+        Ok(guarded.summary)
     }
 }
 
@@ -40,6 +51,7 @@ pub(crate) fn plan(
     source: &State,
     id: u128,
     force: bool,
+    guards: Option<&Safeguards>,
 ) -> Result<Plan, ImportRejected> {
     validate(source).map_err(|error| ImportRejected::Invalid(error.to_string()))?;
     let checksum = source.checksum(SnapshotScope::Server);
@@ -52,11 +64,16 @@ pub(crate) fn plan(
     }
     let mut plan = Plan { summary: ImportSummary::default(), rows: Vec::new(), rebase: None };
     let index = base.index + 1;
+    let mut source = source.clone();
+    let min_revision = guards.and_then(|guards| {
+        safeguards::prepare(base, &mut source, &last, guards, &mut plan.summary)
+    });
+    let source = &source;
     let mut own_keys = plan_keys(&mut plan, base, source, &last);
     // A new store is at revision 1, in etcd as here.
-    if !plan.rows.is_empty() || source.revision != last_revision.max(1) {
+    if !plan.rows.is_empty() || source.revision != last_revision.max(1) || min_revision.is_some() {
         // Beyond the cluster's revision, so that its own watchers can't resume across the import.
-        plan.rebase = Some(source.revision.max(base.revision + 1));
+        plan.rebase = Some(min_revision.unwrap_or(source.revision).max(base.revision + 1));
     }
     plan_leases(&mut plan, base, source, &last, index, &own_keys);
     let (users, roles) = plan_accounts::plan(&mut plan, base, source, &last.head)?;

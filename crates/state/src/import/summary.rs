@@ -119,7 +119,12 @@ impl ImportSummary {
             Action::Match => counts.unchanged += 1,
             Action::Keep => counts.kept += 1,
         }
-        let Some(reason) = action.conflict() else { return };
+        if let Some(reason) = action.conflict() {
+            self.add_conflict(kind, name, reason);
+        }
+    }
+
+    pub(super) fn add_conflict(&mut self, kind: &str, name: &[u8], reason: &str) {
         self.conflict_count += 1;
         if self.conflicts.len() < CONFLICTS_LISTED {
             let name = printable(name);

@@ -11,7 +11,7 @@ use super::{TestStore, put};
 use crate::{
     Alarm, AlarmKind, ClusterBootstrap, Command, CommandRejected, DeleteRange, EtcdData, EtcdKey,
     EtcdLease, EventsQuery, ImportCounts, ImportRejected, ImportSummary, Outcome, Put, RangeError,
-    Settings, SnapshotScope as Scope, State,
+    Safeguards, Settings, SnapshotScope as Scope, State,
 };
 
 const NOW: ClusterTime = ClusterTime(1);
@@ -45,7 +45,8 @@ fn import(
     let before = store.state.clone();
     let id = u128::from(before.applied().index);
     stage(store, id, &data.into_backup().unwrap(), 64);
-    let preview = before.preview_import(&store.state.staging().unwrap().read().unwrap(), force);
+    let source = store.state.staging().unwrap().read().unwrap();
+    let preview = before.preview_import(&source, force, &Safeguards::default());
     let lineage = before.identity().lineage + 1;
     let outcome = store.apply(NOW, Command::ImportEtcd { id, lineage, force });
     match &preview {
@@ -246,6 +247,6 @@ fn invalid_data_is_refused() {
         assert!(error.contains(expected), "{error}");
     }
     let state = cluster().state;
-    let error = state.preview_import(&state, true).unwrap_err().to_string();
+    let error = state.preview_import(&state, true, &Safeguards::default()).unwrap_err().to_string();
     assert!(error.contains("backup of Remora"), "{error}");
 }

@@ -191,6 +191,7 @@ impl Model {
             Command::Stage { .. }
             | Command::Restore { .. }
             | Command::ImportEtcd { .. }
+            | Command::Replace(_)
             | Command::Unstage(_)
             | Command::Recover { .. }
             | Command::Alarm { .. }

@@ -1,0 +1,168 @@
+//! The rules that hold whenever the state is replaced: by a backup, by etcd's data, or by a
+//! survivor's state. No number is issued twice, no lock gets a second holder, and access control
+//! is not weakened.
+//!
+//! The rules edit the data before it is applied, so the code that applies it is the same for the
+//! commands of earlier feature levels.
+
+pub(crate) mod locks;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use remora_access::{AclChange, AclSwitch, DefaultPolicy, InitialAccess};
+use remora_model::{NodeId, Revision};
+
+use crate::State;
+use crate::catalog::TableIndexes;
+use crate::change::Change;
+use crate::command::{Command, CommandRejected, Outcome, Proposal};
+use crate::topic::Touch;
+
+/// The feature level from which servers know [`Command::Replace`].
+pub const REPLACE_LEVEL: u32 = 5;
+
+/// 2025-01-01, since 1970. With this origin and tick, numbers have at most 14 digits until 2056,
+/// which is all that Lua's clients print exactly.
+const FLOOR_EPOCH: Duration = Duration::from_secs(1_735_689_600);
+/// The floor outruns every cluster that averages less than one write per tick.
+const FLOOR_TICK: Duration = Duration::from_micros(10);
+/// Keeps numbers exact for clients that read them as floating-point numbers, whatever the clock.
+const FLOOR_MAX: u64 = 1 << 52;
+/// More writes than a cluster is likely to take after a backup: a week at 1,500 per second.
+const GAP: u64 = 1_000_000_000;
+
+/// Replaces the state, and starts a new lineage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    pub source: ReplacementSource,
+    pub lineage: u64,
+    pub safeguards: Safeguards,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplacementSource {
+    /// The backup that was staged under this id.
+    Backup(u128),
+    /// As [`Command::ImportEtcd`].
+    Etcd { id: u128, force: bool },
+    /// As [`Command::Recover`]. It never enters the log, so it is valid at every feature level.
+    Survivor(NodeId),
+}
+
+/// What only the proposer of a [`Replacement`] knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Safeguards {
+    /// A number above all that a lost cluster can have issued: see [`Safeguards::floor_at`]. 0 for
+    /// etcd's data if it has etcd's last write, so that its numbers continue.
+    pub floor: u64,
+    /// The credentials of the server's config.
+    pub access: InitialAccess,
+    /// The backup may disable access control that the config doesn't ask for.
+    pub allow_open: bool,
+}
+
+impl Safeguards {
+    /// Returns the floor at a time since 1970. Neither a backup nor a new cluster can tell how far
+    /// a lost cluster went, or whether the backup was restored before. Only the time can.
+    pub fn floor_at(now: Duration) -> u64 {
+        let ticks = now.saturating_sub(FLOOR_EPOCH).as_micros() / FLOOR_TICK.as_micros();
+        u64::try_from(ticks).unwrap_or(FLOOR_MAX).clamp(1, FLOOR_MAX)
+    }
+
+    /// Returns the number to continue from, given the highest one that is known.
+    pub(crate) fn skip(&self, known: u64) -> u64 {
+        // The gap is only for a clock that is behind. It puts the numbers ahead of the clock, where
+        // the restore of an older backup into a new cluster would not pass them.
+        if self.floor > known { self.floor } else { known.saturating_add(GAP) }
+    }
+
+    pub(crate) fn skip_revisions(&self, known: Revision) -> Revision {
+        self.skip(known.unsigned_abs()).cast_signed()
+    }
+
+    /// Returns the backup as it may be restored over `base`.
+    pub(crate) fn prepare_backup(&self, base: &State, mut backup: State) -> State {
+        backup.index = self.skip(base.index.max(backup.index));
+        backup.revision = self.skip_revisions(base.revision.max(backup.revision));
+        locks::merge(base, &mut backup);
+        // What the config closes is closed after the restore, with the backup's tokens and users.
+        if !self.allow_open && self.access.acl.is_none() {
+            keep_acls(base, &mut backup);
+        }
+        let disables_users = base.accounts.enabled() && !backup.accounts.enabled();
+        if !self.allow_open && self.access.root_password.is_none() && disables_users {
+            backup.accounts = base.accounts.clone();
+            backup.passwords = base.passwords.clone();
+        }
+        backup
+    }
+}
+
+/// Keeps the cluster's ACL tables if those of the backup would not protect it, and its default
+/// policy if that is stricter.
+fn keep_acls(base: &State, backup: &mut State) {
+    if !base.acl.enabled() {
+        return;
+    }
+    let (current, saved) = (base.acl.switch(), backup.acl.switch());
+    // Before the bootstrap, anybody can create a management token.
+    let reopens_bootstrap = current.bootstrapped > 0 && saved.bootstrapped == 0;
+    if !saved.enabled || reopens_bootstrap {
+        backup.acl = base.acl.clone();
+        backup.secrets = base.secrets.clone();
+        // Tokens expire relative to it.
+        backup.stamp = base.stamp;
+    } else if current.default == DefaultPolicy::Deny {
+        let switch = AclSwitch { default: DefaultPolicy::Deny, ..saved };
+        backup.acl.apply_change(&AclChange::Switch(switch));
+    }
+}
+
+/// Changes rows of data that is yet to be applied.
+pub(crate) fn edit(source: &mut State, changes: &[Change]) {
+    let mut touch = Touch::default();
+    for change in changes {
+        source.apply_row(change, &mut touch);
+    }
+}
+
+impl State {
+    /// Returns a backup of the state that the replacement would lead to. Below [`REPLACE_LEVEL`],
+    /// a [`Command::Restore`] of that backup stands in for the replacement.
+    pub fn back_up_replaced(&self, replacement: Replacement) -> Result<Vec<u8>, CommandRejected> {
+        let command = Command::Replace(Box::new(replacement));
+        let (outcome, changes) = self.apply(self.applied, &Proposal { stamp: self.stamp, command });
+        if let Outcome::Refused(refusal) = outcome {
+            return Err(refusal);
+        }
+        let mut replaced = self.clone();
+        replaced.apply_changes(&changes);
+        let mut backup = Vec::new();
+        let written = replaced.back_up(&mut backup);
+        written.map_err(|error| CommandRejected::Restore(error.to_string()))?;
+        Ok(backup)
+    }
+
+    /// Advances the index of every blocking query on the catalog, on sessions and on prepared
+    /// queries. A client of a lost cluster may wait with a higher index, even on unchanged rows.
+    pub(crate) fn advance_indexes(&mut self, touch: &Touch) {
+        let index = touch.index;
+        for name in self.catalog.nodes.clone().keys() {
+            self.catalog.load_node_indexes(name, [index; 2]);
+        }
+        for name in self.catalog.services.clone().keys() {
+            self.catalog.load_service_indexes(name, [index; 3]);
+        }
+        self.catalog.indexes = TableIndexes {
+            nodes: index,
+            services: index,
+            checks: index,
+            lost_node: index,
+            lost_service: index,
+        };
+        self.sessions.index = index;
+        self.queries.index = index;
+    }
+}

@@ -1,0 +1,296 @@
+//! Whatever replaces the state: no number repeats, no lock gets a second holder, and access control
+//! stays.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use remora_access::{
+    AclCommand, AclTokenPut, DefaultPolicy, EncryptedSecret, InitialAccess, PasswordHash, ROOT,
+    SecretId, UserCommand,
+};
+use remora_model::{AclId, ClusterTime, Digest, KeyRange, LeaseId, NodeId, SessionId};
+
+use super::restore::{backup, restore, stage};
+use super::sessions::{session, with_node};
+use super::{TestStore, put};
+use crate::{
+    Command, CommandRejected, EtcdData, EtcdKey, EtcdLease, EtcdUser, EventsQuery, ImportRejected,
+    KvCommand, Outcome, Put, REPLACE_LEVEL, RangeError, Replacement, ReplacementSource, Safeguards,
+    Settings, State,
+};
+
+const FLOOR: u64 = 5_000_000_000_000;
+const BACKUP: ReplacementSource = ReplacementSource::Backup(7);
+const ETCD: ReplacementSource = ReplacementSource::Etcd { id: 7, force: true };
+
+fn cluster() -> TestStore {
+    let mut store = with_node();
+    store.state.identity.level = REPLACE_LEVEL;
+    store
+}
+
+/// Returns a cluster that shares no history with those of [`cluster`].
+fn new_cluster() -> TestStore {
+    let mut store = cluster();
+    store.state.identity.cluster = 2;
+    store
+}
+
+#[track_caller]
+fn run(store: &mut TestStore, command: Command) {
+    let outcome = store.apply(ClusterTime(0), command);
+    assert!(!matches!(outcome, Outcome::Refused(_) | Outcome::Kv(false)), "{outcome:?}");
+}
+
+fn at(floor: u64) -> Safeguards {
+    Safeguards { floor, ..Safeguards::default() }
+}
+
+fn replace(
+    store: &mut TestStore,
+    source: ReplacementSource,
+    data: &[u8],
+    safeguards: Safeguards,
+) -> Outcome {
+    stage(store, 7, data, 4096);
+    let replacement = Replacement { source, lineage: 99, safeguards };
+    store.apply(ClusterTime(0), Command::Replace(Box::new(replacement)))
+}
+
+fn lock(store: &mut TestStore, lease: i64) {
+    let id = LeaseId(lease);
+    run(store, Command::LeaseGrant { id, ttl: Duration::from_secs(60) });
+    run(store, Command::Put(Put { lease: id, ..put(&format!("job/{lease:x}"), "") }));
+}
+
+/// Returns the leases that queue for the lock, the holder first.
+fn queue(state: &State) -> Vec<i64> {
+    let mut rows: Vec<_> = state.keys_with_prefix(b"job/").map(|(_, row)| row).collect();
+    rows.sort_by_key(|row| row.create);
+    rows.iter().map(|row| row.lease.0).collect()
+}
+
+/// Returns etcd's data, in which lease 1 holds the lock.
+fn etcd() -> EtcdData {
+    let lease = LeaseId(1);
+    let (key, value) = (Bytes::from_static(b"job/1"), Bytes::new());
+    let keys = vec![EtcdKey { key, value, create: 1, modified: 1, version: 1, lease }];
+    let leases = vec![EtcdLease { id: lease, ttl: 60 }];
+    EtcdData { revision: 1, keys, leases, ..EtcdData::default() }
+}
+
+#[test]
+fn every_number_passes_the_floor_and_a_resumed_watch_fails() {
+    for (source, data) in [
+        (BACKUP, backup(&cluster().state)),
+        (ETCD, etcd().into_backup().unwrap()),
+        (ReplacementSource::Survivor(NodeId(1)), Vec::new()),
+    ] {
+        // The second clock is behind the cluster's numbers.
+        for (floor, min) in [(FLOOR, FLOOR), (1, 1_000_000_000)] {
+            let mut store = new_cluster();
+            replace(&mut store, source, &data, at(floor));
+            let state = &store.state;
+            let numbers = [
+                state.index(),
+                state.revision().unsigned_abs(),
+                state.key_index(b"absent").unsigned_abs(),
+                state.nodes_index(),
+                state.node_index("n1"),
+                state.node_index("absent"),
+                state.service_health_index("absent"),
+                state.registrations_index(),
+                state.checks_index(),
+                state.sessions_index(),
+                state.queries_index(),
+            ];
+            assert!(numbers.iter().all(|number| *number >= min), "{source:?}: {numbers:?}");
+            let range = KeyRange::prefix(&Bytes::new());
+            let resumed = EventsQuery { range, from: 2, past: 2, prev: false, lineage: 99 };
+            let events = state.events(&resumed);
+            assert!(matches!(events, Err(RangeError::Compacted { .. })), "{source:?}");
+        }
+    }
+}
+
+#[test]
+fn the_floor_follows_the_clock_and_stays_exact_as_a_float() {
+    let now = Duration::from_secs(1_800_000_000);
+    let second_later = Safeguards::floor_at(now + Duration::from_secs(1));
+    assert_eq!(second_later - Safeguards::floor_at(now), 100_000);
+    assert_eq!(Safeguards::floor_at(Duration::ZERO), 1);
+    assert!(Safeguards::floor_at(Duration::MAX) < 1 << 53);
+}
+
+#[test]
+fn a_current_holder_stays_ahead_of_every_restored_entry() {
+    let mut lost = cluster();
+    lock(&mut lost, 2);
+    lock(&mut lost, 1);
+    let saved = backup(&lost.state);
+    run(&mut lost, Command::LeaseRevoke(LeaseId(1)));
+    run(&mut lost, Command::LeaseRevoke(LeaseId(2)));
+    for (mut store, source, data, expected) in [
+        (lost, BACKUP, saved.clone(), vec![3]),
+        (new_cluster(), BACKUP, saved, vec![3, 2, 1]),
+        (new_cluster(), ETCD, etcd().into_backup().unwrap(), vec![3, 1]),
+    ] {
+        run(&mut store, Command::Put(put("earlier", "")));
+        lock(&mut store, 3);
+        run(&mut store, Command::Put(Put { lease: LeaseId(3), ..put("other", "") }));
+        let held = store.state.key(b"job/3").cloned();
+        replace(&mut store, source, &data, at(FLOOR));
+        let state = &store.state;
+        assert_eq!(queue(state), expected);
+        assert_eq!(state.key(b"job/3").cloned(), held);
+        assert!(state.lease(LeaseId(3)).is_some() && state.key(b"other").is_some());
+        let tokens = FLOOR.cast_signed()..=state.revision();
+        assert!(state.key(b"job/1").is_none_or(|row| tokens.contains(&row.create)));
+    }
+}
+
+#[test]
+fn an_import_of_a_lock_that_is_held_here_needs_force() {
+    let mut store = cluster();
+    lock(&mut store, 3);
+    let data = etcd().into_backup().unwrap();
+    let unforced = ReplacementSource::Etcd { id: 7, force: false };
+    let outcome = replace(&mut store, unforced, &data, at(0));
+    let Outcome::Refused(CommandRejected::Import(ImportRejected::Conflicts(_))) = outcome else {
+        panic!("{outcome:?}");
+    };
+    run(&mut store, Command::Unstage(7));
+    replace(&mut store, ETCD, &data, at(0));
+    assert_eq!(queue(&store.state), [3, 1]);
+}
+
+#[test]
+fn a_session_keeps_its_lock_and_regains_none_that_it_released() {
+    let acquire = |key: &'static str, id| {
+        let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::new());
+        Command::Kv(KvCommand::Acquire { key, value, flags: 0, session: SessionId(id) })
+    };
+    let mut store = cluster();
+    run(&mut store, Command::SessionCreate(session(1, "n1", &[])));
+    run(&mut store, acquire("passed", 1));
+    run(&mut store, acquire("released", 1));
+    let saved = backup(&store.state);
+    run(&mut store, Command::Kv(KvCommand::DeleteTree { prefix: Bytes::new() }));
+    run(&mut store, Command::SessionCreate(session(2, "n1", &[])));
+    run(&mut store, acquire("passed", 2));
+    replace(&mut store, BACKUP, &saved, at(FLOOR));
+    assert_eq!(store.state.key(b"passed").unwrap().holder(), Some(SessionId(2)));
+    assert_eq!(store.state.key(b"released").unwrap().holder(), None);
+    assert!(store.state.session(SessionId(2)).is_some());
+
+    let mut new = new_cluster();
+    replace(&mut new, BACKUP, &saved, at(FLOOR));
+    let row = new.state.key(b"passed").unwrap();
+    assert_eq!(row.holder(), Some(SessionId(1)));
+    assert!(row.modified.unsigned_abs() >= FLOOR);
+}
+
+fn enable(default: DefaultPolicy) -> Command {
+    Command::Acl(AclCommand::Enable { default, created: 0 })
+}
+
+fn bootstrap(number: u8) -> Command {
+    let sealed = EncryptedSecret(Bytes::from(vec![number]));
+    let secret = SecretId::Sealed { digest: Digest([number; 32]), sealed };
+    Command::Acl(AclCommand::Bootstrap(AclTokenPut::new(AclId(number.into()), Some(secret))))
+}
+
+fn closed() -> TestStore {
+    let mut store = cluster();
+    let hash = Some(PasswordHash("own".into()));
+    for command in [
+        enable(DefaultPolicy::Deny),
+        bootstrap(10),
+        Command::Account(UserCommand::UserAdd { name: ROOT.into(), hash }),
+        Command::Account(UserCommand::GrantRole { user: ROOT.into(), role: ROOT.into() }),
+        Command::Account(UserCommand::Enable),
+    ] {
+        run(&mut store, command);
+    }
+    store
+}
+
+fn is_closed(state: &State) -> bool {
+    let switch = state.acl().switch();
+    let denies = switch.enabled && switch.default == DefaultPolicy::Deny;
+    denies && switch.bootstrapped > 0 && state.accounts().enabled()
+}
+
+#[test]
+fn a_backup_weakens_access_control_only_if_that_is_allowed() {
+    // The commands before the backup, and the management token after the restore.
+    for (commands, token) in [
+        (vec![], 10),
+        (vec![enable(DefaultPolicy::Deny)], 10),
+        (vec![enable(DefaultPolicy::Allow), bootstrap(20)], 20),
+    ] {
+        let mut saved = cluster();
+        for command in commands {
+            run(&mut saved, command);
+        }
+        let data = backup(&saved.state);
+        let mut store = closed();
+        replace(&mut store, BACKUP, &data, at(FLOOR));
+        assert_eq!(store.state.identity().lineage, 99);
+        assert!(is_closed(&store.state) && store.state.secret(AclId(token)).is_some());
+        assert_eq!(store.state.password(ROOT), Some(&PasswordHash("own".into())));
+
+        replace(&mut store, BACKUP, &data, Safeguards { allow_open: true, ..at(FLOOR) });
+        assert!(!store.state.accounts().enabled() && store.state.secret(AclId(10)).is_none());
+    }
+}
+
+#[test]
+fn etcds_data_replaces_the_password_of_root_unless_it_is_configured() {
+    let password_hash = Some("$2a$10$etcd".to_owned());
+    let root = EtcdUser { name: ROOT.to_owned(), password_hash, roles: vec![ROOT.to_owned()] };
+    let data = EtcdData { users: vec![root], auth_enabled: true, ..etcd() }.into_backup().unwrap();
+    for (root_password, expected) in
+        [(Some(PasswordHash("own".into())), "own"), (None, "$2a$10$etcd")]
+    {
+        let mut store = closed();
+        let access = InitialAccess { acl: None, root_password };
+        replace(&mut store, ETCD, &data, Safeguards { access, ..at(FLOOR) });
+        assert_eq!(store.state.identity().lineage, 99);
+        assert_eq!(&*store.state.password(ROOT).unwrap().0, expected);
+    }
+}
+
+#[test]
+fn a_backup_above_the_quota_changes_nothing() {
+    let mut saved = cluster();
+    run(&mut saved, Command::Put(put("key", "value")));
+    let size = saved.state.live_size();
+    for (quota, fits) in [(size - 1, false), (size, true)] {
+        let mut store = cluster();
+        run(&mut store, Command::Settings(Settings { quota, ..Settings::default() }));
+        let outcome = replace(&mut store, BACKUP, &backup(&saved.state), at(FLOOR));
+        assert_eq!(matches!(outcome, Outcome::Restored { .. }), fits, "{outcome:?}");
+        assert_eq!(store.entries.last().unwrap().rows.is_empty(), !fits);
+    }
+}
+
+#[test]
+fn servers_of_an_earlier_level_restore_the_result_of_the_replacement() {
+    let mut saved = new_cluster();
+    saved.state.identity.level = REPLACE_LEVEL - 1;
+    lock(&mut saved, 1);
+    let mut store = closed();
+    store.state.identity.level = REPLACE_LEVEL - 1;
+    run(&mut store, Command::Put(put("later", "")));
+    lock(&mut store, 3);
+    stage(&mut store, 7, &backup(&saved.state), 4096);
+    let replacement = Replacement { source: BACKUP, lineage: 99, safeguards: at(FLOOR) };
+    let result = store.state.back_up_replaced(replacement).unwrap();
+    run(&mut store, Command::Unstage(7));
+    restore(&mut store, &result, 4096);
+    assert!(is_closed(&store.state) && store.state.key(b"later").is_none());
+    assert!(store.state.revision().unsigned_abs() > FLOOR);
+    assert_eq!(queue(&store.state), [3, 1]);
+}
