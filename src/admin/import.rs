@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderValue, Request, Response, StatusCode};
 
-use remora_cluster::{AuthenticatedCaller, ImportError};
+use remora_cluster::{AuthenticatedCaller, ImportError, ImportOptions};
 use remora_model::limits;
 use remora_net::http::{BodyError, pieces};
 use remora_state::{CommandRejected, ImportRejected, ImportSummary};
@@ -29,8 +29,8 @@ pub async fn etcd(
         Ok(permit) => permit,
         Err(refused) => return *refused,
     };
-    let Some(Options { force, dry_run }) = Options::parse(request.uri().query()) else {
-        let text = "the parameters are `force` and `dry_run`, without a value or true or false";
+    let Some(Options { force, dry_run, stale }) = Options::parse(request.uri().query()) else {
+        let text = "the parameters are `force`, `dry_run` and `stale`, each alone or true or false";
         return text_response(&parts, StatusCode::BAD_REQUEST, &text);
     };
     let max = parts.cluster.snapshot().size_limits().backup;
@@ -38,10 +38,11 @@ pub async fn etcd(
         Ok(data) => data,
         Err((status, text)) => return text_response(&parts, status, &text),
     };
+    let options = ImportOptions { force, stale };
     let result = if dry_run {
-        parts.cluster.preview_import(data, force).await
+        parts.cluster.preview_import(data, options).await
     } else {
-        parts.cluster.import_etcd(&requester, data, force).await
+        parts.cluster.import_etcd(&requester, data, options).await
     };
     match result {
         Ok(summary) => summary_response(&parts, StatusCode::OK, &summary),
@@ -56,6 +57,7 @@ pub async fn etcd(
 struct Options {
     force: bool,
     dry_run: bool,
+    stale: bool,
 }
 
 impl Options {
@@ -67,6 +69,7 @@ impl Options {
             match name {
                 "force" => options.force = value.parse().ok()?,
                 "dry_run" => options.dry_run = value.parse().ok()?,
+                "stale" => options.stale = value.parse().ok()?,
                 "token" => {}
                 _ => return None,
             }
@@ -120,12 +123,13 @@ mod tests {
 
     #[test]
     fn only_known_parameters_are_accepted() {
-        let options = |force, dry_run| Some(Options { force, dry_run });
+        let options = |force, dry_run| Some(Options { force, dry_run, stale: false });
         for (query, expected) in [
             ("", options(false, false)),
             ("force", options(true, false)),
             ("force=false&dry_run", options(false, true)),
             ("token=t&dry_run=true&force", options(true, true)),
+            ("stale", Some(Options { stale: true, ..Options::default() })),
             ("dry-run", None),
             ("force=no", None),
         ] {

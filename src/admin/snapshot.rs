@@ -9,7 +9,7 @@ use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use remora_cluster::{AuthenticatedCaller, Backup, ProposeError, RestoreError, Restored};
+use remora_cluster::{AuthenticatedCaller, Backup, RestoreError, RestoreOptions, Restored};
 use remora_consul::{UploadError, unpack_upload};
 use remora_model::limits;
 use remora_net::http::{BodyError, pieces};
@@ -56,8 +56,10 @@ pub async fn restore(
         Ok(permit) => permit,
         Err(refused) => return *refused,
     };
+    let mut query = request.uri().query().unwrap_or_default().split('&');
+    let allow_open = query.any(|pair| matches!(pair, "allow_open" | "allow_open=true"));
     let pieces = unpack_upload(pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT));
-    match parts.cluster.restore(&requester, pieces).await {
+    match parts.cluster.restore_with(&requester, RestoreOptions { allow_open }, pieces).await {
         Ok(Ok(Restored { revision, keys })) => {
             let body = serde_json::json!({ "revision": revision, "keys": keys });
             let kind = HeaderValue::from_static("application/json");
@@ -74,7 +76,7 @@ pub async fn restore(
 fn failed(parts: &AdminParts, error: &RestoreError) -> Response<Body> {
     let status = match error {
         RestoreError::Backup(_) | RestoreError::Refused(_) => StatusCode::BAD_REQUEST,
-        RestoreError::Staging(ProposeError::NoLeader) => StatusCode::SERVICE_UNAVAILABLE,
+        RestoreError::Staging(_) => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
     text_response(parts, status, error)

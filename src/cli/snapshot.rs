@@ -21,7 +21,7 @@ use remora_consul::Unpacker;
 use remora_state::{BackupHead, BackupReader};
 
 use super::advice::AgentFlags;
-use super::api::{Api, ApiArgs};
+use super::api::{Api, ApiArgs, Reply};
 use super::import::etcd::{MAGIC_END, Snapshot, has_magic};
 use super::output::{self, OutputArgs};
 use super::polling::{catch_up, retry};
@@ -29,6 +29,9 @@ use super::progress::{Progress, Unit};
 use super::target::{Target, in_memory, is_stdio};
 use super::{CliError, Result};
 use crate::units::count;
+
+/// The agent is not a server, or the caller is not an operator. Waiting changes neither.
+const REFUSALS: [StatusCode; 2] = [StatusCode::MISDIRECTED_REQUEST, StatusCode::FORBIDDEN];
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -56,23 +59,7 @@ enum Command {
     ///
     /// A snapshot of etcd is loaded as by `remora import etcd --force`, but at a far higher
     /// revision.
-    Restore {
-        /// Backup to read, `-` for standard input, or a directory for its newest dated backup
-        file: PathBuf,
-        /// Succeed without restoring if the cluster has user data
-        #[arg(long)]
-        if_empty: bool,
-        /// Wait until the cluster has a quorum, but no longer than this
-        #[arg(long, value_name = "TIME", value_parser = super::flags::duration)]
-        wait: Option<Duration>,
-        /// Add N to the revision of etcd's snapshot, 1000000000 by default. Use 0 only if etcd took
-        /// no write after the snapshot: its watchers can then continue
-        #[arg(long, value_name = "N")]
-        #[arg(value_parser = clap::value_parser!(i64).range(0..=etcd::MAX_BUMP))]
-        bump_revision: Option<i64>,
-        #[command(flatten)]
-        api: ApiArgs,
-    },
+    Restore(RestoreArgs),
     /// Check a backup or a snapshot of etcd and show what is in it, without an agent
     Inspect {
         /// Backup to read, `-` for standard input
@@ -82,13 +69,33 @@ enum Command {
     },
 }
 
+#[derive(clap::Args)]
+struct RestoreArgs {
+    /// Backup to read, `-` for standard input, or a directory for its newest dated backup
+    file: PathBuf,
+    /// Succeed without restoring if the cluster has user data
+    #[arg(long)]
+    if_empty: bool,
+    /// Wait until the cluster has a quorum, but no longer than this
+    #[arg(long, value_name = "TIME", value_parser = super::flags::duration)]
+    wait: Option<Duration>,
+    /// Add N to the revision of etcd's snapshot, by default 1000000000 or more. Use 0 only if
+    /// etcd took no write after the snapshot: its watchers can then continue
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(i64).range(0..=etcd::MAX_BUMP))]
+    bump_revision: Option<i64>,
+    /// Let the backup disable ACLs or etcd's authentication, or loosen the default policy
+    #[arg(long)]
+    allow_open: bool,
+    #[command(flatten)]
+    api: ApiArgs,
+}
+
 pub(super) fn run(args: Args) -> Result {
     match args.command {
         Command::Save { dir: Some(dir), keep, api, .. } => save_dated(&dir, keep, &api),
         Command::Save { file, api, .. } => save(&file.unwrap_or_default(), &api),
-        Command::Restore { file, if_empty, wait, bump_revision, api } => {
-            restore(&file, if_empty, wait, bump_revision, &api)
-        }
+        Command::Restore(args) => restore(&args),
         Command::Inspect { file, output } => inspect(&file, output),
     }
 }
@@ -136,48 +143,56 @@ struct RestoreResponse {
     keys: u64,
 }
 
-fn restore(
-    path: &Path,
-    if_empty: bool,
-    wait: Option<Duration>,
-    bump: Option<i64>,
-    api: &ApiArgs,
-) -> Result {
-    let flags = AgentFlags::of(api);
-    let check = |api: &Api| match (if_empty, wait) {
-        (true, _) => user_data::fetch(api),
-        (false, Some(_)) => catch_up(api).map(|()| None),
-        (false, None) => Ok(None),
-    };
-    let skip = |kind| output::print(&format!("nothing was restored: the cluster has {kind}"));
+/// A verified file, ready to be sent.
+struct Upload {
+    path: &'static str,
+    body: File,
+    /// `None` for a backup of Remora.
+    etcd: Option<etcd::Contents>,
+}
+
+/// The end of an attempt to restore that must not be repeated.
+enum Attempt {
+    /// The cluster has this kind of user data.
+    Skipped(&'static str),
+    /// The access control before the attempt, and the agent's final reply or the lack of one.
+    Answered(Option<access::Access>, Box<Result<Reply>>),
+}
+
+fn restore(args: &RestoreArgs) -> Result {
+    let wait = args.wait.unwrap_or_default();
     // A cluster that has its data needs no backup, so a missing one is not an error then.
-    if let (_, Some(kind)) = retry(api, wait.unwrap_or_default(), check)? {
-        return skip(kind);
+    if let (_, Some(kind)) = retry(&args.api, wait, |api| check_cluster(api, args))? {
+        return report_skipped(kind);
     }
+    let path = &args.file;
     let is_dir = !is_stdio(path) && path.is_dir();
-    let file = if is_dir { directory::find_newest(path)? } else { path.to_owned() };
+    let file = if is_dir { directory::find_newest(path)? } else { path.clone() };
     // Verifies the backup first, so that a damaged file never reaches the cluster.
     let mut source = Source::open(&file)?;
-    let checked = source.check()?;
-    if bump.is_some() && matches!(checked, Checked::Backup(_)) {
-        let error = anyhow!("{} is not a snapshot of etcd: remove --bump-revision", source.name);
-        return Err(CliError::usage(error));
-    }
-    // Verifying a large backup takes minutes, in which clients may have written.
-    let (api, found) = retry(api, wait.unwrap_or_default(), check)?;
-    if let Some(kind) = found {
-        return skip(kind);
-    }
-    let checked = match checked {
-        Checked::Backup(file) => file,
-        Checked::Etcd(snapshot) => return etcd::restore(&api, snapshot, bump, &source.name),
+    let upload = match source.check()? {
+        Checked::Backup(_) if args.bump_revision.is_some() => {
+            let name = &source.name;
+            let error = anyhow!("{name} is not a snapshot of etcd: remove --bump-revision");
+            return Err(CliError::usage(error));
+        }
+        Checked::Backup(body) => {
+            let path =
+                if args.allow_open { "/admin/snapshot?allow_open" } else { "/admin/snapshot" };
+            Upload { path, body, etcd: None }
+        }
+        Checked::Etcd(snapshot) => etcd::prepare(snapshot, args.bump_revision, &source.name)?,
     };
-    check_may_restore(&api)?;
-    let before = access::fetch(&api);
-    let progress = Progress::new("restoring", Unit::Bytes, Some(checked.metadata()?.len()));
-    let reply = api.upload("/admin/snapshot", checked, &progress)?.success()?;
-    drop(progress);
+    let (api, attempt) = retry(&args.api, wait, |api| attempt_restore(api, args, &upload))?;
+    let (before, reply) = match attempt {
+        Attempt::Skipped(kind) => return report_skipped(kind),
+        Attempt::Answered(before, reply) => (before, (*reply)?.success()?),
+    };
+    if let Some(contents) = &upload.etcd {
+        return etcd::report(contents, &reply.json()?, &source.name);
+    }
     let RestoreResponse { revision, keys } = reply.json()?;
+    let flags = AgentFlags::of(&args.api);
     let warnings = before.map(|before| access::warnings(before, access::fetch(&api), &flags));
     for warning in warnings.unwrap_or_default() {
         note!("remora: warning: {warning}");
@@ -186,11 +201,65 @@ fn restore(
     output::print(&format!("restored {}: {keys}, now at revision {revision}", source.name))
 }
 
+fn report_skipped(kind: &str) -> Result {
+    output::print(&format!("nothing was restored: the cluster has {kind}"))
+}
+
+/// Fails if the restore has to wait. Returns the kind of user data that prevents it, if any.
+fn check_cluster(api: &Api, args: &RestoreArgs) -> Result<Option<&'static str>> {
+    if args.if_empty {
+        return user_data::fetch(api);
+    }
+    if args.wait.is_some() {
+        catch_up(api)?;
+    }
+    Ok(None)
+}
+
+/// Sends the upload. Fails only if it is certain that nothing has changed, so that a failure may be
+/// retried.
+fn attempt_restore(api: &Api, args: &RestoreArgs, upload: &Upload) -> Result<Attempt> {
+    // Verifying a large backup takes minutes, in which clients may have written.
+    if let Some(kind) = check_cluster(api, args)? {
+        return Ok(Attempt::Skipped(kind));
+    }
+    let probe = api.get("/admin/servers")?;
+    if REFUSALS.contains(&probe.status) {
+        return Ok(Attempt::Answered(None, Box::new(Ok(probe))));
+    }
+    // A forming cluster confirms reads before its servers accept requests.
+    probe.success()?;
+    let before = access::fetch(api);
+    let mut reply = send(api, upload.path, &upload.body);
+    // Earlier releases reject the parameter.
+    if upload.path == etcd::IMPORT_STALE
+        && is_rejection(&reply, StatusCode::BAD_REQUEST, "the parameters are")
+    {
+        reply = send(api, etcd::IMPORT, &upload.body);
+    }
+    // The status alone may be a proxy's, which cannot know the outcome.
+    if is_rejection(&reply, StatusCode::SERVICE_UNAVAILABLE, "nothing was ") {
+        reply = Ok(reply?.success()?);
+    }
+    Ok(Attempt::Answered(before, Box::new(reply)))
+}
+
+fn send(api: &Api, path: &str, body: &File) -> Result<Reply> {
+    let mut body = body.try_clone()?;
+    body.rewind()?;
+    let progress = Progress::new("restoring", Unit::Bytes, Some(body.metadata()?.len()));
+    api.upload(path, body, &progress)
+}
+
+fn is_rejection(reply: &Result<Reply>, status: StatusCode, start: &str) -> bool {
+    reply.as_ref().is_ok_and(|it| it.status == status && it.body.starts_with(start.as_bytes()))
+}
+
 /// Fails if the agent is not a server, or the caller is not an operator. The agent would reject the
 /// upload without reading it, and its reason would be lost with the connection.
 pub(super) fn check_may_restore(api: &Api) -> Result {
     let reply = api.get("/admin/servers")?;
-    if [StatusCode::MISDIRECTED_REQUEST, StatusCode::FORBIDDEN].contains(&reply.status) {
+    if REFUSALS.contains(&reply.status) {
         reply.success()?;
     }
     Ok(())

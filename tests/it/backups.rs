@@ -98,3 +98,25 @@ fn every_kind_of_user_data_prevents_a_restore_if_empty() {
         run("restore");
     }
 }
+
+#[test]
+fn each_new_cluster_continues_above_the_one_before() {
+    let write = |agent: &Agent| -> u64 {
+        agent.client().put("/v1/kv/color", "red").unwrap();
+        agent.client().get("/v1/kv/color").unwrap().json()[0]["ModifyIndex"].as_u64().unwrap()
+    };
+    let lost = Agent::start(spec("lost"));
+    let file = lost.path("backup.snap");
+    snapshot_ok(lost.spec.loopback, "save", &file);
+    for number in 0..20 {
+        lost.client().put(&format!("/v1/kv/later/{number}"), "").unwrap();
+    }
+    let mut seen = write(&lost);
+    for name in ["second", "third"] {
+        let new = Agent::launch(spec(name));
+        snapshot_ok(new.spec.loopback, "restore --wait 60s", &file);
+        let revision = write(&new);
+        assert!(revision > seen, "{name}: {revision} after {seen}");
+        seen = revision;
+    }
+}

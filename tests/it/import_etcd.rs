@@ -167,7 +167,7 @@ fn snapshot_files_of_etcd_are_restored_unless_damaged() {
 
     let output = run_ok(&agent, "cat saved.db | remora snapshot restore - 2>&1");
     assert!(output.contains("advanced by 1000000000"), "{output}");
-    assert_eq!(revision(&new), saved_at + 1_000_000_000);
+    assert!(revision(&new) >= saved_at + 1_000_000_000);
     assert_eq!(read_keys(&agent, &new), expected);
     // A watcher that saw later writes in etcd must not wait for their revisions to come again.
     let watch = format!("timeout 20 {new} watch a --rev {}", saved_at + 5);

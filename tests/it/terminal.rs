@@ -101,7 +101,10 @@ fn a_denied_watch_fails_and_a_restore_that_opens_the_cluster_warns() {
     assert!(why.contains("key_prefix \"job/\" write"), "{why}");
     let (_, why) = fails(&server, "remora watch service web -- false");
     assert!(why.contains("no instance of \"web\" is shown"), "{why}");
-    let said = run_ok(&server, "remora snapshot restore open.snap --token-file secret 2>&1");
+    let restore = "remora snapshot restore open.snap --token-file secret";
+    run_ok(&server, restore);
+    fails(&server, "remora kv put anonymous 1");
+    let said = run_ok(&server, &format!("{restore} --allow-open 2>&1"));
     assert!(said.contains("OPEN") && said.contains("remora acl enable"), "{said}");
 }
 

@@ -21,10 +21,11 @@ use crate::cli::{CliError, Result};
 use crate::units::count;
 use compare::Baseline;
 use connection::{ConnectionArgs, Login};
+use upload::{Mode, upload};
 
 pub(in crate::cli) use bolt::{MAGIC_END, has_magic};
 pub(in crate::cli) use snapshot::Snapshot;
-pub(in crate::cli) use upload::{Mode, upload};
+pub(in crate::cli) use upload::encode;
 
 #[derive(clap::Args)]
 #[group(skip)]
@@ -60,7 +61,11 @@ pub(super) fn run(args: &Args) -> Result {
     }
     if !mode.dry_run {
         note!("imported; comparing both sides");
-        use_login(&mut api, login);
+        // The import keeps a root password from the server's config, which may not be etcd's.
+        let users = api.post("/v3/auth/user/list", b"{}".to_vec());
+        if !users.is_ok_and(|reply| reply.status.is_success()) {
+            use_login(&mut api, login);
+        }
         // etcd's token may have expired during a large upload.
         let compared = member
             .log_in(login)

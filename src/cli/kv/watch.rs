@@ -242,10 +242,10 @@ impl<'a> KeyWatch<'a> {
             Ok(listing) => listing,
             Err(failure) => return Ok(Some(failure)),
         };
-        match to > from {
-            true => note!("events of the revisions {from} to {} are lost: compacted", to - 1),
-            false => note!("a backup was restored: the following events are its changes"),
-        }
+        note!(
+            "revision {from} was compacted, or a backup was restored: history begins at {to}, and \
+             the following events are the net changes"
+        );
         let changes = self.known.get_or_insert_default().changes(&listing);
         for mut event in changes {
             if event.is_put() {

@@ -7,14 +7,16 @@ use anyhow::{Context as _, anyhow};
 use serde_json::{Value, json};
 
 use remora_model::limits;
+use remora_state::ImportSummary;
 
-use super::Source;
+use super::{Source, Upload};
 use crate::cli::Result;
-use crate::cli::api::Api;
-use crate::cli::import::etcd::{Mode, Snapshot, notes, spool_file, upload};
+use crate::cli::import::etcd::{Snapshot, encode, notes, spool_file};
 use crate::cli::output;
 use crate::units::{count, human_bytes};
 
+pub(super) const IMPORT: &str = "/admin/import/etcd?force";
+pub(super) const IMPORT_STALE: &str = "/admin/import/etcd?force&stale";
 /// More writes than etcd is likely to have taken after a snapshot: a week at 1,500 per second.
 const DEFAULT_BUMP: i64 = 1_000_000_000;
 /// Keeps revisions exact for clients that read them as floating-point numbers.
@@ -37,29 +39,43 @@ pub(super) fn read(source: &Source) -> Result<Snapshot> {
     Ok(Snapshot::read(&copy).with_context(|| name.clone())?)
 }
 
-/// Restores the snapshot `bump` revisions ahead. A file cannot tell how far etcd went, and a
-/// revision that is used twice makes watchers miss writes and fencing tokens decrease.
-pub(super) fn restore(api: &Api, mut snapshot: Snapshot, bump: Option<i64>, name: &str) -> Result {
+/// Returns the upload that restores the snapshot `bump` revisions ahead. A file cannot tell how far
+/// etcd went, and a revision that is used twice makes watchers miss writes and fencing tokens
+/// decrease. Without `bump`, the server also applies the floor of its own backups.
+pub(super) fn prepare(mut snapshot: Snapshot, bump: Option<i64>, name: &str) -> Result<Upload> {
     if !snapshot.has_checksum {
         note!(
             "remora: warning: {name} has no checksum, and lacks the last writes unless etcd was \
              stopped cleanly; prefer a file of `etcdctl snapshot save`"
         );
     }
-    let keys = count(snapshot.keys.len(), "key");
+    let path = if bump.is_none() { IMPORT_STALE } else { IMPORT };
     let bump = bump.unwrap_or(DEFAULT_BUMP);
-    let saved = snapshot.revision;
-    snapshot.revision = saved.saturating_add(bump);
-    let summary = upload(api, snapshot, Mode { force: true, dry_run: false })?;
+    let contents = Contents { keys: snapshot.keys.len(), revision: snapshot.revision, bump };
+    snapshot.revision = snapshot.revision.saturating_add(bump);
+    Ok(Upload { path, body: encode(snapshot)?, etcd: Some(contents) })
+}
+
+/// What the report of a restore says about the file.
+pub(super) struct Contents {
+    keys: usize,
+    revision: i64,
+    bump: i64,
+}
+
+pub(super) fn report(contents: &Contents, summary: &ImportSummary, name: &str) -> Result {
+    let Contents { keys, revision, bump } = *contents;
     if bump > 0 {
         note!(
-            "The file's revision {saved} was advanced by {bump} (--bump-revision), because etcd \
-             may have gone further. etcd's watchers get ErrCompacted and must read again."
+            "The file's revision {revision} was advanced by {bump} or more (--bump-revision), \
+             because etcd may have gone further. etcd's watchers get ErrCompacted and must read \
+             again."
         );
     }
-    for text in notes(&summary) {
+    for text in notes(summary) {
         note!("{text}");
     }
+    let keys = count(keys, "key");
     output::print(&format!("restored {name}: {keys}, now at revision {}", summary.revision))
 }
 

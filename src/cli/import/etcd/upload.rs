@@ -1,5 +1,6 @@
 //! Sends the data of etcd's snapshot to a server, which applies all of it or nothing.
 
+use std::fs::File;
 use std::io::{Seek as _, Write as _};
 
 use anyhow::anyhow;
@@ -23,15 +24,13 @@ use crate::units::count;
 const MAX_CONFLICTS: usize = 10;
 
 #[derive(Clone, Copy)]
-pub(in crate::cli) struct Mode {
-    pub(in crate::cli) force: bool,
-    pub(in crate::cli) dry_run: bool,
+pub(super) struct Mode {
+    pub(super) force: bool,
+    pub(super) dry_run: bool,
 }
 
-pub(in crate::cli) fn upload(api: &Api, snapshot: Snapshot, mode: Mode) -> Result<ImportSummary> {
-    let mut body = in_memory()?;
-    body.write_all(&snapshot.into_data().into_backup()?)?;
-    body.rewind()?;
+pub(super) fn upload(api: &Api, snapshot: Snapshot, mode: Mode) -> Result<ImportSummary> {
+    let body = encode(snapshot)?;
     check_may_restore(api)?;
     let verb = if mode.dry_run { "checking" } else { "importing" };
     let progress = Progress::new(verb, Unit::Bytes, Some(body.metadata()?.len()));
@@ -41,6 +40,14 @@ pub(in crate::cli) fn upload(api: &Api, snapshot: Snapshot, mode: Mode) -> Resul
         return Err(anyhow!(explain_conflicts(&reply.json()?)).into());
     }
     reply.success()?.json()
+}
+
+/// Returns the body for `PUT /admin/import/etcd`.
+pub(in crate::cli) fn encode(snapshot: Snapshot) -> Result<File> {
+    let mut body = in_memory()?;
+    body.write_all(&snapshot.into_data().into_backup()?)?;
+    body.rewind()?;
+    Ok(body)
 }
 
 fn explain_conflicts(summary: &ImportSummary) -> String {
