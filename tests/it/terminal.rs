@@ -103,7 +103,7 @@ fn a_denied_watch_fails_and_a_restore_that_opens_the_cluster_warns() {
     assert!(why.contains("no instance of \"web\" is shown"), "{why}");
     let restore = "remora snapshot restore open.snap --token-file secret";
     run_ok(&server, restore);
-    fails(&server, "remora kv put anonymous 1");
+    assert_eq!(fails(&server, "remora kv put anonymous 1").0, Some(1));
     let said = run_ok(&server, &format!("{restore} --allow-open 2>&1"));
     assert!(said.contains("OPEN") && said.contains("remora acl enable"), "{said}");
 }
