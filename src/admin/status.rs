@@ -170,7 +170,9 @@ pub(super) async fn write_page<T>(
         listeners: may_read_agent.then(|| listeners(parts, &cluster_status)),
         upstreams: may_read_agent.then(|| parts.frontends.upstreams()),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
-        members: members.map(|member| describe(&state, &cluster_status, &liveness, member)).collect(),
+        members: members
+            .map(|member| describe(&state, &cluster_status, &liveness, member))
+            .collect(),
         status_board: may_read_agent.then(|| status_board(parts)),
     })
 }
@@ -202,7 +204,11 @@ fn date(at: SystemTime) -> String {
     humantime::format_rfc3339_seconds(at).to_string()
 }
 
-fn cluster(state: &remora_state::State, cluster_status: &ClusterStatus, liveness: &Liveness) -> Cluster {
+fn cluster(
+    state: &remora_state::State,
+    cluster_status: &ClusterStatus,
+    liveness: &Liveness,
+) -> Cluster {
     Cluster {
         cluster_id: format!("{:032x}", state.identity().cluster),
         history_id: format!("{:016x}", state.identity().lineage),

@@ -108,9 +108,10 @@ pub(super) fn paused_expiry(status: &AgentStatus) -> Option<Problem> {
         count(agents, "agent")
     );
     Some(Problem {
-        advice: "Check the network between agents and servers. Their instances stay in lookups for \
+        advice:
+            "Check the network between agents and servers. Their instances stay in lookups for \
                  up to `cluster.max_expiry_pause`."
-            .to_owned(),
+                .to_owned(),
         ..Problem::new(Level::Warning, Kind::Cluster, "cluster", summary)
     })
 }

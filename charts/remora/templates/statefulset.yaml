@@ -69,7 +69,7 @@ spec:
             - { name: dns-udp, containerPort: 8600, protocol: UDP }
             - { name: dns-tcp, containerPort: 8600, protocol: TCP }
           {{- /*
-          Startup: an update stops the next server only after this one is back in the quorum.
+          Startup: an update stops the next server only once the quorum survives that.
           Readiness: without a quorum every server still answers lookups, so clients must reach it.
           */}}
           {{- range $probe, $path := dict "startupProbe" "/readyz?startup" "livenessProbe" "/livez" "readinessProbe" "/readyz?exclude=linearizable_read" }}

@@ -41,7 +41,8 @@ pub use secret_encryption::{SealingKey, digest_of_secret};
 pub use sha256::Sha256;
 pub use spiffe::Holder;
 pub use verify::{
-    CertificateRejected, Trust, VerifiedCertificate, stated_holder, verify_chain, verify_for_renewal,
+    CertificateRejected, Trust, VerifiedCertificate, stated_holder, verify_chain,
+    verify_for_renewal,
 };
 
 /// Validity periods of the agents' certificates.

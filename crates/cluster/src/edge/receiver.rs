@@ -24,8 +24,9 @@ use crate::replication::checksum::{ChecksumComparison, compute_checksums};
 use crate::replication::messages::UpstreamStatus;
 use crate::replication::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
 
-/// Minimum time between two replacements of an upstream that has lost the leader.
-const MIN_SWITCH_INTERVAL: Duration = Duration::from_secs(15);
+/// Backoff between replacements of an upstream that has lost the leader. The first ones must come
+/// within the TTL of a heartbeat. If no server has a leader, more of them only cause load.
+const SWITCH_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
 /// Maximum delay after an upstream has failed, so that its receivers do not all reconnect at once.
 const JITTER: Duration = Duration::from_millis(150);
 /// Retry interval of an agent that does not support the cluster's feature level.
@@ -85,7 +86,9 @@ pub struct ReplicationReceiver {
     foreign: BTreeSet<SocketAddr>,
     /// Last log index that the current upstream had applied when the stream began.
     begun_at: Option<u64>,
-    last_switch: Option<Instant>,
+    /// When an upstream without a leader may be replaced again.
+    next_switch: Instant,
+    switch_backoff: Backoff,
     losses: u64,
     /// True if this agent has already left the leader for a less busy upstream.
     left_leader: bool,
@@ -114,7 +117,8 @@ impl ReplicationReceiver {
             failed: BTreeSet::new(),
             foreign: BTreeSet::new(),
             begun_at: None,
-            last_switch: None,
+            next_switch: Instant::now(),
+            switch_backoff: Backoff::new(SWITCH_BACKOFF.0, SWITCH_BACKOFF.1),
             losses: 0,
             left_leader: false,
             leaving: false,
@@ -134,7 +138,8 @@ impl ReplicationReceiver {
         let (arrivals, arrived) = mpsc::channel(1);
         let requests = edge.pool.clone();
         let key_follower = KeyFollower { replica: self.applier.replica(), edge, arrived: arrivals };
-        let all = async { tokio::join!(self.replicate(arrived, &requests), summing, key_follower.run()) };
+        let all =
+            async { tokio::join!(self.replicate(arrived, &requests), summing, key_follower.run()) };
         shutdown.or(all).await;
     }
 
@@ -337,13 +342,15 @@ impl ReplicationReceiver {
             return Err(SessionError::Leader);
         }
         let lost = status.last_contact > LEADERLESS && self.member_candidates().len() > 1;
-        let may_switch =
-            self.last_switch.is_none_or(|last_switch| last_switch.elapsed() > MIN_SWITCH_INTERVAL);
         let heard = Instant::now();
+        if !lost {
+            self.next_switch = heard;
+            self.switch_backoff.reset();
+        }
         let losses = self.losses;
         self.upstream.send_replace(Some(Upstream { addr, status, heard, lost: false, losses }));
-        if lost && may_switch {
-            self.last_switch = Some(Instant::now());
+        if lost && heard >= self.next_switch {
+            self.next_switch = heard + self.switch_backoff.next_delay();
             return Err(SessionError::Leaderless(LEADERLESS));
         }
         let state = self.applier.state();

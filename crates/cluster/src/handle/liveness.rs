@@ -31,7 +31,10 @@ impl Cluster {
         }
         let state = self.snapshot();
         let unreachable = state.members().filter(|member| !state.is_alive(member));
-        Liveness { unreachable: unreachable.map(|member| member.id).collect(), ..Liveness::default() }
+        Liveness {
+            unreachable: unreachable.map(|member| member.id).collect(),
+            ..Liveness::default()
+        }
     }
 
     /// Returns why a rolling update must not stop another server now, or `None` if it may. Calls

@@ -11,8 +11,8 @@ use tokio::sync::watch;
 
 use remora_identity::{
     AgentCertificate, BootstrapAuthority, CertificateAuthority, CertificateRejected, DataDir,
-    Holder, Identity, IdentityError, JoinToken, Key, Lifetimes, Trust, is_due, stated_holder, verify_chain,
-    verify_for_renewal,
+    Holder, Identity, IdentityError, JoinToken, Key, Lifetimes, Trust, is_due, stated_holder,
+    verify_chain, verify_for_renewal,
 };
 use remora_lifecycle::rng;
 use remora_model::{Digest, NodeId, Role};

@@ -111,7 +111,8 @@ impl Server {
         } = parts;
         peer_info.cluster = me.cluster;
         peer_info.id = me.node;
-        let leader_tasks = LeaderTasks::new(raft.clone(), replica.clone(), max_expiry_pause, &metrics);
+        let leader_tasks =
+            LeaderTasks::new(raft.clone(), replica.clone(), max_expiry_pause, &metrics);
         Arc::new_cyclic(|server| Server {
             read_index_batcher: Server::batch_read_indexes(server.clone(), context),
             read_batcher: ReadBatcher::start(context, server.clone(), replica.clone()),

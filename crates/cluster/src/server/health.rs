@@ -134,9 +134,10 @@ impl ServerProbes {
 
     /// Returns the number of servers which report that they cannot reach this one.
     pub fn complaints(&self, about: NodeId, now: Instant) -> usize {
-        let settled = self.probes.values().filter(|probe| {
-            probe.answers_since.is_some_and(|since| now >= since + REPORT_SETTLED)
-        });
+        let settled = self
+            .probes
+            .values()
+            .filter(|probe| probe.answers_since.is_some_and(|since| now >= since + REPORT_SETTLED));
         let reports = settled.filter_map(|probe| probe.report.as_ref());
         reports.filter(|report| report.unreachable.contains(&about)).count()
     }

@@ -33,9 +33,10 @@ pub async fn obstacle(server: &Server) -> Option<String> {
         answering.contains(id) && !faults.contains_key(id) && report.durable + MAX_LAG >= committed
     });
     // A server of an older release sends no report.
-    let is_oldest = answering.iter().filter(|id| **id != server.id()).all(|id| {
-        probes.report(*id).is_some_and(|report| report.uptime < own.uptime)
-    });
+    let is_oldest = answering
+        .iter()
+        .filter(|id| **id != server.id())
+        .all(|id| probes.report(*id).is_some_and(|report| report.uptime < own.uptime));
     let working = working.count();
     (!may_continue(voters.len(), working, is_oldest)).then(|| {
         format!(

@@ -246,9 +246,11 @@ where
             Verdict::Idle => {
                 both.connection.as_mut().graceful_shutdown();
                 // A connection that the client does not close in this time is cut off.
-                let closing = tokio::time::timeout(timeouts.head, &mut both);
-                let Some(closed) = server.context.shutdown.or(closing).await else { break };
-                return closed.unwrap_or(Ok(()));
+                tokio::select! {
+                    ended = &mut both => return ended,
+                    () = tokio::time::sleep(timeouts.head) => return Ok(()),
+                    () = server.context.shutdown.begun() => break,
+                }
             }
         }
     }

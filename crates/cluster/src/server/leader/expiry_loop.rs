@@ -45,7 +45,12 @@ pub struct LeaderTasks {
 }
 
 impl LeaderTasks {
-    pub fn new(raft: RaftHandle, replica: Replica, max_expiry_pause: Duration, metrics: &Metrics) -> LeaderTasks {
+    pub fn new(
+        raft: RaftHandle,
+        replica: Replica,
+        max_expiry_pause: Duration,
+        metrics: &Metrics,
+    ) -> LeaderTasks {
         let batches = metrics.register(
             "cluster_confirmations",
             "Batches of heartbeats and read-index requests handled as the leader",

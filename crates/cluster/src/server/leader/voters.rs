@@ -11,8 +11,8 @@ use remora_model::NodeId;
 use remora_raft::{MembershipError, Status};
 use remora_state::{Command, Topic};
 
-use super::{feature_level, handover};
 use super::voter_plan::{ServerView, VoterChange, next_step};
+use super::{feature_level, handover};
 use crate::peer::config::RaftTimings;
 use crate::server::Server;
 use crate::server::liveness::call;

@@ -1,0 +1,112 @@
+//! Restarts, transfers of the leadership and rolling updates are invisible to clients.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use remora_testkit::{Agent, AgentSpec, Cluster, Load, eventually, tokens};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn status(agent: &Agent) -> Value {
+    agent.client().get("/status").unwrap().json()
+}
+
+fn wait_for_startup_probe(server: &Agent, expected: &str) {
+    eventually(&format!("the probe says {expected:?}"), TIMEOUT, || {
+        let text = server.client().get("/readyz?startup")?.text();
+        if text.starts_with(expected) || text.contains(&format!("[-]{expected}")) {
+            Ok(())
+        } else {
+            Err(text)
+        }
+    });
+}
+
+/// Restarts an agent while the others take writes, of which none may fail.
+fn restart_under_load(agent: &mut Agent, others: &[String]) {
+    let load = Load::start("load/", others, 500);
+    load.wait_for_writes(30);
+    assert!(agent.stop().success());
+    load.wait_for_writes(30);
+    let tally = load.stop();
+    assert_eq!(tally.acknowledged.len() as u64, tally.sent, "at the stop of {}", agent.spec.name);
+    agent.start_again();
+    wait_for_startup_probe(agent, "ok");
+}
+
+#[test]
+fn a_restart_of_a_server_or_a_relay_fails_no_write_at_other_agents() {
+    let mut cluster = Cluster::of(3);
+    let relay = AgentSpec::server("relay").joining(cluster.peers());
+    let mut relay =
+        Agent::start(AgentSpec { role: "relay", token: tokens().relay.clone(), ..relay });
+    let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()));
+    let addresses: Vec<String> =
+        cluster.servers.iter().chain([&relay, &edge]).map(|it| it.spec.loopback.http()).collect();
+    let except = |at: usize| [&addresses[..at], &addresses[at + 1..]].concat();
+    assert_eq!(status(&edge)["upstream"], relay.spec.loopback.peer());
+    restart_under_load(&mut relay, &except(3));
+    let first = cluster.leader();
+    for at in (0..3).map(|offset| (first + offset) % 3) {
+        restart_under_load(&mut cluster.servers[at], &except(at));
+    }
+}
+
+#[test]
+fn a_transfer_to_a_dead_voter_is_refused_on_every_route() {
+    let mut cluster = Cluster::of(3);
+    let at = cluster.leader();
+    cluster.servers[(at + 1) % 3].kill();
+    let (leader, dead) = (&cluster.servers[at], &cluster.servers[(at + 1) % 3].spec.name);
+    let client = leader.client();
+    let id_in = |rows: &Value, name: &str| {
+        rows.as_array().unwrap().iter().find(|row| row[name] == **dead).unwrap()["ID"].clone()
+    };
+    let members = client.post("/v3/cluster/member/list", "{}").unwrap().json();
+    let servers = client.get("/v1/operator/raft/configuration").unwrap().json();
+    let consul_id = id_in(&servers["Servers"], "Node");
+    let consul = format!("/v1/operator/raft/transfer-leader?id={}", consul_id.as_str().unwrap());
+    let etcd = json!({ "targetID": id_in(&members["members"], "name") });
+    let term = status(leader)["term"].clone();
+    for (path, body, expected) in [
+        ("/admin/servers/transfer-leader", json!({ "id": dead }), "unreachable"),
+        (&consul, json!({}), "unreachable"),
+        ("/v3/maintenance/transfer-leadership", etcd, "bad leader transferee"),
+    ] {
+        let answer = client.post(path, body.to_string()).unwrap();
+        assert!(answer.status >= 400 && answer.text().contains(expected), "{}", answer.text());
+    }
+    assert_eq!(status(leader)["term"], term);
+}
+
+#[test]
+fn an_updated_server_holds_the_update_while_another_voter_is_down() {
+    let mut cluster = Cluster::of(3);
+    assert!(cluster.servers[2].stop().success());
+    cluster.servers[0].kill();
+    cluster.servers[2].start_again();
+    wait_for_startup_probe(&cluster.servers[2], "failure_tolerance failed: only 2 of 3");
+    assert!(cluster.servers[2].path("data/restarting").exists());
+
+    cluster.servers[0].start_again();
+    wait_for_startup_probe(&cluster.servers[2], "ok");
+    eventually("the mark is removed", TIMEOUT, || {
+        let exists = cluster.servers[2].path("data/restarting").exists();
+        if exists { Err("it exists".to_owned()) } else { Ok(()) }
+    });
+}
+
+#[test]
+fn without_a_leader_only_a_server_that_is_not_being_updated_passes_its_startup_probe() {
+    let mut cluster = Cluster::with(5, |_, spec| spec.with_cluster("voters: 5"));
+    assert!(cluster.servers[4].stop().success());
+    cluster.servers[..4].iter_mut().for_each(Agent::kill);
+    let [.., crashed, updated] = &mut cluster.servers[..] else { panic!() };
+    // It starts first, so its wait is over when that of the other one is.
+    updated.launch_again();
+    wait_for_startup_probe(updated, "linearizable_read");
+    crashed.launch_again();
+    wait_for_startup_probe(crashed, "ok");
+    assert_eq!(updated.client().get("/readyz?startup").unwrap().status, 503);
+}
