@@ -1,6 +1,7 @@
 //! The cluster under test, and the check that it is healthy.
 
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub struct Cluster {
     pub network: Network,
     pub nodes: Vec<Node>,
     pub addresses: Addresses,
+    /// The secret of the ACL token that may do everything.
+    pub manager: String,
 }
 
 impl Cluster {
@@ -38,32 +41,51 @@ impl Cluster {
         let tokens = Tokens::offline();
         let nodes = network.hosts.iter().enumerate().map(|(i, host)| match i {
             0..SERVERS => Node::new(host, Role::Server, &tokens, dir),
+            SIDECAR => Node::new(host, Role::Sidecar, &tokens, dir),
             _ => Node::new(host, Role::Edge, &tokens, dir),
         });
         let mut nodes: Vec<Node> = nodes.collect();
         let last = nodes.remove(SERVERS - 1).on_small_disk();
         nodes.insert(SERVERS - 1, last);
         let addresses = Arc::new(RwLock::new(ips(&network)));
-        let load = Load::new(addresses.clone());
-        let mut cluster = Cluster { network, nodes, addresses };
-        // A server without peers to join bootstraps a cluster.
-        cluster.nodes[0].start(cluster.network.hosts[0].ip, &[]);
-        eventually("the first server leads", SETTLE, || cluster.status(&load, 0).map(drop));
-        cluster.nodes[SIDECAR].token = restricted_token(&load);
-        for i in 1..NAMES.len() {
-            cluster.launch(i);
-        }
-        cluster.settle(&load);
-        let status = eventually("the sidecar's status", SETTLE, || cluster.status(&load, SIDECAR));
-        assert_eq!(status["holds_all_keys"], false, "{status}");
+        let load = Load::new(addresses.clone(), 1);
+        let mut cluster = Cluster { network, nodes, addresses, manager: String::new() };
+        cluster.install(&load);
         (cluster, load)
     }
 
-    pub fn servers(&self) -> std::ops::Range<usize> {
+    /// Forms a new cluster of agents that are stopped and have empty disks.
+    pub fn install(&mut self, load: &Load) {
+        // A server without peers to join bootstraps a cluster.
+        self.nodes[0].start(self.network.hosts[0].ip, &[]);
+        eventually("the first server leads", SETTLE, || self.status(load, 0).map(drop));
+        let manager = Client::new(&load.shared.authority(0)).put("/v1/acl/bootstrap", "").unwrap();
+        self.manager = manager.json()["SecretID"].as_str().unwrap().to_owned();
+        self.nodes[SIDECAR].token = self.command(load, &["join-token", "--policy", POLICY]);
+        for i in 1..NAMES.len() {
+            self.launch(i);
+        }
+        self.settle(load);
+        let status = eventually("the sidecar's status", SETTLE, || self.status(load, SIDECAR));
+        assert_eq!(status["holds_all_keys"], false, "{status}");
+    }
+
+    /// Runs a command of `remora` at the first server, with all rights. Returns its output.
+    pub fn command(&self, load: &Load, args: &[&str]) -> String {
+        let agent = load.shared.authority(0);
+        let flags = ["--http-addr", agent.as_str(), "--token", self.manager.as_str()];
+        run(env!("CARGO_BIN_EXE_remora"), &[args, flags.as_slice()].concat()).trim().to_owned()
+    }
+
+    pub fn agents(&self) -> Range<usize> {
+        0..NAMES.len()
+    }
+
+    pub fn servers(&self) -> Range<usize> {
         0..SERVERS
     }
 
-    pub fn edges(&self) -> std::ops::Range<usize> {
+    pub fn edges(&self) -> Range<usize> {
         SERVERS..NAMES.len()
     }
 
@@ -79,9 +101,11 @@ impl Cluster {
         self.nodes[i].start(self.network.hosts[i].ip, &others);
     }
 
-    /// Gives every host another address. No agent may be running.
-    pub fn move_all(&mut self) {
-        self.network.move_all();
+    /// Shuts these agents down, and gives their hosts other addresses.
+    pub fn stop_and_move(&mut self, agents: Range<usize>) {
+        self.nodes[agents.clone()].iter().for_each(Node::request_shutdown);
+        self.nodes[agents.clone()].iter_mut().for_each(Node::wait_for_exit);
+        self.network.move_hosts(agents);
         *self.addresses.write().unwrap() = ips(&self.network);
     }
 
@@ -108,6 +132,38 @@ impl Cluster {
         })
     }
 
+    /// Waits until a server other than `old` is the leader.
+    pub fn wait_for_successor(&self, load: &Load, old: usize) {
+        let what = format!("{} gives up leadership", self.nodes[old].name);
+        eventually(&what, SETTLE, || {
+            let mut others = self.servers().filter(|i| *i != old);
+            if others.any(|i| self.status(load, i).is_ok_and(|status| status["raft"] == "leader")) {
+                Ok(())
+            } else {
+                Err("no other server reports to be the leader".to_owned())
+            }
+        });
+    }
+
+    /// Waits until every agent except one accepts a write.
+    pub fn wait_for_writes_at_others(&self, load: &Load, faulty: usize) {
+        let what = format!("writes continue at all agents but {}", self.nodes[faulty].name);
+        for i in self.agents().filter(|i| *i != faulty) {
+            eventually(&what, SETTLE, || self.write_through(load, i));
+        }
+    }
+
+    /// Waits until the edge's instance is healthy. Returns the index at which the health of its node
+    /// last changed, which reveals even the shortest failure.
+    pub fn healthy_since(&self, load: &Load) -> u64 {
+        let agent = load.shared.authority(0);
+        eventually("the edge's instance is healthy", SETTLE, || {
+            let read = load.shared.http.get(&agent, "/v1/health/service/web?passing&consistent");
+            let found = load.run(read).map_err(|why| why.to_string())?.ok_json()?;
+            found[0]["Checks"][0]["ModifyIndex"].as_u64().ok_or_else(|| found.to_string())
+        })
+    }
+
     /// Waits until all agents are ready and know a leader, the servers agree on voters and term,
     /// and every agent accepts a write.
     pub fn settle(&self, load: &Load) {
@@ -131,36 +187,22 @@ impl Cluster {
         let voters = serde_json::json!(ids);
         match views.iter().find(|(seen, term)| *seen != voters || *term != views[0].1) {
             Some(odd) => Err(format!("a server sees {odd:?}, servers are {voters}")),
-            None => self.write_through_all(load),
+            None => self.agents().try_for_each(|i| self.write_through(load, i)),
         }
     }
 
-    /// Writes through every agent, without retries.
-    fn write_through_all(&self, load: &Load) -> Result<(), String> {
-        for i in 0..self.nodes.len() {
-            let (agent, path) = (load.shared.authority(i), format!("/v1/kv/last/{i}"));
-            let answer = load.run(load.shared.http.put(&agent, &path, "last"));
-            answer
-                .map_err(|why| why.to_string())?
-                .ok_json()
-                .map_err(|why| format!("{} rejects a write: {why}", self.nodes[i].name))?;
-        }
-        Ok(())
+    /// Writes through an agent, without retries.
+    fn write_through(&self, load: &Load, i: usize) -> Result<(), String> {
+        let (agent, path) = (load.shared.authority(i), format!("/v1/kv/last/{i}"));
+        let answer = load.run(load.shared.http.put(&agent, &path, "last"));
+        let written = answer.map_err(|why| why.to_string()).and_then(|answer| answer.ok_json());
+        written.map(drop).map_err(|why| format!("a write at {} fails: {why}", self.nodes[i].name))
     }
 
     /// Returns the last lines of every agent's log.
     pub fn logs(&self) -> String {
         self.nodes.iter().map(|node| node.tail() + "\n").collect()
     }
-}
-
-/// Has the first server create a join token with a policy.
-fn restricted_token(load: &Load) -> String {
-    let agent = load.shared.authority(0);
-    let manager = Client::new(&agent).put("/v1/acl/bootstrap", "").unwrap();
-    let manager = manager.json()["SecretID"].as_str().unwrap().to_owned();
-    let args = ["join-token", "--policy", POLICY, "--http-addr", &agent, "--token", &manager];
-    run(env!("CARGO_BIN_EXE_remora"), &args).trim().to_owned()
 }
 
 fn ips(network: &Network) -> Vec<Ipv4Addr> {

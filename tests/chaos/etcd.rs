@@ -22,7 +22,7 @@ use remora_testkit::wire::{Answers, Call, Protocol, Server};
 use super::clients::was_not_applied;
 use super::load::Client;
 
-/// Timeout of requests, except for those that wait for a lock.
+/// Timeout of requests.
 const TIMEOUT: Duration = Duration::from_millis(2500);
 /// TTL of every lease, in seconds and in the history's microseconds. It is the shortest that the
 /// servers grant.

@@ -25,9 +25,14 @@ pub enum Fault {
     DeafLeader,
     /// Drops packets from the leader to the other servers only.
     MuteLeader,
+    /// Drops packets to the leader's port for other agents. Its own connections to them work.
+    UnreachableLeader,
+    /// Like `UnreachableLeader`, but connections are reset and refused.
+    RefusingLeader,
     /// Cuts the link between the leader and one follower. Both still reach the third server.
     CutOneLink,
-    /// Every server is shut down and restarted, one after the other.
+    /// Every server is shut down and restarted, one after the other. No request at another agent
+    /// may fail.
     RollingRestart,
     /// The disk of one server is full.
     FullDisk,
@@ -37,15 +42,28 @@ pub enum Fault {
     FollowerSyncFails,
     /// Every fsync of the leader is slow.
     SlowLeaderDisk,
+    /// No fsync of the leader returns.
+    HungLeaderDisk,
+    /// No fsync of a follower returns.
+    HungFollowerDisk,
     /// A server restarts with an empty disk.
     WipedDisk,
     /// All agents are stopped, and restart with other addresses.
     NewAddresses,
+    /// The servers restart with other addresses. The edges keep running, and reach them late.
+    MovedServers,
+}
+
+impl Fault {
+    /// Returns whether all edges keep running, so that their instances have to stay healthy.
+    pub fn spares_edges(self) -> bool {
+        !matches!(self, KillEdge | NewAddresses)
+    }
 }
 
 use Fault::*;
 
-pub const ALL: [Fault; 17] = [
+pub const ALL: [Fault; 22] = [
     KillLeader,
     KillFollower,
     KillAll,
@@ -55,22 +73,28 @@ pub const ALL: [Fault; 17] = [
     IsolateLeader,
     DeafLeader,
     MuteLeader,
+    UnreachableLeader,
+    RefusingLeader,
     CutOneLink,
     RollingRestart,
     FullDisk,
     LeaderSyncFails,
     FollowerSyncFails,
     SlowLeaderDisk,
+    HungLeaderDisk,
+    HungFollowerDisk,
     WipedDisk,
     NewAddresses,
+    MovedServers,
 ];
 
 /// The faults of a short round: those that differ most from each other.
-pub const SHORT: [Fault; 8] = [
+pub const SHORT: [Fault; 9] = [
     KillLeader,
     PauseLeader,
     IsolateLeader,
     MuteLeader,
+    RefusingLeader,
     CutOneLink,
     FullDisk,
     LeaderSyncFails,

@@ -1,25 +1,35 @@
 //! Injects each fault, and heals it.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use http::Method;
 
-use remora_testkit::eventually;
+use remora_testkit::{Client, eventually};
 
 use super::cluster::{Cluster, SERVERS};
 use super::fault::{Fault, FaultSchedule};
 use super::load::{Load, Shared};
-use super::node::Node;
+use super::node::PEERS;
 
 /// Time in which writes have to resume while a majority of the servers works.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum duration of a fault, even if the cluster recovers at once.
 const MIN_FAULT_DURATION: Duration = Duration::from_millis(1000);
+/// Minimum duration of a fault that may keep heartbeats from the leader. It exceeds the default of
+/// `cluster.presence_ttl`, after which a node fails.
+const BEYOND_PRESENCE_TTL: Duration = Duration::from_secs(7);
 /// Number of writes that have to be acknowledged during a fault before it is healed.
 const WRITES: u64 = 20;
 /// Delay of each sync on a slow disk: far above the heartbeat interval and below the election
 /// timeout.
 const SLOW: &str = "delay_enter=120ms";
+/// Delay of each sync on a hung disk. It ends when strace detaches.
+const HUNG: &str = "delay_enter=600s";
+/// Pause between the requests at one agent while another one restarts.
+const PROBE_PAUSE: Duration = Duration::from_millis(10);
 /// Size of a bulk value. A few of them make the log start another segment.
 const BULK: usize = 400 * 1024;
 const BULK_WRITES: usize = 8;
@@ -64,6 +74,8 @@ pub fn inject(fault: Fault, cluster: &mut Cluster, load: &Load, schedule: &mut F
                 leader,
             );
         }
+        Fault::UnreachableLeader => close_port(cluster, load, leader, "drop"),
+        Fault::RefusingLeader => close_port(cluster, load, leader, "reject with tcp reset"),
         Fault::CutOneLink => {
             cluster.network.cut(leader, follower);
             wait_for_writes(load, writes_without(cluster, leader));
@@ -78,27 +90,32 @@ pub fn inject(fault: Fault, cluster: &mut Cluster, load: &Load, schedule: &mut F
             wait_for_writes(load, writes_without(cluster, leader));
             cluster.nodes[leader].untrace();
         }
+        Fault::HungLeaderDisk => hang_disk(cluster, load, leader),
+        Fault::HungFollowerDisk => hang_disk(cluster, load, follower),
         Fault::WipedDisk => wipe(cluster, load, follower),
         Fault::NewAddresses => {
-            cluster.nodes.iter().for_each(Node::request_shutdown);
-            cluster.nodes.iter_mut().for_each(Node::wait_for_exit);
-            cluster.move_all();
+            cluster.stop_and_move(cluster.agents());
             start_all(cluster);
         }
+        Fault::MovedServers => move_servers(cluster, load),
     }
 }
 
 fn writes_without(cluster: &Cluster, i: usize) -> String {
-    format!("writes go on without {}", cluster.nodes[i].name)
+    format!("writes continue without {}", cluster.nodes[i].name)
 }
 
 /// Waits for acknowledged writes during the fault.
 fn wait_for_writes(load: &Load, what: String) {
+    wait_for_writes_until(load, what, Instant::now() + MIN_FAULT_DURATION);
+}
+
+/// Waits for acknowledged writes during a fault that lasts at least until `end`.
+fn wait_for_writes_until(load: &Load, what: String, end: Instant) {
     let from = load.shared.acknowledged();
-    let begun = std::time::Instant::now();
     eventually(&what, RESUME_TIMEOUT, || {
         let since = load.shared.acknowledged() - from;
-        if since >= WRITES && begun.elapsed() >= MIN_FAULT_DURATION {
+        if since >= WRITES && Instant::now() >= end {
             Ok(())
         } else {
             Err(format!("{since} acknowledged"))
@@ -135,13 +152,79 @@ fn cut(cluster: &mut Cluster, load: &Load, link: impl Fn(&Cluster, usize), i: us
     cluster.network.heal();
 }
 
+fn close_port(cluster: &Cluster, load: &Load, leader: usize, verdict: &str) {
+    cluster.network.close_port(leader, PEERS, verdict);
+    wait_for_takeover(cluster, load, leader);
+    cluster.network.heal();
+}
+
+fn hang_disk(cluster: &mut Cluster, load: &Load, i: usize) {
+    cluster.nodes[i].trace(HUNG);
+    cluster.nodes[i].wait_for_call("sync(");
+    wait_for_takeover(cluster, load, i);
+    cluster.nodes[i].untrace();
+}
+
+/// Waits until the other agents work without a server that still runs. The count of acknowledged
+/// writes would not show that, because a faulty leader may still serve its own clients.
+fn wait_for_takeover(cluster: &Cluster, load: &Load, faulty: usize) {
+    let end = Instant::now() + BEYOND_PRESENCE_TTL;
+    cluster.wait_for_successor(load, faulty);
+    cluster.wait_for_writes_at_others(load, faulty);
+    wait_for_writes_until(load, writes_without(cluster, faulty), end);
+}
+
+/// Moves the servers. The edges cannot reach the new addresses at first, as behind a DNS cache.
+fn move_servers(cluster: &mut Cluster, load: &Load) {
+    cluster.stop_and_move(cluster.servers());
+    for server in cluster.servers() {
+        for edge in cluster.edges() {
+            cluster.network.drop_packets(server, edge);
+        }
+    }
+    start_all(cluster);
+    // The TTL of the edges' nodes starts with the new leader's term.
+    cluster.leader(load);
+    let end = Instant::now() + BEYOND_PRESENCE_TTL;
+    wait_for_writes_until(load, "writes continue at the new addresses".to_owned(), end);
+    cluster.network.heal();
+}
+
 fn rolling_restart(cluster: &mut Cluster, load: &Load) {
     for i in cluster.servers() {
+        let done = Arc::new(AtomicBool::new(false));
+        let mut probes = Vec::new();
+        for other in cluster.agents().filter(|other| *other != i) {
+            let (client, done) = (Client::new(&load.shared.authority(other)), done.clone());
+            probes.push((other, thread::spawn(move || probe(&client, &done))));
+        }
         cluster.nodes[i].request_shutdown();
         cluster.nodes[i].wait_for_exit();
         cluster.launch(i);
         cluster.settle(load);
+        done.store(true, Ordering::Relaxed);
+        for (other, thread) in probes {
+            if let Err(why) = thread.join().unwrap() {
+                let (restarted, other) = (&cluster.nodes[i].name, &cluster.nodes[other].name);
+                panic!("a clean restart of {restarted} failed a request at {other}: {why}");
+            }
+        }
     }
+}
+
+/// Writes and reads until `done` is set or a request fails. The clients of the load cannot check
+/// this: their short timeouts fail requests on purpose.
+fn probe(client: &Client, done: &AtomicBool) -> Result<(), String> {
+    while !done.load(Ordering::Relaxed) {
+        for (method, body) in [("PUT", Some(b"probe".as_slice())), ("GET", None)] {
+            let answer = client.request(method, "/v1/kv/probe", body)?;
+            if answer.status != 200 {
+                return Err(format!("{method}: {}: {}", answer.status, answer.text()));
+            }
+        }
+        thread::sleep(PROBE_PAUSE);
+    }
+    Ok(())
 }
 
 /// Fills the disk of one server. The other servers must accept writes, and the full one must still
@@ -187,10 +270,7 @@ async fn bulk(shared: &Shared, agent: &str, n: usize, value: &str) -> Result<(),
 /// sync.
 fn fail_sync(cluster: &mut Cluster, load: &Load, i: usize) {
     cluster.nodes[i].trace("error=EIO");
-    eventually("a sync fails", RESUME_TIMEOUT, || match cluster.nodes[i].injected() {
-        0 => Err("none yet".to_owned()),
-        _ => Ok(()),
-    });
+    cluster.nodes[i].wait_for_call("(INJECTED)");
     wait_for_writes(load, writes_without(cluster, i));
     cluster.nodes[i].kill();
     cluster.launch(i);

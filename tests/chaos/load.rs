@@ -26,6 +26,8 @@ pub struct Shared {
     pub http: HttpClient,
     pub addresses: Addresses,
     pub history: Mutex<History>,
+    /// The revision at which the history begins. Nothing compacts it, so watches can start here.
+    pub first_revision: u64,
     /// Descriptions of further errors.
     pub errors: Mutex<Vec<String>>,
     begun: Instant,
@@ -56,13 +58,14 @@ pub struct Client {
 }
 
 impl Load {
-    pub fn new(addresses: Addresses) -> Load {
+    pub fn new(addresses: Addresses, first_revision: u64) -> Load {
         let runtime = Runtime::new().unwrap();
         let http = runtime.block_on(async { HttpClient::new() });
         let shared = Arc::new(Shared {
             http,
             addresses,
             history: Mutex::default(),
+            first_revision,
             errors: Mutex::default(),
             begun: Instant::now(),
             stopped: AtomicBool::new(false),

@@ -10,6 +10,7 @@ mod inject;
 mod load;
 mod network;
 mod node;
+mod restore;
 mod rounds;
 mod sandbox;
 mod verify;

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::sandbox::run;
@@ -12,13 +13,17 @@ const BRIDGE: &str = "bridge";
 /// them.
 const CLIENTS: &str = "10.83.255.254/16";
 
-/// Packet filter in an agent's namespace. It drops packets from the agents in the set.
+/// Packet filter in an agent's namespace. It drops packets from the agents in the set. The second
+/// chain has the rules of closed ports.
 const FILTER: &str = "
 table inet chaos {
     set unheard { type ipv4_addr; }
     chain input {
         type filter hook input priority 0; policy accept;
         ip saddr @unheard drop
+    }
+    chain ports {
+        type filter hook input priority 1; policy accept;
     }
 }
 ";
@@ -57,22 +62,24 @@ impl Network {
         fs::write(&file, "").unwrap();
         run("mount", &["--bind", file.to_str().unwrap(), "/etc/hosts"]);
         let mut network = Network { hosts, names: file, moves: 0 };
-        network.assign_addresses();
+        network.assign_addresses(0..names.len());
         network
     }
 
-    /// Gives every host an address that was never used before. The host names stay.
-    pub fn move_all(&mut self) {
+    /// Gives these hosts addresses that were never used before. The host names stay.
+    pub fn move_hosts(&mut self, hosts: Range<usize>) {
         self.moves += 1;
-        self.assign_addresses();
+        self.assign_addresses(hosts);
     }
 
-    fn assign_addresses(&mut self) {
-        let mut names = String::from("127.0.0.1 localhost\n");
-        for (host, i) in self.hosts.iter_mut().zip(1..) {
+    fn assign_addresses(&mut self, hosts: Range<usize>) {
+        for (host, i) in self.hosts[hosts].iter_mut().zip(1..) {
             host.ip = Ipv4Addr::new(10, 83, self.moves, i);
             host.run("ip", &["address", "flush", "dev", "eth0"]);
             host.run("ip", &["address", "add", &format!("{}/16", host.ip), "dev", "eth0"]);
+        }
+        let mut names = String::from("127.0.0.1 localhost\n");
+        for host in &self.hosts {
             names += &format!("{} {}\n", host.ip, host.name);
         }
         // The file is rewritten in place, because the bind mount refers to its inode.
@@ -91,10 +98,17 @@ impl Network {
         self.drop_packets(other, one);
     }
 
-    /// Heals all cuts.
+    /// Applies an nftables verdict to all packets to a port of a host, also on open connections.
+    /// The connections that the host itself opens still work.
+    pub fn close_port(&self, host: usize, port: u16, verdict: &str) {
+        let rule = format!("add rule inet chaos ports tcp dport {port} {verdict}");
+        self.hosts[host].run("nft", &[&rule]);
+    }
+
+    /// Heals all cuts, and opens all ports.
     pub fn heal(&self) {
         for host in &self.hosts {
-            host.run("nft", &["flush", "set", "inet", "chaos", "unheard"]);
+            host.run("nft", &["flush set inet chaos unheard; flush chain inet chaos ports"]);
         }
     }
 }

@@ -15,7 +15,7 @@ use super::sandbox::run;
 const STOP: Duration = Duration::from_secs(60);
 const ATTACH: Duration = Duration::from_secs(60);
 const HTTP: u16 = 8500;
-const PEERS: u16 = 8300;
+pub const PEERS: u16 = 8300;
 /// Size of the small disk. It holds the log up to the next snapshot, and some snapshots.
 const DISK: &str = "size=256m";
 
@@ -23,7 +23,10 @@ const DISK: &str = "size=256m";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Server,
+    /// An edge that runs an instance of the service `web`.
     Edge,
+    /// An edge without services.
+    Sidecar,
 }
 
 /// Join tokens for the cluster of one run.
@@ -60,7 +63,7 @@ impl Node {
         fs::create_dir_all(dir.join("data")).unwrap();
         let token = match role {
             Role::Server => tokens.server.clone(),
-            Role::Edge => tokens.edge.clone(),
+            Role::Edge | Role::Sidecar => tokens.edge.clone(),
         };
         let namespace = host.namespace.clone();
         Node { name, role, token, dir, namespace, child: None, tracer: None }
@@ -93,7 +96,8 @@ impl Node {
                 "data_dir: {}\nrole: server\nacl: {{ enabled: true, default_policy: allow }}\n",
                 self.data().display()
             ),
-            Role::Edge => "role: edge\n".to_owned(),
+            Role::Edge => "role: edge\nservices: [{ name: web, port: 80 }]\n".to_owned(),
+            Role::Sidecar => "role: edge\n".to_owned(),
         };
         let join: Vec<String> = join.iter().map(|name| format!("{name}:{PEERS}")).collect();
         format!(
@@ -185,10 +189,12 @@ impl Node {
         }
     }
 
-    /// Returns the number of calls that strace tampered with.
-    pub fn injected(&self) -> usize {
-        let strace_log = fs::read_to_string(self.dir.join("strace")).unwrap_or_default();
-        strace_log.lines().filter(|line| line.contains("(INJECTED)")).count()
+    /// Waits until strace has logged a call with this text.
+    pub fn wait_for_call(&self, text: &str) {
+        eventually(&format!("strace logs {text:?} for {}", self.name), ATTACH, || {
+            let strace_log = fs::read_to_string(self.dir.join("strace")).unwrap_or_default();
+            if strace_log.contains(text) { Ok(()) } else { Err(strace_log) }
+        });
     }
 
     /// Empties the disk of a stopped agent.

@@ -84,7 +84,7 @@ async fn wait_for_expiry(caller: &mut Caller, deletions: &Deletions, key: &str, 
         }
     };
     tokio::select! {
-        (_, seen) = deletions.wait_for_deletion(key) => seen,
+        (_, seen) = deletions.wait_for_deletion(key, 0) => seen,
         seen = asked => seen,
     }
 }

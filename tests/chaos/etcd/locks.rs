@@ -15,12 +15,12 @@ use crate::proto::{
 
 use super::deletions::Deletions;
 use super::lease_keeper::LeaseKeeper;
-use super::{Caller, EXPIRY_TIMEOUT, TTL_MICROS, send_request};
+use super::{Caller, EXPIRY_TIMEOUT, TTL_MICROS};
 
 pub const PREFIX: &str = "lock/";
 const LOCKS: usize = 2;
-/// Time that a client waits to acquire a lock.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of Lock calls with one lease, before the client gives up.
+const ATTEMPTS: usize = 4;
 /// How long a client holds a lock, in milliseconds.
 const HOLDS: std::ops::Range<u64> = 10..150;
 
@@ -51,10 +51,9 @@ async fn hold_lock(
     let holder = caller.client.next();
     let lock = format!("{PREFIX}{}", rand::random_range(0..LOCKS));
     let request = LockRequest { name: lock.clone().into(), lease: keeper.id };
-    let (server, called) = (caller.server(), shared.now());
-    let lock_request = send_request::<_, LockResponse>(&server, wire::LOCK, request, LOCK_TIMEOUT);
+    let called = shared.now();
     let locked = tokio::select! {
-        locked = lock_request => locked.ok()?,
+        locked = acquire(caller, request) => locked?,
         never = keeper.keep_alive() => match never {},
     };
     let returned = shared.now();
@@ -63,9 +62,13 @@ async fn hold_lock(
         found = row(caller, &key) => found?,
         never = keeper.keep_alive() => match never {},
     };
-    if found.is_null() && shared.now() < keeper.valid_until() {
-        shared.add_error(format!("{holder} acquired {key}, but the key does not exist"));
+    if found.is_null() {
+        if shared.now() < keeper.valid_until() {
+            shared.add_error(format!("{holder} acquired {key}, but the key does not exist"));
+        }
+        return None;
     }
+    let token = number(&found["create_revision"]);
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(rand::random_range(HOLDS))) => {},
         never = keeper.keep_alive() => match never {},
@@ -78,7 +81,8 @@ async fn hold_lock(
         // Without a response, the lock is released when its lease ends.
         let _ = caller.send::<_, UnlockResponse>(wire::UNLOCK, request).await;
     }
-    let end = tokio::time::timeout(EXPIRY_TIMEOUT, deletions.wait_for_deletion(&key)).await.ok();
+    let deletion = deletions.wait_for_deletion(&key, token);
+    let end = tokio::time::timeout(EXPIRY_TIMEOUT, deletion).await.ok();
     if end.is_none() {
         shared.add_error(format!(
             "{key} still exists, though no client has held it for {EXPIRY_TIMEOUT:?}"
@@ -91,20 +95,28 @@ async fn hold_lock(
         history.leases.push(Lease { name, ttl: TTL_MICROS, renewed, gone });
     }
     let (since, until) = (number(&locked["header"]["revision"]), end.map(|(at, _)| at));
-    let token = number(&found["create_revision"]);
-    if token > 0 {
-        history.holds.push(Hold {
-            lock,
-            holder,
-            token,
-            since,
-            until,
-            called,
-            returned,
-            certain_until: valid_until,
-        });
-    }
+    history.holds.push(Hold {
+        lock,
+        holder,
+        token,
+        since,
+        until,
+        called,
+        returned,
+        certain_until: valid_until,
+    });
     Some(())
+}
+
+/// Calls Lock, and after an error or a timeout again with the same lease, at any agent. The clean-up
+/// of the failed call then races with the retry.
+async fn acquire(caller: &mut Caller, request: LockRequest) -> Option<Value> {
+    for _ in 0..ATTEMPTS {
+        if let Ok(locked) = caller.send::<_, LockResponse>(wire::LOCK, request.clone()).await {
+            return Some(locked);
+        }
+    }
+    None
 }
 
 /// Returns a key's row, which is null if the key does not exist, or none without a response.

@@ -9,15 +9,12 @@ use super::deletions::Deletions;
 use super::watcher::{WatchUpdate, Watcher};
 use super::{Caller, leases, locks};
 
-/// The first revision. The run never compacts, so watches can start here.
-const BEGINNING: u64 = 1;
-
 /// Records what a watch of all keys receives.
 pub async fn recorder(caller: Caller, protocol: Protocol) {
     let shared = caller.client.shared.clone();
     let (name, prefix) = (caller.client.name.clone(), PREFIX.to_owned());
-    let mut watcher = Watcher::new(caller, protocol, &prefix, BEGINNING);
-    let mut watch = Watch { name, prefix, from: BEGINNING, ..Watch::default() };
+    let mut watcher = Watcher::new(caller, protocol, &prefix, shared.first_revision);
+    let mut watch = Watch { name, prefix, from: shared.first_revision, ..Watch::default() };
     while let Some(update) = watcher.next().await {
         let had = watch.events.len();
         match update {
@@ -33,7 +30,7 @@ pub async fn recorder(caller: Caller, protocol: Protocol) {
 pub async fn report_deletions(caller: Caller, deletions: Deletions, of_locks: bool) {
     let shared = caller.client.shared.clone();
     let prefix = if of_locks { locks::PREFIX } else { leases::PREFIX };
-    let mut watcher = Watcher::new(caller, Protocol::Grpc, prefix, BEGINNING);
+    let mut watcher = Watcher::new(caller, Protocol::Grpc, prefix, shared.first_revision);
     while let Some(update) = watcher.next().await {
         let WatchUpdate::Events(events) = update else { continue };
         for event in events.into_iter().filter(|event| event.value.is_none()) {
