@@ -1,4 +1,5 @@
-//! Service discovery from end to end: three servers, an edge, two apps, nginx, dig and curl.
+//! Service discovery from end to end: three servers, a sidecar, two apps, nginx and dig, through a
+//! leader's crash and a restore.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use remora_testkit::{
-    Agent, AgentSpec, App, Client, Cluster, Loopback, Nginx, dig, dig_tcp, eventually,
+    Agent, AgentSpec, App, Calls, Client, Cluster, Loopback, Nginx, dig, dig_tcp, eventually,
+    run_ok,
 };
 
 const INTERVAL: &str = "200ms";
@@ -29,7 +31,7 @@ fn nginx_template(loopback: Loopback, dir: &Path) -> String {
 }
 
 fn edge(join: Vec<String>, dir: &Path) -> AgentSpec {
-    let spec = AgentSpec::edge("edge", join);
+    let spec = AgentSpec::edge("edge", join).with_args(&["--sidecar"]);
     let ip = spec.loopback.0;
     let source = dir.join("nginx.conf.j2");
     fs::write(&source, nginx_template(spec.loopback, dir)).unwrap();
@@ -85,9 +87,61 @@ fn passing_ids(client: &Client) -> Result<BTreeSet<String>, String> {
     Ok(ids.map(|row| row["Service"]["ID"].as_str().unwrap().to_owned()).collect())
 }
 
+/// Checks that DNS, HTTP, the file, both upstreams and nginx each have exactly these apps.
+fn check_apps(edge: &Agent, conf: &Path, apps: &[&str]) -> Result<(), String> {
+    let ip = edge.spec.loopback.0;
+    let records = dig(ip, "web.service.remora", "SRV").join(";");
+    let ids = passing_ids(&edge.client())?;
+    let file = fs::read_to_string(conf).map_err(|error| error.to_string())?;
+    for (app, id, port) in [("one", "web-1", 8081), ("two", "web-2", 8082)] {
+        let found = [
+            records.contains(&format!(" {port} ")),
+            ids.contains(id),
+            file.contains(&format!(":{port}")),
+        ];
+        if found != [apps.contains(&app); 3] {
+            return Err(format!("app {app} in DNS, HTTP and the file: {found:?}"));
+        }
+    }
+    for port in [9001, 9002, 8080] {
+        answering(&Client::new(&format!("{ip}:{port}")), 30)
+            .and_then(|seen| expect_set(seen, apps))
+            .map_err(|why| format!("port {port}: {why}"))?;
+    }
+    Ok(())
+}
+
+fn wait_for_apps(what: &str, edge: &Agent, conf: &Path, apps: &[&str]) {
+    eventually(what, WAIT_TIMEOUT, || check_apps(edge, conf, apps));
+}
+
+/// Asserts that no call through the HTTP upstream fails during `work`, or just after it.
+fn assert_calls_succeed(edge: &Agent, work: impl FnOnce()) {
+    let calls = Calls::start(&format!("http://{}:9001/who", edge.spec.loopback.0), 2);
+    calls.wait_for_answers(10);
+    work();
+    calls.wait_for_answers(10);
+    let (_, failed) = calls.stop();
+    assert!(failed.is_empty(), "{failed:?}");
+}
+
+fn wait_for_color(client: &Client, expected: &str) {
+    eventually(&format!("the color is {expected}"), WAIT_TIMEOUT, || {
+        let color = client.get("/v1/kv/color?raw")?.text();
+        if color == expected { Ok(()) } else { Err(color) }
+    });
+}
+
+fn set_color(client: &Client, color: &str) {
+    eventually("a write succeeds", WAIT_TIMEOUT, || {
+        let answer = client.put("/v1/kv/color", color)?;
+        if answer.status == 200 { Ok(()) } else { Err(answer.text()) }
+    });
+}
+
 #[test]
-fn an_app_is_found_balanced_to_and_written_to_files_until_it_dies() {
-    let cluster = Cluster::of(3);
+fn an_app_is_found_balanced_and_written_to_a_file_through_a_leaders_crash_and_a_restore() {
+    let mut cluster = Cluster::of(3);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let spec = edge(cluster.peers(), dir.path());
     let ip = spec.loopback.0;
@@ -120,17 +174,24 @@ fn an_app_is_found_balanced_to_and_written_to_files_until_it_dies() {
     // Requests are balanced over both instances: by the HTTP upstream, by the TCP upstream, and by
     // nginx with the rendered file.
     let http = Client::new(&format!("{ip}:9001"));
-    let tcp = Client::new(&format!("{ip}:9002"));
-    let nginx_client = Client::new(&format!("{ip}:8080"));
     let conf = dir.path().join("nginx.conf");
     eventually("both in the file", WAIT_TIMEOUT, || {
         let text = fs::read_to_string(&conf).map_err(|error| error.to_string())?;
         if text.contains(":8081") && text.contains(":8082") { Ok(()) } else { Err(text) }
     });
     let _nginx = Nginx::start(&conf);
-    for (what, client) in [("http", &http), ("tcp", &tcp), ("nginx", &nginx_client)] {
-        eventually(what, WAIT_TIMEOUT, || expect_set(answering(client, 30)?, &["one", "two"]));
-    }
+    wait_for_apps("both are found", &edge, &conf, &["one", "two"]);
+
+    // The leader crashes. The sidecar's calls continue, and its writes resume.
+    let crashed = cluster.leader();
+    let survivor = (crashed + 1) % 3;
+    set_color(&client, "blue");
+    run_ok(&cluster.servers[survivor], "remora snapshot save backup.snap");
+    assert_calls_succeed(&edge, || {
+        cluster.servers[crashed].kill();
+        set_color(&client, "green");
+    });
+    wait_for_apps("both are found after the crash", &edge, &conf, &["one", "two"]);
 
     // A killed instance disappears everywhere, and no client of the HTTP upstream notices.
     one.kill();
@@ -138,22 +199,17 @@ fn an_app_is_found_balanced_to_and_written_to_files_until_it_dies() {
         assert!(http.get("/who").unwrap().status == 200, "the upstream hides the gap");
         expect_set(passing_ids(&client)?, &["web-2"])
     });
-    eventually("gone from DNS", WAIT_TIMEOUT, || {
-        let left = dig(ip, "web.service.remora", "SRV");
-        if left.len() == 1 && left[0].contains(" 8082 ") { Ok(()) } else { Err(left.join(";")) }
+    wait_for_apps("one is gone", &edge, &conf, &["two"]);
+
+    // The backup has both instances. Its restore brings back the key, but not the dead instance.
+    cluster.servers[crashed].start_again();
+    assert_calls_succeed(&edge, || {
+        run_ok(&cluster.servers[survivor], "remora snapshot restore backup.snap");
+        wait_for_color(&client, "blue");
     });
-    eventually("gone from the file", WAIT_TIMEOUT, || {
-        let text = fs::read_to_string(&conf).map_err(|error| error.to_string())?;
-        if !text.contains(":8081") && text.contains(":8082") { Ok(()) } else { Err(text) }
-    });
-    for (what, client) in [("http", &http), ("tcp", &tcp), ("nginx", &nginx_client)] {
-        eventually(what, WAIT_TIMEOUT, || expect_set(answering(client, 20)?, &["two"]));
-    }
+    assert_eq!(check_apps(&edge, &conf, &["two"]), Ok(()));
 
     // The instance returns.
     let _one = App::start("one", ip, 8081);
-    eventually("back", WAIT_TIMEOUT, || expect_set(passing_ids(&client)?, &["web-1", "web-2"]));
-    for (what, client) in [("http", &http), ("tcp", &tcp), ("nginx", &nginx_client)] {
-        eventually(what, WAIT_TIMEOUT, || expect_set(answering(client, 30)?, &["one", "two"]));
-    }
+    wait_for_apps("both are found after the restore", &edge, &conf, &["one", "two"]);
 }
