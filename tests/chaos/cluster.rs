@@ -153,8 +153,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until the edge's instance is healthy. Returns the index at which the health of its node
-    /// last changed, which reveals even the shortest failure.
+    /// Waits until the edge's instance is healthy. Returns the index at which the health of its
+    /// node last changed, which reveals even the shortest failure.
     pub fn healthy_since(&self, load: &Load) -> u64 {
         let agent = load.shared.authority(0);
         eventually("the edge's instance is healthy", SETTLE, || {

@@ -108,8 +108,8 @@ async fn hold_lock(
     Some(())
 }
 
-/// Calls Lock, and after an error or a timeout again with the same lease, at any agent. The clean-up
-/// of the failed call then races with the retry.
+/// Calls Lock, and after an error or a timeout again with the same lease, at any agent. The
+/// clean-up of the failed call then races with the retry.
 async fn acquire(caller: &mut Caller, request: LockRequest) -> Option<Value> {
     for _ in 0..ATTEMPTS {
         if let Ok(locked) = caller.send::<_, LockResponse>(wire::LOCK, request.clone()).await {
