@@ -1,20 +1,18 @@
 //! Clients that write, compare-and-set, delete and read through several agents, and record a
 //! history.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 use rand::RngExt;
+use serde_json::{Value, json};
 
-use remora_cluster::{Cluster, Consistency, ProposeError};
 use remora_lifecycle::rng::Rng;
-use remora_model::KeyRange;
-use remora_state::{Command, DeleteRange, KvCommand, Outcome, Put, State};
-use remora_testkit::history::{Action, History, Micros, OpResult, Pending, ReadResult, Revision};
+use remora_testkit::history::{Action, History, OpResult, Pending, ReadResult, Revision};
 
+use super::api::{Api, CALL_TIMEOUT, Call, Failure, Reply, decode, encode, number};
 use super::clock::{Now, micros};
-use super::host::Host;
 use super::trace::Trace;
 
 const KEYS: u32 = 6;
@@ -26,15 +24,20 @@ const READER: usize = COUNT;
 /// seconds.
 const PADDING: usize = 60;
 
-/// Outcomes of operations, as reported by the tasks that ran them.
-type Finished = Arc<Mutex<Vec<(usize, u64, OpResult, Micros)>>>;
+/// Parts of the errors with which an agent rejects a write before it reaches the log. The calls
+/// have no deadline of their own, so an exceeded one is the agent's wait for a leader.
+const NOT_APPLIED: [&str; 5] = [
+    "etcdserver: no leader",
+    "etcdserver: too many requests",
+    "database space exceeded",
+    "context deadline exceeded",
+    "No cluster leader",
+];
 
 /// All clients of a run, and their history.
 pub struct Clients {
     clients: Vec<Client>,
-    finished: Finished,
     written: u64,
-    serial: u64,
     pub history: History,
     /// The last revision that a client read of each key.
     known: Vec<Revision>,
@@ -50,9 +53,9 @@ struct Client {
 }
 
 struct Busy {
-    serial: u64,
     host: usize,
     pending: Pending,
+    call: LocalBoxFuture<'static, OpResult>,
 }
 
 impl Clients {
@@ -60,9 +63,7 @@ impl Clients {
         let clients = (0..=READER).map(|_| Client { next: Now::ZERO, busy: None }).collect();
         Clients {
             clients,
-            finished: Arc::default(),
             written: 0,
-            serial: 0,
             history: History::default(),
             known: vec![0; KEYS as usize],
             open: true,
@@ -74,30 +75,27 @@ impl Clients {
         self.clients.iter().all(|client| client.busy.is_none())
     }
 
-    /// Records finished operations, and starts one for each idle client.
-    pub fn step(&mut self, now: Now, hosts: &[Host], trace: &mut Trace) {
-        let ended: Vec<_> = std::mem::take(&mut *self.finished.lock().unwrap());
-        for (number, serial, end, at) in ended {
-            let client = &mut self.clients[number];
-            if client.busy.as_ref().is_none_or(|busy| busy.serial != serial) {
-                continue;
-            }
-            let Some(busy) = client.busy.take() else { continue };
-            client.next = now + Duration::from_millis(Rng.random_range(4..110));
-            if end == OpResult::Failed {
-                client.next += Duration::from_millis(100);
-            }
-            self.record(number, busy, end, at, trace);
-        }
+    /// Starts an operation for each idle client, and records finished ones.
+    pub fn step(&mut self, now: Now, api: &Api, trace: &mut Trace) {
         for number in 0..self.clients.len() {
             let client = &self.clients[number];
             if self.open && client.busy.is_none() && client.next <= now {
-                self.start_operation(number, hosts);
+                self.start_operation(number, api);
             }
+            let client = &mut self.clients[number];
+            let end = client.busy.as_mut().and_then(|busy| busy.call.as_mut().now_or_never());
+            let Some(end) = end else { continue };
+            let Some(busy) = client.busy.take() else { continue };
+            client.next = now + Duration::from_millis(Rng.random_range(4..110));
+            if matches!(end, OpResult::Failed | OpResult::Unknown) {
+                client.next += Duration::from_millis(100);
+            }
+            self.record(number, busy, end, trace);
         }
     }
 
-    fn record(&mut self, number: usize, busy: Busy, end: OpResult, at: Micros, trace: &mut Trace) {
+    fn record(&mut self, number: usize, busy: Busy, end: OpResult, trace: &mut Trace) {
+        let at = micros();
         let operation = busy.pending.end(end, at);
         let key: usize = operation.action.key()[1..].parse().unwrap();
         if let OpResult::Read(ReadResult { value: Some((_, revision)), .. }) = &operation.end {
@@ -121,21 +119,12 @@ impl Clients {
         self.history.record(operation);
     }
 
-    fn start_operation(&mut self, number: usize, hosts: &[Host]) {
-        let Some(host) = self.draw_host(number, hosts.len()) else { return };
-        let Some(cluster) = hosts[host].cluster() else {
-            self.clients[number].next += Duration::from_millis(20);
-            return;
-        };
+    fn start_operation(&mut self, number: usize, api: &Api) {
+        let Some(host) = self.draw_host(number, api.hosts()) else { return };
         let action = self.draw(number);
-        self.serial += 1;
-        let (serial, finished, cluster) = (self.serial, self.finished.clone(), cluster.clone());
         let pending = Pending::call(format!("c{number} at h{host}"), action.clone(), micros());
-        self.clients[number].busy = Some(Busy { serial, host, pending });
-        hosts[host].spawn(async move {
-            let end = execute(&cluster, &action).await;
-            finished.lock().unwrap().push((number, serial, end, micros()));
-        });
+        let call = execute(api.clone(), host, action).boxed_local();
+        self.clients[number].busy = Some(Busy { host, pending, call });
     }
 
     /// Returns mostly the client's own host. So the clients of other agents go on while one agent
@@ -166,17 +155,6 @@ impl Clients {
             _ => Action::StaleGet { key },
         }
     }
-
-    /// Records the operations in flight on a stopped host. Their outcome is unknown.
-    pub fn host_stopped(&mut self, host: usize, trace: &mut Trace) {
-        let now = micros();
-        for number in 0..self.clients.len() {
-            let Some(busy) = self.clients[number].busy.take_if(|busy| busy.host == host) else {
-                continue;
-            };
-            self.record(number, busy, OpResult::Unknown, now, trace);
-        }
-    }
 }
 
 /// Converts a revision to the history's type.
@@ -184,64 +162,57 @@ pub fn at(revision: i64) -> Revision {
     u64::try_from(revision).unwrap()
 }
 
-async fn execute(cluster: &Cluster, action: &Action) -> OpResult {
-    let key = Bytes::from(action.key().to_owned());
-    let command = match action {
-        Action::Get { .. } => {
-            return match cluster.read(Consistency::Linearizable).await {
-                Ok(state) => OpResult::Read(seen(&state, &key)),
-                Err(_) => OpResult::Failed,
-            };
+async fn execute(api: Api, host: usize, action: Action) -> OpResult {
+    let is_read = matches!(action, Action::Get { .. } | Action::StaleGet { .. });
+    match api.send(host, &request(&action), CALL_TIMEOUT).await {
+        Ok(reply) => parse_result(&action, &reply),
+        Err(Failure::Refused) => OpResult::Failed,
+        Err(Failure::Status(_, text)) if NOT_APPLIED.iter().any(|part| text.contains(*part)) => {
+            OpResult::Failed
         }
-        Action::StaleGet { .. } => {
-            return match cluster.read(Consistency::Local).await {
-                Ok(state) => OpResult::Read(seen(&state, &key)),
-                Err(_) => OpResult::Failed,
-            };
-        }
-        Action::Put { value, .. } => Command::Put(Put {
-            key: key.clone(),
-            value: value.clone().into(),
-            lease: Default::default(),
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        }),
-        Action::Cas { value, expected, .. } => Command::Kv(KvCommand::Set {
-            key: key.clone(),
-            value: value.clone().into(),
-            flags: 0,
-            cas: Some(i64::try_from(*expected).unwrap()),
-        }),
-        Action::Delete { .. } => {
-            let range = KeyRange::one(key.clone());
-            Command::DeleteRange(DeleteRange { range, prev_kv: false })
-        }
-    };
-    match cluster.propose(command).await {
-        Ok(Outcome::Put { revision, .. }) => OpResult::Wrote(Some(at(revision))),
-        Ok(Outcome::Deleted { count: 0, revision, .. }) => {
-            OpResult::Read(ReadResult { revision: at(revision), value: None })
-        }
-        Ok(Outcome::Deleted { revision, .. }) => OpResult::Wrote(Some(at(revision))),
-        Ok(Outcome::Kv(true)) => OpResult::Wrote(own_revision(&cluster.snapshot(), &key, action)),
-        Ok(_) => OpResult::Failed,
-        Err(ProposeError::Unknown(_)) => OpResult::Unknown,
-        Err(_) => OpResult::Failed,
+        Err(_) if is_read => OpResult::Failed,
+        Err(_) => OpResult::Unknown,
     }
 }
 
-pub fn seen(state: &State, key: &Bytes) -> ReadResult {
-    let value = state
-        .key(key)
-        .map(|row| (String::from_utf8_lossy(&row.value).into_owned(), at(row.modified)));
-    ReadResult { revision: at(state.revision()), value }
+fn request(action: &Action) -> Call {
+    match action {
+        Action::Get { key } => Call::etcd_get(key),
+        Action::StaleGet { key } => {
+            Call::etcd("kv/range", &json!({ "key": encode(key), "serializable": true }))
+        }
+        // Only some, because Consul's response has no revision to check.
+        Action::Put { key, value } if Rng.random_bool(0.2) => {
+            Call::consul_put(&format!("kv/{key}"), value.clone())
+        }
+        Action::Put { key, value } => Call::etcd_put(key, value),
+        Action::Cas { key, expected, value } => {
+            let key = encode(key);
+            let txn = json!({
+                "compare": [{ "key": key, "target": "MOD", "mod_revision": expected }],
+                "success": [{ "request_put": { "key": key, "value": encode(value) } }],
+            });
+            Call::etcd("kv/txn", &txn)
+        }
+        Action::Delete { key } => Call::etcd_delete(key),
+    }
 }
 
-/// Returns the revision of a write whose response doesn't contain it, or none if the key was
-/// overwritten since.
-fn own_revision(state: &State, key: &Bytes, action: &Action) -> Option<Revision> {
-    let row = state.key(key)?;
-    let Action::Cas { value, .. } = action else { return None };
-    (row.value == value.as_bytes()).then(|| at(row.modified))
+fn parse_result(action: &Action, reply: &Reply) -> OpResult {
+    let revision = reply.revision();
+    match action {
+        Action::Get { .. } | Action::StaleGet { .. } => {
+            let row = reply.json["kvs"].get(0);
+            let value = row.map(|row| (decode(&row["value"]), number(&row["mod_revision"])));
+            OpResult::Read(ReadResult { revision, value })
+        }
+        Action::Put { .. } if reply.json == Value::Bool(true) => OpResult::Wrote(None),
+        Action::Cas { .. } if reply.json["succeeded"] != Value::Bool(true) => OpResult::Failed,
+        Action::Delete { .. } if number(&reply.json["deleted"]) == 0 => {
+            OpResult::Read(ReadResult { revision, value: None })
+        }
+        Action::Put { .. } | Action::Cas { .. } | Action::Delete { .. } => {
+            OpResult::Wrote(Some(revision))
+        }
+    }
 }

@@ -36,7 +36,11 @@ pub fn now() -> Now {
 
 /// Returns the time in microseconds, the history's unit.
 pub fn micros() -> u64 {
-    u64::try_from(now().as_micros()).unwrap()
+    as_micros(now())
+}
+
+pub fn as_micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap()
 }
 
 pub fn set_world(now: Now) {

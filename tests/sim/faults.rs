@@ -25,8 +25,10 @@ pub enum Fault {
     Wipe(usize),
     /// The process is killed, but the machine keeps running.
     Kill(usize),
-    /// The agent shuts down gracefully.
+    /// All parts of the agent shut down at once, as they do after an error.
     Stop(usize),
+    /// The agent stops cleanly, as for an upgrade.
+    Restart(usize),
     Pause(usize),
     /// Drops all traffic to and from the host.
     Isolate(usize),
@@ -34,6 +36,8 @@ pub enum Fault {
     DropInbound(usize),
     /// Drops all traffic from the host.
     DropOutbound(usize),
+    /// Nobody can connect to the host. Its own connections work in both directions.
+    Unreachable(usize),
     /// Cuts one link in one direction.
     OneWay(usize, usize),
     /// Cuts one link in both directions. The other hosts still reach both ends.
@@ -44,6 +48,8 @@ pub enum Fault {
     /// Resets the host's connections.
     ResetConnections(usize),
     SlowDisk(Vec<usize>, Duration),
+    /// The next sync returns only when the fault is over.
+    HungDisk(usize),
     FullDisk(Vec<usize>),
     /// Syncs fail. Later the disk works again, and the process restarts.
     FailingDisk(usize),
@@ -85,6 +91,9 @@ impl Fault {
             | Fault::PowerLossAfter(host, _)
             | Fault::Kill(host)
             | Fault::Stop(host)
+            | Fault::Restart(host)
+            | Fault::Unreachable(host)
+            | Fault::HungDisk(host)
             | Fault::Pause(host)
             | Fault::Isolate(host)
             | Fault::DropInbound(host)
@@ -135,7 +144,7 @@ fn target(world: &World) -> usize {
 fn draw(world: &World) -> Fault {
     let host = target(world);
     let other = (host + Rng.random_range(1..world.hosts.len())) % world.hosts.len();
-    match Rng.random_range(0..116) {
+    match Rng.random_range(0..128) {
         0..8 => Fault::PowerLoss(host),
         8..18 => Fault::PowerLossAfter(host, Rng.random_range(1..40)),
         18..22 => Fault::Blackout,
@@ -158,6 +167,9 @@ fn draw(world: &World) -> Fault {
         99..102 => Fault::FailingDisk(host),
         102..105 => Fault::Clock(host, Rng.random_range(-40..80)),
         105..108 => Fault::WrongBoot(host, Rng.random_range(-40..80)),
+        108..112 => Fault::Restart(host),
+        112..117 => Fault::Unreachable(host),
+        117..120 => Fault::HungDisk(host),
         _ if world.faults.wiped.is_none() && world.hosts[host].is_server() => Fault::Wipe(host),
         _ => Fault::PowerLoss(host),
     }
@@ -177,6 +189,8 @@ fn hold(fault: &Fault) -> Duration {
             | Fault::Isolate(_)
             | Fault::DropInbound(_)
             | Fault::DropOutbound(_)
+            | Fault::Unreachable(_)
+            | Fault::HungDisk(_)
             | Fault::Split(_)
     );
     if parts && Rng.random_bool(0.4) { millis(3000..5500) } else { millis(200..3500) }
@@ -188,16 +202,20 @@ pub fn followers(world: &World) -> Vec<usize> {
     servers(world).into_iter().filter(|host| Some(*host) != leader).collect()
 }
 
-fn servers(world: &World) -> Vec<usize> {
+pub fn servers(world: &World) -> Vec<usize> {
     let servers = world.hosts.iter().filter(|host| host.is_server());
     servers.map(|host| host.index).collect()
 }
 
-/// Restarts agents that have stopped by themselves, once their host has no active fault.
+/// Ends the process of an agent whose clean stop is complete. Restarts agents that have stopped by
+/// themselves, once their host has no active fault.
 pub fn supervise(world: &mut World) {
     let touched = world.faults.touched();
     for host in 0..world.hosts.len() {
-        if world.hosts[host].ends() && !touched.contains(&host) {
+        if world.hosts[host].has_exited() {
+            world.trace.note(format!("h{host} exits"));
+            world.crash(host, false);
+        } else if world.hosts[host].ends() && !touched.contains(&host) {
             world.trace.note(format!("h{host} has stopped by itself"));
             world.crash(host, false);
             world.boot(host);
@@ -246,6 +264,9 @@ pub fn inject(world: &mut World, fault: Fault, hold: Duration) {
         }
         Fault::Kill(host) => world.crash(*host, false),
         Fault::Stop(host) => world.hosts[*host].begin_stop(),
+        Fault::Restart(host) => world.hosts[*host].begin_clean_stop(),
+        Fault::Unreachable(host) => world.net.block_inbound(*host),
+        Fault::HungDisk(host) => slow(world, &[*host], hold),
         Fault::Pause(host) => world.hosts[*host].paused = true,
         Fault::SlowNetwork(host, by) => {
             for other in (0..world.hosts.len()).filter(|other| other != host) {
@@ -288,7 +309,9 @@ fn undo(world: &mut World, fault: Fault) {
             world.hosts[host].disk.repair();
             world.boot(host);
         }
-        Fault::Stop(host) => {
+        Fault::Unreachable(host) => world.net.allow_inbound(host),
+        Fault::HungDisk(host) => world.hosts[host].disk.repair(),
+        Fault::Stop(host) | Fault::Restart(host) => {
             world.crash(host, false);
             world.boot(host);
         }

@@ -1,6 +1,7 @@
 //! A simulated host: a disk and, while the host is up, a runtime with an agent and its own clock.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::{Builder, RngSeed, Runtime};
@@ -14,8 +15,10 @@ use remora_raft::{LogSizes, SimDisk};
 use remora_state::Settings;
 use remora_telemetry::Metrics;
 
+use super::agent::Agent;
+use super::api::Port;
 use super::clock::{self, Now, Wall, now};
-use super::net::{Net, address};
+use super::net::{Net, dns_name};
 
 /// Small sizes, so that segments fill up and snapshots are sent within seconds.
 const SIZES: LogSizes = LogSizes {
@@ -37,6 +40,7 @@ pub struct Host {
     pub voters: u8,
     pub disk: SimDisk,
     pub wall: Wall,
+    pub port: Port,
     net: Net,
     token: JoinToken,
     running: Option<Running>,
@@ -53,26 +57,28 @@ struct Running {
     began: Now,
     context: TaskContext,
     metrics: Metrics,
-    cluster: Arc<OnceLock<Result<Cluster, String>>>,
+    agent: Arc<OnceLock<Result<Agent, String>>>,
+    has_exited: Arc<AtomicBool>,
 }
 
 impl Host {
     pub fn new(index: usize, role: Role, net: &Net, tokens: &OfflineTokens) -> Host {
         let disk = SimDisk::new(rng::random());
         let net = net.clone();
-        let token = if role == Role::Server { &tokens.server } else { &tokens.edge };
+        let (configured_role, token) = match role {
+            Role::Server => (ConfiguredRole::Server, &tokens.server),
+            Role::Relay => (ConfiguredRole::Relay, &tokens.relay),
+            Role::Edge => (ConfiguredRole::Edge, &tokens.edge),
+        };
         let token = token.clone();
         Host {
             index,
             role,
-            configured_role: if role == Role::Server {
-                ConfiguredRole::Server
-            } else {
-                ConfiguredRole::Edge
-            },
+            configured_role,
             voters: 3,
             disk,
             wall: Wall::default(),
+            port: Port::default(),
             net,
             token,
             running: None,
@@ -90,17 +96,21 @@ impl Host {
         self.role == Role::Server
     }
 
+    pub fn name(&self) -> NodeName {
+        NodeName::new(&format!("h{}", self.index)).unwrap()
+    }
+
     /// Returns the agent's configuration. The first host bootstraps the cluster, unless its disk
     /// was wiped. Every other host joins any of its peers.
     fn config(&self, hosts: usize) -> Config {
-        let name = NodeName::new(&format!("h{}", self.index)).unwrap();
         let data_dir = self.is_server().then(|| PathBuf::from("/data"));
-        let mut config = Config::new(name, data_dir);
+        let mut config = Config::new(self.name(), data_dir);
         config.role = self.configured_role;
-        (config.bind, config.advertise) = (address(self.index), address(self.index));
+        config.bind = self.net.address(self.index);
+        config.advertise = config.bind;
         if self.index > 0 || self.wiped {
             let others = (0..hosts).filter(|host| *host != self.index);
-            config.join = others.map(|host| address(host).to_string()).collect();
+            config.join = others.map(dns_name).collect();
         }
         config.token = Some(self.token.clone());
         config.settings =
@@ -121,21 +131,22 @@ impl Host {
         let runtime = builder.enable_time().start_paused(true).rng_seed(seed).build().unwrap();
         self.net.host_started(self.index);
         let began = now();
-        let (context, metrics, cluster) =
+        let (context, metrics, agent) =
             (TaskContext::default(), Metrics::default(), Arc::default());
         let config = self.config(hosts);
         let origin = {
             let _inside = runtime.enter();
             Instant::now()
         };
-        let slot: Arc<OnceLock<_>> = Arc::clone(&cluster);
-        let (own, registry) = (context.clone(), metrics.clone());
+        let slot: Arc<OnceLock<_>> = Arc::clone(&agent);
+        let (own, registry, port) = (context.clone(), metrics.clone(), self.port.clone());
         runtime.spawn(async move {
-            let started = remora_cluster::start(config, own, &registry).await;
-            let _ = slot.set(started.map_err(|error| error.to_string()));
+            let _ = slot.set(Agent::start(config, own, &registry, &port).await);
         });
         self.paused = false;
-        self.running = Some(Running { runtime, origin, began, context, metrics, cluster });
+        let has_exited = Arc::default();
+        self.running =
+            Some(Running { runtime, origin, began, context, metrics, agent, has_exited });
     }
 
     /// Runs the host until the world's time `until`. After a pause, its clock jumps over the missed
@@ -163,7 +174,7 @@ impl Host {
 
     /// Returns the agent once it has started, or the error that prevented the start.
     pub fn agent(&self) -> Option<Result<&Cluster, &String>> {
-        Some(self.running.as_ref()?.cluster.get()?.as_ref())
+        Some(self.running.as_ref()?.agent.get()?.as_ref().map(|agent| &agent.cluster))
     }
 
     pub fn cluster(&self) -> Option<&Cluster> {
@@ -184,13 +195,32 @@ impl Host {
         entries.map(|(subject, entry)| format!("{subject}: {}", entry.text)).collect()
     }
 
-    /// Runs a client's call in the host's runtime.
+    /// Runs a task in the host's runtime.
     pub fn spawn(&self, call: impl Future<Output = ()> + Send + 'static) {
         if let Some(running) = &self.running {
             drop(running.runtime.spawn(call));
         }
     }
 
+    /// Stops the agent as a signal does. One that has not started yet exits at once.
+    pub fn begin_clean_stop(&self) {
+        let Some(running) = &self.running else { return };
+        let agent = running.agent.get().and_then(|started| started.as_ref().ok()).cloned();
+        let has_exited = running.has_exited.clone();
+        self.spawn(async move {
+            if let Some(agent) = agent {
+                agent.stop().await;
+            }
+            has_exited.store(true, Ordering::SeqCst);
+        });
+    }
+
+    /// Returns whether a clean stop is complete.
+    pub fn has_exited(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| running.has_exited.load(Ordering::SeqCst))
+    }
+
+    /// Shuts all parts of the agent down at once.
     pub fn begin_stop(&self) {
         if let Some(running) = &self.running {
             running.context.shutdown.begin();
@@ -214,6 +244,7 @@ impl Host {
             self.disk.end_process();
         }
         self.net.host_stopped(self.index, power);
+        *self.port.lock().unwrap() = None;
         if let Some(running) = self.running.take() {
             running.runtime.shutdown_background();
         }
@@ -224,6 +255,12 @@ impl Host {
     pub fn wipe(&mut self) {
         self.disk.wipe();
         self.wiped = true;
+    }
+
+    /// Empties the disk of a stopped host, which then takes part in the bootstrap of a new cluster.
+    pub fn reinstall(&mut self) {
+        self.disk.wipe();
+        self.wiped = false;
     }
 
     /// Returns the number of snapshots installed from a leader, including those before restarts.

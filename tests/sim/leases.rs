@@ -2,113 +2,65 @@
 //! expire.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 use rand::RngExt;
 
-use remora_cluster::{KeepAlive, TtlStatus};
 use remora_lifecycle::rng::Rng;
-use remora_model::{LeaseId, SessionId};
-use remora_state::{Behavior, CatalogOp, Command, NodeDef, Outcome, SessionDef, Settings, State};
+use remora_model::limits;
+use remora_state::Settings;
 use remora_testkit::history::{Lease, Micros};
 
-use super::clock::{Now, micros};
+use super::api::{Api, CALL_TIMEOUT};
+use super::clock::{Now, as_micros, micros};
+use super::faults::millis;
 use super::host::Host;
 use super::trace::Trace;
+use super::ttl_object::TtlObject;
 
 const COUNT: usize = 6;
 /// Interval at which the hosts' states are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(12);
+/// Lifetimes of sessions, in milliseconds. Leases have the shortest TTL that etcd's API grants.
 const TTLS: std::ops::Range<u64> = 1200..2500;
-/// TTLs of pinned keepers. They are short, so that a lease can expire during a single fault.
+/// Lifetimes of pinned sessions. They are short, so that one is due early in a fault.
 const PINNED_TTLS: std::ops::Range<u64> = 500..900;
-/// Number of keep-alives of a pinned keeper, which last for longer than such a fault.
-const PINNED_KEEP_ALIVES: u32 = 20;
+/// Interval and number of the keep-alives of a pinned keeper, which last for longer than a fault.
+const PINNED_INTERVAL: Duration = Duration::from_millis(160);
+const PINNED_KEEP_ALIVES: u32 = 36;
 /// Maximum time that a lease exists without a keep-alive, even if the leader changes.
 pub const MAX_LIFETIME: Duration = Duration::from_millis(2 * TTLS.end);
 
 /// Outcome of a call.
 enum Response {
-    Granted,
+    Granted(TtlObject),
     Refused,
     Alive,
     Gone,
     Missing,
 }
 
-/// Responses to the calls, with the id of the keeper and the time of the call.
-type Responses = Arc<Mutex<Vec<(i64, Micros, Response)>>>;
-
-/// A lease or a session. Both are tested alike, but created by different commands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TtlObject {
-    Lease(LeaseId),
-    Session(SessionId),
-}
-
-/// The node of all sessions. No agent runs it, so sessions end by their TTL only.
-const NODE: &str = "s";
-
-impl TtlObject {
-    fn is_in(self, state: &State) -> bool {
-        match self {
-            TtlObject::Lease(id) => state.lease(id).is_some(),
-            TtlObject::Session(id) => state.session(id).is_some(),
-        }
-    }
-
-    fn keep_alive(self) -> KeepAlive {
-        match self {
-            TtlObject::Lease(id) => KeepAlive::Lease(id),
-            TtlObject::Session(id) => KeepAlive::Session(id),
-        }
-    }
-
-    /// Returns the commands that create it with this TTL, in order.
-    fn create_commands(self, ttl: Duration) -> Vec<Command> {
-        match self {
-            TtlObject::Lease(id) => vec![Command::LeaseGrant { id, ttl }],
-            TtlObject::Session(id) => {
-                let node = CatalogOp::PutNode(NodeDef {
-                    name: NODE.into(),
-                    agent: None,
-                    uuid: String::new(),
-                    address: "10.0.0.1".into(),
-                    tagged_addresses: Default::default(),
-                    meta: Default::default(),
-                    presence_ttl: Duration::ZERO,
-                });
-                let session = SessionDef {
-                    id,
-                    name: String::new(),
-                    node: NODE.into(),
-                    behavior: Behavior::Release,
-                    ttl: Some(ttl / Settings::default().session_factor),
-                    ttl_text: String::new(),
-                    lock_delay: 0,
-                    node_checks: Vec::new(),
-                    service_checks: None,
-                    checks: Vec::new(),
-                };
-                vec![Command::Catalog(vec![node]), Command::SessionCreate(session)]
-            }
-        }
-    }
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    Lease,
+    Session,
 }
 
 struct Keeper {
-    id: i64,
-    object: TtlObject,
+    id: usize,
+    kind: Kind,
+    /// None until it is granted.
+    object: Option<TtlObject>,
     lease: Lease,
-    granted: bool,
     /// If set, all calls go to this host, and none is late.
     pinned: Option<usize>,
     /// Number of keep-alives still to be sent.
     left: u32,
     next: Now,
-    /// The host that a call in flight was sent to.
-    busy: Option<usize>,
+    /// A call in flight, and when it was sent.
+    busy: Option<(Micros, LocalBoxFuture<'static, Response>)>,
     /// Hosts whose state has contained it since they started.
     seen_on: BTreeSet<usize>,
     ended: bool,
@@ -118,20 +70,19 @@ struct Keeper {
 #[derive(Default)]
 pub struct Leases {
     keepers: Vec<Keeper>,
-    responses: Responses,
-    next: i64,
+    next: usize,
     last_check: Now,
     pub done: Vec<Lease>,
     pub renewals: u64,
 }
 
 impl Leases {
-    pub fn step(&mut self, now: Now, open: bool, hosts: &[Host], trace: &mut Trace) {
+    pub fn step(&mut self, now: Now, open: bool, api: &Api, hosts: &[Host], trace: &mut Trace) {
         while open && self.keepers.len() < COUNT {
-            let keeper = self.new_keeper(Rng.random_range(TTLS), now);
+            let kind = if Rng.random_bool(0.5) { Kind::Lease } else { Kind::Session };
+            let keeper = self.new_keeper(kind, millis(TTLS), now);
             self.keepers.push(keeper);
         }
-        self.record_responses(trace);
         if self.last_check + CHECK_INTERVAL <= now {
             self.last_check = now;
             self.check_states(hosts, trace);
@@ -145,32 +96,32 @@ impl Leases {
         self.done.extend(finished.into_iter().map(|keeper| keeper.lease));
         for keeper in &mut self.keepers {
             if !keeper.ended && keeper.busy.is_none() && keeper.next <= now {
-                keeper.call(now, open, hosts, &self.responses);
+                keeper.call(now, open, api);
             }
+        }
+        self.record_responses(trace);
+    }
+
+    /// Adds the keepers of a lease and a session that start at once, and use only this host.
+    pub fn keep_alive_through(&mut self, host: usize, now: Now) {
+        for kind in [Kind::Lease, Kind::Session] {
+            let keeper = self.new_keeper(kind, millis(PINNED_TTLS), now);
+            let pinned = Some(host);
+            self.keepers.push(Keeper { pinned, left: PINNED_KEEP_ALIVES, next: now, ..keeper });
         }
     }
 
-    /// Adds a keeper that starts at once, and uses only this host.
-    pub fn keep_alive_through(&mut self, host: usize, now: Now) {
-        let keeper = self.new_keeper(Rng.random_range(PINNED_TTLS), now);
-        let pinned = Some(host);
-        self.keepers.push(Keeper { pinned, left: PINNED_KEEP_ALIVES, next: now, ..keeper });
-    }
-
-    /// Returns the keeper of a new lease or session, whose TTL is `ttl` milliseconds.
-    fn new_keeper(&mut self, ttl: u64, now: Now) -> Keeper {
+    fn new_keeper(&mut self, kind: Kind, session_lifetime: Duration, now: Now) -> Keeper {
         self.next += 1;
-        let (name, object) = match self.next % 2 {
-            0 => ("s", TtlObject::Session(SessionId(u128::from(self.next.unsigned_abs())))),
-            _ => ("l", TtlObject::Lease(LeaseId(self.next))),
+        let (name, ttl) = match kind {
+            Kind::Lease => (format!("l{}", self.next), limits::LEASE_TTL_MIN),
+            Kind::Session => (format!("s{}", self.next), session_lifetime),
         };
-        let name = format!("{name}{}", self.next);
-        let lease = Lease { name, ttl: ttl * 1000, ..Lease::default() };
         Keeper {
             id: self.next,
-            object,
-            lease,
-            granted: false,
+            kind,
+            object: None,
+            lease: Lease { name, ttl: as_micros(ttl), ..Lease::default() },
             pinned: None,
             left: Rng.random_range(0..20),
             next: now + Duration::from_millis(Rng.random_range(0..500)),
@@ -181,14 +132,14 @@ impl Leases {
     }
 
     fn record_responses(&mut self, trace: &mut Trace) {
-        for (id, called, response) in std::mem::take(&mut *self.responses.lock().unwrap()) {
-            let Some(keeper) = self.keepers.iter_mut().find(|keeper| keeper.id == id) else {
-                continue;
-            };
+        for keeper in &mut self.keepers {
+            let Some((called, call)) = &mut keeper.busy else { continue };
+            let called = *called;
+            let Some(response) = call.as_mut().now_or_never() else { continue };
             keeper.busy = None;
             let what = match response {
-                Response::Granted => {
-                    keeper.granted = true;
+                Response::Granted(object) => {
+                    keeper.object = Some(object);
                     keeper.lease.renewed.push(called);
                     "granted"
                 }
@@ -217,7 +168,7 @@ impl Leases {
         for keeper in self.keepers.iter_mut().filter(|keeper| !keeper.ended) {
             for host in hosts {
                 let Some(cluster) = host.cluster() else { continue };
-                let there = keeper.object.is_in(&cluster.snapshot());
+                let there = keeper.object.is_some_and(|object| object.is_in(&cluster.snapshot()));
                 if there {
                     keeper.seen_on.insert(host.index);
                 } else if keeper.seen_on.contains(&host.index) {
@@ -230,16 +181,10 @@ impl Leases {
         }
     }
 
-    /// Handles the stop of a host. Its calls in flight are lost, and after a restart its state may
-    /// be older.
-    pub fn host_stopped(&mut self, host: usize, now: Now) {
+    /// Handles the stop of a host. After a restart its state may be older.
+    pub fn host_stopped(&mut self, host: usize) {
         for keeper in &mut self.keepers {
             keeper.seen_on.remove(&host);
-            if keeper.busy == Some(host) {
-                keeper.busy = None;
-                keeper.next = now + Duration::from_millis(50);
-                keeper.ended |= !keeper.granted;
-            }
         }
     }
 
@@ -259,46 +204,52 @@ impl Leases {
 impl Keeper {
     /// Returns mostly the keeper's own host. So the keepers of other hosts go on while one agent is
     /// cut off.
-    fn host(&self, hosts: &[Host]) -> usize {
-        let home = usize::try_from(self.id).unwrap() % hosts.len();
-        if Rng.random_bool(0.1) { Rng.random_range(0..hosts.len()) } else { home }
+    fn host(&self, hosts: usize) -> usize {
+        if Rng.random_bool(0.1) { Rng.random_range(0..hosts) } else { self.id % hosts }
     }
 
-    fn call(&mut self, now: Now, open: bool, hosts: &[Host], responses: &Responses) {
-        let host = self.pinned.unwrap_or_else(|| self.host(hosts));
-        let Some(cluster) = hosts[host].cluster().cloned() else { return };
-        if (!open || self.left == 0) && self.granted {
+    fn call(&mut self, now: Now, open: bool, api: &Api) {
+        if (!open || self.left == 0) && self.object.is_some() {
             return;
+        }
+        let host = self.pinned.unwrap_or_else(|| self.host(api.hosts()));
+        let ttl = Duration::from_micros(self.lease.ttl);
+        self.next = now + self.draw_interval(ttl);
+        let call = match self.object {
+            None => create(api.clone(), host, self.kind, ttl).boxed_local(),
+            Some(object) => {
+                self.left -= 1;
+                renew(api.clone(), host, object).boxed_local()
+            }
+        };
+        self.busy = Some((micros(), call));
+    }
+
+    fn draw_interval(&self, ttl: Duration) -> Duration {
+        if self.pinned.is_some() {
+            return PINNED_INTERVAL;
         }
         // Some keep-alives are sent when the lease is just expiring.
-        let late = self.pinned.is_none() && Rng.random_bool(0.1);
-        let thirds = if late { Rng.random_range(2.7..3.5) } else { 1.0 };
-        self.next = now + Duration::from_micros(self.lease.ttl / 3).mul_f64(thirds);
-        self.busy = Some(host);
-        let (id, called, responses) = (self.id, micros(), responses.clone());
-        let object = self.object;
-        if !self.granted {
-            let commands = object.create_commands(Duration::from_micros(self.lease.ttl));
-            hosts[host].spawn(async move {
-                let mut response = Response::Granted;
-                for command in commands {
-                    if matches!(cluster.propose(command).await, Ok(Outcome::Refused(_)) | Err(_)) {
-                        response = Response::Refused;
-                        break;
-                    }
-                }
-                responses.lock().unwrap().push((id, called, response));
-            });
-            return;
+        let thirds = if Rng.random_bool(0.1) { Rng.random_range(2.7..3.5) } else { 1.0 };
+        (ttl / 3).mul_f64(thirds)
+    }
+}
+
+/// Creates a lease or a session that lives for `ttl` without a keep-alive.
+async fn create(api: Api, host: usize, kind: Kind, ttl: Duration) -> Response {
+    let created = match kind {
+        Kind::Lease => TtlObject::grant_lease(&api, host, ttl).await,
+        Kind::Session => {
+            TtlObject::create_session(&api, host, ttl / Settings::default().session_factor).await
         }
-        self.left -= 1;
-        hosts[host].spawn(async move {
-            let response = match cluster.keep_alive(object.keep_alive()).await {
-                Ok(TtlStatus::For(_)) => Response::Alive,
-                Ok(TtlStatus::Gone) => Response::Gone,
-                Err(_) => Response::Missing,
-            };
-            responses.lock().unwrap().push((id, called, response));
-        });
+    };
+    created.map_or(Response::Refused, Response::Granted)
+}
+
+async fn renew(api: Api, host: usize, object: TtlObject) -> Response {
+    match object.keep_alive(&api, host, CALL_TIMEOUT).await {
+        Ok(true) => Response::Alive,
+        Ok(false) => Response::Gone,
+        Err(_) => Response::Missing,
     }
 }

@@ -2,22 +2,29 @@
 //! network, disk and clock. `scripts/sim` runs many seeds.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
+mod agent;
+mod api;
 mod clients;
 mod clock;
 mod delays;
+mod drills;
 mod elections;
 mod failover;
 mod faults;
 mod full_disks;
 mod host;
 mod leases;
+mod lockers;
 mod net;
 mod openings;
 mod pipe;
 mod quorum_loss;
+mod restores;
 mod run;
 mod slow;
+mod tasks;
 mod trace;
+mod ttl_object;
 mod voter_change;
 mod watchdog;
 mod watchers;
@@ -103,7 +110,7 @@ fn print_summary(reports: &[Report], took: Duration) {
     let slow_time: Duration = slow_runs.map(|report| report.virtual_time).sum();
     println!(
         "{} seeds: {:.3} simulated hours, {:.3} of them far apart or on slow disks, {} faults, {} operations, {} writes acknowledged, {} \
-         keep-alives, {} terms with a leader, {} snapshots installed; {:.2} s a seed",
+         keep-alives, {} locks held, {} terms with a leader, {} snapshots installed; {:.2} s a seed",
         reports.len(),
         time.as_secs_f64() / 3600.0,
         slow_time.as_secs_f64() / 3600.0,
@@ -111,6 +118,7 @@ fn print_summary(reports: &[Report], took: Duration) {
         sum(|report| report.operations as u64),
         sum(|report| report.acknowledged as u64),
         sum(|report| report.renewals),
+        sum(|report| report.holds as u64),
         sum(|report| report.elections),
         sum(|report| report.installed),
         took.as_secs_f64() / reports.len().max(1) as f64,

@@ -20,8 +20,19 @@ use super::pipe::{End, Pipe};
 /// Time after which a connection attempt without a response fails.
 const CONNECT: Duration = Duration::from_secs(2);
 
-pub fn address(host: usize) -> SocketAddr {
-    SocketAddr::from(([127, 0, 1, u8::try_from(host + 1).unwrap()], 8300))
+/// Returns the name by which others join a host.
+pub fn dns_name(host: usize) -> String {
+    format!("h{host}.sim:8300")
+}
+
+/// Returns the host that a name stands for.
+fn parse_name(name: &str) -> Option<usize> {
+    name.strip_prefix('h')?.strip_suffix(".sim:8300")?.parse().ok()
+}
+
+fn address(host: usize, has_moved: bool) -> SocketAddr {
+    let subnet = if has_moved { 2 } else { 1 };
+    SocketAddr::from(([127, 0, subnet, u8::try_from(host + 1).unwrap()], 8300))
 }
 
 struct LinkState {
@@ -35,6 +46,12 @@ struct LinkState {
     latency: Duration,
     /// Hosts without power, which don't respond. (The host of a dead process refuses connections.)
     powered_off: BTreeSet<usize>,
+    /// Hosts whose inbound connections carry no bytes. Those that they open themselves work.
+    unreachable: BTreeSet<usize>,
+    /// Hosts that have a new address. Nothing responds at their old one.
+    moved: BTreeSet<usize>,
+    /// Hosts that still resolve names to the old addresses.
+    stale_resolvers: BTreeSet<usize>,
 }
 
 /// State of the network, which every pipe checks before it delivers bytes.
@@ -44,6 +61,10 @@ pub struct Links(Arc<Mutex<LinkState>>);
 impl Links {
     pub fn is_open(&self, from: usize, to: usize) -> bool {
         !self.0.lock().unwrap().cut.contains(&(from, to))
+    }
+
+    pub fn is_reachable(&self, host: usize) -> bool {
+        !self.0.lock().unwrap().unreachable.contains(&host)
     }
 
     fn is_rejected(&self, from: usize, to: usize) -> bool {
@@ -68,7 +89,6 @@ type Incoming = (Connection, SocketAddr);
 struct Ports {
     listening: BTreeMap<SocketAddr, mpsc::UnboundedSender<Incoming>>,
     pipes: Vec<Pipe>,
-    names: BTreeMap<String, Vec<SocketAddr>>,
 }
 
 /// A handle of the simulated network.
@@ -87,6 +107,9 @@ impl Net {
             slow: BTreeMap::new(),
             latency: Duration::ZERO,
             powered_off: BTreeSet::new(),
+            unreachable: BTreeSet::new(),
+            moved: BTreeSet::new(),
+            stale_resolvers: BTreeSet::new(),
         };
         Net { links: Links(Arc::new(Mutex::new(state))), ports: Arc::default() }
     }
@@ -104,6 +127,35 @@ impl Net {
 
     pub fn cut(&self, from: usize, to: usize) {
         self.links.0.lock().unwrap().cut.insert((from, to));
+    }
+
+    /// Drops the traffic of all connections that others have opened, or will open, to this host.
+    pub fn block_inbound(&self, host: usize) {
+        self.links.0.lock().unwrap().unreachable.insert(host);
+    }
+
+    pub fn allow_inbound(&self, host: usize) {
+        self.links.0.lock().unwrap().unreachable.remove(&host);
+        for pipe in self.pipes(|pipe| pipe.listener == host) {
+            pipe.wake_reader();
+        }
+    }
+
+    /// Returns the current address of a host.
+    pub fn address(&self, host: usize) -> SocketAddr {
+        address(host, self.links.0.lock().unwrap().moved.contains(&host))
+    }
+
+    /// Gives stopped hosts new addresses. The hosts in `late` don't learn them by name until
+    /// `refresh_names`.
+    pub fn move_hosts(&self, hosts: &[usize], late: &[usize]) {
+        let mut state = self.links.0.lock().unwrap();
+        state.moved.extend(hosts);
+        state.stale_resolvers.extend(late);
+    }
+
+    pub fn refresh_names(&self) {
+        self.links.0.lock().unwrap().stale_resolvers.clear();
     }
 
     /// Resets all connections between two hosts, and refuses new ones in both directions.
@@ -143,7 +195,8 @@ impl Net {
     /// Closes the connections of a stopped process. Its peers are notified at once, or not at all
     /// if the host lost its power.
     pub fn host_stopped(&self, host: usize, power: bool) {
-        self.ports.lock().unwrap().listening.remove(&address(host));
+        let at = self.address(host);
+        self.ports.lock().unwrap().listening.remove(&at);
         for pipe in self.pipes(|pipe| pipe.from == host || pipe.to == host) {
             if power { pipe.lose() } else { pipe.reset() }
         }
@@ -168,7 +221,10 @@ impl Net {
         })
         .wrapping_sub(1);
         sleep(self.links.delay(from, host) + self.links.delay(host, from)).await;
-        let reachable = self.links.is_open(from, host) && self.links.is_open(host, from);
+        let reachable = self.links.is_open(from, host)
+            && self.links.is_open(host, from)
+            && self.links.is_reachable(host)
+            && to == self.address(host);
         if !reachable || self.links.is_powered_off(host) {
             sleep(CONNECT).await;
             return Err(io::ErrorKind::TimedOut.into());
@@ -176,11 +232,12 @@ impl Net {
         if self.links.is_rejected(from, host) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        let (out, back) = (Pipe::new(&self.links, from, host), Pipe::new(&self.links, host, from));
+        let out = Pipe::new(&self.links, from, host, host);
+        let back = Pipe::new(&self.links, host, from, host);
         let mut ports = self.ports.lock().unwrap();
         let arrivals = ports.listening.get(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
         let theirs: Connection = Box::new(End::new(out.clone(), back.clone()));
-        if arrivals.send((theirs, address(from))).is_err() {
+        if arrivals.send((theirs, self.address(from))).is_err() {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         ports.pipes.push(out.clone());
@@ -206,13 +263,17 @@ impl PeerNetwork for HostNetwork {
     }
 
     fn resolve(&self, name: &str) -> BoxFuture<'static, Result<Vec<SocketAddr>, ResolveError>> {
-        let ports = self.net.ports.lock().unwrap();
-        let known = ports.names.get(name).cloned().or_else(|| Some(vec![name.parse().ok()?]));
+        let is_stale = self.net.links.0.lock().unwrap().stale_resolvers.contains(&self.host);
+        let known = match parse_name(name) {
+            Some(host) if is_stale => Some(address(host, false)),
+            Some(host) => Some(self.net.address(host)),
+            None => name.parse::<SocketAddr>().ok(),
+        };
         let unknown = ResolveError {
             name: name.to_owned(),
             why: "the simulation has no such name".to_owned(),
         };
-        async move { known.ok_or(unknown) }.boxed()
+        async move { known.map(|addr| vec![addr]).ok_or(unknown) }.boxed()
     }
 }
 

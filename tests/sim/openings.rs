@@ -13,7 +13,7 @@ use super::run::{TICK, World};
 
 /// Duration of a leader's isolation, in milliseconds. It is long enough for the others to elect a
 /// leader, and then to expire the leases that were kept alive through the isolated one.
-const ISOLATION: Range<u64> = 2400..3000;
+const ISOLATION: Range<u64> = 3800..4300;
 /// Time for the grant of a lease.
 const GRANT_TIME: Duration = Duration::from_millis(200);
 

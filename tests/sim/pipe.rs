@@ -39,18 +39,24 @@ pub struct Pipe {
     links: Links,
     pub from: usize,
     pub to: usize,
+    /// The host that has accepted the connection.
+    pub listener: usize,
 }
 
 impl Pipe {
-    pub fn new(links: &Links, from: usize, to: usize) -> Pipe {
+    pub fn new(links: &Links, from: usize, to: usize, listener: usize) -> Pipe {
         let inner =
             Inner { queue: VecDeque::new(), state: State::Open, reader: None, reader_gone: false };
-        Pipe { inner: Arc::new(Mutex::new(inner)), links: links.clone(), from, to }
+        Pipe { inner: Arc::new(Mutex::new(inner)), links: links.clone(), from, to, listener }
     }
 
     pub fn is_alive(&self) -> bool {
         let inner = self.inner.lock().unwrap();
         inner.state != State::Reset && !inner.reader_gone
+    }
+
+    fn is_open(&self) -> bool {
+        self.links.is_open(self.from, self.to) && self.links.is_reachable(self.listener)
     }
 
     fn set(&self, state: State) {
@@ -129,7 +135,7 @@ impl AsyncRead for End {
         loop {
             let due = {
                 let mut inner = self.incoming.inner.lock().unwrap();
-                let open = self.incoming.links.is_open(self.incoming.from, self.incoming.to);
+                let open = self.incoming.is_open();
                 let state = inner.state;
                 match (inner.queue.front_mut(), state) {
                     (_, State::Reset) => {

@@ -1,5 +1,7 @@
 //! One run of a cluster under faults: from its bootstrap to the final checks.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,14 +15,18 @@ use remora_lifecycle::rng::Rng;
 use remora_model::{LeaseId, NodeId, Role};
 use remora_state::{Command, Outcome, SnapshotScope, State};
 
+use super::api::Api;
 use super::clients::{Clients, at};
 use super::clock::{self, Now};
 use super::delays::Delays;
+use super::drills;
 use super::faults::{self, Fault, Faults};
 use super::host::Host;
 use super::leases::{Leases, MAX_LIFETIME};
+use super::lockers::Lockers;
 use super::net::Net;
 use super::openings;
+use super::tasks::{Journal, Tasks};
 use super::trace::Trace;
 use super::watchdog::{Watchdog, listen_for_panics};
 use super::watchers::Watchers;
@@ -44,6 +50,7 @@ pub struct Report {
     pub operations: usize,
     pub acknowledged: usize,
     pub renewals: u64,
+    pub holds: usize,
     pub elections: u64,
     pub installed: u64,
     /// The hosts were far apart, or the disks slow.
@@ -59,8 +66,13 @@ pub struct World {
     pub trace: Trace,
     pub clients: Clients,
     pub leases: Leases,
-    watchers: Watchers,
-    watchdog: Watchdog,
+    pub lockers: Lockers,
+    pub watchers: Watchers,
+    pub watchdog: Watchdog,
+    pub api: Api,
+    pub tasks: Tasks,
+    pub journal: Journal,
+    tokens: OfflineTokens,
     faults_on: bool,
     delays: Delays,
     /// Member ids of the servers when the faults began.
@@ -70,11 +82,19 @@ pub struct World {
 /// Runs one seed on this thread.
 pub fn run(seed: u64) -> Report {
     let mut world = World::begin(seed);
-    world.set_delays(Delays::draw(seed));
+    let delays = Delays::draw(seed);
+    world.set_delays(delays);
     if let Err(why) = world.run_phases(seed) {
         world.watchdog.violations.push(why);
     }
-    world.report(seed)
+    // The drills come after these checks, because a restore discards acknowledged writes.
+    world.check_history();
+    if world.watchdog.violations.is_empty()
+        && let Err(why) = drills::play(&mut world, seed)
+    {
+        world.watchdog.violations.push(why);
+    }
+    world.report(seed, delays)
 }
 
 impl World {
@@ -102,27 +122,42 @@ impl World {
 
     fn new(net: Net, servers: u8, edge: bool) -> World {
         let roles = (0..servers).map(|_| Role::Server).chain(edge.then_some(Role::Edge));
-        let tokens = OfflineTokens::generate().unwrap();
-        let hosts: Vec<Host> =
-            roles.enumerate().map(|(i, role)| Host::new(i, role, &net, &tokens)).collect();
-        let watchers = Watchers::new(&hosts);
-        World {
+        let (api, journal) = (Api::default(), Journal::default());
+        let mut world = World {
             now: Now::ZERO,
-            hosts,
+            hosts: Vec::new(),
             net,
             faults: Faults::default(),
             trace: Trace::new(),
             clients: Clients::new(),
             leases: Leases::default(),
-            watchers,
+            lockers: Lockers::new(&api, &journal),
+            watchers: Watchers::default(),
             watchdog: Watchdog::default(),
+            api,
+            tasks: Tasks::default(),
+            journal,
+            tokens: OfflineTokens::generate().unwrap(),
             faults_on: false,
             delays: Delays::FAST,
             initial_ids: Vec::new(),
+        };
+        for role in roles {
+            world.add_host(role);
         }
+        world
     }
 
-    /// Sets the delays of the network and the disks. Must be called before the hosts start.
+    /// Adds a host that does not run yet, and returns its number.
+    pub fn add_host(&mut self, role: Role) -> usize {
+        let index = self.hosts.len();
+        let host = Host::new(index, role, &self.net, &self.tokens);
+        self.api.add(host.port.clone());
+        self.hosts.push(host);
+        index
+    }
+
+    /// Sets the delays of the network and the disks. It ends any fault that slows a disk.
     pub fn set_delays(&mut self, delays: Delays) {
         self.trace.note(format!("{delays:?}"));
         self.net.set_latency(delays.latency);
@@ -143,9 +178,7 @@ impl World {
             return;
         }
         self.watchdog.check_term(&self.hosts[host]);
-        self.clients.host_stopped(host, &mut self.trace);
-        self.leases.host_stopped(host, self.now);
-        self.watchers.host_stopped(host);
+        self.leases.host_stopped(host);
         self.hosts[host].crash(power);
     }
 
@@ -171,10 +204,13 @@ impl World {
                 self.crash(host, true);
             }
         }
-        let World { now, hosts, trace, .. } = self;
-        self.clients.step(*now, hosts, trace);
-        self.leases.step(*now, self.clients.open, hosts, trace);
-        self.watchers.step(*now, hosts);
+        let World { now, hosts, trace, api, .. } = self;
+        self.clients.step(*now, api, trace);
+        self.leases.step(*now, self.clients.open, api, hosts, trace);
+        self.tasks.step();
+        let entries = self.journal.take();
+        entries.notes.into_iter().for_each(|note| trace.note(note));
+        self.watchdog.violations.extend(entries.violations);
         self.watchdog.step(*now, hosts, trace);
         if self.faults_on {
             faults::step(self);
@@ -209,6 +245,47 @@ impl World {
         Ok(())
     }
 
+    /// Runs the simulation until a client's task is done, and returns its output.
+    pub fn perform<T: 'static>(
+        &mut self,
+        what: &str,
+        task: impl Future<Output = T> + 'static,
+    ) -> Result<T, String> {
+        let output = Rc::new(RefCell::new(None));
+        let slot = output.clone();
+        self.tasks.spawn(async move {
+            let value = task.await;
+            *slot.borrow_mut() = Some(value);
+        });
+        self.until(what, |_| output.borrow().is_some())?;
+        Ok(output.take().unwrap())
+    }
+
+    pub fn start_lockers(&mut self) {
+        self.lockers.start_rivals(&mut self.tasks);
+    }
+
+    pub fn stop_lockers(&mut self) -> Result<(), String> {
+        self.lockers.stop();
+        self.until("all lockers end", |world| world.lockers.have_ended())
+    }
+
+    /// Waits until all watchers know the leader's keys. One that has missed a change never does.
+    pub fn await_watchers(&mut self) -> Result<(), String> {
+        let waited = self.until("all watchers are up to date", |world| {
+            world.leader_state().is_some_and(|state| world.watchers.find_stale(&state).is_none())
+        });
+        let stale = self.leader_state().and_then(|state| self.watchers.find_stale(&state));
+        match (waited, stale) {
+            (Err(why), Some(stale)) => Err(format!("{stale}; {why}")),
+            (waited, _) => waited,
+        }
+    }
+
+    pub fn leader_state(&self) -> Option<Arc<State>> {
+        Some(self.hosts[self.leader()?].cluster()?.snapshot())
+    }
+
     pub fn bootstrap(&mut self) -> Result<(), String> {
         for host in 0..self.hosts.len() {
             self.boot(host);
@@ -241,10 +318,15 @@ impl World {
 
     fn run_phases(&mut self, seed: u64) -> Result<(), String> {
         self.bootstrap()?;
+        self.watchers.start(&mut self.tasks, &self.api, &self.journal);
+        self.start_lockers();
         let already = self.clients.history.acknowledged();
         self.until("the first writes", |world| {
             world.clients.history.acknowledged() >= already.max(WARM_UP_WRITES)
         })?;
+        if self.delays.is_fast() {
+            self.until("each lock is granted", |world| world.lockers.have_progressed(0))?;
+        }
         self.initial_ids = self.ids();
         self.trace.note("faults begin");
         openings::play(self, seed)?;
@@ -255,6 +337,7 @@ impl World {
         self.recover()?;
         self.ensure_coverage()?;
         self.clients.open = false;
+        self.stop_lockers()?;
         self.until("no operation is in flight", |world| world.clients.are_idle())?;
         self.until("all replicas are equal", World::has_equal_replicas)?;
         // No host restarts or installs a snapshot from here on, so leaders keep what they know of
@@ -264,6 +347,7 @@ impl World {
         if self.now > end {
             return Err("leases without keep-alives have outlived their TTL".to_owned());
         }
+        self.await_watchers()?;
         self.until("all replicas are equal", World::has_equal_replicas)
     }
 
@@ -323,7 +407,7 @@ impl World {
     }
 
     /// Returns whether all servers are synced and agree on a leader, and enough of them vote.
-    fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         let statuses = self.hosts.iter().map(Host::cluster_status);
         let Some(statuses) = statuses.collect::<Option<Vec<_>>>() else { return false };
         let leader = statuses.first().and_then(|cluster_status| cluster_status.leader);
@@ -343,7 +427,8 @@ impl World {
         states.iter().all(|state| state.applied() == first.applied())
     }
 
-    fn report(mut self, seed: u64) -> Report {
+    /// Checks the final state and the history of the phase with random faults.
+    fn check_history(&mut self) {
         let mut violations = std::mem::take(&mut self.watchdog.violations);
         let states: Vec<_> =
             self.servers().filter_map(|host| Some(host.cluster()?.snapshot())).collect();
@@ -367,13 +452,18 @@ impl World {
                     .push("no snapshot was installed, so the run proves too little".to_owned());
             }
         }
+        self.clients.history.leases = self.leases.all();
+        self.clients.history.watches = self.watchers.watches();
+        violations.extend(self.clients.history.check());
+        violations.extend(self.unexpected_ids());
+        self.watchdog.violations = violations;
+    }
+
+    fn report(mut self, seed: u64, delays: Delays) -> Report {
+        let mut violations = std::mem::take(&mut self.watchdog.violations);
+        violations.extend(self.lockers.check());
         let (installed, elections) = (self.installed(), self.watchdog.elections);
-        let unexpected_ids = self.unexpected_ids();
-        let mut history = self.clients.history;
-        history.leases = self.leases.all();
-        history.watches = self.watchers.into_watches();
-        violations.extend(history.check());
-        violations.extend(unexpected_ids);
+        let history = self.clients.history;
         Report {
             seed,
             trace: self.trace.lines,
@@ -383,9 +473,10 @@ impl World {
             operations: history.operations.len(),
             acknowledged: history.acknowledged(),
             renewals: self.leases.renewals,
+            holds: self.lockers.holds(),
             elections,
             installed,
-            has_slow_delays: !self.delays.is_fast(),
+            has_slow_delays: !delays.is_fast(),
         }
     }
 }

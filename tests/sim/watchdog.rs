@@ -6,8 +6,8 @@ use std::sync::Once;
 use std::time::Duration;
 
 use remora_cluster::{ClusterStatus, RaftRole};
-use remora_model::NodeId;
-use remora_state::SnapshotScope;
+use remora_model::{Folded, NodeId};
+use remora_state::{SnapshotScope, State};
 
 use super::clock::Now;
 use super::host::Host;
@@ -33,6 +33,15 @@ pub fn listen_for_panics() {
     PANICS.take();
 }
 
+/// Nodes that must not be marked as failed, because their agents run.
+struct LiveNodes {
+    nodes: Vec<Folded>,
+    /// The log index from which this holds. A restarted server replays older states.
+    since: u64,
+    /// What happens meanwhile.
+    during: String,
+}
+
 /// Checks the invariants, and collects their violations.
 #[derive(Default)]
 pub struct Watchdog {
@@ -44,12 +53,34 @@ pub struct Watchdog {
     members: BTreeMap<u64, (String, u128)>,
     checksums: BTreeMap<u64, (u32, usize)>,
     voters: Vec<u64>,
+    live_nodes: Option<LiveNodes>,
     pub violations: Vec<String>,
     /// Number of terms that had a leader.
     pub elections: u64,
 }
 
 impl Watchdog {
+    /// Requires that the nodes of the hosts in `live` are not marked as failed from now on.
+    pub fn protect_nodes(&mut self, hosts: &[Host], live: &[usize], during: &str) {
+        let applied =
+            hosts.iter().filter_map(Host::cluster).map(|it| it.snapshot().applied().index);
+        self.live_nodes = Some(LiveNodes {
+            nodes: live.iter().map(|host| hosts[*host].name().folded()).collect(),
+            since: applied.max().unwrap_or(0),
+            during: during.to_owned(),
+        });
+    }
+
+    pub fn release_nodes(&mut self) {
+        self.live_nodes = None;
+    }
+
+    /// Forgets the terms, members and states of a cluster that a new one replaces.
+    pub fn forget_cluster(&mut self) {
+        let violations = std::mem::take(&mut self.violations);
+        *self = Watchdog { violations, elections: self.elections, ..Watchdog::default() };
+    }
+
     pub fn step(&mut self, now: Now, hosts: &[Host], trace: &mut Trace) {
         if now < self.next {
             return;
@@ -81,6 +112,7 @@ impl Watchdog {
         let Some(cluster) = host.cluster() else { return };
         let Some(cluster_status) = host.cluster_status() else { return };
         self.compare_term(host.index, &cluster_status);
+        self.check_live_nodes(host.index, &cluster.snapshot());
         if cluster_status.raft == Some(RaftRole::Leader) {
             let led = self.leaders.entry(cluster_status.term).or_insert_with(|| {
                 self.elections += 1;
@@ -109,6 +141,18 @@ impl Watchdog {
                 self.violations.push(format!("id {id} was {before}'s and is {name}'s"));
                 *known = (name, nonce);
             }
+        }
+    }
+
+    fn check_live_nodes(&mut self, host: usize, state: &State) {
+        let Some(LiveNodes { nodes, since, during }) = &self.live_nodes else { return };
+        if state.applied().index < *since {
+            return;
+        }
+        for node in nodes.iter().filter(|node| state.is_failed(node)) {
+            let node = node.as_str();
+            let why = format!("the live node {node} is marked as failed on h{host}: {during}");
+            self.violations.push(why);
         }
     }
 

@@ -22,6 +22,7 @@ use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use remora_cluster::{Cluster, Consistency, ReadError};
+use remora_lifecycle::rng;
 use remora_model::{Index, limits};
 use remora_replica::Watch;
 use remora_state::{State, Topic};
@@ -71,7 +72,7 @@ impl End {
     }
 
     fn after(wait: Duration) -> End {
-        let deadline = Instant::now() + jittered(wait, rand::random_range(0.0..1.0));
+        let deadline = Instant::now() + jittered(wait, rng::random_range(0.0..1.0));
         End { deadline, leaderless: false }
     }
 }

@@ -1,0 +1,104 @@
+//! The parts of an agent that run in the simulation: the cluster, the registration of its node, and
+//! the etcd and Consul APIs. They start and stop in the order of `src/agent.rs`.
+
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+
+use remora_cluster::{Cluster, Config};
+use remora_forward::Forwarder;
+use remora_lifecycle::{AgentControl, TaskContext};
+use remora_net::http::HttpMetrics;
+use remora_registration::Registration;
+use remora_telemetry::{Logs, Metrics};
+
+use super::api::{Endpoint, Port};
+
+/// The default time without heartbeats after which a node is marked as failed.
+pub const PRESENCE_TTL: Duration = Duration::from_secs(5);
+/// Time for open requests to end in a clean stop, and then for the cluster's tasks.
+const DRAIN: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The handles of a started agent.
+#[derive(Clone)]
+pub struct Agent {
+    pub cluster: Cluster,
+    registration: Registration,
+    core: TaskContext,
+    frontends: TaskContext,
+}
+
+impl Agent {
+    /// Starts the agent, and opens its port.
+    pub async fn start(
+        config: Config,
+        core: TaskContext,
+        metrics: &Metrics,
+        port: &Port,
+    ) -> Result<Agent, String> {
+        let node = remora_registration::Config {
+            node: config.name.clone(),
+            node_id: None,
+            address: config.advertise.ip().to_string(),
+            meta: Default::default(),
+            presence_ttl: PRESENCE_TTL,
+            services: Vec::new(),
+            peer_port: config.advertise.port(),
+            exec_checks: false,
+            // Registrations would be persisted on the real disk.
+            data_dir: None,
+        };
+        let frontends = core.child();
+        let cluster = remora_cluster::start(config, core.clone(), metrics).await;
+        let cluster = cluster.map_err(|error| error.to_string())?;
+        let registration =
+            remora_registration::start(node, cluster.clone(), frontends.clone(), metrics)
+                .map_err(|error| error.to_string())?;
+        let agent = Agent { cluster, registration, core, frontends };
+        let endpoint = agent.endpoint(metrics);
+        *port.lock().unwrap() = Some(endpoint);
+        Ok(agent)
+    }
+
+    fn endpoint(&self, metrics: &Metrics) -> Endpoint {
+        let context = self.frontends.clone();
+        let requests = HttpMetrics::new(metrics);
+        let forwarder = Forwarder::new(&self.cluster, &context);
+        let (etcd, _) = remora_etcd::routers(
+            remora_etcd::Config::default(),
+            self.cluster.clone(),
+            forwarder.clone(),
+            requests.clone(),
+            metrics,
+            context.clone(),
+        );
+        let handles = remora_consul::Handles {
+            cluster: self.cluster.clone(),
+            forwarder,
+            registration: self.registration.clone(),
+            requests,
+            metrics: metrics.clone(),
+            logs: Logs::of_this_process(),
+            agent_control: AgentControl::new().0,
+            context: context.clone(),
+        };
+        // Sessions have to expire within a run.
+        let session_ttl_min = Duration::from_millis(100);
+        let config = remora_consul::Config { session_ttl_min, ..Default::default() };
+        let router = remora_consul::router(config, handles).merge(etcd);
+        Endpoint { runtime: Handle::current(), router, context }
+    }
+
+    pub async fn stop(self) {
+        tokio::select! {
+            // If this fails, the node expires.
+            _ = self.registration.withdraw() => {}
+            () = self.cluster.until_cut_off() => {}
+        }
+        self.frontends.shutdown.begin();
+        self.frontends.tasks.join(DRAIN).await;
+        self.core.shutdown.begin();
+        self.core.tasks.join(CLOSE_TIMEOUT).await;
+    }
+}
