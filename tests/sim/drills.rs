@@ -13,7 +13,7 @@ use remora_model::Role;
 use remora_state::PRESENCE_CHECK;
 
 use super::agent::PRESENCE_TTL;
-use super::api::{Api, CALL_TIMEOUT, Call, Failure};
+use super::api::{Api, CALL_TIMEOUT, Call};
 use super::delays::Delays;
 use super::faults::{self, Fault, millis};
 use super::host::Host;
@@ -179,7 +179,7 @@ async fn send_requests(api: &Api, host: usize) -> Result<(), String> {
     ];
     for (name, call) in &calls {
         let result = api.send(host, call, CALL_TIMEOUT).await;
-        result.map_err(|failure: Failure| format!("{name}: {failure:?}"))?;
+        result.map_err(|failure| format!("{name}: {failure:?}"))?;
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ fn parse_name(name: &str) -> Option<usize> {
 
 fn address(host: usize, has_moved: bool) -> SocketAddr {
     let subnet = if has_moved { 2 } else { 1 };
-    SocketAddr::from(([127, 0, subnet, u8::try_from(host + 1).unwrap()], 8300))
+    SocketAddr::from(([127, 0, subnet, u8::try_from(host.wrapping_add(1)).unwrap()], 8300))
 }
 
 struct LinkState {

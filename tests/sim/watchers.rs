@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::sync::mpsc::UnboundedReceiver;
 
 use remora_state::State;
 use remora_testkit::history::{Event, Watch};
@@ -173,10 +174,7 @@ impl Watcher {
         }
         let Some(Part::Head { status: 200, .. }) = response.recv().await else { return false };
         let mut unread: Vec<u8> = Vec::new();
-        while let Some(Part::Data(data)) = response.recv().await {
-            if !self.is_online.get() {
-                break;
-            }
+        while let Some(Part::Data(data)) = self.receive(&mut response).await {
             unread.extend_from_slice(&data);
             while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
                 let line: Value = serde_json::from_slice(&unread[..end]).unwrap();
@@ -188,6 +186,12 @@ impl Watcher {
             }
         }
         false
+    }
+
+    /// Returns the next part of a response, or none as soon as the watcher is disconnected.
+    async fn receive(&self, response: &mut UnboundedReceiver<Part>) -> Option<Part> {
+        wait_until(|| !self.is_online.get() || !response.is_empty() || response.is_closed()).await;
+        response.try_recv().ok().filter(|_| self.is_online.get())
     }
 
     /// Applies the events of one message.
