@@ -128,8 +128,8 @@ fn disable_leader(world: &mut World, fault: fn(usize) -> Fault) -> Result<(), St
     Ok(())
 }
 
-/// Restarts the leader, another server and a relay, one after the other. No request at another agent
-/// may fail.
+/// Restarts the leader, another server and a relay, one after the other. No request at another
+/// agent may fail.
 fn restart_cleanly(world: &mut World) -> Result<(), String> {
     let relay = add_relay_and_edges(world, 1)?;
     world.start_lockers();
@@ -252,8 +252,8 @@ fn kill_leader_during_lock_calls(world: &mut World) -> Result<(), String> {
     interrupt_lock_calls(world, &others, Fault::Kill(leader), CALL_TIMEOUT)
 }
 
-/// An agent is isolated with lock calls in flight. Their clients give up, and get the locks at other
-/// agents. Only then does the first agent's clean-up reach the leader.
+/// An agent is isolated with lock calls in flight. Their clients give up, and get the locks at
+/// other agents. Only then does the first agent's clean-up reach the leader.
 fn isolate_agent_during_lock_calls(world: &mut World) -> Result<(), String> {
     let leader = settle(world)?;
     let others = all_except(world, leader);

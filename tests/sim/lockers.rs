@@ -1,5 +1,5 @@
-//! Clients that take etcd's locks, campaign in its elections, and acquire Consul's locks. They retry
-//! with the same lease or session, and check that a granted lock stays until they release it.
+//! Clients that take etcd's locks, campaign in its elections, and acquire Consul's locks. They
+//! retry with the same lease or session, and check that a granted lock stays until its release.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;

@@ -155,8 +155,8 @@ impl Watcher {
         }
     }
 
-    /// Resumes the watch after the last revision that it has seen. Returns true if the agent cancels
-    /// it, and false if the connection ends.
+    /// Resumes the watch after the last revision that it has seen. Returns true if the agent
+    /// cancels it, and false if the connection ends.
     async fn is_cancelled_at_agent(&self) -> bool {
         wait_until(|| self.is_online.get()).await;
         let from = self.version.get() + 1;
