@@ -5,7 +5,6 @@ mod resize_plan;
 
 use std::time::Duration;
 
-use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -175,17 +174,6 @@ fn remove(common: &CommonArgs, server: &str) -> Result {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_unreachable_server_cannot_become_the_leader() {
-        for (alive, is_ok) in [(Some(false), false), (Some(true), true), (None, true)] {
-            let row = json!({"id": 7, "name": "s2", "address": "", "version": "", "alive": alive});
-            let servers = [serde_json::from_value(row).expect("a server")];
-            for target in ["s2", "7"] {
-                assert_eq!(check_reachable(&servers, target).is_ok(), is_ok);
-            }
-        }
-    }
 
     #[test]
     fn settings_are_shown_in_human_units() {

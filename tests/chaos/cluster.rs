@@ -40,7 +40,7 @@ impl Cluster {
         let network = Network::of(&NAMES, dir);
         let tokens = Tokens::offline();
         let nodes = network.hosts.iter().enumerate().map(|(i, host)| match i {
-            0..SERVERS => Node::new(host, Role::Server, &tokens, dir),
+            _ if i < SERVERS => Node::new(host, Role::Server, &tokens, dir),
             SIDECAR => Node::new(host, Role::Sidecar, &tokens, dir),
             _ => Node::new(host, Role::Edge, &tokens, dir),
         });

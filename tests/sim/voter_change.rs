@@ -17,7 +17,7 @@ use super::run::World;
 const SLOW: Duration = Duration::from_millis(300);
 /// Longer than any timeout of a change of voters.
 const BEYOND_TIMEOUT: Duration = Duration::from_secs(7);
-/// Time for a healthy cluster to finish the change.
+/// Time for a stopping leader to finish the change.
 const SETTLING: Duration = Duration::from_secs(3);
 
 fn all_vote(world: &World) -> bool {
@@ -31,15 +31,15 @@ fn scenario(interrupt: fn(&mut World) -> Result<(), String>) -> Result<(), Strin
     let mut world = World::begin(3);
     (0..world.hosts.len()).for_each(|host| world.boot(host));
     world.until("the first one leads", |world| world.leader() == Some(0))?;
+    world.until("the others are learners", |world| {
+        world.hosts.iter().all(|host| host.cluster_status().is_some_and(|status| status.synced))
+    })?;
+    let membership = |world: &World| world.hosts[0].cluster_status().map(|it| it.membership);
+    let before = membership(&world);
     let slow = Fault::SlowDisk(faults::followers(&world), SLOW);
     faults::inject(&mut world, slow, BEYOND_TIMEOUT);
-    world.until("the change of voters has begun", |world| {
-        world.hosts[0]
-            .cluster_status()
-            .is_some_and(|cluster_status| cluster_status.voters.len() > 1)
-    })?;
+    world.until("the change of voters has begun", |world| membership(world) != before)?;
     interrupt(&mut world)?;
-    world.pass(SETTLING)?;
     world.crash(0, true);
     let taken = Arc::new(AtomicBool::new(false));
     let (cluster, done) =
@@ -61,6 +61,15 @@ fn heal(world: &mut World) -> Result<(), String> {
 
 fn on_new_thread(interrupt: fn(&mut World) -> Result<(), String>) {
     std::thread::spawn(move || scenario(interrupt)).join().unwrap().unwrap();
+}
+
+#[test]
+fn a_leader_that_lists_three_voters_is_no_longer_needed() {
+    on_new_thread(|world| {
+        world.until("it lists three voters", |world| {
+            world.hosts[0].cluster_status().is_some_and(|status| status.voters.len() == 3)
+        })
+    });
 }
 
 #[test]

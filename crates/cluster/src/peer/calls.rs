@@ -100,7 +100,7 @@ pub fn forward(request: PeerRequest) -> Call<PeerResponse> {
 
 pub fn hello(me: PeerInfo) -> Call<(PeerInfo, Option<ServerReport>)> {
     Call::new(PeerRequest::Hello(me), |response| match response {
-        PeerResponse::Hello(other, report) => Some((other, report)),
+        PeerResponse::Hello(other, report) => Some((other, report.map(|report| *report))),
         _ => None,
     })
 }

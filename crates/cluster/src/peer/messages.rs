@@ -139,7 +139,7 @@ pub enum RequestKind {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerResponse {
     /// A server adds its report for members. Older releases neither send nor read it.
-    Hello(PeerInfo, #[serde(deserialize_with = "if_sent")] Option<ServerReport>),
+    Hello(PeerInfo, #[serde(deserialize_with = "if_sent")] Option<Box<ServerReport>>),
     Proposed {
         outcome: Outcome,
         /// Log index of the entry.

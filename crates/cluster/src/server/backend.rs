@@ -241,7 +241,7 @@ impl Server {
         match request {
             PeerRequest::Hello(other) => {
                 self.record_peer(&other);
-                PeerResponse::Hello(self.peer_info(), Some(self.report()))
+                PeerResponse::Hello(self.peer_info(), Some(self.report().into()))
             }
             PeerRequest::Propose { command, reach: Forwarding::Leader } => {
                 match self.propose_here(&command).await {

@@ -286,6 +286,7 @@ fn the_only_voter_reports_no_silence_of_its_quorum() {
             leader: Some(NodeId(1)),
             role: remora_raft::Role::Leader,
             voters: (1..=voters).map(NodeId).collect(),
+            settled_voters: Vec::new(),
             learners: Vec::new(),
             last_log: None,
             committed: None,
