@@ -115,6 +115,7 @@ impl State {
             | Command::AddMember(_)
             | Command::UpdateMember { .. }
             | Command::LeaseExpire { .. }
+            | Command::LeaseExpireGrant { .. }
             | Command::SessionExpire { .. }
             | Command::LockDelayEnd { .. }
             | Command::QueryPut { .. }

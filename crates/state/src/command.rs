@@ -177,7 +177,18 @@ pub enum Command {
     },
     /// Supersedes `Restore`, `ImportEtcd` and `Recover`. Valid from [`REPLACE_LEVEL`] on.
     Replace(Box<Replacement>),
+    /// Like `LeaseExpire`, but spares a lease that was granted again under this id after the
+    /// leader's decision. Valid from [`EXPIRE_GRANT_LEVEL`] on.
+    LeaseExpireGrant {
+        id: LeaseId,
+        /// The state's index at the decision.
+        decided: Index,
+        term: u64,
+    },
 }
+
+/// The feature level from which servers know [`Command::LeaseExpireGrant`].
+pub const EXPIRE_GRANT_LEVEL: u32 = 5;
 
 /// The feature level from which servers know [`Command::Close`].
 pub const CLOSE_LEVEL: u32 = 4;
@@ -214,6 +225,7 @@ impl Command {
             Command::Name(_) => NAMES_LEVEL,
             Command::ImportEtcd { .. } => IMPORT_LEVEL,
             Command::Replace(_) => REPLACE_LEVEL,
+            Command::LeaseExpireGrant { .. } => EXPIRE_GRANT_LEVEL,
             // A new cluster has no level yet, and will have that of its first server.
             Command::Close(..) if !self.is_bootstrap() => CLOSE_LEVEL,
             _ => 0,
@@ -237,6 +249,7 @@ impl Command {
     pub(super) fn term(&self) -> Option<u64> {
         match self {
             Command::LeaseExpire { term, .. }
+            | Command::LeaseExpireGrant { term, .. }
             | Command::SessionExpire { term, .. }
             | Command::LockDelayEnd { term, .. }
             | Command::MarkAgentFailed { term, .. }

@@ -119,6 +119,10 @@ fn evaluate(
         Command::LeaseGrant { id, ttl } => leases::grant(change_set, *id, *ttl),
         Command::LeaseRevoke(id) => leases::revoke(change_set, *id),
         Command::LeaseExpire { ids, .. } => leases::expire(change_set, ids),
+        Command::LeaseExpireGrant { id, decided, .. } => {
+            let lease = change_set.base().lease(*id).filter(|lease| lease.index <= *decided);
+            leases::expire(change_set, lease.map(|lease| lease.id).as_slice())
+        }
         Command::SessionCreate(def) => sessions::create(change_set, def),
         Command::SessionDestroy(id) => sessions::expire(change_set, &[*id]),
         Command::SessionExpire { ids, .. } => sessions::expire(change_set, ids),

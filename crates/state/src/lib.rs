@@ -67,7 +67,8 @@ pub use catalog::user_events::EventDef;
 pub use change::{Change, Changes};
 pub use command::{
     Admission, CLOSE_LEVEL, CatalogOp, CloseOn, ClusterBootstrap, Command, CommandRejected,
-    DeleteRange, Effect, KvCommand, OnBehalfOf, Outcome, Proposal, Put, TokenDef, TokenPut, Trust,
+    DeleteRange, EXPIRE_GRANT_LEVEL, Effect, KvCommand, OnBehalfOf, Outcome, Proposal, Put,
+    TokenDef, TokenPut, Trust,
 };
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
 pub use import::IMPORT_LEVEL;

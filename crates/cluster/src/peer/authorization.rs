@@ -305,6 +305,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         },
         Command::Bootstrap(_)
         | Command::LeaseExpire { .. }
+        | Command::LeaseExpireGrant { .. }
         | Command::SessionExpire { .. }
         | Command::LockDelayEnd { .. }
         | Command::MarkAgentFailed { .. }

@@ -77,6 +77,17 @@ async fn a_subject_expires_after_its_ttl_and_not_before() {
 }
 
 #[tokio::test]
+async fn a_repeated_expiry_spares_the_next_lease_with_the_same_id() {
+    let cluster = world().await;
+    let due = Due { expired: vec![LEASE], ..Due::default() };
+    let expiry = due.commands(1, &cluster.snapshot()).remove(0);
+    done(&cluster, expiry.clone()).await;
+    done(&cluster, Command::LeaseGrant { id: LEASE, ttl: TTL }).await;
+    done(&cluster, expiry).await;
+    assert!(cluster.snapshot().lease(LEASE).is_some());
+}
+
+#[tokio::test]
 async fn a_heartbeat_moves_only_its_own_deadline() {
     let cluster = world().await;
     let mut now = secs(0);
@@ -291,7 +302,7 @@ async fn a_lock_delay_ends_by_itself_and_only_its_own() {
     let [(key, index)] = &due.delays[..] else { panic!("{due:?}") };
     let begun = cluster.snapshot().lock_delay(key).map(|delay| delay.index);
     assert_eq!(begun, Some(*index));
-    for command in due.commands(1) {
+    for command in due.commands(1, &cluster.snapshot()) {
         done(&cluster, command).await;
     }
     deadlines.settle(&due, &cluster.snapshot(), now);
@@ -312,7 +323,7 @@ async fn leases_that_expire_together_get_a_revision_each() {
     }
     let before = cluster.snapshot().revision();
     let due = Due { expired: vec![LEASE, other], ..Due::default() };
-    for command in due.commands(1) {
+    for command in due.commands(1, &cluster.snapshot()) {
         done(&cluster, command).await;
     }
     let state = cluster.snapshot();

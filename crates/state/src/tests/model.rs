@@ -192,6 +192,7 @@ impl Model {
             | Command::Restore { .. }
             | Command::ImportEtcd { .. }
             | Command::Replace(_)
+            | Command::LeaseExpireGrant { .. }
             | Command::Unstage(_)
             | Command::Recover { .. }
             | Command::Alarm { .. }

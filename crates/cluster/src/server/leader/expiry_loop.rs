@@ -183,12 +183,12 @@ impl LeaderTasks {
         let (mut forgotten, mut old) = (Instant::now(), None);
         while self.leading() == Some(number) && self.lineage() == lineage {
             tick.tick().await;
-            let due = self.take_due();
+            let (due, commands) = self.take_due(number);
             if old.is_none() && forgotten.elapsed() >= PRUNE_INTERVAL {
                 (forgotten, old) = (Instant::now(), Some(self.raft.now()));
             }
             let work = async {
-                self.expire(number, due).await;
+                self.expire(number, due, commands).await;
                 self.compact_for_quota().await;
                 self.expire_tokens().await;
                 match old {
@@ -221,22 +221,24 @@ impl LeaderTasks {
         }
     }
 
-    fn take_due(&self) -> Due {
+    /// Returns what has expired, and the commands that end it.
+    fn take_due(&self, term: u64) -> (Due, Vec<Command>) {
         let (mut deadlines, now) = (self.deadlines(), self.now());
-        deadlines.sync(&self.replica.snapshot(), now);
+        let state = self.replica.snapshot();
+        deadlines.sync(&state, now);
         let was_paused = deadlines.paused_expiries() > 0;
         let due = deadlines.tick(now);
         if !was_paused && deadlines.paused_expiries() > 0 {
             tracing::warn!("expiry of nodes paused: most agents are unreachable, or servers moved");
         }
-        due
+        let commands = due.commands(term, &state);
+        (due, commands)
     }
 
     /// Proposes the expirations. Each command carries the term, and is void in an entry of another
     /// term.
-    async fn expire(&self, term: u64, due: Due) {
-        let commands = stream::iter(due.commands(term));
-        commands
+    async fn expire(&self, term: u64, due: Due, commands: Vec<Command>) {
+        stream::iter(commands)
             .for_each_concurrent(CONCURRENT_EXPIRATIONS, |command| self.decide(term, command))
             .await;
         if due != Due::default() {

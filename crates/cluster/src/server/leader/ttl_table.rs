@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use remora_model::{Index, LeaseId, NodeId, SessionId};
 use remora_raft::StatusSignal;
-use remora_state::{Command, Key, LivenessRows, State};
+use remora_state::{Command, EXPIRE_GRANT_LEVEL, Key, LivenessRows, State};
 
 use super::expiry_pause::{ExpiryPause, Presence};
 use crate::peer::messages::{Heartbeat, TtlVerdict};
@@ -116,8 +116,9 @@ impl Due {
         named.into_iter().flatten().collect()
     }
 
-    /// Returns the commands that expire all subjects, as decided by the leader of this term.
-    pub fn commands(&self, term: u64) -> Vec<Command> {
+    /// Returns the commands that expire all subjects, as decided in `state` by the leader of this
+    /// term.
+    pub fn commands(&self, term: u64, state: &State) -> Vec<Command> {
         let Due { silent, expired, sessions, delays, lost } = self.clone();
         let mut commands = Vec::new();
         if !silent.is_empty() {
@@ -125,7 +126,13 @@ impl Due {
         }
         // Each lease expires in a revision of its own, as in etcd. The keys of all leases together
         // may be more than a watcher can receive at once.
-        let alone = |id| Command::LeaseExpire { ids: vec![id], term };
+        let alone = |id| {
+            if state.identity().level >= EXPIRE_GRANT_LEVEL {
+                Command::LeaseExpireGrant { id, decided: state.index(), term }
+            } else {
+                Command::LeaseExpire { ids: vec![id], term }
+            }
+        };
         commands.extend(expired.into_iter().map(alone));
         if !sessions.is_empty() {
             commands.push(Command::SessionExpire { ids: sessions, term });
