@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use remora_testkit::{Agent, AgentSpec, Cluster, Load, eventually, tokens};
+use remora_identity::JoinToken;
+use remora_testkit::{Agent, AgentSpec, Cluster, Load, eventually, run_ok, tokens};
+
+use crate::edge_policies::RestrictedCluster;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -35,15 +39,29 @@ fn restart_under_load(agent: &mut Agent, others: &[String]) {
     wait_for_startup_probe(agent, "ok");
 }
 
+/// Starts an edge with policies, which forwards all requests about keys to a server.
+fn start_restricted_edge(cluster: &Cluster) -> Agent {
+    let server = &cluster.servers[0];
+    let manager = run_ok(server, "remora acl bootstrap | sed -n 's/^SecretID: *//p'");
+    let client = server.client().with_token(manager.trim());
+    let policy = json!({ "Name": "web", "Rules": r#"key "web" { policy = "read" }"# });
+    assert_eq!(client.put("/v1/acl/policy", policy.to_string()).unwrap().status, 200);
+    let token = run_ok(server, &format!("remora join-token --policy web --token {manager}"));
+    let token = JoinToken::parse(token.trim()).unwrap();
+    Agent::start(AgentSpec { token, ..AgentSpec::edge("restricted", cluster.peers()) })
+}
+
 #[test]
 fn a_restart_of_a_server_or_a_relay_fails_no_write_at_other_agents() {
-    let mut cluster = Cluster::of(3);
+    let acls = "acl: { enabled: true, default_policy: allow }";
+    let mut cluster = Cluster::with(3, |_, spec| spec.with(acls));
     let relay = AgentSpec::server("relay").joining(cluster.peers());
     let mut relay =
         Agent::start(AgentSpec { role: "relay", token: tokens().relay.clone(), ..relay });
     let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()));
-    let addresses: Vec<String> =
-        cluster.servers.iter().chain([&relay, &edge]).map(|it| it.spec.loopback.http()).collect();
+    let restricted = start_restricted_edge(&cluster);
+    let agents = cluster.servers.iter().chain([&relay, &edge, &restricted]);
+    let addresses: Vec<String> = agents.map(|it| it.spec.loopback.http()).collect();
     let except = |at: usize| [&addresses[..at], &addresses[at + 1..]].concat();
     assert_eq!(status(&edge)["upstream"], relay.spec.loopback.peer());
     restart_under_load(&mut relay, &except(3));
@@ -109,4 +127,28 @@ fn without_a_leader_only_a_server_that_is_not_being_updated_passes_its_startup_p
     crashed.launch_again();
     wait_for_startup_probe(crashed, "ok");
     assert_eq!(updated.client().get("/readyz?startup").unwrap().status, 503);
+}
+
+#[test]
+fn a_forwarded_waiter_for_a_lock_outlasts_the_restart_of_its_server() {
+    let RestrictedCluster { mut server, edge, app, .. } = RestrictedCluster::start_with(|it| it);
+    let client = edge.client().with_token(&app);
+    let call = |path: &str, body: Value| client.post(path, body.to_string()).unwrap().json();
+    let lock = || {
+        let lease = call("/v3/lease/grant", json!({ "TTL": 600 }))["ID"].clone();
+        call("/v3/lock/lock", json!({ "name": BASE64_STANDARD.encode("web/job"), "lease": lease }))
+    };
+    let held = lock();
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(lock);
+        eventually("it waits", TIMEOUT, || {
+            let keys = client.get("/v1/kv/web/job/?keys")?.json();
+            if keys.as_array().map(Vec::len) == Some(2) { Ok(()) } else { Err(keys.to_string()) }
+        });
+        assert!(server.stop().success());
+        server.start_again();
+        call("/v3/lock/unlock", json!({ "key": held["key"] }));
+        let granted = waiter.join().unwrap();
+        assert!(granted["key"].is_string(), "{granted}");
+    });
 }

@@ -1,6 +1,7 @@
 //! States where each call is served on an edge with policies, and forwards calls to a server.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -10,11 +11,12 @@ use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyStream, StreamBody};
+use tokio::time::sleep;
 use tonic::Status;
 
 use remora_access::{Call, Caller};
 use remora_cluster::{Credential, ReadError};
-use remora_forward::{ForwardError, FromEdge, Lifetime, NOT_FORWARDED, Subject};
+use remora_forward::{ForwardError, FromEdge, Lifetime, NOT_FORWARDED, ServerStopping, Subject};
 use remora_net::http::AuditEntry;
 
 use remora_etcd_proto::RangeRequest;
@@ -24,6 +26,8 @@ use super::error::{Code, EtcdError, Transport};
 use super::{EtcdContext, kv, watch};
 
 const GRPC_WATCH: &str = "/etcdserverpb.Watch/Watch";
+/// Time for this agent to leave a stopping server, before a waiter is forwarded again.
+const WAITER_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns how long a call that depends on keys stays open, or `None` if every agent serves the
 /// call itself. The match has no wildcard, so a new call does not compile until it is listed here.
@@ -109,6 +113,23 @@ impl<'a> ForwardedCall<'a> {
         let request = Request::from_parts(self.head, body);
         let response = self.frontend.forwarder.send(request, self.lifetime).await;
         response.map_err(|error| etcd_error(self.call, error))
+    }
+
+    /// Forwards a call that waits for a lock or an election. A stopping server ends its waiters,
+    /// which then wait at another one. That is safe, because calls with one lease share one entry.
+    pub async fn send_waiter(self, body: &Bytes) -> Result<Response<Body>, EtcdError> {
+        loop {
+            let request = Request::from_parts(self.head.clone(), Body::from(body.clone()));
+            let response = self.frontend.forwarder.send(request, self.lifetime).await;
+            let response = response.map_err(|error| etcd_error(self.call, error))?;
+            // A gRPC error has its status in the headers.
+            let has_failed = !response.status().is_success()
+                || response.headers().contains_key(Status::GRPC_STATUS);
+            if !has_failed || response.extensions().get::<ServerStopping>().is_none() {
+                return Ok(response);
+            }
+            sleep(WAITER_PAUSE).await;
+        }
     }
 
     /// Forwards a range request with its encoded `body`. Returns `None` if no server answers, and

@@ -113,6 +113,9 @@ async fn try_forward(
     {
         return forwarded.send_range(&request, &body.whole).await;
     }
+    if matches!(call, Call::Lock | Call::Campaign) {
+        return forwarded.send_waiter(&body.whole).await.map(Some);
+    }
     let response = forwarded.send(body.take()).await?;
     Ok(Some(if is_stream(call) { forward::with_whole_lines(response) } else { response }))
 }

@@ -55,6 +55,10 @@ pub enum Lifetime {
     Long,
 }
 
+/// The extension of a response whose server is stopping. Later requests go to another one.
+#[derive(Debug, Clone, Copy)]
+pub struct ServerStopping;
+
 /// Sends requests to a server. Clones share the connections.
 #[derive(Clone)]
 pub struct Forwarder {
@@ -146,6 +150,9 @@ impl Forwarder {
         let mut response = tunnel.send(to_http2(request), Instant::now() + server_timeout).await?;
         // The connection to the client has its own version.
         *response.version_mut() = Version::default();
+        if response.headers_mut().remove(server::STOPPING).is_some() {
+            response.extensions_mut().insert(ServerStopping);
+        }
         Ok(response)
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use futures::FutureExt as _;
-use http::Request;
+use futures::{FutureExt as _, TryFutureExt as _};
+use http::{HeaderName, HeaderValue, Request};
 use tokio::sync::oneshot;
 use tower::service_fn;
 
@@ -17,6 +17,9 @@ use remora_net::http::{AuditLog, Handler, serve_tunnel};
 /// default token to it, and reject it if the edge should have served the route itself.
 #[derive(Debug, Clone, Copy)]
 pub struct FromEdge(pub NodeId);
+
+/// Marks the responses of a server that is stopping. The edge removes it.
+pub(crate) const STOPPING: HeaderName = HeaderName::from_static("x-remora-stopping");
 
 /// The error for a forwarded request that concerns the agent which handles it.
 pub const NOT_FORWARDED: &str =
@@ -32,19 +35,28 @@ pub fn serve_edges(
 ) {
     let shutdown = context.shutdown.clone();
     let tasks = context.tasks.clone();
-    cluster.serve_edges(Arc::new(move |caller, stream| {
-        let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
-        let from = format!("agent {edge} at {}", caller.addr).into();
-        let handler = handler.clone();
-        let from_edge = Handler::new(service_fn(move |mut request: Request<Body>| {
-            request.extensions_mut().insert(FromEdge(edge));
-            handler.call(request)
-        }));
-        // The tunnel runs on a task of the cluster. This one makes a stopping server answer the
-        // requests in flight before it stops its log, as it does for its own clients.
-        let (open, closed) = oneshot::channel::<()>();
-        tasks.spawn("requests of an edge", closed.map(drop));
-        let serving = serve_tunnel(stream, from, from_edge, audit.clone(), shutdown.clone());
-        serving.map(move |()| drop(open)).boxed()
-    }));
+    cluster.serve_edges(
+        shutdown.clone(),
+        Arc::new(move |caller, stream| {
+            let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
+            let from = format!("agent {edge} at {}", caller.addr).into();
+            let (handler, stopping) = (handler.clone(), shutdown.clone());
+            let from_edge = Handler::new(service_fn(move |mut request: Request<Body>| {
+                request.extensions_mut().insert(FromEdge(edge));
+                let stopping = stopping.clone();
+                handler.call(request).map_ok(move |mut response| {
+                    if stopping.has_begun() {
+                        response.headers_mut().insert(STOPPING, HeaderValue::from_static("true"));
+                    }
+                    response
+                })
+            }));
+            // The tunnel runs on a task of the cluster. This one makes a stopping server answer the
+            // requests in flight before it stops its log, as it does for its own clients.
+            let (open, closed) = oneshot::channel::<()>();
+            tasks.spawn("requests of an edge", closed.map(drop));
+            let serving = serve_tunnel(stream, from, from_edge, audit.clone(), shutdown.clone());
+            serving.map(move |()| drop(open)).boxed()
+        }),
+    );
 }

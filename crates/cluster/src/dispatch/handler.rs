@@ -9,6 +9,7 @@ use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
+use remora_lifecycle::Shutdown;
 use remora_model::NodeId;
 use remora_net::rpc::{BareService, CloseHandler, Handler, NotHandled, RpcChannel, Service};
 use remora_replica::Replica;
@@ -36,8 +37,8 @@ pub struct PeerService {
     /// The answer to `Hello` until this agent has joined.
     peer_info: Mutex<PeerInfo>,
     /// Serves the requests of clients that edges pass on. The APIs are built on the cluster's
-    /// handle, so this cannot exist before the handle does.
-    client_service: OnceLock<BareService>,
+    /// handle, so this cannot exist before the handle does. It ends with the APIs' shutdown.
+    client_service: OnceLock<(BareService, Shutdown)>,
 }
 
 /// Role of this agent once it serves other agents.
@@ -78,8 +79,13 @@ impl PeerService {
     }
 
     /// Begins to serve the requests of clients that edges pass on. Only the first call counts.
-    pub fn serve_clients(&self, service: BareService) {
-        let _ = self.client_service.set(service);
+    pub fn serve_clients(&self, service: BareService, until: Shutdown) {
+        let _ = self.client_service.set((service, until));
+    }
+
+    fn serves_clients(&self) -> bool {
+        self.server().is_ok()
+            && self.client_service.get().is_some_and(|(_, until)| !until.has_begun())
     }
 
     /// Returns `None` before this agent has joined, and on an edge.
@@ -199,13 +205,13 @@ pub fn services(
     };
     let upstream_state = move || follow.upstream_state();
     let clients = peer_service.clone();
-    let client_service: BareService = Arc::new(move |caller, stream| {
-        match clients.client_service.get().filter(|_| clients.server().is_ok()) {
-            Some(service) => service(caller, stream),
-            // The edge connects again.
+    let client_service: BareService =
+        Arc::new(move |caller, stream| match clients.client_service.get() {
+            Some((service, _)) => service(caller, stream),
             None => ready(()).boxed(),
-        }
-    });
+        });
+    let clients = peer_service.clone();
+    let serves_clients = Arc::new(move || clients.serves_clients());
     let relay = peer_service.clone();
     let passthrough: BareService = Arc::new(move |caller, stream| match relay.member_role() {
         Some(MemberRole::Relay(relay)) => {
@@ -214,8 +220,8 @@ pub fn services(
         _ => ready(()).boxed(),
     });
     BTreeMap::from([
-        (RpcChannel::Passthrough, Service::Bare(passthrough)),
-        (RpcChannel::Client, Service::Bare(client_service)),
+        (RpcChannel::Passthrough, Service::Bare(passthrough, Arc::new(|| true))),
+        (RpcChannel::Client, Service::Bare(client_service, serves_clients)),
         (RpcChannel::Raft, Service::WatchedCalls(raft.clone(), raft_closed)),
         (RpcChannel::Snapshot, Service::Calls(raft)),
         requests(RpcChannel::Control),

@@ -5,6 +5,7 @@ use std::io;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use remora_lifecycle::Shutdown;
 use remora_net::Connection;
 use remora_net::rpc::{BareService, RpcChannel};
 
@@ -59,8 +60,9 @@ impl Cluster {
         }
     }
 
-    /// Serves the requests that edges pass on. Called once, when the APIs are there.
-    pub fn serve_edges(&self, service: BareService) {
-        self.peer_service.serve_clients(service);
+    /// Serves the requests that edges pass on. Called once, when the APIs are there. Once `until`
+    /// has begun, edges get no new connection, and send their requests elsewhere.
+    pub fn serve_edges(&self, until: Shutdown, service: BareService) {
+        self.peer_service.serve_clients(service, until);
     }
 }

@@ -125,6 +125,10 @@ impl Rpc {
             && let Some(forwarded) = ForwardedCall::of(frontend, call, &head, &credential).await?
         {
             LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc).check()?;
+            if matches!(call, Call::Lock | Call::Campaign) {
+                let response = forwarded.send_waiter(&read_body(frontend, body).await?).await?;
+                return Ok(Placed::Forwarded(forward::with_final_status(response)));
+            }
             if call != Call::Range {
                 return Ok(Placed::Forwarded(forward::with_final_status(
                     forwarded.send(body).await?,
@@ -163,6 +167,13 @@ fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
     Some(response)
 }
 
+/// Reads the body of a unary call, so that it can be forwarded more than once.
+async fn read_body(frontend: &EtcdContext, body: Body) -> Result<Bytes, EtcdError> {
+    let max = frontend.config.message_limit();
+    let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
+    encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))
+}
+
 /// Reads the body of a range call, and decodes it as the service does. An invalid message counts as
 /// an empty one, so that a server reports the error.
 async fn read_range_request(
@@ -170,8 +181,7 @@ async fn read_range_request(
     body: Body,
 ) -> Result<(RangeRequest, Bytes), EtcdError> {
     let max = frontend.config.message_limit();
-    let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
-    let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
+    let encoded = read_body(frontend, body).await?;
     let message = RequestMessages::new(Body::from(encoded.clone()), max).single().await;
     Ok((message.and_then(decode).unwrap_or_default(), encoded))
 }

@@ -31,7 +31,9 @@ pub enum Service {
     /// Calls, with a handler for the end of each connection.
     WatchedCalls(Handler, CloseHandler),
     Stream(Streamer),
-    Bare(BareService),
+    /// A connection without frames has no way to refuse a request that is already on its way. So
+    /// it is refused at its hello while the function returns false.
+    Bare(BareService, Arc<dyn Fn() -> bool + Send + Sync>),
 }
 
 /// Accepts connections of peers until the shutdown begins. Open streams are then closed. Callers
@@ -80,7 +82,10 @@ async fn connection(
     (handshake, services): (HandshakeSlot, &BTreeMap<RpcChannel, Service>),
     stop: &Shutdown,
 ) {
-    let offers = |channel| services.contains_key(&channel);
+    let offers = |channel| match services.get(&channel) {
+        Some(Service::Bare(_, is_open)) => is_open(),
+        service => service.is_some(),
+    };
     // Boxed, so that its memory is freed before the connection is served.
     let accepting = Box::pin(frame::accept(stream, peer_tls, from, offers));
     let Some(accepted) = stop.or(handshake.run(accepting)).await else { return };
@@ -119,7 +124,7 @@ async fn connection(
                 let pushed = push_stream(caller, reader, writer, streamer);
                 stop.or(pushed).await.unwrap_or(Ok(()))
             }
-            Some(Service::Bare(service)) => {
+            Some(Service::Bare(service, _)) => {
                 service(caller, frame::bare(reader, writer)).await;
                 Ok(())
             }
