@@ -135,3 +135,29 @@ fn a_server_with_a_hung_disk_is_reported_and_does_not_lead() {
     assert!(fails(other, &transfer).1.contains("cannot become the leader"));
     wait_for_instances(other, 4);
 }
+
+#[test]
+fn a_deregistration_that_arrives_late_does_not_undo_the_next_registration() {
+    let cluster = Cluster::of(1);
+    let relay = AgentSpec::server("relay").joining(cluster.peers());
+    let relay = Agent::start(AgentSpec { role: "relay", token: tokens().relay.clone(), ..relay });
+    let edge = Agent::start(AgentSpec::edge("edge", vec![relay.spec.loopback.peer()]));
+    let register = || match edge.client().put("/v1/agent/service/register", r#"{"Name":"web"}"#)? {
+        answer if answer.status == 200 => Ok(()),
+        answer => Err(answer.text()),
+    };
+    let applied = || status(&cluster.servers[0]).unwrap()["applied"].clone();
+    register().unwrap();
+    relay.pause();
+    let failed = edge.client().put("/v1/agent/service/deregister/web", "").unwrap();
+    assert_eq!(failed.status, 500, "{}", failed.text());
+    eventually("registered again", TIMEOUT, register);
+    let before = applied();
+    relay.resume();
+    eventually("the relay passes the deregistration on", TIMEOUT, || {
+        if applied() == before { Err("nothing was applied".to_owned()) } else { Ok(()) }
+    });
+    assert_eq!(relay.client().put("/v1/kv/after", "it").unwrap().status, 200);
+    let rows = cluster.servers[0].client().get("/v1/catalog/service/web").unwrap().json();
+    assert_eq!(rows.as_array().map(Vec::len), Some(1), "{rows}");
+}

@@ -23,6 +23,8 @@ use super::topic::{Topic, Touch};
 
 /// The feature level from which on [`NameCommand`] is valid.
 pub const NAMES_LEVEL: u32 = 4;
+/// The feature level from which on [`NameCommand::FencedWrite`] is valid.
+pub const FENCED_WRITE_LEVEL: u32 = 5;
 /// Time in which the holder of a name must answer a challenge. It covers a change of the holder's
 /// upstream, and is what a restart after a crash takes.
 pub const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,6 +48,10 @@ pub enum NameCommand {
     ReportRival { id: NodeId, addr: IpAddr },
     /// Creates a join token for edges that may register only these services.
     TokenPut { token: TokenPut, policies: Option<Arc<[AclId]>>, services: ServiceNames },
+    /// Like `Write`, but only if `claimed` is still the index of the claim. So by claiming its name
+    /// again, a process cancels its writes that are still on their way. Valid from
+    /// [`FENCED_WRITE_LEVEL`] on.
+    FencedWrite { id: NodeId, run: u128, claimed: Index, ops: Vec<CatalogOp>, releases: bool },
 }
 
 /// The process that holds a member's name. A member without this row has the default.

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -61,6 +61,8 @@ pub struct Edge {
     pub run: u128,
     /// Begins when this agent has released its name, or stops.
     pub released: Shutdown,
+    /// True while a write of this agent's node may still be applied.
+    pub has_unsettled_write: AtomicBool,
     pub replica: Replica,
     pub pool: ConnectionPool,
     pub upstream: watch::Receiver<Option<Upstream>>,
@@ -88,6 +90,7 @@ impl Edge {
             server_index: AtomicUsize::new(rng::random_range(0..limits::SERVERS)),
             run: rng::random(),
             released: context.shutdown.child(),
+            has_unsettled_write: AtomicBool::new(false),
             replica,
             pool,
             upstream,

@@ -1,10 +1,12 @@
 //! Changes this agent's node only while the agent holds its name.
 
+use std::sync::atomic::Ordering;
+
 use futures::FutureExt as _;
 use tokio::time::timeout;
 
 use remora_model::limits;
-use remora_state::names::NameCommand;
+use remora_state::names::{FENCED_WRITE_LEVEL, NameCommand};
 use remora_state::{CatalogOp, Command, Outcome};
 
 use super::Cluster;
@@ -54,19 +56,49 @@ impl Cluster {
         ops: Vec<CatalogOp>,
         releases: bool,
     ) -> Result<Outcome, ProposeError> {
-        let edge = self.backend_slot.edge().filter(|_| self.snapshot().has_claims());
-        let command = match edge {
-            Some(edge) => {
-                Command::Name(NameCommand::Write { id: edge.id(), run: edge.run, ops, releases })
-            }
-            None => Command::Catalog(ops),
+        let outcome = match self.backend_slot.edge().filter(|_| self.snapshot().has_claims()) {
+            Some(edge) => self.write_node(&edge, ops, releases).boxed().await?,
+            None => self.propose(Command::Catalog(ops)).boxed().await?,
         };
-        let outcome = self.propose(command).boxed().await?;
         if let Some(edge) =
             self.backend_slot.edge().filter(|_| releases && outcome == Outcome::Done)
         {
             edge.released.begin();
         }
         Ok(outcome)
+    }
+
+    /// Writes an edge's node. A write whose outcome is unknown may wait at a former source, and
+    /// undo later ones when it arrives. So the next one first cancels it, by a new claim.
+    async fn write_node(
+        &self,
+        edge: &Edge,
+        ops: Vec<CatalogOp>,
+        releases: bool,
+    ) -> Result<Outcome, ProposeError> {
+        let (id, run, state) = (edge.id(), edge.run, self.snapshot());
+        let member = state.member(id).filter(|_| state.identity().level >= FENCED_WRITE_LEVEL);
+        let Some(addr) = member.map(|member| member.peer_addr.ip()) else {
+            return self
+                .propose(Command::Name(NameCommand::Write { id, run, ops, releases }))
+                .await;
+        };
+        drop(state);
+        if edge.has_unsettled_write.swap(true, Ordering::Relaxed) {
+            self.propose(Command::Name(NameCommand::Claim { id, run, addr })).await?;
+        }
+        let claim_index = || self.snapshot().claim(id).map_or(0, |claim| claim.index);
+        loop {
+            let claimed = claim_index();
+            let write = NameCommand::FencedWrite { id, run, claimed, ops: ops.clone(), releases };
+            let result = self.propose(Command::Name(write)).await;
+            // The answer to a rival's challenge is a new claim too.
+            if matches!(result, Ok(Outcome::Refused(_))) && claim_index() != claimed {
+                continue;
+            }
+            let is_unknown = matches!(result, Err(ProposeError::Unknown(_)));
+            edge.has_unsettled_write.store(is_unknown, Ordering::Relaxed);
+            return result;
+        }
     }
 }

@@ -281,9 +281,11 @@ fn permission_for(command: &Command) -> CommandPermission {
         // The caller checks the inner command instead. A nested wrapper is rejected.
         Command::OnBehalfOf(_) => CommandPermission::Leader,
         Command::UpdateMember { id, .. }
-        | Command::Name(NameCommand::Claim { id, .. } | NameCommand::Write { id, .. }) => {
-            CommandPermission::OwnMember(*id)
-        }
+        | Command::Name(
+            NameCommand::Claim { id, .. }
+            | NameCommand::Write { id, .. }
+            | NameCommand::FencedWrite { id, .. },
+        ) => CommandPermission::OwnMember(*id),
         Command::AddMember(_)
         | Command::Name(
             NameCommand::Join(_) | NameCommand::ReportRival { .. } | NameCommand::TokenPut { .. },

@@ -37,6 +37,13 @@ pub(super) fn evaluate(
         NameCommand::Write { id, run, ops, releases } => {
             write(change_set, (*id, *run), ops, *releases)
         }
+        NameCommand::FencedWrite { id, run, claimed, ops, releases } => {
+            if claim_of(base, *id).index != *claimed {
+                let member = base.member(*id).ok_or(CommandRejected::NoMember(*id))?;
+                return Err(CommandRejected::name_held(member));
+            }
+            write(change_set, (*id, *run), ops, *releases)
+        }
         NameCommand::ReportRival { id, addr } => {
             base.member(*id).ok_or(CommandRejected::NoMember(*id))?;
             let mut row = claim_of(base, *id);
