@@ -6,9 +6,10 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Cluster, Load, eventually, run_ok, tokens};
+use remora_testkit::{Agent, AgentSpec, Cluster, Load, eventually, run_ok};
 
 use crate::edge_policies::RestrictedCluster;
+use crate::server_faults::start_relay;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -55,9 +56,7 @@ fn start_restricted_edge(cluster: &Cluster) -> Agent {
 fn a_restart_of_a_server_or_a_relay_fails_no_write_at_other_agents() {
     let acls = "acl: { enabled: true, default_policy: allow }";
     let mut cluster = Cluster::with(3, |_, spec| spec.with(acls));
-    let relay = AgentSpec::server("relay").joining(cluster.peers());
-    let mut relay =
-        Agent::start(AgentSpec { role: "relay", token: tokens().relay.clone(), ..relay });
+    let mut relay = start_relay(&cluster);
     let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()));
     let restricted = start_restricted_edge(&cluster);
     let agents = cluster.servers.iter().chain([&relay, &edge, &restricted]);

@@ -30,6 +30,11 @@ fn wait_for_paused_expiries(agent: &Agent, count: u64) {
     });
 }
 
+pub fn start_relay(cluster: &Cluster) -> Agent {
+    let spec = AgentSpec::server("relay").joining(cluster.peers());
+    Agent::start(AgentSpec { role: "relay", token: tokens().relay.clone(), ..spec })
+}
+
 fn start_app(name: &str, join: Vec<String>) -> Agent {
     Agent::start(AgentSpec::edge(name, join).with(SERVICE))
 }
@@ -82,7 +87,8 @@ fn an_edge_whose_servers_were_installed_again_is_not_ready_and_says_why() {
     let other_tokens = remora_identity::OfflineTokens::generate().unwrap();
     for token in [&tokens().server, &other_tokens.server] {
         let mut cluster = Cluster::of(1);
-        let edge = start_app("edge", cluster.peers());
+        let relay = start_relay(&cluster);
+        let edge = start_app("edge", vec![relay.spec.loopback.peer()]);
         let old = &mut cluster.servers[0];
         old.kill();
         let mut new = Agent::start(AgentSpec { token: token.clone(), ..old.spec.clone() });
@@ -139,8 +145,7 @@ fn a_server_with_a_hung_disk_is_reported_and_does_not_lead() {
 #[test]
 fn a_deregistration_that_arrives_late_does_not_undo_the_next_registration() {
     let cluster = Cluster::of(1);
-    let relay = AgentSpec::server("relay").joining(cluster.peers());
-    let relay = Agent::start(AgentSpec { role: "relay", token: tokens().relay.clone(), ..relay });
+    let relay = start_relay(&cluster);
     let edge = Agent::start(AgentSpec::edge("edge", vec![relay.spec.loopback.peer()]));
     let register = || match edge.client().put("/v1/agent/service/register", r#"{"Name":"web"}"#)? {
         answer if answer.status == 200 => Ok(()),

@@ -135,7 +135,7 @@ impl PeerService {
     fn upstream_state(&self) -> Option<UpstreamState> {
         match self.backend_slot.backend()? {
             Backend::Server(server) => {
-                Some(UpstreamState { status: server.upstream_status(), open: true })
+                Some(UpstreamState { status: server.upstream_status(), closed: None })
             }
             Backend::Relay(relay) => relay.upstream_state(),
             _ => None,

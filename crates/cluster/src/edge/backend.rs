@@ -38,7 +38,7 @@ use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
 use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, SUBJECT};
-use crate::replication::downstream::UpstreamState;
+use crate::replication::downstream::{SERVERS_REPLACED, SOURCE_LOST, UpstreamState};
 use crate::replication::messages::UpstreamStatus;
 
 /// Timeout of a proposal: the upstream waits for a leader, and then for the log.
@@ -230,10 +230,11 @@ impl Edge {
 
     /// Returns the status that this relay reports to its receivers.
     pub fn upstream_state(&self) -> Option<UpstreamState> {
-        let (last, lost) = {
+        let (last, closed) = {
             let upstream = self.upstream.borrow();
             let upstream = upstream.as_ref()?;
-            (upstream.status.clone(), upstream.lost)
+            let why = if upstream.is_replaced { SERVERS_REPLACED } else { SOURCE_LOST };
+            (upstream.status.clone(), upstream.lost.then_some(why))
         };
         let cluster_status = self.cluster_status();
         let path = last.path.iter().copied().chain([self.id()]).collect();
@@ -246,7 +247,7 @@ impl Edge {
             applied: self.replica.snapshot().applied(),
             path,
         };
-        Some(UpstreamState { status, open: !lost })
+        Some(UpstreamState { status, closed })
     }
 
     /// Returns the address of the current upstream.

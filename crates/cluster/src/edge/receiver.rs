@@ -21,6 +21,7 @@ use super::local_node::LocalNode;
 use crate::peer::status::{LEADERLESS, OTHER_CLUSTER};
 use crate::replication::apply_stream::{StreamApplier, StreamError};
 use crate::replication::checksum::{ChecksumComparison, compute_checksums};
+use crate::replication::downstream::SERVERS_REPLACED;
 use crate::replication::messages::UpstreamStatus;
 use crate::replication::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
 
@@ -41,6 +42,8 @@ pub struct Upstream {
     pub heard: Instant,
     /// The upstream was lost, and there is no other one yet.
     pub lost: bool,
+    /// Since then, this agent has found a different cluster in the place of its own.
+    pub is_replaced: bool,
     /// Number of upstreams lost so far. Requests to a lost upstream may never be answered.
     pub losses: u64,
 }
@@ -187,10 +190,11 @@ impl ReplicationReceiver {
         }
         let mut configured = self.join_candidates().await.into_iter().map(|it| it.addr);
         let Some(addr) = configured.find(|addr| foreign.contains(addr)) else { return };
+        self.upstream.send_modify(|last| last.iter_mut().for_each(|it| it.is_replaced = true));
         let text = format!(
-            "the agent at {addr} in `cluster.join` belongs to a different cluster, and none of this \
-             agent's cluster is reachable. If the servers were installed again, restart this agent \
-             without its old data_dir, and with a join token of the new cluster"
+            "{addr} in `cluster.join` leads to a different cluster, and no server of this agent's \
+             cluster is reachable. If the servers were installed again, restart this agent without \
+             its old data_dir, and with a join token of the new cluster"
         );
         let board = &self.context.status_board;
         if board.entries().iter().all(|(subject, _)| subject != OTHER_CLUSTER) {
@@ -290,7 +294,13 @@ impl ReplicationReceiver {
                     self.failed.clear();
                     self.foreign.clear();
                 }
-                Err(why) => return format!("the agent at {addr}: {why}"),
+                Err(why) => {
+                    if matches!(&why, SessionError::Stream(StreamError::Declined(text)) if text == SERVERS_REPLACED)
+                    {
+                        self.foreign.insert(addr);
+                    }
+                    return format!("the agent at {addr}: {why}");
+                }
             }
         }
     }
@@ -348,7 +358,14 @@ impl ReplicationReceiver {
             self.switch_backoff.reset();
         }
         let losses = self.losses;
-        self.upstream.send_replace(Some(Upstream { addr, status, heard, lost: false, losses }));
+        self.upstream.send_replace(Some(Upstream {
+            addr,
+            status,
+            heard,
+            lost: false,
+            is_replaced: false,
+            losses,
+        }));
         if lost && heard >= self.next_switch {
             self.next_switch = heard + self.switch_backoff.next_delay();
             return Err(SessionError::Leaderless(LEADERLESS));

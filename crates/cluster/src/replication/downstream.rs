@@ -24,11 +24,15 @@ use super::view_sender::{ViewLimiter, ViewSender};
 /// How long a receiver waits for this agent to learn of its admission. Then it asks another one.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 
+pub const SOURCE_LOST: &str = "this relay has lost its own source";
+/// Receivers compare this text.
+pub const SERVERS_REPLACED: &str = "this relay's servers were replaced by a different cluster";
+
 /// Current status of this agent, as reported to its receivers.
 pub struct UpstreamState {
     pub status: UpstreamStatus,
-    /// True if this agent accepts new receivers. A relay without an upstream does not.
-    pub open: bool,
+    /// Why this agent accepts no new receivers: it is a relay without an upstream.
+    pub closed: Option<&'static str>,
 }
 
 /// State shared by all outgoing replication streams of an agent.
@@ -137,9 +141,7 @@ impl<'a> Downstream<'a> {
     fn rejection(&self, request: &ReplicationRequest) -> Option<String> {
         match (self.source.upstream_state)() {
             None => Some("this agent has not joined a cluster".to_owned()),
-            Some(UpstreamState { open: false, .. }) => {
-                Some("this relay has lost its own source".to_owned())
-            }
+            Some(UpstreamState { closed: Some(why), .. }) => Some(why.to_owned()),
             Some(UpstreamState { status, .. }) => too_deep(request.relay, &status.path),
         }
     }

@@ -199,7 +199,7 @@ mod tests {
         cluster.overtake(put(vec![1; 1 << 20]));
         let mut at = cluster.replica.snapshot().applied().index;
         let upstream_state =
-            || Some(UpstreamState { status: UpstreamStatus::default(), open: true });
+            || Some(UpstreamState { status: UpstreamStatus::default(), closed: None });
         let serve = replication_service(cluster.replica.clone(), Gauge::default(), upstream_state);
         let (mut stream, theirs) = duplex(1 << 10);
         let applied = Applied::default();

@@ -288,7 +288,7 @@ fn view_stream(role: Role, receivers: &Gauge) -> (Source, DuplexStream) {
     source.changed(Change::Member(id, Some(member)));
     source.changed(Change::MemberPolicies(id, Some([AclId(9)].into())));
     source.writer.publish();
-    let upstream_state = || Some(UpstreamState { status: UpstreamStatus::default(), open: true });
+    let upstream_state = || Some(UpstreamState { status: UpstreamStatus::default(), closed: None });
     let serve = replication_service(source.writer.replica(), receivers.clone(), upstream_state);
     let (peer, addr) = (Some(Peer { id, role }), ([127, 0, 0, 1], 1).into());
     let (request, (stream, theirs)) = (follow(0, 0, Applied::default()).encode(), duplex(1 << 10));

@@ -241,6 +241,7 @@ impl Server {
         match request {
             PeerRequest::Hello(other) => {
                 self.record_peer(&other);
+                self.probes.lock().record_request(other.id, Instant::now());
                 PeerResponse::Hello(self.peer_info(), Some(self.report().into()))
             }
             PeerRequest::Propose { command, reach: Forwarding::Leader } => {

@@ -41,6 +41,10 @@ struct Probe {
     /// The oldest call whose commit index it has not stored yet.
     lacking: Option<CallStart>,
     is_behind: bool,
+    /// When it last called this server.
+    last_request: Option<Instant>,
+    /// The last call failed, although the server had just called this one.
+    is_one_way: bool,
 }
 
 /// The results of this server's calls, with one row per other server. Pure.
@@ -60,6 +64,8 @@ impl ServerProbes {
             report: None,
             lacking: None,
             is_behind: false,
+            last_request: None,
+            is_one_way: false,
         });
         let leads = call.leader == Some(id);
         probe.leads_since = leads.then(|| probe.leads_since.unwrap_or(call.at));
@@ -72,6 +78,8 @@ impl ServerProbes {
         probe.report = None;
         probe.lacking = None;
         probe.is_behind = false;
+        probe.is_one_way = call.at >= probe.last_answer + LEADERLESS
+            && probe.last_request.is_some_and(|at| call.at < at + LEADERLESS);
     }
 
     pub fn record_answer(
@@ -85,6 +93,7 @@ impl ServerProbes {
         let probe = self.probe(id, call);
         probe.answers_since.get_or_insert(now);
         probe.last_answer = now;
+        probe.is_one_way = false;
         let durable = report.as_ref().map_or(u64::MAX, |report| report.durable);
         probe.lacking = probe.lacking.into_iter().chain([call]).find(|it| it.committed > durable);
         probe.is_behind = probe.lacking.is_some_and(|oldest| call.at - oldest.at >= MAX_DELAY);
@@ -96,6 +105,13 @@ impl ServerProbes {
     pub fn record_traffic(&mut self, id: NodeId, now: Instant) {
         if let Some(probe) = self.probes.get_mut(&id) {
             probe.last_answer = now;
+        }
+    }
+
+    /// Records a call from another server.
+    pub fn record_request(&mut self, id: NodeId, now: Instant) {
+        if let Some(probe) = self.probes.get_mut(&id) {
+            probe.last_request = Some(now);
         }
     }
 
@@ -148,8 +164,11 @@ impl ServerProbes {
         probe.report.as_ref()?.disk_fault.or(probe.is_behind.then_some(ServerFault::Behind))
     }
 
-    /// Returns the fault of a server that answers. `has_leader`: this server has one.
+    /// Returns the fault of a server that runs. `has_leader`: this server has one.
     pub fn fault(&self, id: NodeId, has_leader: bool) -> Option<ServerFault> {
+        if self.probes.get(&id)?.is_one_way {
+            return Some(ServerFault::OneWay);
+        }
         let is_cut_off = has_leader && self.report(id)?.last_contact > LEADERLESS;
         self.storage_fault(id).or(is_cut_off.then_some(ServerFault::NoLeader))
     }
@@ -183,6 +202,22 @@ mod tests {
                 probes.record_answer(OTHER, call, Some(report), call.at);
             }
             assert_eq!(probes.fault(OTHER, true), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_calls_but_does_not_answer_has_a_fault() {
+        let (start, mut probes) = (Instant::now(), ServerProbes::default());
+        probes.record_answer(OTHER, call(start, 0, 0, ME), None, start);
+        for (second, has_called, expected) in
+            [(1, true, None), (5, false, None), (6, true, Some(ServerFault::OneWay))]
+        {
+            let call = call(start, second, 0, ME);
+            if has_called {
+                probes.record_request(OTHER, call.at);
+            }
+            probes.record_failure(OTHER, call);
+            assert_eq!(probes.fault(OTHER, true), expected, "second {second}");
         }
     }
 

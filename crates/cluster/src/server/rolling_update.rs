@@ -25,8 +25,10 @@ pub async fn obstacle(server: &Server) -> Option<String> {
     if leader.is_none() || voters.is_empty() {
         return Some("no cluster leader".to_owned());
     }
+    // Before the calls, which may take a second: two servers must not both appear as the oldest.
+    let own = server.report();
     let answering = answering_voters(server, HELLO_TIMEOUT).await;
-    let (faults, own) = (health(server).faults, server.report());
+    let faults = health(server).faults;
     let probes = server.probes.lock();
     let working = voters.iter().filter(|id| {
         let report = probes.report(**id).unwrap_or(&own);

@@ -36,6 +36,8 @@ pub enum ServerFault {
     Behind,
     #[error("it has no contact with the leader")]
     NoLeader,
+    #[error("it runs, but does not accept connections")]
+    OneWay,
 }
 
 /// The problems of the cluster that the replicated state does not show.
