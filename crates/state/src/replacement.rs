@@ -7,17 +7,19 @@
 
 pub(crate) mod locks;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use remora_access::{AclChange, AclSwitch, DefaultPolicy, InitialAccess};
+use remora_access::{AclChange, AclPolicy, AclSwitch, DefaultPolicy, InitialAccess};
 use remora_model::{NodeId, Revision};
 
 use crate::State;
 use crate::catalog::TableIndexes;
 use crate::change::Change;
 use crate::command::{Command, CommandRejected, Outcome, Proposal};
+use crate::commands::keeps_a_lock;
 use crate::topic::Touch;
 
 /// The feature level from which servers know [`Command::Replace`].
@@ -91,6 +93,7 @@ impl Safeguards {
         if !self.allow_open && self.access.acl.is_none() {
             keep_acls(base, &mut backup);
         }
+        keep_policies_of_agents(base, &mut backup);
         let disables_users = base.accounts.enabled() && !backup.accounts.enabled();
         if !self.allow_open && self.access.root_password.is_none() && disables_users {
             backup.accounts = base.accounts.clone();
@@ -120,6 +123,22 @@ fn keep_acls(base: &State, backup: &mut State) {
     }
 }
 
+/// Keeps the policies of members and join tokens, which a restore does not replace either. An edge
+/// without its policies could resolve no service.
+fn keep_policies_of_agents(base: &State, backup: &mut State) {
+    let used = base.member_policies.values().chain(base.token_policies.values());
+    for policy in used.flat_map(|ids| ids.iter()).filter_map(|id| base.acl.policy(*id)) {
+        if backup.acl.policy(policy.id).is_some() {
+            continue;
+        }
+        let mut kept = AclPolicy::clone(policy);
+        if backup.acl.policy_named(&kept.name).is_some() {
+            kept.name = format!("{:.90}-{}", kept.name, kept.id).into();
+        }
+        backup.acl.apply_change(&AclChange::Policy(kept.id, Some(Arc::new(kept))));
+    }
+}
+
 /// Changes rows of data that is yet to be applied.
 pub(crate) fn edit(source: &mut State, changes: &[Change]) {
     let mut touch = Touch::default();
@@ -132,6 +151,16 @@ impl State {
     /// Returns a backup of the state that the replacement would lead to. Below [`REPLACE_LEVEL`],
     /// a [`Command::Restore`] of that backup stands in for the replacement.
     pub fn back_up_replaced(&self, replacement: Replacement) -> Result<Vec<u8>, CommandRejected> {
+        // Locks may change hands before that command is applied, so the result must not contain
+        // them. The command keeps only those whose lease has no other key.
+        let held: Vec<_> = locks::queue_entries(self).collect();
+        if self.sessions().any(|session| self.session_keys(session.def.id).next().is_some())
+            || held.iter().any(|(_, row)| !keeps_a_lock(self, row.lease))
+        {
+            let why = "some agents run an older release, which could give a held lock to a second \
+                       client: upgrade them first, or stop the holders of locks";
+            return Err(CommandRejected::Restore(why.to_owned()));
+        }
         let command = Command::Replace(Box::new(replacement));
         let (outcome, changes) = self.apply(self.applied, &Proposal { stamp: self.stamp, command });
         if let Outcome::Refused(refusal) = outcome {
@@ -139,6 +168,12 @@ impl State {
         }
         let mut replaced = self.clone();
         replaced.apply_changes(&changes);
+        for (key, row) in held {
+            edit(&mut replaced, &[Change::Key(key.clone(), None)]);
+            if replaced.lease_keys(row.lease).next().is_none() {
+                edit(&mut replaced, &[Change::Lease(row.lease, None)]);
+            }
+        }
         let mut backup = Vec::new();
         let written = replaced.back_up(&mut backup);
         written.map_err(|error| CommandRejected::Restore(error.to_string()))?;

@@ -132,7 +132,7 @@ fn keys(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
 
 /// Returns true if the lease is attached to lock keys only. A lease that also has other keys is
 /// removed, so that its client learns that they are gone.
-fn keeps_a_lock(base: &State, id: LeaseId) -> bool {
+pub(crate) fn keeps_a_lock(base: &State, id: LeaseId) -> bool {
     let mut keys = base.lease_keys(id).peekable();
     base.identity.level >= KEEP_LOCKS_LEVEL
         && keys.peek().is_some()

@@ -63,7 +63,7 @@ pub(super) fn merge(base: &State, backup: &mut State) {
     let revision = backup.revision + changes.len() as Revision;
     changes.extend(ended.into_iter().map(|(key, _)| Change::Key(key.clone(), None)));
     for (key, row) in backup.keys.iter() {
-        if let Some(lock) = session_lock(base, key, row) {
+        if let Some(lock) = session_lock(base, key, row, is_same_lineage) {
             let lock = Some(Arc::new(lock));
             let row = KeyRow { modified: revision, lock, ..KeyRow::clone(row) };
             changes.push(Change::Key(key.clone(), Some(Arc::new(row))));
@@ -75,10 +75,11 @@ pub(super) fn merge(base: &State, backup: &mut State) {
 }
 
 /// Returns the session lock of a key from a backup, or `None` if the key can stay as it is.
-fn session_lock(base: &State, key: &Key, saved: &KeyRow) -> Option<Lock> {
+fn session_lock(base: &State, key: &Key, saved: &KeyRow, is_same_lineage: bool) -> Option<Lock> {
     let index = base.key(key).map_or(0, |row| row.lock_index()).max(saved.lock_index());
-    // A session that is alive holds exactly the locks that it holds now.
-    let holder = saved.holder().filter(|id| base.session(*id).is_none());
+    // A session that is alive holds exactly the locks that it holds now. Within one lineage, all
+    // others have ended.
+    let holder = saved.holder().filter(|id| !is_same_lineage && base.session(*id).is_none());
     (saved.holder().is_some() || index > saved.lock_index()).then_some(Lock { holder, index })
 }
 

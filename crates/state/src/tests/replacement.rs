@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use remora_access::{
-    AclCommand, AclTokenPut, DefaultPolicy, EncryptedSecret, InitialAccess, PasswordHash, ROOT,
-    SecretId, UserCommand,
+    AclChange, AclCommand, AclPolicy, AclTokenPut, DefaultPolicy, EncryptedSecret, InitialAccess,
+    PasswordHash, ROOT, SecretId, UserCommand,
 };
 use remora_model::{AclId, ClusterTime, Digest, KeyRange, LeaseId, NodeId, SessionId};
 
@@ -176,6 +176,10 @@ fn a_session_keeps_its_lock_and_regains_none_that_it_released() {
     run(&mut store, acquire("passed", 1));
     run(&mut store, acquire("released", 1));
     let saved = backup(&store.state);
+    let mut ended = cluster();
+    replace(&mut ended, BACKUP, &saved, at(FLOOR));
+    assert_eq!(ended.state.key(b"passed").unwrap().holder(), None, "its session has ended");
+
     run(&mut store, Command::Kv(KvCommand::DeleteTree { prefix: Bytes::new() }));
     run(&mut store, Command::SessionCreate(session(2, "n1", &[])));
     run(&mut store, acquire("passed", 2));
@@ -287,10 +291,41 @@ fn servers_of_an_earlier_level_restore_the_result_of_the_replacement() {
     lock(&mut store, 3);
     stage(&mut store, 7, &backup(&saved.state), 4096);
     let replacement = Replacement { source: BACKUP, lineage: 99, safeguards: at(FLOOR) };
-    let result = store.state.back_up_replaced(replacement).unwrap();
+    let result = store.state.back_up_replaced(replacement.clone()).unwrap();
+    run(&mut store, Command::Put(Put { lease: LeaseId(3), ..put("other", "") }));
+    assert!(store.state.back_up_replaced(replacement).is_err(), "that lock would not be kept");
     run(&mut store, Command::Unstage(7));
+    run(&mut store, Command::LeaseRevoke(LeaseId(3)));
+    lock(&mut store, 4);
     restore(&mut store, &result, 4096);
     assert!(is_closed(&store.state) && store.state.key(b"later").is_none());
     assert!(store.state.revision().unsigned_abs() > FLOOR);
-    assert_eq!(queue(&store.state), [3, 1]);
+    assert_eq!(queue(&store.state), [4, 1]);
+}
+
+#[test]
+fn the_policies_of_running_edges_outlast_a_backup_that_lacks_them() {
+    let add_policy = |store: &mut TestStore, id, name: &str| {
+        let policy = AclPolicy {
+            id: AclId(id),
+            name: name.into(),
+            description: String::new(),
+            text: "".into(),
+            datacenters: Vec::new(),
+            create: 1,
+            modified: 1,
+        };
+        store.state.acl.apply_change(&AclChange::Policy(policy.id, Some(policy.into())));
+    };
+    let (mut saved, mut store) = (closed(), closed());
+    add_policy(&mut saved, 30, "taken");
+    for (id, name) in [(31, "taken"), (32, "web"), (33, "unused")] {
+        add_policy(&mut store, id, name);
+    }
+    store.state.member_policies.insert(NodeId(1), [AclId(31), AclId(32)].into());
+    replace(&mut store, BACKUP, &backup(&saved.state), at(FLOOR));
+    let name = |id| store.state.acl().policy(AclId(id)).map(|policy| policy.name.to_string());
+    let renamed = format!("taken-{}", AclId(31));
+    assert_eq!([30, 31, 32].map(|id| name(id).unwrap()), ["taken", &renamed, "web"]);
+    assert_eq!(name(33), None);
 }
