@@ -174,7 +174,9 @@ impl Connections {
         let loopback = agent.spec.loopback;
         let mut open = Vec::new();
         // The first byte of a DNS message's length, and of a TLS handshake.
-        for (address, byte) in [(format!("{}:8600", loopback.0), 0), (loopback.peer(), 0x16)] {
+        let listens = agent.spec.server || agent.spec.role == "relay";
+        let peer = listens.then(|| (loopback.peer(), 0x16));
+        for (address, byte) in [(format!("{}:8600", loopback.0), 0)].into_iter().chain(peer) {
             let connection = send(&address, &[byte]);
             open.push((address, Expected::Nothing, connection));
         }
@@ -232,7 +234,7 @@ fn no_client_delays_the_stop_of_an_edge_or_a_relay() {
         let server = Agent::start(AgentSpec::server("server"));
         prepare(&server.client());
         let spec = AgentSpec::edge(name, vec![server.spec.loopback.peer()]);
-        let mut agent = Agent::start(AgentSpec { token: token.clone(), ..spec });
+        let mut agent = Agent::start(AgentSpec { token: token.clone(), role: name, ..spec });
         let connections = Connections::open(&agent, "");
         stop(&mut agent);
         connections.assert_streams_fail();

@@ -57,7 +57,7 @@ fn a_restart_of_a_server_or_a_relay_fails_no_write_at_other_agents() {
     let acls = "acl: { enabled: true, default_policy: allow }";
     let mut cluster = Cluster::with(3, |_, spec| spec.with(acls));
     let mut relay = start_relay(&cluster);
-    let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![relay.spec.loopback.peer()]));
     let restricted = start_restricted_edge(&cluster);
     let agents = cluster.servers.iter().chain([&relay, &edge, &restricted]);
     let addresses: Vec<String> = agents.map(|it| it.spec.loopback.http()).collect();

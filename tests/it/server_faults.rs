@@ -3,11 +3,13 @@
 use std::process::Command;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use remora_testkit::{
     Agent, AgentSpec, Cluster, Load, Loopback, Process, eventually, fails, tokens,
 };
+
+use crate::edge_policies::RestrictedCluster;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SERVICE: &str = "services: [{ name: web, port: 80 }]";
@@ -70,16 +72,18 @@ fn an_agent_that_has_not_found_the_moved_servers_keeps_its_instance() {
     let mut cluster = Cluster::of(1);
     let new = Loopback::new();
     let _late = start_app("late", cluster.peers());
-    let mut informed = start_app("informed", [cluster.peers(), vec![new.peer()]].concat());
+    let both = [cluster.peers(), vec![new.peer()]].concat();
+    let [mut dying, informed] = ["dying", "informed"].map(|name| start_app(name, both.clone()));
     let server = &mut cluster.servers[0];
     assert!(server.stop().success());
     server.spec.loopback = new;
     server.start_again();
     wait_for_paused_expiries(&informed, 1);
-    wait_for_instances(&informed, 2);
+    wait_for_instances(&informed, 3);
 
-    informed.kill();
-    wait_for_instances(server, 1);
+    dying.kill();
+    wait_for_instances(server, 2);
+    wait_for_paused_expiries(server, 1);
 }
 
 #[test]
@@ -165,4 +169,19 @@ fn a_deregistration_that_arrives_late_does_not_undo_the_next_registration() {
     assert_eq!(relay.client().put("/v1/kv/after", "it").unwrap().status, 200);
     let rows = cluster.servers[0].client().get("/v1/catalog/service/web").unwrap().json();
     assert_eq!(rows.as_array().map(Vec::len), Some(1), "{rows}");
+}
+
+#[test]
+fn an_agent_whose_own_token_is_gone_says_so() {
+    let agents = RestrictedCluster::start_with(|spec| spec);
+    let token = json!({ "Token": agents.app }).to_string();
+    let edge = agents.edge.client().with_token(&agents.manager);
+    assert_eq!(edge.put("/v1/agent/token/default", token).unwrap().status, 200);
+    let own = agents.server.client().with_token(&agents.app).get("/v1/acl/token/self").unwrap();
+    let path = format!("/v1/acl/token/{}", own.json()["AccessorID"].as_str().unwrap());
+    assert_eq!(agents.manager().delete(&path).unwrap().status, 200);
+    eventually("a problem", TIMEOUT, || {
+        let problems = edge.get("/status/problems")?.text();
+        if problems.contains("default ACL token does not exist") { Ok(()) } else { Err(problems) }
+    });
 }

@@ -253,7 +253,11 @@ pub async fn fresh(
     // used.
     let falls_back = class.falls_back(options);
     // The cluster's own wait for a leader is longer than a fallback should take.
-    let hold = if falls_back { CATALOG_LEADER_WAIT } else { limits::LEADER_TIMEOUT };
+    // Holders of locks monitor them with consistent reads, and retry a few times before they stop.
+    // If each retry waited again, they would outlast the lock delay.
+    let is_cut_off = options.mode == Mode::Consistent
+        && cluster.cluster_status().last_contact >= limits::LEADER_TIMEOUT;
+    let hold = if falls_back || is_cut_off { CATALOG_LEADER_WAIT } else { limits::LEADER_TIMEOUT };
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
     let mut read = pin!(cluster.read(Consistency::Linearizable));
     let result = loop {

@@ -249,6 +249,7 @@ async fn run(cluster: Cluster, status_board: StatusBoard) {
             // There are no names of members yet.
             continue;
         }
+        cluster.report_own_tokens(&status_board);
         let view = match cluster.backend_slot.backend() {
             None => continue,
             Some(Backend::Server(server)) => {
