@@ -135,7 +135,7 @@ fn commands() -> [(&'static str, Vec<Command>); 5] {
             acl: None,
         }),
         Command::LeaseExpire { ids: Vec::new(), term: 1 },
-        Command::LeaseExpireGrant { id: remora_model::LeaseId(1), decided: 1, term: 1 },
+        Command::LeaseExpireGrant { id: LeaseId(1), decided: 1, term: 1 },
         Command::MarkAgentFailed { nodes: Vec::new(), term: 1 },
         Command::RemoveFailedAgent { nodes: Vec::new(), term: 1 },
         Command::PruneHistory { tombstones: ClusterTime(0), history: ClusterTime(0) },

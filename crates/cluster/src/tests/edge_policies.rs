@@ -214,15 +214,18 @@ async fn relays_pass_connections_on_to_servers_and_to_no_other_agent() {
     let (world, test_network) = World::with_test_network();
     let server = Agent::start(server(&world)).await;
     set_rules(&server, r#"key "web" { policy = "read" }"#).await;
-    server.cluster.serve_edges(Arc::new(|_, mut stream| {
-        async move {
-            let mut question = [0; 4];
-            stream.read_exact(&mut question).await.unwrap();
-            stream.write_all(&question).await.unwrap();
-            stream.flush().await.unwrap();
-        }
-        .boxed()
-    }));
+    server.cluster.serve_edges(
+        server.context.shutdown.clone(),
+        Arc::new(|_, mut stream| {
+            async move {
+                let mut question = [0; 4];
+                stream.read_exact(&mut question).await.unwrap();
+                stream.write_all(&question).await.unwrap();
+                stream.flush().await.unwrap();
+            }
+            .boxed()
+        }),
+    );
     // Each agent reaches only the one before it.
     let (mut above, mut relays) = (server.addr(), Vec::new());
     for name in ["r1", "r2"] {
