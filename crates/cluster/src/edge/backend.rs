@@ -61,7 +61,7 @@ pub struct Edge {
     pub run: u128,
     /// Begins when this agent has released its name, or stops.
     pub released: Shutdown,
-    /// True while a write of this agent's node may still be applied.
+    /// True if a write of this agent's node has failed, but may still be applied.
     pub has_unsettled_write: AtomicBool,
     pub replica: Replica,
     pub pool: ConnectionPool,

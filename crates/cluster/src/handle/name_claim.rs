@@ -20,7 +20,10 @@ impl Cluster {
         let state = self.snapshot();
         // A member that was removed after it failed gets its row back first.
         let is_member = |edge: &Edge| !state.has_claims() || state.member(edge.id()).is_some();
-        self.backend_slot.edge().is_none_or(|edge| edge.holds_name(&state) && is_member(&edge))
+        let is_settled = |edge: &Edge| !edge.has_unsettled_write.load(Ordering::Relaxed);
+        self.backend_slot
+            .edge()
+            .is_none_or(|edge| edge.holds_name(&state) && is_member(&edge) && is_settled(&edge))
     }
 
     /// Returns true if another process runs with this agent's member id. Heartbeats of this one
@@ -34,6 +37,7 @@ impl Cluster {
 
     /// Waits up to `limits::LEADER_TIMEOUT` until this agent holds its name, or is refused it.
     pub async fn wait_for_name(&self) -> Result<Outcome, ProposeError> {
+        self.cancel_unsettled_write().boxed().await?;
         let mut watch = self.watch(TOPICS);
         let decided = async {
             while !self.holds_name() {
@@ -68,24 +72,30 @@ impl Cluster {
         Ok(outcome)
     }
 
-    /// Writes an edge's node. A write whose outcome is unknown may wait at a former source, and
-    /// undo later ones when it arrives. So the next one first cancels it, by a new claim.
+    /// A write whose outcome is unknown may wait at a former source, and undo later ones when it
+    /// arrives. A new claim cancels it, and the local state then shows whether it was applied.
+    async fn cancel_unsettled_write(&self) -> Result<(), ProposeError> {
+        let Some(edge) = self.backend_slot.edge() else { return Ok(()) };
+        let (id, run) = (edge.id(), edge.run);
+        let addr = self.snapshot().agent(id).map(|agent| agent.peer_addr.ip());
+        if let Some(addr) = addr.filter(|_| edge.has_unsettled_write.load(Ordering::Relaxed)) {
+            self.propose(Command::Name(NameCommand::Claim { id, run, addr })).await?;
+        }
+        edge.has_unsettled_write.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
     async fn write_node(
         &self,
         edge: &Edge,
         ops: Vec<CatalogOp>,
         releases: bool,
     ) -> Result<Outcome, ProposeError> {
-        let (id, run, state) = (edge.id(), edge.run, self.snapshot());
-        let member = state.member(id).filter(|_| state.identity().level >= FENCED_WRITE_LEVEL);
-        let Some(addr) = member.map(|member| member.peer_addr.ip()) else {
+        let (id, run) = (edge.id(), edge.run);
+        if self.snapshot().identity().level < FENCED_WRITE_LEVEL {
             return self
                 .propose(Command::Name(NameCommand::Write { id, run, ops, releases }))
                 .await;
-        };
-        drop(state);
-        if edge.has_unsettled_write.swap(true, Ordering::Relaxed) {
-            self.propose(Command::Name(NameCommand::Claim { id, run, addr })).await?;
         }
         let claim_index = || self.snapshot().claim(id).map_or(0, |claim| claim.index);
         loop {
