@@ -9,10 +9,11 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use remora_model::limits;
-use remora_testkit::{Agent, eventually};
+use remora_testkit::{Agent, Cluster, eventually};
 
 use crate::audit::lines;
 use crate::edge_policies::RestrictedCluster;
+use crate::planned_work::{start_restricted_edge, wait_for_startup_probe};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -111,6 +112,44 @@ fn each_request_is_answered_while_the_body_is_open() {
         assert_eq!(watch.watch("web/b")["watch_id"], "1");
         watch.send(r#"{"cancel_request":{"watch_id":1}}"#);
         assert_eq!(watch.next().unwrap()["result"]["canceled"], true);
+    }
+}
+
+#[test]
+fn forwarded_streams_continue_through_a_restart_of_each_server() {
+    let acls = "acl: { enabled: true, default_policy: allow }";
+    let mut cluster = Cluster::with(3, |_, spec| spec.with(acls));
+    let (edge, token) = start_restricted_edge(&cluster);
+    let client = edge.client().with_token(&token);
+    let call = |path: &str, body: Value| client.post(path, body.to_string()).unwrap().json();
+    call("/v3/lease/grant", json!({ "ID": 7, "TTL": 3600 }));
+    let name = base64("election");
+    let leader =
+        call("/v3/election/campaign", json!({ "name": name, "lease": 7 }))["leader"].clone();
+    let [mut watch, mut keep_alive, mut observe] =
+        ["watch", "lease/keepalive", "election/observe"].map(|it| Stream::open(&edge, &token, it));
+    for key in ["a", "b"] {
+        assert_eq!(watch.watch(key)["created"], true);
+    }
+    observe.send(&json!({ "name": name }).to_string());
+    observe.send("");
+    assert!(observe.next().unwrap()["result"]["kv"].is_object());
+
+    for server in &mut cluster.servers {
+        assert!(server.stop().success());
+        let value = base64(&server.spec.name);
+        for (key, id) in [("a", Value::Null), ("b", json!("1"))] {
+            call("/v3/kv/put", json!({ "key": base64(key), "value": value }));
+            let result = &watch.next().unwrap()["result"];
+            assert_eq!(result["watch_id"], id, "{result}");
+            assert_eq!(result["events"][0]["kv"]["value"], value, "{result}");
+        }
+        keep_alive.send(r#"{"ID":7}"#);
+        assert_eq!(keep_alive.next().unwrap()["result"]["TTL"], "3600");
+        call("/v3/election/proclaim", json!({ "leader": leader, "value": value }));
+        assert_eq!(observe.next().unwrap()["result"]["kv"]["value"], value);
+        server.start_again();
+        wait_for_startup_probe(server, "ok");
     }
 }
 

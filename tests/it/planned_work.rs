@@ -17,7 +17,7 @@ fn status(agent: &Agent) -> Value {
     agent.client().get("/status").unwrap().json()
 }
 
-fn wait_for_startup_probe(server: &Agent, expected: &str) {
+pub fn wait_for_startup_probe(server: &Agent, expected: &str) {
     eventually(&format!("the probe says {expected:?}"), TIMEOUT, || {
         let text = server.client().get("/readyz?startup")?.text();
         if text.starts_with(expected) || text.contains(&format!("[-]{expected}")) {
@@ -40,8 +40,9 @@ fn restart_under_load(agent: &mut Agent, others: &[String]) {
     wait_for_startup_probe(agent, "ok");
 }
 
-/// Starts an edge with policies, which forwards all requests about keys to a server.
-fn start_restricted_edge(cluster: &Cluster) -> Agent {
+/// Starts an edge with policies, which forwards all requests about keys to a server. Returns it
+/// with the management token.
+pub fn start_restricted_edge(cluster: &Cluster) -> (Agent, String) {
     let server = &cluster.servers[0];
     let manager = run_ok(server, "remora acl bootstrap | sed -n 's/^SecretID: *//p'");
     let client = server.client().with_token(manager.trim());
@@ -49,7 +50,8 @@ fn start_restricted_edge(cluster: &Cluster) -> Agent {
     assert_eq!(client.put("/v1/acl/policy", policy.to_string()).unwrap().status, 200);
     let token = run_ok(server, &format!("remora join-token --policy web --token {manager}"));
     let token = JoinToken::parse(token.trim()).unwrap();
-    Agent::start(AgentSpec { token, ..AgentSpec::edge("restricted", cluster.peers()) })
+    let spec = AgentSpec { token, ..AgentSpec::edge("restricted", cluster.peers()) };
+    (Agent::start(spec), manager.trim().to_owned())
 }
 
 #[test]
@@ -58,7 +60,7 @@ fn a_restart_of_a_server_or_a_relay_fails_no_write_at_other_agents() {
     let mut cluster = Cluster::with(3, |_, spec| spec.with(acls));
     let mut relay = start_relay(&cluster);
     let edge = Agent::start(AgentSpec::edge("edge", vec![relay.spec.loopback.peer()]));
-    let restricted = start_restricted_edge(&cluster);
+    let (restricted, _) = start_restricted_edge(&cluster);
     let agents = cluster.servers.iter().chain([&relay, &edge, &restricted]);
     let addresses: Vec<String> = agents.map(|it| it.spec.loopback.http()).collect();
     let except = |at: usize| [&addresses[..at], &addresses[at + 1..]].concat();

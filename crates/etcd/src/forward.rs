@@ -1,15 +1,19 @@
 //! States where each call is served on an edge with policies, and forwards calls to a server.
 
+mod resume;
+mod stream;
+
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::stream::{self, StreamExt as _};
+use futures::StreamExt as _;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
-use http_body::{Body as _, Frame};
+use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use tokio::time::sleep;
 use tonic::Status;
@@ -22,12 +26,11 @@ use remora_net::http::AuditEntry;
 use remora_etcd_proto::RangeRequest;
 
 use super::auth_interceptor::default_token;
-use super::error::{Code, EtcdError, Transport};
-use super::{EtcdContext, kv, watch};
+use super::error::{Code, EtcdError};
+use super::{EtcdContext, kv};
 
-const GRPC_WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// Time for this agent to leave a stopping server, before a waiter is forwarded again.
-const WAITER_PAUSE: Duration = Duration::from_millis(100);
+/// Time for this agent to leave a stopping server, before a waiter or a stream is forwarded again.
+const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns how long a call that depends on keys stays open, or `None` if every agent serves the
 /// call itself. The match has no wildcard, so a new call does not compile until it is listed here.
@@ -66,7 +69,7 @@ pub(super) fn check_origin(call: Option<Call>, extensions: &Extensions) -> Resul
 
 /// A call that a server has to answer.
 pub(super) struct ForwardedCall<'a> {
-    frontend: &'a EtcdContext,
+    frontend: &'a Arc<EtcdContext>,
     call: Call,
     lifetime: Lifetime,
     head: Parts,
@@ -77,7 +80,7 @@ pub(super) struct ForwardedCall<'a> {
 impl<'a> ForwardedCall<'a> {
     /// Returns `None` if this agent serves the call itself.
     pub async fn of(
-        frontend: &'a EtcdContext,
+        frontend: &'a Arc<EtcdContext>,
         call: Call,
         head: &Parts,
         credential: &Credential,
@@ -102,14 +105,7 @@ impl<'a> ForwardedCall<'a> {
         Ok(Some(ForwardedCall { frontend, call, lifetime, head, audit }))
     }
 
-    pub async fn send(self, mut body: Body) -> Result<Response<Body>, EtcdError> {
-        if let Some((entry, caller)) = self.audit
-            && self.call == Call::Watch
-        {
-            let is_grpc = self.head.uri.path() == GRPC_WATCH;
-            let transport = if is_grpc { Transport::Grpc } else { Transport::Gateway };
-            body = watch::audit_watches(body, transport, self.frontend, entry, caller);
-        }
+    pub async fn send(self, body: Body) -> Result<Response<Body>, EtcdError> {
         let request = Request::from_parts(self.head, body);
         let response = self.frontend.forwarder.send(request, self.lifetime).await;
         response.map_err(|error| etcd_error(self.call, error))
@@ -128,7 +124,7 @@ impl<'a> ForwardedCall<'a> {
             if !has_failed || response.extensions().get::<ServerStopping>().is_none() {
                 return Ok(response);
             }
-            sleep(WAITER_PAUSE).await;
+            sleep(REPEAT_PAUSE).await;
         }
     }
 
@@ -184,60 +180,4 @@ pub(super) fn with_final_status(response: Response<Body>) -> Response<Body> {
         }))
     });
     Response::from_parts(head, Body::new(StreamBody::new(frames)))
-}
-
-/// Restores one frame per line in a forwarded stream of the gateway, which HTTP/2 has split. A
-/// stream that breaks off ends with an error line, and without its partial line.
-pub(super) fn with_whole_lines(response: Response<Body>) -> Response<Body> {
-    if response.body().size_hint().exact().is_some() {
-        return response;
-    }
-    response.map(|body| {
-        let start = Some((body.into_data_stream(), Bytes::new()));
-        let lines = stream::unfold(start, async |state| {
-            let (mut frames, mut unread) = state?;
-            let mut line = Vec::new();
-            loop {
-                if let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
-                    line.extend_from_slice(&unread.split_to(end + 1));
-                    return Some((line.into(), Some((frames, unread))));
-                }
-                line.extend_from_slice(&unread);
-                match frames.next().await {
-                    Some(Ok(frame)) => unread = frame,
-                    None if line.is_empty() => return None,
-                    _ => return Some((connection_lost().line(), None)),
-                }
-            }
-        });
-        Body::from_stream(lines.map(Ok::<Bytes, Infallible>))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn forwarded_lines_are_whole_and_a_broken_stream_ends_with_an_error() {
-        let whole = [Bytes::from("abc\n"), Bytes::from("de\n")];
-        let broken = [&whole[..], &[connection_lost().line()]].concat();
-        for (text, fails, expected) in [
-            ("abc\nde\n", false, &whole[..]),
-            ("abc\nde\n", true, &broken),
-            ("abc\nde\nf", true, &broken),
-            ("abc\nde\nf", false, &broken),
-        ] {
-            for size in 1..=text.len() {
-                let frames = text.as_bytes().chunks(size).map(Bytes::from_static).map(Ok);
-                let frames = frames.chain(fails.then(|| Err(io::Error::other("reset"))));
-                let response = Response::new(Body::from_stream(stream::iter(frames)));
-                let lines = with_whole_lines(response).into_body().into_data_stream();
-                let lines: Vec<Bytes> = lines.map(Result::unwrap).collect().await;
-                assert_eq!(lines, expected, "{text:?} in frames of {size}");
-            }
-        }
-    }
 }

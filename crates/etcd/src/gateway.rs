@@ -99,7 +99,7 @@ async fn serve(
 
 /// Returns a server's response, or `None` if this agent serves the call itself.
 async fn try_forward(
-    frontend: &EtcdContext,
+    frontend: &Arc<EtcdContext>,
     call: Call,
     head: &Parts,
     credential: &Credential,
@@ -113,11 +113,26 @@ async fn try_forward(
     {
         return forwarded.send_range(&request, &body.whole).await;
     }
-    if matches!(call, Call::Lock | Call::Campaign) {
-        return forwarded.send_waiter(&body.whole).await.map(Some);
-    }
-    let response = forwarded.send(body.take()).await?;
-    Ok(Some(if is_stream(call) { forward::with_whole_lines(response) } else { response }))
+    let max = frontend.config.message_limit();
+    let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Gateway);
+    let response = match call {
+        Call::Watch => streamed(leader, or_error(forwarded.watch(body.requests(max)).await)).await,
+        Call::LeaseKeepAlive => {
+            streamed(leader, or_error(forwarded.keep_alive(body.requests(max)).await)).await
+        }
+        Call::Observe => {
+            let request = json::read(&body.whole, max)?;
+            streamed(leader, or_error(forwarded.observe(request).await)).await
+        }
+        Call::Lock | Call::Campaign => forwarded.send_waiter(&body.whole).await,
+        _ => forwarded.send(body.take()).await,
+    };
+    response.map(Some)
+}
+
+/// Returns the stream, or one that has only the error.
+fn or_error<A: Send + 'static>(answers: Result<Answers<A>, EtcdError>) -> Answers<A> {
+    answers.unwrap_or_else(|error| stream::iter([Err(error)]).boxed())
 }
 
 /// The calls by path, in sorted order. Three calls for leases also have an older path.

@@ -62,16 +62,12 @@ impl GatewayBody {
     }
 }
 
-/// Returns the longest JSON of a message of `max` bytes: base64, with room for the field names.
-pub(super) fn max_json_len(max: usize) -> usize {
-    2 * max
-}
-
 async fn collect_json<B>(body: B, max: usize) -> Result<Bytes, EtcdError>
 where
     B: http_body::Body<Data = Bytes, Error = axum::Error> + Unpin,
 {
-    let json = collect(body, max_json_len(max), limits::HTTP_BODY_TIMEOUT).await;
+    // Base64 is a third longer, and the field names need room too.
+    let json = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
     let json = json.map_err(|error| EtcdError::from_body(&error, Transport::Gateway, max))?;
     check_json_size(&json).map_err(|error| EtcdError::invalid(error.to_string()))?;
     Ok(json)

@@ -24,6 +24,7 @@ use super::require_leader::LeaderRequirement;
 use request_body::{RequestMessages, check_txn};
 use services::{Handler, Messages};
 
+pub(super) use response_body::encode;
 pub(super) use router::SERVICES;
 pub use router::{GrpcRouter, Rpc};
 
@@ -99,6 +100,13 @@ fn counted<T>(frontend: &EtcdContext, response: Result<T, EtcdError>) -> Result<
 impl From<EtcdError> for Status {
     fn from(error: EtcdError) -> Status {
         Status::new(rpc_code(error.code), error.message)
+    }
+}
+
+impl From<Status> for EtcdError {
+    fn from(status: Status) -> EtcdError {
+        let code = Code::ALL.into_iter().find(|code| rpc_code(*code) == status.code());
+        EtcdError::new(code.unwrap_or(Code::Unknown), status.message())
     }
 }
 

@@ -4,7 +4,6 @@
 //! Each watch then continues from its own revision in the history.
 
 mod far_start;
-mod forwarded;
 mod quota;
 mod watcher;
 
@@ -45,7 +44,7 @@ use super::kv::{header, header_at};
 use super::metrics::GaugeGuard;
 
 pub(super) use far_start::FarStartLog;
-pub(super) use forwarded::audit_watches;
+pub(super) use watcher::range_of;
 
 /// Responses that are buffered between the watch and the connection.
 const RESPONSE_BUFFER: usize = 4;
@@ -56,7 +55,7 @@ const PROGRESS: Duration = Duration::from_secs(5);
 /// Shortest and longest backoff before a server is asked again for past events.
 const HISTORY_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// The watch id of a response that belongs to no watch.
-const NO_WATCH: i64 = -1;
+pub(super) const NO_WATCH: i64 = -1;
 
 /// The client's side of a watch stream.
 pub(super) type Requests = BoxStream<'static, Result<WatchRequest, EtcdError>>;
@@ -90,7 +89,7 @@ pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
 }
 
 /// Records a decision on one watch in the audit log.
-fn audit_watch(entry: &AuditEntry, range: &KeyRange, is_allowed: bool) {
+pub(super) fn audit_watch(entry: &AuditEntry, range: &KeyRange, is_allowed: bool) {
     entry.add_range(range);
     if !is_allowed {
         entry.deny();
@@ -258,7 +257,7 @@ impl WatchStream {
         // just started will have the state soon.
         let state = self.ctx.frontend.cluster.synced().await;
         let state = state.map_err(|error| End::Failed(error.into()))?;
-        let range = Watcher::range_of(request);
+        let range = range_of(request);
         let allowed = state.authorize(&self.ctx.requester.caller, RequiredPermission::Read(&range));
         self.ctx.audit(|entry| audit_watch(entry, &range, allowed.is_ok()));
         self.serial += 1;

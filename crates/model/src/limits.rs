@@ -237,6 +237,8 @@ pub const RELAYED_CONNECTIONS_PER_EDGE: usize = 16;
 pub const SERVERS: usize = 64;
 /// Maximum lease keep-alives of one stream that wait for the leader concurrently.
 pub const KEEP_ALIVES: usize = 1024;
+/// Maximum requests of a forwarded stream that an edge keeps until a server has answered them.
+pub const FORWARDED_UNANSWERED: usize = 256;
 /// Maximum reads of one agent's clients that share one read-index request.
 pub const READS: usize = 4096;
 /// Maximum read-index requests and heartbeats batched into one message to the leader.

@@ -451,6 +451,7 @@ impl Worker {
         result: Result<Outcome, ProposeError>,
     ) {
         let now = Instant::now();
+        let has_waited_for_name = catalog_update.ops.is_empty();
         self.persisted.command_done();
         let error = match result {
             Ok(Outcome::Refused(refusal)) => self.refused(&mut catalog_update, refusal),
@@ -483,7 +484,9 @@ impl Worker {
         for pending in catalog_update.requests {
             self.fail(pending, &error);
         }
-        if !self.cluster.holds_name() {
+        // After an unknown outcome, the queue waits until that write has been cancelled.
+        let is_unknown = matches!(error, RegistrationError::Cluster(ProposeError::Unknown(_)));
+        if !self.cluster.holds_name() && (has_waited_for_name || !is_unknown) {
             self.reject_all(&error);
         }
     }

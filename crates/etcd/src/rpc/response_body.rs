@@ -21,7 +21,7 @@ use crate::grpc_framing::PREFIX;
 const COALESCED: usize = 32 * 1024;
 
 /// Returns a message with its prefix.
-pub(super) fn encode(message: &impl Message) -> Result<Bytes, EtcdError> {
+pub(crate) fn encode(message: &impl Message) -> Result<Bytes, EtcdError> {
     let mut bytes = with_prefix(message.encoded_len())?;
     message.encode_raw(&mut bytes);
     Ok(bytes.into())

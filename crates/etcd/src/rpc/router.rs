@@ -25,7 +25,8 @@ use remora_model::limits;
 use remora_net::http::collect;
 
 use super::request_body::{RequestMessages, decode};
-use super::{health, serve};
+use super::services::encoded;
+use super::{health, response_body, serve};
 use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
 use crate::error::{Code, EtcdError, Transport};
 use crate::forward::{self, ForwardedCall};
@@ -117,7 +118,7 @@ impl Rpc {
 
     /// Decides about a call at either end of a tunnel: forwards it, keeps it, or rejects it.
     async fn place(&self, call: Option<Call>, request: Request<Body>) -> Result<Placed, EtcdError> {
-        let frontend = &*self.frontend;
+        let frontend = &self.frontend;
         let (head, mut body) = request.into_parts();
         forward::check_origin(call, &head.extensions)?;
         let credential = credential_of_rpc(&head.headers, &head.extensions);
@@ -125,14 +126,8 @@ impl Rpc {
             && let Some(forwarded) = ForwardedCall::of(frontend, call, &head, &credential).await?
         {
             LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc).check()?;
-            if matches!(call, Call::Lock | Call::Campaign) {
-                let response = forwarded.send_waiter(&read_body(frontend, body).await?).await?;
-                return Ok(Placed::Forwarded(forward::with_final_status(response)));
-            }
             if call != Call::Range {
-                return Ok(Placed::Forwarded(forward::with_final_status(
-                    forwarded.send(body).await?,
-                )));
+                return send(frontend, call, forwarded, body).await.map(Placed::Forwarded);
             }
             let (range, encoded) = read_range_request(frontend, body).await?;
             if let Some(response) = forwarded.send_range(&range, &encoded).await? {
@@ -142,6 +137,30 @@ impl Rpc {
         }
         Ok(Placed::Here(Request::from_parts(head, body)))
     }
+}
+
+/// Forwards any call except a range.
+async fn send(
+    frontend: &EtcdContext,
+    call: Call,
+    forwarded: ForwardedCall<'_>,
+    body: Body,
+) -> Result<Response<Body>, EtcdError> {
+    let messages = |body| RequestMessages::new(body, frontend.config.message_limit());
+    let responses = match call {
+        Call::Watch => encoded(forwarded.watch(messages(body).decoded()).await?),
+        Call::LeaseKeepAlive => encoded(forwarded.keep_alive(messages(body).decoded()).await?),
+        Call::Observe => {
+            let request = decode(&messages(body).single().await?[..])?;
+            encoded(forwarded.observe(request).await?)
+        }
+        Call::Lock | Call::Campaign => {
+            let response = forwarded.send_waiter(&read_body(frontend, body).await?).await?;
+            return Ok(forward::with_final_status(response));
+        }
+        _ => return forwarded.send(body).await.map(forward::with_final_status),
+    };
+    Ok(response_body::streamed(responses))
 }
 
 enum Placed {

@@ -93,21 +93,21 @@ pub(super) enum Next {
     NeedsServer,
 }
 
-impl Watcher {
-    /// Returns the range of a request. Without a key it begins at the first one.
-    pub fn range_of(request: &WatchCreateRequest) -> KeyRange {
-        let everything = Bytes::from_static(b"\0");
-        let key = if request.key.is_empty() { everything } else { request.key.clone() };
-        KeyRange { key, end: request.range_end.clone() }
-    }
+/// Returns the range of a request. Without a key it begins at the first one.
+pub(crate) fn range_of(request: &WatchCreateRequest) -> KeyRange {
+    let everything = Bytes::from_static(b"\0");
+    let key = if request.key.is_empty() { everything } else { request.key.clone() };
+    KeyRange { key, end: request.range_end.clone() }
+}
 
+impl Watcher {
     /// Creates a watch with the requested id; 0 means none.
     pub fn new(
         serial: u64,
         request: &WatchCreateRequest,
         state: &State,
     ) -> Result<Watcher, WatchRejected> {
-        let range = Watcher::range_of(request);
+        let range = range_of(request);
         if range.is_empty() {
             return Err(WatchRejected::EmptyRange);
         }

@@ -1,0 +1,240 @@
+//! Forwards a stream to a server, and resumes it at another one when that server goes away.
+//!
+//! Towards the server every stream is gRPC, also one that has arrived through the gateway.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::Body;
+use bytes::BytesMut;
+use futures::future::pending;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Request, Uri};
+use http_body_util::BodyExt as _;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tonic::Status;
+
+use remora_access::{Call, RequiredPermission};
+use remora_etcd_proto::watch_request::RequestUnion;
+use remora_etcd_proto::{
+    LeaderRequest, LeaderResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchRequest,
+    WatchResponse,
+};
+use remora_forward::Lifetime;
+use remora_model::{KeyRange, LeaseId, limits};
+
+use super::resume::{KeepAlives, Observer, Resumable, Verdict, Watches};
+use super::{ForwardedCall, REPEAT_PAUSE, connection_lost, etcd_error};
+use crate::error::{Code, EtcdError};
+use crate::grpc_framing::take_message;
+use crate::lock_queue::queue_prefix;
+use crate::rpc::encode;
+use crate::{EtcdContext, watch};
+
+type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
+
+impl ForwardedCall<'_> {
+    pub async fn watch(
+        self,
+        requests: Messages<WatchRequest>,
+    ) -> Result<Messages<WatchResponse>, EtcdError> {
+        let audit_read = self.read_auditor();
+        let requests = requests.inspect(move |request| {
+            if let Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(it)) }) =
+                request
+            {
+                audit_read(&watch::range_of(it));
+            }
+        });
+        self.stream(Watches::default(), Some(requests.boxed())).await
+    }
+
+    pub async fn keep_alive(
+        self,
+        requests: Messages<LeaseKeepAliveRequest>,
+    ) -> Result<Messages<LeaseKeepAliveResponse>, EtcdError> {
+        let audit = self.audit.clone();
+        let requests = requests.inspect(move |request| {
+            if let (Some((entry, _)), Ok(request)) = (&audit, request) {
+                entry.add_lease(LeaseId(request.id));
+            }
+        });
+        self.stream(KeepAlives::default(), Some(requests.boxed())).await
+    }
+
+    pub async fn observe(
+        self,
+        request: LeaderRequest,
+    ) -> Result<Messages<LeaderResponse>, EtcdError> {
+        self.read_auditor()(&KeyRange::prefix(&queue_prefix(&request.name)));
+        self.stream(Observer::new(request), None).await
+    }
+
+    /// Returns a function that adds a read to the audit log. A server reports only what precedes
+    /// its response headers, so the verdict comes from this agent's copy of the permissions.
+    fn read_auditor(&self) -> impl Fn(&KeyRange) + use<> {
+        let (audit, cluster) = (self.audit.clone(), self.frontend.cluster.clone());
+        move |range| {
+            if let Some((entry, caller)) = &audit {
+                let verdict = cluster.snapshot().authorize(caller, RequiredPermission::Read(range));
+                watch::audit_watch(entry, range, verdict.is_ok());
+            }
+        }
+    }
+
+    async fn stream<S: Resumable>(
+        self,
+        state: S,
+        requests: Option<Messages<S::Request>>,
+    ) -> Result<Messages<S::Response>, EtcdError> {
+        let ForwardedCall { frontend, call, lifetime, mut head, audit } = self;
+        if head.uri.path() != S::PATH {
+            gateway_to_grpc(&mut head, S::PATH);
+        }
+        let frontend = frontend.clone();
+        let mut forwarded =
+            ForwardedStream { frontend, call, lifetime, head, state, requests, upstream: None };
+        if let Err(error) = forwarded.open().await {
+            forwarded.resume(error).await?;
+        }
+        let responses = stream::try_unfold(forwarded, async |mut forwarded| {
+            Ok::<_, EtcdError>(forwarded.next().await?.map(|response| (response, forwarded)))
+        });
+        let responses = responses.inspect(move |response| {
+            if let (Some((entry, _)), Err(error)) = (&audit, response)
+                && error.code == Code::PermissionDenied
+            {
+                entry.deny();
+            }
+        });
+        Ok(responses.boxed())
+    }
+}
+
+fn gateway_to_grpc(head: &mut Parts, path: &'static str) {
+    head.uri = Uri::from_static(path);
+    head.headers.remove(CONTENT_LENGTH);
+    head.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    head.headers.remove("token");
+    if let Some(token) = head.headers.remove("grpc-metadata-token") {
+        head.headers.insert("token", token);
+    }
+}
+
+struct ForwardedStream<S: Resumable> {
+    frontend: Arc<EtcdContext>,
+    call: Call,
+    lifetime: Lifetime,
+    head: Parts,
+    state: S,
+    /// `None` once the client has sent all of them.
+    requests: Option<Messages<S::Request>>,
+    upstream: Option<Upstream<S::Request>>,
+}
+
+/// The stream to one server.
+struct Upstream<Q> {
+    requests: Option<mpsc::Sender<Q>>,
+    responses: Responses,
+}
+
+impl<S: Resumable> ForwardedStream<S> {
+    async fn open(&mut self) -> Result<(), EtcdError> {
+        let (sender, mut receiver) = mpsc::channel(1);
+        let sender = self.requests.is_some().then_some(sender);
+        let later = stream::poll_fn(move |cx| receiver.poll_recv(cx));
+        let requests = stream::iter(self.state.replay()).chain(later);
+        // A request that this agent has read is short enough to be encoded.
+        let frames = requests.map(|it| Ok::<_, Infallible>(encode(&it).unwrap_or_default()));
+        let request = Request::from_parts(self.head.clone(), Body::from_stream(frames));
+        let response = self.frontend.forwarder.send(request, self.lifetime).await;
+        let (head, body) = response.map_err(|error| etcd_error(self.call, error))?.into_parts();
+        check_status(&head.headers)?;
+        let responses = Responses { body, buffer: BytesMut::new() };
+        self.upstream = Some(Upstream { requests: sender, responses });
+        Ok(())
+    }
+
+    /// Opens the stream again if `cause` means that its server is gone. Otherwise, and if that
+    /// fails, returns `cause`: the client then resumes the stream itself, with a new token.
+    async fn resume(&mut self, cause: EtcdError) -> Result<(), EtcdError> {
+        self.upstream = None;
+        let mut error = cause.clone();
+        while (error == EtcdError::stopped() || error == connection_lost())
+            && self.state.can_resume()
+            && !self.frontend.context.shutdown.has_begun()
+        {
+            sleep(REPEAT_PAUSE).await;
+            match self.open().await {
+                Ok(()) => return Ok(()),
+                Err(next) => error = next,
+            }
+        }
+        Err(cause)
+    }
+
+    /// Passes requests on until there is a response for the client.
+    async fn next(&mut self) -> Result<Option<S::Response>, EtcdError> {
+        while let Some(upstream) = &mut self.upstream {
+            let has_room = self.state.unanswered() < limits::FORWARDED_UNANSWERED;
+            let (state, requests) = (&mut self.state, &mut self.requests);
+            let pass_on = async {
+                let (Some(from), Some(to)) = (requests.as_mut(), &upstream.requests) else {
+                    return pending().await;
+                };
+                // If the server no longer reads, its response says why.
+                let Ok(permit) = to.reserve().await else { return pending().await };
+                let request = from.next().await.transpose()?;
+                Ok::<_, EtcdError>(request.map(|it| permit.send(state.on_request(it))).is_some())
+            };
+            tokio::select! {
+                has_more = pass_on, if has_room => if !has_more? {
+                    (self.requests, upstream.requests) = (None, None);
+                },
+                response = upstream.responses.next() => match response {
+                    Ok(None) => break,
+                    Ok(Some(response)) => match self.state.on_response(response) {
+                        Verdict::Deliver(response) => return Ok(Some(response)),
+                        Verdict::Skip => {}
+                        Verdict::Abort => return Err(connection_lost()),
+                    },
+                    Err(error) => self.resume(error).await?,
+                },
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The messages of a gRPC response.
+struct Responses {
+    body: Body,
+    buffer: BytesMut,
+}
+
+impl Responses {
+    async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, EtcdError> {
+        loop {
+            if let Some(message) = take_message(&mut self.buffer) {
+                let invalid = |error| EtcdError::new(Code::Internal, format!("{error}"));
+                return M::decode(message).map(Some).map_err(invalid);
+            }
+            let Some(Ok(frame)) = self.body.frame().await else { return Err(connection_lost()) };
+            if let Some(trailers) = frame.trailers_ref() {
+                return check_status(trailers).map(|()| None);
+            }
+            self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
+    }
+}
+
+fn check_status(headers: &HeaderMap) -> Result<(), EtcdError> {
+    match Status::from_header_map(headers) {
+        Some(status) if status.code() != tonic::Code::Ok => Err(status.into()),
+        _ => Ok(()),
+    }
+}
