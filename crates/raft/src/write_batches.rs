@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use futures::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use openraft::errors::Fatal;
 use openraft::raft::{WriteOption, WriteResult};
 use tokio::sync::{mpsc, oneshot};
@@ -48,15 +48,19 @@ async fn submit(core: Core, mut waiting: mpsc::Receiver<(EncodedProposal, Reply)
     while let Some(batch) = next_batch(&mut waiting, &mut in_flight).await {
         let (proposals, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         match core.client_write_many(proposals, WriteOption::default()).await {
-            Ok(mut results) => in_flight.push(async move {
-                for reply in replies {
-                    // The proposer may have timed out.
-                    let _ = reply.send(results.next().await.unwrap_or(Err(Fatal::Stopped)));
-                }
-            }),
+            Ok(results) => in_flight.push(reply_to_all(replies, results)),
             Err(fatal) => replies.into_iter().for_each(|reply| _ = reply.send(Err(fatal.clone()))),
         }
     }
+}
+
+/// The results end early if Raft stops, and must not be polled after their end.
+async fn reply_to_all<T>(replies: Vec<oneshot::Sender<T>>, results: impl Stream<Item = T>) {
+    // The proposer may have timed out.
+    results
+        .zip(stream::iter(replies))
+        .for_each(async |(result, reply)| _ = reply.send(result))
+        .await;
 }
 
 /// Returns the next proposals to submit, or `None` once the queue is dropped. Drives the batches in
@@ -109,6 +113,15 @@ mod tests {
         assert_eq!(first_batch(&[1], &[2, 3]).await, (vec![2], 2));
         assert_eq!(first_batch(&[4], &[1, 2, 3, 5]).await, (vec![1, 2, 3], 4));
         assert_eq!(first_batch(&[2, 300], &[1, 3, 5, 7]).await, (vec![1, 3, 5], 6));
+    }
+
+    #[tokio::test]
+    async fn every_proposer_is_released_when_the_results_end_early() {
+        let (replies, proposers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
+        let results = stream::unfold(Some(7), async |left| Some((left?, None)));
+        reply_to_all(replies, results).await;
+        let got = futures::future::join_all(proposers).await.into_iter().map(Result::ok);
+        assert_eq!(got.collect::<Vec<_>>(), [Some(7), None, None]);
     }
 
     #[tokio::test(start_paused = true)]
