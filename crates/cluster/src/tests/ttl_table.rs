@@ -6,6 +6,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use remora_model::{Health, LeaseId, NodeId, NodeName, Role, SessionId, Source, limits};
+use remora_raft::StatusSignal;
 use remora_state::{
     Admission, Behavior, CatalogOp, Command, KvCommand, NodeDef, Outcome, PRESENCE_CHECK, PRESENT,
     Put, SessionDef, Settings, presence_check,
@@ -14,7 +15,7 @@ use remora_state::{
 use crate::Cluster;
 use crate::peer::messages::{Heartbeat, TtlVerdict};
 use crate::server::leader::expiry_loop::prune;
-use crate::server::leader::ttl_table::{Due, Moment, TICK, TtlOwner, TtlTable};
+use crate::server::leader::ttl_table::{Due, Moment, TICK, TtlOwner, TtlTable, prologue};
 
 const TTL: Duration = Duration::from_secs(5);
 const LEASE: LeaseId = LeaseId(7);
@@ -85,6 +86,26 @@ async fn a_repeated_expiry_spares_the_next_lease_with_the_same_id() {
     done(&cluster, Command::LeaseGrant { id: LEASE, ttl: TTL }).await;
     done(&cluster, expiry).await;
     assert!(cluster.snapshot().lease(LEASE).is_some());
+}
+
+#[tokio::test]
+async fn a_first_heartbeat_is_logged_unless_every_server_dates_its_subject_to_this_term() {
+    let empty = Cluster::solo(NodeName::new("n1").unwrap()).snapshot();
+    let state = world().await.snapshot();
+    let heartbeats = [Heartbeat::Lease(LEASE), Heartbeat::Presence(AGENT)];
+    for (is_before_prologue, logged) in [(true, 2), (false, 1)] {
+        let mut deadlines = TtlTable::begin(&empty, secs(0));
+        deadlines.apply_signal(&StatusSignal::Term(5), secs(0));
+        deadlines.sync(if is_before_prologue { &state } else { &empty }, secs(0));
+        deadlines.apply_signal(&StatusSignal::Void(prologue().into()), secs(0));
+        deadlines.sync(&state, secs(0));
+        let commands = deadlines.first_heartbeats(&heartbeats);
+        assert_eq!(commands.len(), logged, "{commands:?}");
+        for command in commands {
+            deadlines.apply_signal(&StatusSignal::Void(command.into()), secs(0));
+        }
+        assert_eq!(deadlines.first_heartbeats(&heartbeats), []);
+    }
 }
 
 #[tokio::test]

@@ -68,6 +68,8 @@ struct Deadline {
     queued: Moment,
     /// The last term in which it may have been renewed.
     term: u64,
+    /// The other servers know that too, so a heartbeat need not be logged.
+    is_logged: bool,
     /// The expiration has been proposed.
     ending: bool,
 }
@@ -286,7 +288,11 @@ impl TtlTable {
         if let Some(entry) = entry {
             let at = now + entry.ttl;
             self.queue.insert((at, subject.clone()));
-            let deadline = Deadline { entry, at, queued: at, term: self.term, ending: false };
+            // Another server may have seen the subject in the term before, or may not have seen
+            // that an agent has failed and returned.
+            let is_logged = self.logs_heartbeats && entry.since != 0;
+            let term = self.term;
+            let deadline = Deadline { entry, at, queued: at, term, is_logged, ending: false };
             self.table.insert(subject, deadline);
         }
     }
@@ -301,7 +307,7 @@ impl TtlTable {
                     self.release(&subject);
                     if let Some(deadline) = self.table.get_mut(&subject) {
                         deadline.at = deadline.at.max(now + deadline.entry.ttl);
-                        deadline.term = self.term;
+                        (deadline.term, deadline.is_logged) = (self.term, true);
                     }
                 }
             }
@@ -309,7 +315,7 @@ impl TtlTable {
                 self.logs_heartbeats = false;
                 for deadline in self.table.values_mut() {
                     deadline.at = now + deadline.entry.ttl;
-                    deadline.term = self.term;
+                    (deadline.term, deadline.is_logged) = (self.term, false);
                 }
             }
         }
@@ -329,7 +335,7 @@ impl TtlTable {
             if subject.is_kept_alive() && (deadline.term == ended || !logs_heartbeats) {
                 deadline.at = deadline.at.max(now + deadline.entry.ttl);
             }
-            deadline.ending = false;
+            (deadline.is_logged, deadline.ending) = (false, false);
         }
         (self.term, self.logs_heartbeats) = (term, false);
     }
@@ -345,7 +351,7 @@ impl TtlTable {
             .filter(|(subject, deadline)| subject.is_kept_alive() && deadline.term == self.term);
         for (_, deadline) in renewed {
             deadline.at = deadline.at.max(now + deadline.entry.ttl);
-            deadline.term = 0;
+            (deadline.term, deadline.is_logged) = (0, false);
         }
     }
 
@@ -355,7 +361,7 @@ impl TtlTable {
         let subjects = heartbeats.iter().filter_map(|heartbeat| self.subject(*heartbeat));
         let is_first = |subject: &TtlOwner| {
             let deadline = self.table.get(subject);
-            deadline.is_some_and(|deadline| deadline.term != self.term && !deadline.ending)
+            deadline.is_some_and(|deadline| !deadline.is_logged && !deadline.ending)
         };
         let mut first = Due::default();
         subjects.filter(is_first).for_each(|subject| first.push(subject, TtlEntry::default()));
