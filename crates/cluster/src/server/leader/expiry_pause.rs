@@ -27,7 +27,15 @@ pub struct Presence {
 impl Presence {
     /// Agents send a heartbeat after each third of their TTL, so this one has missed at least one.
     fn is_silent(&self, now: Moment) -> bool {
-        now + self.ttl / 2 > self.deadline
+        now > self.silent_from()
+    }
+
+    fn silent_from(&self) -> Moment {
+        self.deadline.saturating_sub(self.ttl / 2)
+    }
+
+    fn last_heard(&self) -> Moment {
+        self.deadline.saturating_sub(self.ttl)
     }
 }
 
@@ -39,11 +47,18 @@ pub struct ExpiryPause {
     awaited: BTreeMap<NodeId, Moment>,
     /// Those of them whose TTL has ended.
     overdue: BTreeSet<NodeId>,
+    /// Agents that have expired, but may have fallen silent together with one that has a longer TTL.
+    expired: BTreeMap<NodeId, Presence>,
 }
 
 impl ExpiryPause {
     pub fn new(max: Duration) -> ExpiryPause {
-        ExpiryPause { max, awaited: BTreeMap::new(), overdue: BTreeSet::new() }
+        ExpiryPause {
+            max,
+            awaited: BTreeMap::new(),
+            overdue: BTreeSet::new(),
+            expired: BTreeMap::new(),
+        }
     }
 
     /// Awaits each of these agents, because the servers have moved.
@@ -53,8 +68,9 @@ impl ExpiryPause {
 
     /// Awaits the silent agents if they are most of all agents, or most of the edges and relays.
     pub fn review(&mut self, agents: &[Presence], now: Moment) {
-        let followers = agents.iter().filter(|agent| !agent.is_server);
-        if !are_most_silent(agents.iter(), now) && !are_most_silent(followers, now) {
+        let all = self.with_expired(agents, now);
+        let followers = all.iter().filter(|agent| !agent.is_server);
+        if !are_most_silent(all.iter(), now) && !are_most_silent(followers, now) {
             return;
         }
         for agent in agents.iter().filter(|agent| agent.is_silent(now)) {
@@ -62,6 +78,20 @@ impl ExpiryPause {
             let awaited = self.awaited.entry(agent.id).or_default();
             *awaited = until.max(*awaited);
         }
+    }
+
+    /// Returns the agents, and the expired ones that fell silent together with one of them.
+    fn with_expired(&mut self, agents: &[Presence], now: Moment) -> Vec<Presence> {
+        let oldest = agents.iter().map(Presence::last_heard).min().unwrap_or(now);
+        self.expired.retain(|_, agent| agent.silent_from() >= oldest);
+        agents.iter().for_each(|agent| _ = self.expired.remove(&agent.id));
+        let silent = agents.iter().filter(|agent| agent.is_silent(now));
+        let since = silent.map(Presence::last_heard).min().unwrap_or(now);
+        let together = self.expired.values().filter(|agent| agent.silent_from() >= since);
+        let all = agents.iter().chain(together).copied().collect();
+        let ended = agents.iter().filter(|agent| agent.deadline <= now);
+        self.expired.extend(ended.map(|agent| (agent.id, *agent)));
+        all
     }
 
     /// Returns true if the node of this agent, whose TTL has ended, must not expire yet.
@@ -143,6 +173,20 @@ mod tests {
         assert!(holds(&mut pause, "eEE", TTL + RECOVERY / 2));
         assert!(!holds(&mut pause, "eEE", TTL + RECOVERY));
         assert!(!holds(&mut ExpiryPause::new(Duration::ZERO), "eee", TTL));
+    }
+
+    #[test]
+    fn an_agent_with_a_longer_ttl_is_held_if_it_fell_silent_with_those_that_have_expired() {
+        for (last_heard, is_held) in [(Duration::ZERO, true), (TTL, false)] {
+            let ttl = 3 * TTL;
+            let slow =
+                Presence { id: NodeId(1), is_server: false, deadline: last_heard + ttl, ttl };
+            let mut pause = ExpiryPause::new(MAX);
+            pause.review(&[agents("e", TTL)[0], slow], TTL);
+            assert!(!pause.holds(NodeId(0), TTL));
+            pause.review(&[slow], slow.deadline);
+            assert_eq!(pause.holds(slow.id, slow.deadline), is_held, "{last_heard:?}");
+        }
     }
 
     #[test]
