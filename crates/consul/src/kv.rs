@@ -7,9 +7,10 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 
 use remora_access::RequiredPermission;
+use remora_cluster::Consistency;
 use remora_model::{KeyRange, Revision, SessionId};
 use remora_net::http::url;
-use remora_state::{Command, Key, KvCommand, Outcome, State, Topic};
+use remora_state::{Command, ConsulTxnOp, Key, KeyOp, KeyPut, KvCommand, Outcome, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use super::blocking::{self, Class};
@@ -276,11 +277,41 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         (None, Some(session)) => {
             // An invalid session id holds no lock, and is not looked up.
             let session = parse_session(session)?.unwrap_or(SessionId::NOBODY);
-            KvCommand::Release { key, value, flags, session }
+            return release(&call, key, KeyPut { value, flags }, session).await;
         }
         (None, None) => KvCommand::Set { key, value, flags, cas },
     };
     write(&call, command).await
+}
+
+/// Releases only the acquisition that exists now: the command may be applied after its caller has
+/// retried, and acquired the key again.
+async fn release(
+    call: &ConsulRequest<'_>,
+    key: Key,
+    put: KeyPut,
+    session: SessionId,
+) -> HttpResult {
+    let mut acquisition = None;
+    let session = loop {
+        let row = call.frontend.cluster.read(Consistency::Linearizable).await?.key(&key).cloned();
+        let held = row.filter(|row| {
+            let current = (row.create, row.lock_index());
+            row.holder() == Some(session) && *acquisition.get_or_insert(current) == current
+        });
+        // The command below then only checks the caller's permission.
+        let Some(held) = held else { break SessionId::NOBODY };
+        let ops = [KeyOp::CheckIndex(held.modified), KeyOp::Unlock(put.clone(), session)];
+        let ops = ops.map(|op| ConsulTxnOp::Key(key.clone(), op));
+        match call.propose(Command::ConsulTxn(ops.into())).await? {
+            Outcome::Sequence(Ok(_)) => return Ok(response::json(&true, call.pretty())),
+            // The key has been written meanwhile.
+            Outcome::Sequence(Err(failures)) if !failures.iter().any(|it| it.early) => {}
+            // The caller may not write the key, or may not use a condition on it.
+            _ => break session,
+        }
+    };
+    write(call, KvCommand::Release { key, value: put.value, flags: put.flags, session }).await
 }
 
 /// Parses a session id. The inner error is Consul's text for an invalid one.

@@ -1,13 +1,14 @@
 //! etcd's Lock service.
 
-use remora_state::{Command, DeleteRange};
-
+use remora_access::RequiredPermission;
+use remora_cluster::Consistency;
 use remora_etcd_proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use remora_state::{Command, DeleteRange};
 
 use super::auth_interceptor::CallContext;
 use super::error::EtcdError;
 use super::kv::{header_now, range_of, write};
-use super::lock_queue::{queue, without_code};
+use super::lock_queue::{leave, queue, without_code};
 
 /// Returns once the lock is held. The caller holds it while the lease lives, or until it unlocks.
 pub(super) async fn lock(
@@ -19,13 +20,20 @@ pub(super) async fn lock(
     Ok(LockResponse { header: Some(header_now(&ctx.frontend)), key: turn.key })
 }
 
-/// Releases a lock. Releasing one that isn't held is no error.
+/// Releases a lock. Releasing one that isn't held is no error. Only the entry that exists now is
+/// deleted: the command may be applied after its caller has retried, and locked again.
 pub(super) async fn unlock(
     ctx: CallContext,
     request: UnlockRequest,
 ) -> Result<UnlockResponse, EtcdError> {
     let range = range_of(&request.key, &Default::default()).map_err(without_code)?;
-    let delete = Command::DeleteRange(DeleteRange { range, prev_kv: false });
+    let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
+    let delete = match state.authorize(&ctx.requester.caller, RequiredPermission::Read(&range)) {
+        Ok(()) => leave(&request.key, state.key(&request.key).map_or(0, |row| row.create)),
+        // A condition needs that permission, and so does locking again.
+        Err(_) => Command::DeleteRange(DeleteRange { range, prev_kv: false }),
+    };
+    drop(state);
     let (_, header) = write(&ctx, delete).await.map_err(without_code)?;
     Ok(UnlockResponse { header: Some(header) })
 }

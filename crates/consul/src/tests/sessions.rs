@@ -1,9 +1,12 @@
 //! Sessions and the locks that they hold.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
+
+use remora_state::{Command, Key, KvCommand};
 
 use super::{Api, TestResponse, check};
 
@@ -146,6 +149,37 @@ async fn errors_have_consuls_texts() {
     ] {
         let answered = api.send(method, &format!("{path}{unknown}"), "").await;
         assert_eq!(said(&answered), (status, text), "{method} {path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_release_ends_only_the_acquisition_that_it_was_sent_for() {
+    let idle = Duration::from_millis(1);
+    for is_acquired_again in [true, false] {
+        let api = Api::with_presence().await;
+        let id = create(&api, "{}").await;
+        api.put(&format!("/v1/kv/lock?acquire={id}"), "").await;
+        let path = format!("/v1/kv/lock?release={id}");
+        // The request makes its read, and its write stays in flight.
+        let read = api.cluster.hold().await;
+        let (mut release, mut write) = (pin!(api.put(&path, "")), pin!(api.cluster.hold()));
+        assert!(timeout(idle, &mut release).await.is_err());
+        assert!(timeout(idle, &mut write).await.is_err());
+        drop(read);
+        assert!(timeout(idle, &mut release).await.is_err());
+        let stalled = write.await;
+
+        let lock = Key::from("lock");
+        let session = api.cluster.snapshot().key(&lock).unwrap().holder().unwrap();
+        let (value, flags) = (Key::from("later"), 0);
+        if is_acquired_again {
+            let retry = KvCommand::Release { key: lock.clone(), value: Key::new(), flags, session };
+            api.cluster.overtake(Command::Kv(retry));
+        }
+        api.cluster.overtake(Command::Kv(KvCommand::Acquire { key: lock, value, flags, session }));
+        drop(stalled);
+        assert_eq!(release.await.body, (!is_acquired_again).to_string());
+        assert_eq!(key(&api, "lock").await["Session"].is_string(), is_acquired_again);
     }
 }
 

@@ -319,6 +319,23 @@ async fn the_late_write_of_a_cancelled_call_changes_nothing() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_late_unlock_spares_the_next_entry_of_its_lease() {
+    let contest = Contest::new("lock/lock").await;
+    let (api, body) = (contest.agents[0].clone(), json!({"key": b64("job/1")}));
+    let mut unlock: Call = async move { ask(&api, "lock/unlock", body).await }.boxed_local();
+    let stalled = contest.stall_write(&mut unlock).await;
+    // A retry and the next Lock overtake it.
+    contest.release();
+    let (key, value, lease) = ("job/1".into(), Default::default(), LeaseId(1));
+    let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
+    let put = Put { key, value, lease, prev_kv, ignore_value, ignore_lease };
+    contest.cluster.overtake(Command::Put(put));
+    drop(stalled);
+    assert_eq!(drive(&mut unlock).await, Some(200));
+    assert_eq!(contest.entries().await, [1]);
+}
+
 #[tokio::test]
 async fn a_lock_without_a_lease_is_given_one_and_mistakes_have_etcds_texts() {
     let api = api();
