@@ -19,7 +19,7 @@ use std::time::Duration;
 use axum::body::Body;
 use http::Response;
 use serde::Serialize;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use remora_cluster::{Cluster, Consistency, ReadError};
 use remora_lifecycle::rng;
@@ -236,6 +236,20 @@ pub async fn led(frontend: &ConsulContext, options: &Options) -> Result<(), Cons
     Ok(())
 }
 
+/// Holders of locks monitor them with consistent reads, and retry a few times before they stop. If
+/// each retry waited for a leader as long as the first, they would outlast the lock delay.
+fn is_cut_off(cluster: &Cluster) -> bool {
+    cluster.cluster_status().last_contact >= limits::LEADER_TIMEOUT
+}
+
+/// Returns once a forwarded consistent read has to fail, as a local one would.
+pub async fn until_cut_off(cluster: &Cluster) {
+    sleep(CATALOG_LEADER_WAIT).await;
+    while !is_cut_off(cluster) {
+        sleep(CATALOG_LEADER_WAIT).await;
+    }
+}
+
 /// Returns the state, and whether there is a leader.
 pub async fn fresh(
     cluster: &Cluster,
@@ -253,10 +267,7 @@ pub async fn fresh(
     // used.
     let falls_back = class.falls_back(options);
     // The cluster's own wait for a leader is longer than a fallback should take.
-    // Holders of locks monitor them with consistent reads, and retry a few times before they stop.
-    // If each retry waited again, they would outlast the lock delay.
-    let is_cut_off = options.mode == Mode::Consistent
-        && cluster.cluster_status().last_contact >= limits::LEADER_TIMEOUT;
+    let is_cut_off = options.mode == Mode::Consistent && is_cut_off(cluster);
     let hold = if falls_back || is_cut_off { CATALOG_LEADER_WAIT } else { limits::LEADER_TIMEOUT };
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
     let mut read = pin!(cluster.read(Consistency::Linearizable));

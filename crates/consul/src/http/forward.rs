@@ -7,7 +7,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use tokio::time::Instant;
 
-use remora_forward::{Forwarder, Lifetime};
+use remora_forward::{ForwardError, Forwarder, Lifetime};
 use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
@@ -16,7 +16,7 @@ use super::params::{self, Mode, Options};
 use super::request::{ConsulRequest, HttpResult, serve_locally};
 use crate::placement::{Placement, key_ranges, placement};
 use crate::routes::Endpoint;
-use crate::{prepared_query, watch_stream};
+use crate::{blocking, prepared_query, watch_stream};
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
@@ -49,7 +49,15 @@ pub async fn serve(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 async fn forward(call: ConsulRequest<'_>, request: &ForwardedRequest, body: Body) -> HttpResult {
-    request.send(body).await.map_err(|failure| call.failed_read(failure))
+    let is_consistent_read = call.method == Method::GET
+        && matches!(params::consistency(&call.params), Ok((Mode::Consistent, _)));
+    let result = tokio::select! {
+        result = request.send(body) => result,
+        () = blocking::until_cut_off(&call.frontend.cluster), if is_consistent_read => {
+            Err(ForwardError::Unreachable.into())
+        }
+    };
+    result.map_err(|failure| call.failed_read(failure))
 }
 
 /// A client's request, with everything resolved that a server would take to mean itself.
