@@ -131,6 +131,10 @@ fn a_server_with_a_hung_disk_is_reported_and_does_not_lead() {
         let is_replaced = |it: &Value| it["raft"] == "leader" && it["name"] != *hung.spec.name;
         if members.iter().any(is_replaced) { Ok(()) } else { Err(status.to_string()) }
     });
+    eventually("the former leader knows", TIMEOUT, || {
+        let status = status(hung)?;
+        if status["raft"] == "voter" { Ok(()) } else { Err(status.to_string()) }
+    });
     load.wait_for_writes(10);
     for agent in [other, &edge] {
         eventually("the status names the disk", TIMEOUT, || {

@@ -476,7 +476,8 @@ impl Server {
         let heard = self.since_leader_contact(&status);
         let leader = status.leader.filter(|_| heard.is_some_and(|ago| ago < LEADERLESS));
         let role = match status.role {
-            remora_raft::Role::Leader => RaftRole::Leader,
+            // Raft keeps that role without a quorum, and while a hung disk delays the next term.
+            remora_raft::Role::Leader if leader.is_some() => RaftRole::Leader,
             _ if status.settled_voters.contains(&self.me.node) => RaftRole::Voter,
             _ => RaftRole::Learner,
         };
