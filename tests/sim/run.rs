@@ -411,7 +411,10 @@ impl World {
         let statuses = self.hosts.iter().map(Host::cluster_status);
         let Some(statuses) = statuses.collect::<Option<Vec<_>>>() else { return false };
         let leader = statuses.first().and_then(|cluster_status| cluster_status.leader);
+        // A server that has lost its disk votes under its old id until it is replaced.
+        let is_running = |voter| statuses.iter().any(|it| it.id == voter);
         leader.is_some()
+            && statuses.iter().all(|it| it.voters.iter().copied().all(is_running))
             && statuses.iter().all(|cluster_status| {
                 cluster_status.synced
                     && cluster_status.leader == leader
