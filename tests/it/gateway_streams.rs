@@ -136,7 +136,13 @@ fn forwarded_streams_continue_through_a_restart_of_each_server() {
     assert!(observe.next().unwrap()["result"]["kv"].is_object());
 
     for server in &mut cluster.servers {
+        // The watches are idle while their last revision is compacted.
+        let puts = [(); 3].map(|()| call("/v3/kv/put", json!({ "key": base64("other") })));
+        let revision = &puts[2]["header"]["revision"];
+        call("/v3/kv/compaction", json!({ "revision": revision }));
         assert!(server.stop().success());
+        watch.send(r#"{"progress_request":{}}"#);
+        assert_eq!(watch.next().unwrap()["result"]["header"]["revision"], *revision);
         let value = base64(&server.spec.name);
         for (key, id) in [("a", Value::Null), ("b", json!("1"))] {
             call("/v3/kv/put", json!({ "key": base64(key), "value": value }));

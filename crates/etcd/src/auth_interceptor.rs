@@ -6,6 +6,7 @@ use http::{Extensions, HeaderMap};
 
 use remora_access::{Authorizer, Call, CallPermission, Denied, RequiredPermission};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
+use remora_forward::FromEdge;
 use remora_net::http::{AuditEntry, ClientName};
 use remora_state::State;
 
@@ -63,6 +64,7 @@ pub(super) struct CallContext {
     pub via: Option<LoopbackUrl>,
     /// The request's line in the audit log.
     pub entry: Option<AuditEntry>,
+    pub is_from_edge: bool,
 }
 
 impl CallContext {
@@ -83,7 +85,8 @@ impl CallContext {
         let entry = request.get().cloned();
         let via = request.get().cloned();
         let requester = frontend.cluster.authenticate(&credential).await?;
-        let ctx = CallContext { frontend: frontend.clone(), requester, via, entry };
+        let is_from_edge = request.get::<FromEdge>().is_some();
+        let ctx = CallContext { frontend: frontend.clone(), requester, via, entry, is_from_edge };
         let need = match call.right() {
             CallPermission::Open | CallPermission::Message => return Ok(ctx),
             CallPermission::User => RequiredPermission::User,

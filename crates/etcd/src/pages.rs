@@ -102,7 +102,13 @@ mod tests {
             (Config::default(), EtcdMetrics::default(), TaskContext::default());
         let forwarder = remora_forward::Forwarder::new(&cluster, &context);
         let frontend = EtcdContext::new(config, cluster, forwarder, requests, counts, context);
-        CallContext { frontend, requester: AuthenticatedCaller::nobody(), via: None, entry: None }
+        CallContext {
+            frontend,
+            requester: AuthenticatedCaller::nobody(),
+            via: None,
+            entry: None,
+            is_from_edge: false,
+        }
     }
 
     fn all() -> RangeRequest {

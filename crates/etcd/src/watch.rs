@@ -69,12 +69,13 @@ pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
         let ending = ctx.frontend.context.shutdown.clone();
         let counts = ctx.frontend.counts.clone();
         let _stream = GaugeGuard::new(&counts.streams, 1);
+        let is_from_edge = ctx.is_from_edge;
         let mut watch_stream = WatchStream::new(ctx, out.clone());
         tokio::select! {
             ended = watch_stream.run(requests) => if let Err(End::Failed(error)) = ended {
                 let _ = out.send(Err(error)).await;
             },
-            () = ending.begun() => {
+            () = ending.begun(), if !is_from_edge => {
                 let _ = out.send(Err(EtcdError::stopped())).await;
             }
         }
@@ -179,6 +180,7 @@ impl WatchStream {
     async fn run(&mut self, mut requests: Requests) -> Result<(), End> {
         let mut notify = Instant::now() + progress_interval();
         let mut receiving = true;
+        let shutdown = self.ctx.frontend.context.shutdown.clone();
         loop {
             tokio::select! {
                 request = requests.next(), if receiving => match request {
@@ -195,6 +197,12 @@ impl WatchStream {
                     self.notify().await?;
                 }
                 () = self.out.closed() => return Err(End::Gone),
+                // The edge resumes each watch where this leaves it, which must not be compacted.
+                () = shutdown.begun(), if self.ctx.is_from_edge => {
+                    self.watchers.values_mut().for_each(|it| it.watcher.has_sent_events = false);
+                    self.notify().await?;
+                    return Err(End::Failed(EtcdError::stopped()));
+                }
             }
             self.counted.set(self.watchers.len());
         }
@@ -266,6 +274,8 @@ impl WatchStream {
         let watcher = watcher.and_then(|()| Watcher::new(serial, request, &state));
         let watcher = watcher.and_then(|mut watcher| {
             let permit = self.quota.acquire(&range)?;
+            // An edge resumes a watch right after the revision that its client has seen.
+            watcher.client_revision -= Revision::from(self.ctx.is_from_edge);
             // A rejected watch uses no id.
             watcher.id = match request.watch_id {
                 0 => self.unused_id(),

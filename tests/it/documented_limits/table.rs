@@ -85,6 +85,7 @@ pub fn documented() -> Vec<Limit> {
         WAIT_MAX "`wait` of a blocking query"
         WATCHES_PER_STREAM "etcd watches per stream, plus one per KiB of keys"
         WATCHES "etcd watches per agent, counted the same way"
+        FORWARDED_UNANSWERED "Unanswered requests of a stream that an edge forwards"
         STREAM_SUBJECTS "Services, keys and prefixes per `/v1/watch`"
         STREAM_WAIT_MAX "`wait` of `/v1/watch`"
         MONITORS "Clients of `/v1/agent/monitor`"

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tonic::Status;
 
-use remora_access::{Call, RequiredPermission};
+use remora_access::{Call, Denied, RequiredPermission};
 use remora_etcd_proto::watch_request::RequestUnion;
 use remora_etcd_proto::{
     LeaderRequest, LeaderResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchRequest,
@@ -106,13 +106,18 @@ impl ForwardedCall<'_> {
         });
         let responses = responses.inspect(move |response| {
             if let (Some((entry, _)), Err(error)) = (&audit, response)
-                && error.code == Code::PermissionDenied
+                && is_denial(error)
             {
                 entry.deny();
             }
         });
         Ok(responses.boxed())
     }
+}
+
+fn is_denial(error: &EtcdError) -> bool {
+    matches!(error.code, Code::PermissionDenied | Code::Unauthenticated)
+        || *error == Denied::Nobody.into()
 }
 
 fn gateway_to_grpc(head: &mut Parts, path: &'static str) {

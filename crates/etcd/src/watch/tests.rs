@@ -58,6 +58,7 @@ impl Client {
                 requester: AuthenticatedCaller::nobody(),
                 via: None,
                 entry: None,
+                is_from_edge: false,
             },
             asked.boxed(),
         );
@@ -416,7 +417,13 @@ async fn a_watch_that_is_cancelled_holds_no_progress_up() {
     let frontend = EtcdContext::new(config, cluster.clone(), forwarder, requests, counts, context);
     let (out, mut answers) = mpsc::channel(8);
     let mut watch_stream = WatchStream::new(
-        CallContext { frontend, requester: AuthenticatedCaller::nobody(), via: None, entry: None },
+        CallContext {
+            frontend,
+            requester: AuthenticatedCaller::nobody(),
+            via: None,
+            entry: None,
+            is_from_edge: false,
+        },
         out,
     );
     let request = |union| WatchRequest { request_union: Some(union) };
