@@ -23,6 +23,9 @@ use super::http::request::{ConsulRequest, HttpResult, moved, whole};
 use super::http::response::{self, QueryMeta};
 use super::{routes, session};
 
+/// Conditional attempts to release a key. Other writers must not keep its holder from releasing it.
+const RELEASE_ATTEMPTS: usize = 3;
+
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     match *call.method {
         Method::PUT => put(call, body).await,
@@ -292,7 +295,7 @@ async fn release(
     put: KeyPut,
     session: SessionId,
 ) -> HttpResult {
-    let mut acquisition = None;
+    let (mut acquisition, mut attempts) = (None, 0..RELEASE_ATTEMPTS);
     let session = loop {
         let row = call.frontend.cluster.read(Consistency::Linearizable).await?.key(&key).cloned();
         let held = row.filter(|row| {
@@ -301,6 +304,9 @@ async fn release(
         });
         // The command below then only checks the caller's permission.
         let Some(held) = held else { break SessionId::NOBODY };
+        if attempts.next().is_none() {
+            break session;
+        }
         let ops = [KeyOp::CheckIndex(held.modified), KeyOp::Unlock(put.clone(), session)];
         let ops = ops.map(|op| ConsulTxnOp::Key(key.clone(), op));
         match call.propose(Command::ConsulTxn(ops.into())).await? {
