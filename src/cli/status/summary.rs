@@ -48,6 +48,7 @@ fn quorum(status: &AgentStatus) -> String {
     let Some(quorum) = Quorum::of(status) else { return leader };
     let tolerance = match quorum.failure_tolerance() {
         Some(spare) => format!("failure tolerance {spare}"),
+        None if quorum.alive * 2 > quorum.voters => "too few of them are healthy".to_owned(),
         None => "no quorum".to_owned(),
     };
     format!("{leader}, {} of {} alive, {tolerance}", quorum.alive, count(quorum.voters, "voter"))
