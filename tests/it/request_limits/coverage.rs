@@ -20,7 +20,8 @@ const WITHOUT_CASE: [(&str, &str); 6] = [
     ("limits the config or the log", "QUOTA_RANGE CLI_RESPONSE"),
     (
         "refuses nothing: the size of a cache, a queue or a buffer",
-        "PROBES_IN_FLIGHT MONITOR_LINES EVENTS DNS_ALIASES RESPONSE_SMALL RESPONSE_RATE",
+        "PROBES_IN_FLIGHT MONITOR_LINES EVENTS DNS_ALIASES RESPONSE_SMALL RESPONSE_RATE \
+         FORWARDED_UNANSWERED",
     ),
     (
         "limits what many requests have stored",
