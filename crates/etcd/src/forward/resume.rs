@@ -104,10 +104,17 @@ impl Resumable for Observer {
     }
 }
 
+struct OpenWatch {
+    /// The request that continues the watch: it has the id, and the next revision.
+    resume: WatchCreateRequest,
+    /// The client's own start revision. A server takes every start for that of a resumed watch, and
+    /// reports progress one revision before it. A client must not get that, as in etcd.
+    start: Revision,
+}
+
 #[derive(Default)]
 pub(super) struct Watches {
-    /// The request that continues each watch: it has the id, and the next revision.
-    open: BTreeMap<i64, WatchCreateRequest>,
+    open: BTreeMap<i64, OpenWatch>,
     /// Creations and cancellations, which a server handles in order.
     unanswered: VecDeque<RequestUnion>,
     awaits_progress: bool,
@@ -136,20 +143,22 @@ impl Watches {
                 && !response.canceled
             {
                 create.watch_id = id;
-                if create.start_revision == 0 {
+                let start = create.start_revision;
+                if start == 0 {
                     create.start_revision = current + 1;
                 }
-                self.open.insert(id, create);
+                self.open.insert(id, OpenWatch { resume: create, start });
             }
         } else if response.canceled {
             self.open.remove(&id);
-        } else if let Some(watch) = self.open.get_mut(&id) {
+        } else if let Some(OpenWatch { resume, start }) = self.open.get_mut(&id) {
             self.is_in_fragments = response.fragment;
             let last = response.events.last().and_then(|it| it.kv()).map(|kv| kv.mod_revision);
-            watch.start_revision = watch.start_revision.max(last.unwrap_or(current) + 1);
-            return last.is_some() || watch.progress_notify;
+            resume.start_revision = resume.start_revision.max(last.unwrap_or(current) + 1);
+            return last.is_some() || (resume.progress_notify && *start <= current);
         } else if id == NO_WATCH {
             self.awaits_progress = false;
+            return self.open.values().all(|watch| watch.start <= current);
         }
         true
     }
@@ -195,7 +204,7 @@ impl Resumable for Watches {
     /// The id 0 cannot be requested, but is the first that a server assigns.
     fn replay(&mut self) -> Vec<Self::Request> {
         self.replayed = self.open.len();
-        let open = self.open.values().cloned().map(RequestUnion::CreateRequest);
+        let open = self.open.values().map(|it| RequestUnion::CreateRequest(it.resume.clone()));
         let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
         let requests = open.chain(self.unanswered.iter().cloned());
         requests.chain(self.awaits_progress.then_some(progress)).map(to_server).collect()

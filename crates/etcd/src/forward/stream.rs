@@ -159,6 +159,11 @@ impl<S: Resumable> ForwardedStream<S> {
         let response = self.frontend.forwarder.send(request, self.lifetime).await;
         let (head, body) = response.map_err(|error| etcd_error(self.call, error))?.into_parts();
         check_status(&head.headers)?;
+        if !head.status.is_success() {
+            // Not a lost connection: the same server would refuse each attempt to resume.
+            let message = format!("the server has refused the stream with HTTP {}", head.status);
+            return Err(EtcdError::new(Code::Unavailable, message));
+        }
         let responses = Responses { body, buffer: BytesMut::new() };
         self.upstream = Some(Upstream { requests: sender, responses });
         Ok(())
