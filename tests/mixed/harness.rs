@@ -5,7 +5,6 @@ use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, Bytes};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,16 +12,18 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::time::{sleep, timeout};
-use tower::ServiceExt as _;
+use tower::{ServiceExt as _, service_fn};
 
 use remora_access::{AclCommand, DefaultPolicy, READ_ONLY};
 use remora_cluster::{Cluster, Config, ConfiguredRole, Environment};
+use remora_etcd::GrpcRouter;
 use remora_forward::Forwarder;
 use remora_identity::{JoinToken, OfflineTokens};
 use remora_lifecycle::{AgentControl, Gate, TaskContext};
 use remora_model::{NodeName, Role};
-use remora_net::http::HttpMetrics;
+use remora_net::http::{Handler, HttpMetrics};
 use remora_replica::Watch;
 use remora_state::{Command, KeyRow, Outcome, TokenDef, TokenPut, Topic};
 use remora_telemetry::{Logs, Metrics};
@@ -48,7 +49,9 @@ pub struct Harness {
 
 struct Agent {
     /// Answers on the server; passes requests about keys on to it on the edge.
-    router: Router,
+    router: GrpcRouter,
+    /// Requests of edges wait while this is locked.
+    forwarding: Arc<RwLock<()>>,
     cluster: Cluster,
     context: TaskContext,
 }
@@ -114,7 +117,7 @@ impl Agent {
             context: context.clone(),
         };
         let consul = remora_consul::router(remora_consul::Config::default(), handles);
-        let (etcd, _) = remora_etcd::routers(
+        let (etcd, rpc) = remora_etcd::routers(
             remora_etcd::Config::default(),
             cluster.clone(),
             forwarder,
@@ -122,14 +125,18 @@ impl Agent {
             &metrics,
             context.clone(),
         );
-        let router = consul.merge(etcd);
-        remora_forward::serve_edges(
-            &cluster,
-            remora_net::http::Handler::new(router.clone()),
-            None,
-            &context,
-        );
-        Agent { router, cluster, context }
+        let router = rpc.before(consul.merge(etcd));
+        let forwarding = Arc::new(RwLock::new(()));
+        let (for_edges, gate) = (router.clone(), forwarding.clone());
+        let for_edges = service_fn(move |request: Request<Body>| {
+            let (router, gate) = (for_edges.clone(), gate.clone());
+            async move {
+                drop(gate.read().await);
+                router.oneshot(request).await
+            }
+        });
+        remora_forward::serve_edges(&cluster, Handler::new(for_edges), None, &context);
+        Agent { router, forwarding, cluster, context }
     }
 
     /// Returns the keys in this agent's memory that start with `prefix`.
@@ -194,6 +201,11 @@ impl Harness {
             }
         };
         timeout(TIMEOUT, joined).await.expect("the edge joins");
+    }
+
+    /// Delays the requests that the edge forwards, until the guard is dropped.
+    pub async fn delay_forwarding(&self) -> OwnedRwLockWriteGuard<()> {
+        self.server.forwarding.clone().write_owned().await
     }
 
     /// Sends all further requests to the edge, or to the server.

@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
 mod harness;
+mod late_release;
 mod model;
 mod network;
 mod play;

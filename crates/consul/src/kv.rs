@@ -10,7 +10,7 @@ use remora_access::RequiredPermission;
 use remora_cluster::Consistency;
 use remora_model::{KeyRange, Revision, SessionId};
 use remora_net::http::url;
-use remora_state::{Command, ConsulTxnOp, Key, KeyOp, KeyPut, KvCommand, Outcome, State, Topic};
+use remora_state::{Command, Key, KvCommand, Outcome, RELEASE_ACQUISITION_LEVEL, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use super::blocking::{self, Class};
@@ -22,9 +22,6 @@ use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, moved, whole};
 use super::http::response::{self, QueryMeta};
 use super::{routes, session};
-
-/// Conditional attempts to release a key. Other writers must not keep its holder from releasing it.
-const RELEASE_ATTEMPTS: usize = 3;
 
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     match *call.method {
@@ -50,6 +47,10 @@ async fn get(call: ConsulRequest<'_>) -> HttpResult {
 /// Returns whether a read is for all keys with a prefix.
 pub fn is_listing(call: &ConsulRequest<'_>) -> bool {
     call.params.has("keys") || call.params.has("recurse")
+}
+
+pub fn is_release(call: &ConsulRequest<'_>) -> bool {
+    call.method == Method::PUT && call.params.has("release")
 }
 
 async fn one(call: &ConsulRequest<'_>, options: &Options, key: Key) -> HttpResult {
@@ -280,44 +281,25 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         (None, Some(session)) => {
             // An invalid session id holds no lock, and is not looked up.
             let session = parse_session(session)?.unwrap_or(SessionId::NOBODY);
-            return release(&call, key, KeyPut { value, flags }, session).await;
+            let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
+            if state.identity().level < RELEASE_ACQUISITION_LEVEL {
+                KvCommand::Release { key, value, flags, session }
+            } else {
+                let sent_at = call.sent_at.map_or(state.revision(), |sent_at| sent_at.0);
+                let acquisition = acquisition_at(&state, &key, sent_at).unwrap_or_default();
+                KvCommand::ReleaseAcquisition { key, value, flags, session, acquisition }
+            }
         }
         (None, None) => KvCommand::Set { key, value, flags, cas },
     };
     write(&call, command).await
 }
 
-/// Releases only the acquisition that exists now: the command may be applied after its caller has
-/// retried, and acquired the key again.
-async fn release(
-    call: &ConsulRequest<'_>,
-    key: Key,
-    put: KeyPut,
-    session: SessionId,
-) -> HttpResult {
-    let (mut acquisition, mut attempts) = (None, 0..RELEASE_ATTEMPTS);
-    let session = loop {
-        let row = call.frontend.cluster.read(Consistency::Linearizable).await?.key(&key).cloned();
-        let held = row.filter(|row| {
-            let current = (row.create, row.lock_index());
-            row.holder() == Some(session) && *acquisition.get_or_insert(current) == current
-        });
-        // The command below then only checks the caller's permission.
-        let Some(held) = held else { break SessionId::NOBODY };
-        if attempts.next().is_none() {
-            break session;
-        }
-        let ops = [KeyOp::CheckIndex(held.modified), KeyOp::Unlock(put.clone(), session)];
-        let ops = ops.map(|op| ConsulTxnOp::Key(key.clone(), op));
-        match call.propose(Command::ConsulTxn(ops.into())).await? {
-            Outcome::Sequence(Ok(_)) => return Ok(response::json(&true, call.pretty())),
-            // The key has been written meanwhile.
-            Outcome::Sequence(Err(failures)) if !failures.iter().any(|it| it.early) => {}
-            // The caller may not write the key, or may not use a condition on it.
-            _ => break session,
-        }
-    };
-    write(call, KvCommand::Release { key, value: put.value, flags: put.flags, session }).await
+/// Returns the acquisition that a release may end: see [`remora_forward::SentAt`].
+fn acquisition_at(state: &State, key: &Key, revision: Revision) -> Option<(Revision, u64)> {
+    let unchanged = state.key(key).filter(|row| row.modified <= revision);
+    let row = unchanged.or_else(|| state.history()?.at(key, revision))?;
+    Some(row.acquisition())
 }
 
 /// Parses a session id. The inner error is Consul's text for an invalid one.

@@ -6,7 +6,7 @@ use http::{Extensions, HeaderMap};
 
 use remora_access::{Authorizer, Call, CallPermission, Denied, RequiredPermission};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
-use remora_forward::FromEdge;
+use remora_forward::{FromEdge, SentAt};
 use remora_net::http::{AuditEntry, ClientName};
 use remora_state::State;
 
@@ -65,9 +65,30 @@ pub(super) struct CallContext {
     /// The request's line in the audit log.
     pub entry: Option<AuditEntry>,
     pub is_from_edge: bool,
+    pub sent_at: Option<SentAt>,
 }
 
 impl CallContext {
+    fn new(
+        frontend: Arc<EtcdContext>,
+        requester: AuthenticatedCaller,
+        request: &Extensions,
+    ) -> CallContext {
+        CallContext {
+            frontend,
+            requester,
+            via: request.get().cloned(),
+            entry: request.get().cloned(),
+            is_from_edge: request.get::<FromEdge>().is_some(),
+            sent_at: request.get().copied(),
+        }
+    }
+
+    #[cfg(test)]
+    pub fn anonymous(frontend: Arc<EtcdContext>) -> CallContext {
+        CallContext::new(frontend, AuthenticatedCaller::nobody(), &Extensions::new())
+    }
+
     /// Authenticates and authorizes a call. Permissions that depend on its message are checked by
     /// its handler.
     pub async fn begin(
@@ -82,11 +103,8 @@ impl CallContext {
         };
         let default_token = default_token(frontend, &credential, request);
         let credential = default_token.map_or(credential, Credential::Token);
-        let entry = request.get().cloned();
-        let via = request.get().cloned();
         let requester = frontend.cluster.authenticate(&credential).await?;
-        let is_from_edge = request.get::<FromEdge>().is_some();
-        let ctx = CallContext { frontend: frontend.clone(), requester, via, entry, is_from_edge };
+        let ctx = CallContext::new(frontend.clone(), requester, request);
         let need = match call.right() {
             CallPermission::Open | CallPermission::Message => return Ok(ctx),
             CallPermission::User => RequiredPermission::User,

@@ -20,7 +20,9 @@ use tonic::Status;
 
 use remora_access::{Call, Caller};
 use remora_cluster::{Credential, ReadError};
-use remora_forward::{ForwardError, FromEdge, Lifetime, NOT_FORWARDED, ServerStopping, Subject};
+use remora_forward::{
+    ForwardError, FromEdge, Lifetime, NOT_FORWARDED, SentAt, ServerStopping, Subject,
+};
 use remora_net::http::AuditEntry;
 
 use remora_etcd_proto::RangeRequest;
@@ -94,6 +96,9 @@ impl<'a> ForwardedCall<'a> {
         if let Some(token) = default_token.as_deref().and_then(|it| HeaderValue::from_str(it).ok())
         {
             head.headers.insert(AUTHORIZATION, token);
+        }
+        if call == Call::Unlock {
+            SentAt::stamp(&frontend.cluster, &mut head.headers).await?;
         }
         // Authentication names the caller in the audit log.
         let mut audit = None;

@@ -20,16 +20,18 @@ pub(super) async fn lock(
     Ok(LockResponse { header: Some(header_now(&ctx.frontend)), key: turn.key })
 }
 
-/// Releases a lock. Releasing one that isn't held is no error. Only the entry that exists now is
-/// deleted: the command may be applied after its caller has retried, and locked again.
+/// Releases a lock. Releasing one that isn't held is no error. An entry that is newer than the
+/// request stays: see [`remora_forward::SentAt`].
 pub(super) async fn unlock(
     ctx: CallContext,
     request: UnlockRequest,
 ) -> Result<UnlockResponse, EtcdError> {
     let range = range_of(&request.key, &Default::default()).map_err(without_code)?;
     let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
+    let entry = state.key(&request.key).map(|row| row.create);
+    let created = entry.filter(|created| ctx.sent_at.is_none_or(|sent_at| *created <= sent_at.0));
     let delete = match state.authorize(&ctx.requester.caller, RequiredPermission::Read(&range)) {
-        Ok(()) => leave(&request.key, state.key(&request.key).map_or(0, |row| row.create)),
+        Ok(()) => leave(&request.key, created.unwrap_or(0)),
         // A condition needs that permission, and so does locking again.
         Err(_) => Command::DeleteRange(DeleteRange { range, prev_kv: false }),
     };

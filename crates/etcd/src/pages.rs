@@ -85,7 +85,7 @@ fn piece(rows: &mut Peekable<IntoIter<(Key, Arc<KeyRow>)>>, keys_only: bool) -> 
 mod tests {
     use prost::Message as _;
 
-    use remora_cluster::{AuthenticatedCaller, Cluster};
+    use remora_cluster::Cluster;
     use remora_etcd_proto::PutRequest;
     use remora_lifecycle::TaskContext;
     use remora_model::NodeName;
@@ -102,13 +102,7 @@ mod tests {
             (Config::default(), EtcdMetrics::default(), TaskContext::default());
         let forwarder = remora_forward::Forwarder::new(&cluster, &context);
         let frontend = EtcdContext::new(config, cluster, forwarder, requests, counts, context);
-        CallContext {
-            frontend,
-            requester: AuthenticatedCaller::nobody(),
-            via: None,
-            entry: None,
-            is_from_edge: false,
-        }
+        CallContext::anonymous(frontend)
     }
 
     fn all() -> RangeRequest {

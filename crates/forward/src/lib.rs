@@ -4,6 +4,7 @@
 //! errors. The server responds as it does to its own clients, with the permissions of the request's
 //! token. The permissions of the server and of the edge add nothing.
 
+mod sent_at;
 mod server;
 mod subject;
 mod tunnel;
@@ -23,6 +24,7 @@ use remora_model::{KeyRange, limits};
 
 use tunnel::Tunnel;
 
+pub use sent_at::SentAt;
 pub use server::{FromEdge, NOT_FORWARDED, serve_edges};
 pub use subject::Subject;
 

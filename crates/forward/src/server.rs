@@ -13,6 +13,8 @@ use remora_lifecycle::TaskContext;
 use remora_model::NodeId;
 use remora_net::http::{AuditLog, Handler, serve_tunnel};
 
+use crate::SentAt;
+
 /// The extension of a request that an edge has forwarded. Frontends do not apply this server's
 /// default token to it, and reject it if the edge should have served the route itself.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +45,9 @@ pub fn serve_edges(
             let (handler, stopping) = (handler.clone(), shutdown.clone());
             let from_edge = Handler::new(service_fn(move |mut request: Request<Body>| {
                 request.extensions_mut().insert(FromEdge(edge));
+                if let Some(sent_at) = SentAt::parse(request.headers()) {
+                    request.extensions_mut().insert(sent_at);
+                }
                 let stopping = stopping.clone();
                 handler.call(request).map_ok(move |mut response| {
                     if stopping.has_begun() {

@@ -132,8 +132,8 @@ pub const HTTP2_HEADER_FRAMES: usize = 7;
 /// Maximum size of an HTTP/2 client's dynamic table (the protocol's default). Bounds the paths that
 /// a connection remembers, before they are escaped.
 pub const HPACK_TABLE: usize = 4 * 1024;
-/// Timeout for the response after a client has half-closed its connection. The client may still be
-/// reading. It may also be gone, and then must not win an election.
+/// Time from a request to its response if the client has half-closed its connection. The client may
+/// still be reading. It may also be gone, and then must not win an election.
 pub const HTTP_HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a client to send the request headers.
 pub const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -79,7 +79,8 @@ impl State {
                 KvCommand::Set { key, .. }
                 | KvCommand::Delete { key, .. }
                 | KvCommand::Acquire { key, .. }
-                | KvCommand::Release { key, .. },
+                | KvCommand::Release { key, .. }
+                | KvCommand::ReleaseAcquisition { key, .. },
             ) => authorizer.may(RequiredPermission::Write(&KeyRange::one(key.clone()))),
             Command::Kv(KvCommand::DeleteTree { prefix }) => {
                 authorizer.may(RequiredPermission::Write(&KeyRange::prefix(prefix)))

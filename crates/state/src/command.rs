@@ -190,6 +190,9 @@ pub enum Command {
 /// The feature level from which servers know [`Command::LeaseExpireGrant`].
 pub const EXPIRE_GRANT_LEVEL: u32 = 5;
 
+/// The feature level from which servers know [`KvCommand::ReleaseAcquisition`].
+pub const RELEASE_ACQUISITION_LEVEL: u32 = 5;
+
 /// The feature level from which servers know [`Command::Close`].
 pub const CLOSE_LEVEL: u32 = 4;
 
@@ -227,6 +230,7 @@ impl Command {
             Command::ImportEtcd { .. } => IMPORT_LEVEL,
             Command::Replace(_) => REPLACE_LEVEL,
             Command::LeaseExpireGrant { .. } => EXPIRE_GRANT_LEVEL,
+            Command::Kv(KvCommand::ReleaseAcquisition { .. }) => RELEASE_ACQUISITION_LEVEL,
             // A new cluster has no level yet, and will have that of its first server.
             Command::Close(..) if !self.is_bootstrap() => CLOSE_LEVEL,
             _ => 0,
@@ -386,6 +390,16 @@ pub enum KvCommand {
         value: Bytes,
         flags: u64,
         session: SessionId,
+    },
+    /// Like `Release`, but spares a later acquisition of the same session. Valid from
+    /// [`RELEASE_ACQUISITION_LEVEL`] on.
+    ReleaseAcquisition {
+        key: Key,
+        value: Bytes,
+        flags: u64,
+        session: SessionId,
+        /// The [`crate::KeyRow::acquisition`] that the caller holds.
+        acquisition: (Revision, u64),
     },
 }
 

@@ -68,7 +68,7 @@ pub use change::{Change, Changes};
 pub use command::{
     Admission, CLOSE_LEVEL, CatalogOp, CloseOn, ClusterBootstrap, Command, CommandRejected,
     DeleteRange, EXPIRE_GRANT_LEVEL, Effect, KvCommand, OnBehalfOf, Outcome, Proposal, Put,
-    TokenDef, TokenPut, Trust,
+    RELEASE_ACQUISITION_LEVEL, TokenDef, TokenPut, Trust,
 };
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
 pub use import::IMPORT_LEVEL;

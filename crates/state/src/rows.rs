@@ -51,6 +51,11 @@ impl KeyRow {
     pub fn lock_index(&self) -> u64 {
         self.lock.as_ref().map_or(0, |lock| lock.index)
     }
+
+    /// Identifies the key's latest acquisition. The lock index alone repeats after a deletion.
+    pub fn acquisition(&self) -> (Revision, u64) {
+        (self.create, self.lock_index())
+    }
 }
 
 /// The lock of a key.

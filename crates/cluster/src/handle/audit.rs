@@ -61,7 +61,8 @@ impl Cluster {
                 KvCommand::Set { key, .. }
                 | KvCommand::Delete { key, .. }
                 | KvCommand::Acquire { key, .. }
-                | KvCommand::Release { key, .. },
+                | KvCommand::Release { key, .. }
+                | KvCommand::ReleaseAcquisition { key, .. },
             ) => entry.add_key(key),
             Command::ConsulTxn(ops) => ops.iter().for_each(|op| entry.add_consul_op(op)),
             Command::LeaseGrant { id, .. } => entry.add_lease(*id),

@@ -7,7 +7,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use tokio::time::Instant;
 
-use remora_forward::{ForwardError, Forwarder, Lifetime};
+use remora_forward::{ForwardError, Forwarder, Lifetime, SentAt};
 use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
@@ -16,7 +16,7 @@ use super::params::{self, Mode, Options};
 use super::request::{ConsulRequest, HttpResult, serve_locally};
 use crate::placement::{Placement, key_ranges, placement};
 use crate::routes::Endpoint;
-use crate::{blocking, prepared_query, watch_stream};
+use crate::{blocking, kv, prepared_query, watch_stream};
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
@@ -29,13 +29,16 @@ pub async fn serve(call: ConsulRequest<'_>, body: Body) -> HttpResult {
             is_needed.map_err(|error| call.failed_read(error.into()))?
         }
     };
-    let request = ForwardedRequest::new(&call);
+    let mut request = ForwardedRequest::new(&call);
     if !is_needed {
         return match serve_locally(call.clone(), body).await {
             // The policies may change while a query waits. Requests that fail so have no body.
             Err(failure) if failure.not_held => forward(call, &request, Body::empty()).await,
             result => result,
         };
+    }
+    if call.route.endpoint == Endpoint::Kv && kv::is_release(&call) {
+        SentAt::stamp(&call.frontend.cluster, &mut request.headers).await?;
     }
     let accepts_stale = matches!(params::consistency(&call.params), Ok((Mode::Stale, _)));
     let Some(ranges) = key_ranges(&call).filter(|_| accepts_stale) else {

@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 
 use remora_access::RequiredPermission;
 use remora_cluster::AuthenticatedCaller;
-use remora_forward::{FromEdge, NOT_FORWARDED};
+use remora_forward::{FromEdge, NOT_FORWARDED, SentAt};
 use remora_model::{NodeId, limits};
 use remora_net::http::{AuditEntry, BodyError, collect, url};
 use remora_state::{Command, Outcome};
@@ -57,6 +57,7 @@ pub struct ConsulRequest<'a> {
     pub hidden: Arc<AtomicBool>,
     /// The edge that has forwarded the request to this server, if one has.
     pub from_edge: Option<NodeId>,
+    pub sent_at: Option<SentAt>,
 }
 
 impl ConsulRequest<'_> {
@@ -214,6 +215,7 @@ async fn enter(
         secret: request_auth.secret.clone(),
         hidden: hidden.clone(),
         from_edge: parts.extensions.get::<FromEdge>().map(|edge| edge.0),
+        sent_at: parts.extensions.get().copied(),
     };
     AuditEntry::record(|entry| call.audit_keys(entry));
     if call.from_edge.is_some() && placement(&call) == Placement::Local {

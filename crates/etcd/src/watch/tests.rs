@@ -8,7 +8,7 @@ use futures::{FutureExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use remora_cluster::{AuthenticatedCaller, Cluster, ReadError};
+use remora_cluster::{Cluster, ReadError};
 use remora_etcd_proto::event::Event;
 use remora_etcd_proto::watch_request::RequestUnion;
 use remora_etcd_proto::{
@@ -52,16 +52,7 @@ impl Client {
         let asked = stream::unfold(asked, |mut asked| async {
             asked.recv().await.map(|request| (Ok::<_, EtcdError>(request), asked))
         });
-        let answers = answers(
-            CallContext {
-                frontend,
-                requester: AuthenticatedCaller::nobody(),
-                via: None,
-                entry: None,
-                is_from_edge: false,
-            },
-            asked.boxed(),
-        );
+        let answers = answers(CallContext::anonymous(frontend), asked.boxed());
         Client { cluster, counts, shutdown, requests: Some(requests), answers }
     }
 
@@ -416,16 +407,7 @@ async fn a_watch_that_is_cancelled_holds_no_progress_up() {
     let forwarder = remora_forward::Forwarder::new(&cluster, &context);
     let frontend = EtcdContext::new(config, cluster.clone(), forwarder, requests, counts, context);
     let (out, mut answers) = mpsc::channel(8);
-    let mut watch_stream = WatchStream::new(
-        CallContext {
-            frontend,
-            requester: AuthenticatedCaller::nobody(),
-            via: None,
-            entry: None,
-            is_from_edge: false,
-        },
-        out,
-    );
+    let mut watch_stream = WatchStream::new(CallContext::anonymous(frontend), out);
     let request = |union| WatchRequest { request_union: Some(union) };
     let create = WatchCreateRequest { key: "a".into(), ..from(0) };
     assert!(

@@ -51,6 +51,14 @@ pub(super) fn kv(
             valid(key)?;
             release(change_set, key, value, *flags, *session)
         }
+        KvCommand::ReleaseAcquisition { key, value, flags, session, acquisition } => {
+            valid(key)?;
+            if change_set.state().key(key).is_some_and(|row| row.acquisition() == *acquisition) {
+                release(change_set, key, value, *flags, *session)
+            } else {
+                Err(UnmetCondition::NotHeld)
+            }
+        }
     };
     match done {
         Ok(()) => Ok(Outcome::Kv(true)),

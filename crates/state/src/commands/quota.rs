@@ -82,7 +82,7 @@ fn puts(txn: &Txn) -> bool {
 /// a full store if the value doesn't grow, because other sessions wait for the lock.
 fn releases(command: &Command) -> bool {
     match command {
-        Command::Kv(KvCommand::Release { .. }) => true,
+        Command::Kv(KvCommand::Release { .. } | KvCommand::ReleaseAcquisition { .. }) => true,
         Command::ConsulTxn(ops) => ops.iter().any(ConsulTxnOp::releases),
         _ => false,
     }

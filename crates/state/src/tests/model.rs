@@ -284,6 +284,7 @@ impl Model {
             KvCommand::Release { key, value, flags, session } => {
                 return Ok(Outcome::Kv(self.release(key, value, *flags, *session)));
             }
+            KvCommand::ReleaseAcquisition { .. } => unreachable!("the scripts do not generate it"),
         }
         Ok(Outcome::Kv(true))
     }

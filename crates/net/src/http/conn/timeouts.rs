@@ -9,7 +9,7 @@ use std::time::Duration;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use remora_model::limits;
 
@@ -174,6 +174,7 @@ pub struct TimedStream {
     targets: Targets,
     write_buffer: WriteBuffer,
     timer: ConnectionTimer,
+    last_read: Instant,
     /// Set if the client closes its side while a request is in flight. hyper sees the end of the
     /// stream when this timer fires, or earlier.
     half_closed: Option<Pin<Box<Sleep>>>,
@@ -183,18 +184,20 @@ impl TimedStream {
     pub fn new(stream: Connection, timer: ConnectionTimer) -> TimedStream {
         let (reader, targets, write_buffer) =
             (Reader::new(), Targets::new(), WriteBuffer::default());
-        TimedStream { stream, reader, targets, write_buffer, timer, half_closed: None }
+        let last_read = Instant::now();
+        TimedStream { stream, reader, targets, write_buffer, timer, last_read, half_closed: None }
     }
 
-    /// Reports the end of the stream. While a request is in flight, the end is delayed by up to
-    /// `limits::HTTP_HALF_CLOSE_TIMEOUT`: hyper takes it for a disconnect and drops the response,
-    /// although `nc -N` and others have only finished sending. Only a write could tell the two
-    /// apart.
+    /// Reports the end of the stream. While a request is in flight, the end is delayed until
+    /// `limits::HTTP_HALF_CLOSE_TIMEOUT` after the request's last byte: hyper takes it for a
+    /// disconnect and drops the response, although `nc -N` and others have only finished sending. A
+    /// client that closes later has timed out, and its request must not outlive its retry.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.timer.poll_answered(cx).is_ready() {
             return Poll::Ready(Ok(()));
         }
-        let half_closed = || Box::pin(sleep(limits::HTTP_HALF_CLOSE_TIMEOUT));
+        let half_closed =
+            || Box::pin(sleep_until(self.last_read + limits::HTTP_HALF_CLOSE_TIMEOUT));
         self.half_closed.get_or_insert_with(half_closed).as_mut().poll(cx).map(Ok)
     }
 }
@@ -215,7 +218,8 @@ impl AsyncRead for TimedStream {
         let before = buf.filled().len();
         ready!(timed.reader.poll_read(&mut timed.stream, cx, buf))?;
         if buf.filled().len() > before {
-            let begins = timed.timer.arrived(Instant::now());
+            timed.last_read = Instant::now();
+            let begins = timed.timer.arrived(timed.last_read);
             timed.targets.escape(buf, before, begins);
         } else if buf.remaining() > 0 {
             return timed.poll_end(cx);
@@ -283,6 +287,7 @@ impl<B: Body + Unpin> Body for GuardedBody<B> {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::sleep;
 
     use super::*;
 
@@ -326,14 +331,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_half_closed_connection_stays_open_for_its_response() {
-        for (answer, heard) in [
-            (limits::HTTP_HALF_CLOSE_TIMEOUT / 2, limits::HTTP_HALF_CLOSE_TIMEOUT / 2),
-            (limits::HTTP_HALF_CLOSE_TIMEOUT * 2, limits::HTTP_HALF_CLOSE_TIMEOUT),
+        let limit = limits::HTTP_HALF_CLOSE_TIMEOUT;
+        for (waited, answer, heard) in [
+            (Duration::ZERO, limit / 2, limit / 2),
+            (Duration::ZERO, limit * 2, limit),
+            (limit * 2, limit * 2, Duration::ZERO),
         ] {
             let (mut client, ours) = tokio::io::duplex(64);
             let timer = ConnectionTimer::new(Instant::now());
             let mut timed = TimedStream::new(Box::new(ours), timer.clone());
             let guard = timer.request();
+            sleep(waited).await;
             client.shutdown().await.unwrap();
             let closed = Instant::now();
             let answered = async {
