@@ -1,4 +1,9 @@
 //! `/ui/`: the web UI for operators. It reads and changes everything through the public API.
+//!
+//! A browser cannot hold 100,000 keys, or tell a filtered list from a short one. So the agent
+//! searches, sorts and pages (`/status/keys`, `/status/catalog/`), and reports the caller's rights
+//! (`/status/caller`). That leaves no need for a framework: each page is a function of responses,
+//! which is rendered again and patched into the document.
 
 mod minify;
 

@@ -2,6 +2,8 @@
 //!
 //! The frontends only count. One task collects their counts once per interval, and stores nothing
 //! for an interval without traffic.
+//!
+//! The agent samples, not the browser, so that the charts are filled when a page opens.
 
 mod history;
 

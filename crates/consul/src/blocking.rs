@@ -1,4 +1,8 @@
 //! Reads at a consistency mode, and blocking queries that wait for a change.
+//!
+//! A slow leader looks like a lost one. A catalog read in the default mode falls back to the local
+//! state after 1 s only if this agent has no contact with the leader. Otherwise it waits up to 7 s,
+//! so that load does not break read-your-writes.
 
 pub mod cache;
 pub mod cache_entry;

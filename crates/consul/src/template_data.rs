@@ -3,6 +3,9 @@
 //! Consul's routes cannot give a client what the agent's own templates see. Their JSON omits keys
 //! that are not UTF-8, they report a denied service as one without instances, and an edge with
 //! policies lists the services of the cluster instead of those of its view.
+//!
+//! `remora render` loads these rows into a partial state, and runs the agent's own template code on
+//! it. That makes the JSON names of the catalog's rows an interface between releases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

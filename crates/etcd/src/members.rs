@@ -4,6 +4,9 @@
 //! `MemberUpdate` store nothing: they validate the change and return the members as they will be
 //! once that server has started. `MemberRemove` and `MemberPromote` are admin requests, which only
 //! a server can handle.
+//!
+//! The ids that the first two return derive from the peer address. So provisioning tools work, and
+//! no member that has not joined counts toward the quorum.
 
 mod provisional;
 

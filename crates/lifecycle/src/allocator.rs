@@ -2,6 +2,9 @@
 //!
 //! A value passes through the buffers of TLS, HTTP and template libraries. Only the allocator sees
 //! all these copies.
+//!
+//! An agent with policies turns this on, so that a value which it may no longer read leaves its
+//! heap. Other agents pay one branch for each block.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::hint::black_box;

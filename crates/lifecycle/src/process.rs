@@ -4,6 +4,8 @@
 //! A process group cannot delimit a tree, because daemons leave it, and nothing in this process can
 //! end a tree after `kill -9`. So each command runs below a [`keeper`]: a small process that adopts
 //! the tree's orphans, and kills the tree when the socket to its owner closes.
+//!
+//! The keeper is this binary again, so each command costs one more process.
 
 mod captured;
 mod command;

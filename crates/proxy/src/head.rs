@@ -3,6 +3,10 @@
 //! target, and the case and order of the fields.
 //!
 //! The result is always a head of HTTP/1.1. `http2::convert` translates it where that is needed.
+//!
+//! A rule that each protocol implements separately goes missing in one of them. With one syntax for
+//! heads, and bodies as frames between two peers, one path serves all pairs of versions. HTTP/2
+//! pays for a conversion.
 
 mod fields;
 mod request;

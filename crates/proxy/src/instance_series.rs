@@ -3,6 +3,8 @@
 //! An instance has series of its own while the limits allow. The others of its service share those
 //! with the node and address `other`. Every event counts in exactly one series, and no series ever
 //! decreases, so sums over a service stay right.
+//!
+//! The limits exist because the series of one instance add about 2 KB to each scrape.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

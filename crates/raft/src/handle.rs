@@ -529,7 +529,7 @@ fn settings(config: &Config) -> Result<openraft::Config, OpenError> {
         enable_elect: false,
         // Check quorum: a leader that still reaches its followers, but gets no responses, would
         // keep them from electing another one. Once no quorum answers it, it stays silent for long
-        // enough for an election.
+        // enough for an election. It keeps its vote, so a short break costs no election.
         quorum_loss_probe_interval: Some(ms(config.election_max * 2)),
         // If a leader's disk has lost entries that followers have, the leader could write other
         // entries in their place. So it must not continue to lead in the same term after a restart.

@@ -2,6 +2,8 @@
 //!
 //! Each round of replication costs system calls, TLS records and an fsync on every server, however
 //! few entries it carries. So proposals that arrive during a round wait for the next one.
+//!
+//! A single write waits for nothing, and no proposal waits longer than `MAX_WAIT`.
 
 use std::time::Duration;
 

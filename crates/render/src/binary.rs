@@ -1,5 +1,8 @@
 //! Strings that are not UTF-8, and their origin. A template writes them as they are, or fails with
 //! an error that names the origin.
+//!
+//! minijinja's strings are UTF-8, and its conversions to text cannot fail. So other bytes are an
+//! object, and a thread-local records where one was converted.
 
 pub(super) mod source;
 pub(super) mod tracker;

@@ -2,6 +2,9 @@
 //!
 //! A server remembers nothing about the edge. It finds the difference from the revisions of its
 //! rows and tombstones, so any server can continue where another one stopped.
+//!
+//! The edge states its revision, because a followed prefix may be too large to send again. A
+//! comparison of checksums every 5 minutes repairs a copy that has diverged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //! A *mirrored* node stands for a host that still runs Consul's agent. Unlike other nodes without
 //! an agent, it waits for one: the host's new agent takes it over. The mark is in the node's
 //! metadata, so it takes the same permission as removing the node.
+//!
+//! The import writes these nodes only by compare-and-set. So DNS has no gap during the takeover,
+//! and other external nodes stay protected.
 
 use remora_model::{CheckDef, Folded, Health, Meta, Source};
 

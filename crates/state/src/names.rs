@@ -4,6 +4,9 @@
 //! *run*: a random number that each process draws at its start. A rival cannot tell a live holder
 //! from one that has just crashed. It writes a challenge, which the holder sees in its replica and
 //! answers. All of this is in the log, so every server decides alike, under any leader.
+//!
+//! This costs nothing while no name is contested. The holder has 3 s to answer, so an agent that
+//! restarts after a crash registers that much later.
 
 use std::net::IpAddr;
 use std::sync::Arc;

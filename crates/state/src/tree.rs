@@ -5,6 +5,8 @@
 //!
 //! The tree has no key type. Callers pass the order with each call, so an item can be a single
 //! pointer, and several tables can share it. An item's *rank* is its position in that order.
+//!
+//! So a version is stored once for both the keys and the history. Small tables use imbl's maps.
 
 mod differences;
 #[cfg(test)]

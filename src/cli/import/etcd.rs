@@ -1,4 +1,7 @@
 //! `remora import etcd`: loads a snapshot of a running etcd, and compares both sides.
+//!
+//! A member of etcd sends its own database, however stale. So the import makes a linearizable read
+//! first, and refuses a snapshot that is behind it. No acknowledged write is lost silently.
 
 mod bolt;
 mod compare;

@@ -1,4 +1,7 @@
 //! `remora kubernetes secrets`: generates the credentials of a cluster, and stores them as Secrets.
+//!
+//! Helm cannot derive a join token, and Argo CD cannot look Secrets up, so a hook Job runs this
+//! command. No release owns the Secrets, which therefore survive upgrades and a reinstallation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

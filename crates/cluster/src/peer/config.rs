@@ -24,6 +24,8 @@ use super::settings_drift::ConfiguredSettings;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ConfiguredRole {
     /// A server if there is a data directory and the cluster needs more servers, else an edge.
+    /// Decided once, at startup, so that a role does not change with each member that joins or
+    /// leaves. To fill a vacancy, an operator restarts an agent that has a data directory.
     #[default]
     Auto,
     Server,

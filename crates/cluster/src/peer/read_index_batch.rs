@@ -3,6 +3,8 @@
 //! Heartbeats, and requests that are forwarded for edges and relays, make at most one message per
 //! `MERGE_INTERVAL`. A read of this agent's own clients is sent at once, together with everything
 //! that waits.
+//!
+//! So the leader's load grows with the number of agents, not with that of instances.
 
 use std::future::Future;
 use std::sync::Arc;

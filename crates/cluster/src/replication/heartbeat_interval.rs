@@ -2,6 +2,8 @@
 //!
 //! Heartbeats are nearly all that an idle edge with policies costs. So an upstream with many
 //! receivers sends such edges fewer, and tells them the interval.
+//!
+//! Such an edge then leaves an unreachable upstream after up to 1.8 s instead of 1 s.
 
 use std::time::Duration;
 

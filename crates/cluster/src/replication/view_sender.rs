@@ -2,6 +2,9 @@
 //!
 //! The sender sleeps through entries outside the view. The receiver learns their position with the
 //! next heartbeat, or at once if it asks.
+//!
+//! Most entries concern few views, so the others cost these agents nothing. In exchange, a
+//! reconnect sends the whole view.
 
 use std::io;
 use std::pin::pin;

@@ -2,6 +2,9 @@
 //!
 //! Raft's heartbeats cannot show that. They travel on the leader's connections only, and a quorum
 //! commits without a voter whose disk hangs.
+//!
+//! So servers call each other, and report their disk and whom they cannot reach. The same reports
+//! decide the failure tolerance, who may lead, and when a leader gives way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //!
 //! The gzip stream is written here, in stored blocks. The backup is compressed already, and without
 //! a compressor the length of the archive is known before its first byte.
+//!
+//! Existing backup jobs therefore keep working. The archive has a version that Consul's servers
+//! reject, so the file restores only into Remora.
 
 use std::io;
 

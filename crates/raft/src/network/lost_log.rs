@@ -1,4 +1,8 @@
 //! Detects that a server has lost acknowledged entries, which openraft would not notice.
+//!
+//! Such a server has also lost its vote, and could vote twice in one term. So each response to an
+//! append or a vote identifies the log and its length. The leader notices the loss, and the server
+//! joins again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,8 @@
 //! openraft announces each commit to each follower at once. For a client that writes one key after
 //! the other, that doubles the messages and wake-ups of a write. But a follower's own clients wait
 //! for the announcement, so it is held back only as long as new entries keep coming without it.
+//!
+//! The cost is that followers may apply the last write of a burst 1 to 2 ms later.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! The part of the log that is kept in memory: its newest entries, and the sizes of the others.
+//!
+//! The log since the last snapshot can be as large as the state, so only its newest megabyte stays
+//! here. A follower that lags further is served from the segments.
 
 use std::collections::VecDeque;
 use std::ops::Range;

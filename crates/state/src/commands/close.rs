@@ -1,5 +1,8 @@
 //! Applies the access control of a server's config. All of it is one log entry, together with the
 //! bootstrap or the restore that it follows, so no reader sees the cluster open in between.
+//!
+//! The config's credentials apply only where the cluster has never had them. An operator's later
+//! changes are reported, not undone.
 
 use remora_access::{AclCommand, InitialAccess, ROOT, UserCommand};
 

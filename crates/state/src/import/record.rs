@@ -1,4 +1,8 @@
 //! What servers remember of the last import.
+//!
+//! A second import must carry etcd's deletions, and a repeated one must not undo later writes. With
+//! this record, an import deletes only what an earlier one brought. It is a single command, so it
+//! applies completely or not at all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Lists a folder without reading the keys inside its subfolders.
+//!
+//! A listing may fold most of its range into a few names. It seeks past each subfolder, so that its
+//! cost follows the size of its response.
 
 use std::sync::Arc;
 
