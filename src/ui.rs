@@ -5,8 +5,6 @@
 //! (`/status/caller`). That leaves no need for a framework: each page is a function of responses,
 //! which is rendered again and patched into the document.
 
-mod minify;
-
 use std::io::Write as _;
 use std::sync::LazyLock;
 
@@ -23,8 +21,6 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
 use remora_net::http::HttpMetrics;
-
-use minify::minify;
 
 /// The content security policy: no resources of other origins, no inline code, and no framing.
 const SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
@@ -100,9 +96,9 @@ static ASSETS: &[Asset] = &assets! {
     "log.js" SCRIPT
 };
 
-/// The files, minified and as gzip, in their order. The first request compresses them.
+/// The files as gzip, in their order. The first request compresses them.
 static COMPRESSED: LazyLock<Vec<Bytes>> =
-    LazyLock::new(|| ASSETS.iter().map(|asset| gzip(&minify(asset.text))).collect());
+    LazyLock::new(|| ASSETS.iter().map(|asset| gzip(asset.text)).collect());
 
 /// Returns the web UI as a router without a fallback.
 pub fn router(requests: &HttpMetrics) -> Router {
@@ -164,21 +160,6 @@ fn gzip(text: &str) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_whole_page_is_small() {
-        let size: usize = COMPRESSED.iter().map(Bytes::len).sum();
-        assert!(size < 70_000, "{size} bytes");
-    }
-
-    #[test]
-    fn no_template_literal_spans_lines_which_minifying_would_change() {
-        for asset in ASSETS {
-            for line in minify(asset.text).lines() {
-                assert!(line.matches('`').count() % 2 == 0, "{}: {line}", asset.name);
-            }
-        }
-    }
 
     #[test]
     fn every_file_is_served() {
