@@ -12,6 +12,8 @@ COPY . .
 # On x86-64 the script installs valgrind and two clients, to record which functions an agent calls.
 # `--build-arg REMORA_ORDER=no` skips that, at the cost of resident memory.
 ARG REMORA_ORDER=yes
+# The commit that `remora version` shows.
+ARG REMORA_COMMIT=
 RUN program=$(scripts/build) \
     && mkdir -p /image/data && mkdir -m 1777 /image/tmp \
     && mkdir /image/bin && ln -s /remora /image/bin/etcd \
