@@ -62,3 +62,25 @@ async fn a_forwarded_release_ends_only_the_acquisition_that_it_was_sent_for() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_forwarded_release_fails_if_its_revision_has_been_compacted() {
+    rng::seed(1);
+    let harness = Harness::start().await;
+    let session = harness.request("PUT", "/v1/session/create", "").await.json();
+    let [acquire, release] = ["acquire", "release"]
+        .map(|verb| format!("/v1/kv/leader?{verb}={}", session["ID"].as_str().unwrap()));
+    harness.request("PUT", &acquire, "").await;
+    let delay = harness.delay_forwarding().await;
+    harness.ask_edge(true);
+    let mut late = pin!(harness.request("PUT", &release, ""));
+    assert!(timeout(Duration::from_secs(1), &mut late).await.is_err());
+
+    harness.ask_edge(false);
+    let put = harness.etcd("kv/put", &json!({"key": encode("leader")})).await.json();
+    harness.etcd("kv/compaction", &json!({"revision": put["header"]["revision"]})).await;
+    drop(delay);
+    let answer = late.await;
+    assert!(answer.status == 500 && answer.body.contains("repeat it"), "{answer:?}");
+    assert!(is_held(&harness, "leader").await);
+}

@@ -268,11 +268,7 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
     let flags = call.params.number("flags")?.unwrap_or_default();
     let cas = cas(&call)?;
-    let limit = call.frontend.config.kv_value_limit;
-    let advice = " Remora's setting is limits.value.";
-    let value = whole(body, limit)
-        .await
-        .map_err(|error| ConsulError::of_body(error, "kv_max_value_size", advice))?;
+    let value = read_value(body, call.frontend.config.kv_value_limit).await?;
     let command = match (call.params.get("acquire"), call.params.get("release")) {
         (Some(session), _) => {
             let session = parse_session(session)?.map_err(ConsulError::internal)?;
@@ -286,7 +282,7 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
                 KvCommand::Release { key, value, flags, session }
             } else {
                 let sent_at = call.sent_at.map_or(state.revision(), |sent_at| sent_at.0);
-                let acquisition = acquisition_at(&state, &key, sent_at).unwrap_or_default();
+                let acquisition = acquisition_at(&state, &key, sent_at)?;
                 KvCommand::ReleaseAcquisition { key, value, flags, session, acquisition }
             }
         }
@@ -295,11 +291,27 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     write(&call, command).await
 }
 
-/// Returns the acquisition that a release may end: see [`remora_forward::SentAt`].
-fn acquisition_at(state: &State, key: &Key, revision: Revision) -> Option<(Revision, u64)> {
-    let unchanged = state.key(key).filter(|row| row.modified <= revision);
-    let row = unchanged.or_else(|| state.history()?.at(key, revision))?;
-    Some(row.acquisition())
+pub async fn read_value(body: Body, limit: usize) -> Result<Bytes, ConsulError> {
+    let advice = " Remora's setting is limits.value.";
+    let value = whole(body, limit).await;
+    value.map_err(|error| ConsulError::of_body(error, "kv_max_value_size", advice))
+}
+
+/// Returns the acquisition that a release may end: see [`remora_forward::SentAt`]. For an absent
+/// key, it is one that matches no row.
+fn acquisition_at(
+    state: &State,
+    key: &Key,
+    revision: Revision,
+) -> Result<(Revision, u64), ConsulError> {
+    let mut row = state.key(key);
+    if row.is_some_and(|row| row.modified > revision) {
+        let Some(history) = state.history().filter(|it| it.compacted() <= revision) else {
+            return Err(ConsulError::internal("the release was delayed for too long: repeat it"));
+        };
+        row = history.at(key, revision);
+    }
+    Ok(row.map(|row| row.acquisition()).unwrap_or_default())
 }
 
 /// Parses a session id. The inner error is Consul's text for an invalid one.

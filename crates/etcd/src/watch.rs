@@ -57,6 +57,10 @@ const HISTORY_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Durati
 /// The watch id of a response that belongs to no watch.
 pub(super) const NO_WATCH: i64 = -1;
 
+/// Marks a watch that an edge resumes. Its client has seen the revision before the start, and so may
+/// get progress at that revision. It is sent as a filter, because servers ignore unknown ones.
+pub(super) const RESUMED: i32 = -1;
+
 /// The client's side of a watch stream.
 pub(super) type Requests = BoxStream<'static, Result<WatchRequest, EtcdError>>;
 /// The agent's side of a watch stream.
@@ -274,8 +278,9 @@ impl WatchStream {
         let watcher = watcher.and_then(|()| Watcher::new(serial, request, &state));
         let watcher = watcher.and_then(|mut watcher| {
             let permit = self.quota.acquire(&range)?;
-            // An edge resumes a watch right after the revision that its client has seen.
-            watcher.client_revision -= Revision::from(self.ctx.is_from_edge);
+            if self.ctx.is_from_edge && request.filters.contains(&RESUMED) {
+                watcher.client_revision = watcher.client_revision.saturating_sub(1);
+            }
             // A rejected watch uses no id.
             watcher.id = match request.watch_id {
                 0 => self.unused_id(),

@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use tokio::time::Instant;
 
 use remora_forward::{ForwardError, Forwarder, Lifetime, SentAt};
+use remora_model::limits;
 use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
@@ -38,7 +39,11 @@ pub async fn serve(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         };
     }
     if call.route.endpoint == Endpoint::Kv && kv::is_release(&call) {
+        // A disconnect goes unnoticed while the body is unread. The server has its own limit.
+        let limit = call.frontend.config.kv_value_limit.max(limits::HTTP_BODY);
+        let value = kv::read_value(body, limit).await?;
         SentAt::stamp(&call.frontend.cluster, &mut request.headers).await?;
+        return forward(call, &request, value.into()).await;
     }
     let accepts_stale = matches!(params::consistency(&call.params), Ok((Mode::Stale, _)));
     let Some(ranges) = key_ranges(&call).filter(|_| accepts_stale) else {

@@ -11,7 +11,7 @@ use remora_etcd_proto::{
 };
 use remora_model::Revision;
 
-use crate::watch::NO_WATCH;
+use crate::watch::{NO_WATCH, RESUMED};
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Verdict<A> {
@@ -104,17 +104,10 @@ impl Resumable for Observer {
     }
 }
 
-struct OpenWatch {
-    /// The request that continues the watch: it has the id, and the next revision.
-    resume: WatchCreateRequest,
-    /// The client's own start revision. A server takes every start for that of a resumed watch, and
-    /// reports progress one revision before it. A client must not get that, as in etcd.
-    start: Revision,
-}
-
 #[derive(Default)]
 pub(super) struct Watches {
-    open: BTreeMap<i64, OpenWatch>,
+    /// The request that continues each watch: it has the id, and the next revision.
+    open: BTreeMap<i64, WatchCreateRequest>,
     /// Creations and cancellations, which a server handles in order.
     unanswered: VecDeque<RequestUnion>,
     awaits_progress: bool,
@@ -143,24 +136,30 @@ impl Watches {
                 && !response.canceled
             {
                 create.watch_id = id;
-                let start = create.start_revision;
-                if start == 0 {
-                    create.start_revision = current + 1;
+                if create.start_revision == 0 {
+                    resume_after(&mut create, current);
                 }
-                self.open.insert(id, OpenWatch { resume: create, start });
+                self.open.insert(id, create);
             }
         } else if response.canceled {
             self.open.remove(&id);
-        } else if let Some(OpenWatch { resume, start }) = self.open.get_mut(&id) {
+        } else if let Some(watch) = self.open.get_mut(&id) {
             self.is_in_fragments = response.fragment;
             let last = response.events.last().and_then(|it| it.kv()).map(|kv| kv.mod_revision);
-            resume.start_revision = resume.start_revision.max(last.unwrap_or(current) + 1);
-            return last.is_some() || (resume.progress_notify && *start <= current);
+            resume_after(watch, last.unwrap_or(current));
+            return last.is_some() || watch.progress_notify;
         } else if id == NO_WATCH {
             self.awaits_progress = false;
-            return self.open.values().all(|watch| watch.start <= current);
         }
         true
+    }
+}
+
+/// Records that the client of a watch has seen everything up to a revision.
+fn resume_after(watch: &mut WatchCreateRequest, seen: Revision) {
+    watch.start_revision = watch.start_revision.max(seen + 1);
+    if !watch.filters.contains(&RESUMED) {
+        watch.filters.push(RESUMED);
     }
 }
 
@@ -204,7 +203,7 @@ impl Resumable for Watches {
     /// The id 0 cannot be requested, but is the first that a server assigns.
     fn replay(&mut self) -> Vec<Self::Request> {
         self.replayed = self.open.len();
-        let open = self.open.values().map(|it| RequestUnion::CreateRequest(it.resume.clone()));
+        let open = self.open.values().cloned().map(RequestUnion::CreateRequest);
         let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
         let requests = open.chain(self.unanswered.iter().cloned());
         requests.chain(self.awaits_progress.then_some(progress)).map(to_server).collect()
@@ -263,6 +262,13 @@ mod tests {
         assert_eq!(respond(&mut watches, 0, 20, Progress), "skip");
         request(&mut watches, json!({ "cancel_request": { "watch_id": 1 } }));
         request(&mut watches, json!({ "progress_request": {} }));
+        let mut replay = watches.replay();
+        // The marker is no value of the enum, and so has no JSON.
+        let resumed = replay.iter_mut().map(|request| match &mut request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => create.filters.pop() == Some(RESUMED),
+            _ => false,
+        });
+        assert_eq!(resumed.collect::<Vec<_>>(), [true, false, false, false, false]);
         let expected = json!([
             { "create_request": { "start_revision": "21", "progress_notify": true } },
             { "create_request": { "start_revision": "3", "progress_notify": true, "watch_id": "1" } },
@@ -270,7 +276,7 @@ mod tests {
             { "cancel_request": { "watch_id": "1" } },
             { "progress_request": {} },
         ]);
-        assert_eq!(to_value(watches.replay()).unwrap(), expected);
+        assert_eq!(to_value(replay).unwrap(), expected);
 
         let verdicts = [0, 1, 2].map(|id| respond(&mut watches, id, 30, Created));
         assert_eq!(verdicts, ["skip", "skip", "deliver"]);
