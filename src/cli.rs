@@ -74,6 +74,7 @@ use clap::{FromArgMatches as _, Parser, Subcommand};
 
 use remora_lifecycle::process;
 use remora_telemetry::{flush_outputs, print_error};
+use remora_text::errors::error_message;
 
 /// The exit code: 0 for success, 1 for a failure, 2 for a usage or config error. `Command` holds
 /// any other code, such as that of a child process, or 128 plus the number of an interrupting
@@ -213,23 +214,6 @@ impl CliError {
 
 type Result<T = ()> = std::result::Result<T, CliError>;
 
-/// Formats an error with its causes. Skips a cause that the message already ends with.
-fn error_message(error: &anyhow::Error) -> String {
-    let mut text = error.to_string();
-    for cause in error.chain().skip(1).map(ToString::to_string) {
-        if !text.ends_with(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    // Removes the errno that the standard library appends to the text of an OS error.
-    while let Some(at) = text.find(" (os error ") {
-        let end =
-            text.get(at..).and_then(|rest| rest.find(')')).map_or(text.len(), |end| at + end + 1);
-        text.replace_range(at..end, "");
-    }
-    text
-}
-
 /// Converts a child's exit status into a result, so that this process exits with the same code.
 fn exit_result(status: ExitStatus) -> Result {
     if status.success() {
@@ -324,24 +308,5 @@ pub fn main() -> ExitCode {
             print_error(&format!("remora: {}", error_message(&failure.error)));
             failure.exit.into()
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io;
-
-    use anyhow::Context as _;
-
-    use remora_identity::IdentityError;
-
-    #[test]
-    fn an_error_message_has_each_cause_once() {
-        let source = io::Error::other("no space");
-        let file = IdentityError::File { path: "identity".into(), source };
-        let error = Err::<(), _>(file).context("cannot start").unwrap_err();
-        assert_eq!(super::error_message(&error), "cannot start: identity: no space");
-        let error = anyhow::Error::from(io::Error::from_raw_os_error(28)).context("a");
-        assert_eq!(super::error_message(&error), "a: No space left on device");
     }
 }

@@ -14,7 +14,7 @@ mod upstreams;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use crate::units::count;
+use remora_text::units::count;
 
 pub use cluster::Quorum;
 pub use facts::{AgentStatus, Catalog, FailingInstance, Failure, Listener, Service, check_title};

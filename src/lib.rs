@@ -12,6 +12,4 @@ pub mod agent;
 pub mod allocator;
 pub mod cli;
 pub mod diagnosis;
-pub mod shell;
 pub mod ui;
-pub mod units;

@@ -15,11 +15,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use remora_cluster::AclReset;
+use remora_text::units::count;
 
 use super::Result;
 use super::api::Reply;
 use super::output::{self, CommonArgs};
-use crate::units::count;
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -1,6 +1,6 @@
 //! Makes an advised command reach the agent that the running command has reached.
 
-use crate::shell;
+use remora_text::shell;
 
 use super::api::ApiArgs;
 

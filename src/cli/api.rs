@@ -20,9 +20,9 @@ use reqwest::{RequestBuilder, Response};
 
 use remora_model::limits;
 use remora_net::ClientFiles;
+use remora_text::units::human_bytes;
 
 use super::{CliError, Result};
-use crate::units::human_bytes;
 use args::{Token, auth_headers};
 use user_login::UserLogin;
 

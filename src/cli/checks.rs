@@ -7,14 +7,14 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use remora_model::Health;
-
-use crate::diagnosis::{Level, check_title};
+use remora_text::printable;
 
 use super::Result;
 use super::api::{Api, escape};
 use super::health_entries::{self, Instances, is_maintenance};
-use super::output::{self, CommonArgs, printable};
+use super::output::{self, CommonArgs};
 use super::verdict::{CheckArgs, Verdict};
+use crate::diagnosis::{Level, check_title};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

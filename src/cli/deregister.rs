@@ -7,12 +7,13 @@ use http::StatusCode;
 use serde_json::json;
 
 use remora_consul::Definition;
+use remora_text::printable;
+use remora_text::units::count;
 
 use super::api::{Api, Reply, escape};
-use super::local_catalog::Placement;
-use super::output::{self, CommonArgs, printable};
-use super::{CliError, Result, local_catalog, register};
-use crate::units::count;
+use super::local_catalog::{self, Placement};
+use super::output::{self, CommonArgs};
+use super::{CliError, Result, register};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

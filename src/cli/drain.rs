@@ -2,9 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use remora_text::units::count;
+
 use super::output::{self, CommonArgs};
 use super::{Result, local_catalog};
-use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -1,7 +1,7 @@
 //! Parsers for the flags that take a size or a duration. They accept what the config file accepts.
 
-use crate::units::UnitError;
-pub(super) use crate::units::{parse_duration as duration, parse_size as size};
+use remora_text::units::UnitError;
+pub(super) use remora_text::units::{parse_duration as duration, parse_size as size};
 
 /// Parses a duration into whole seconds.
 pub(super) fn seconds(text: &str) -> Result<u64, UnitError> {

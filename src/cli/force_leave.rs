@@ -5,13 +5,14 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::Result;
+use remora_text::printable;
+use remora_text::units::count;
+
 use super::advice::AgentFlags;
 use super::api::{Api, ApiArgs, Visibility, escape};
 use super::members::Member;
-use super::output::{self, printable};
+use super::{Result, output};
 use crate::diagnosis::remora_command;
-use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

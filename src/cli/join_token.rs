@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 
 use remora_identity::{JoinToken, OfflineTokens};
 use remora_model::TokenId;
+use remora_text::units::human_duration;
 
 use super::api::escape;
 use super::output::{self, CommonArgs};
 use super::{CliError, Result};
-use crate::units::human_duration;
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]

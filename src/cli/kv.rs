@@ -14,12 +14,13 @@ use serde_json::{Value, json};
 
 use remora_model::limits;
 use remora_net::http::url::clean;
+use remora_text::printable;
+use remora_text::units::count;
 
 use super::api::{Api, escape, escape_path, fits_in_url};
 use super::input::read_value;
 use super::output::{self, CommonArgs, OutputArgs};
 use super::{CliError, Result};
-use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -182,7 +183,7 @@ fn put(args: &PutArgs) -> Result {
     if args.common.output.json {
         return output::print_json(&true);
     }
-    output::print(&format!("written {}", output::printable(key)))
+    output::print(&format!("written {}", printable(key)))
 }
 
 /// Prints the names of the keys with a prefix, each up to the next separator.
@@ -200,7 +201,7 @@ fn print_names(api: &Api, prefix: &str, separator: &str, form: OutputArgs) -> Re
     if form.json {
         return output::print_json(&keys);
     }
-    let lines: Vec<String> = keys.iter().map(|key| output::printable(key)).collect();
+    let lines: Vec<String> = keys.iter().map(|key| printable(key)).collect();
     if lines.is_empty() { Ok(()) } else { output::print(&lines.join("\n")) }
 }
 
@@ -244,9 +245,9 @@ fn format_value(value: Vec<u8>) -> String {
     match String::from_utf8(value) {
         Ok(text) if text.chars().count() > MAX_VALUE_CHARS => {
             let beginning: String = text.chars().take(MAX_VALUE_CHARS).collect();
-            format!("{}… ({} bytes)", output::printable(&beginning), text.len())
+            format!("{}… ({} bytes)", printable(&beginning), text.len())
         }
-        Ok(text) => output::printable(&text),
+        Ok(text) => printable(&text),
         Err(error) => format!("(binary, {})", count(error.as_bytes().len(), "byte")),
     }
 }

@@ -1,8 +1,9 @@
 //! `remora leave`: makes the agent leave its cluster and exit, e.g. the sidecar of a finished job.
 
+use remora_text::units::count;
+
 use super::api::ApiArgs;
 use super::{Result, local_catalog, output};
-use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

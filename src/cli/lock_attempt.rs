@@ -13,13 +13,14 @@ use tokio::time::{sleep, timeout};
 
 use remora_identity::Sha256;
 use remora_model::{LeaseId, lease_of_lock_key, lock_key};
+use remora_text::printable;
 
 use super::api::{Api, Reply, escape_path};
 use super::held_lock::{HeldLock, has_key};
 use super::kv::{RangeResponse, RangeRow, prefix_range};
 use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke, revoke_shared};
 use super::lease_lock::LockRequest;
-use super::{CliError, Result, output};
+use super::{CliError, Result};
 
 /// Wait time of one blocking query on the queue.
 const BLOCKING_WAIT: &str = "20s";
@@ -276,7 +277,7 @@ fn queue_entries(name: &str, listed: RangeResponse) -> Vec<QueueEntry> {
         let is_entry = lease_of_lock_key(&key) == Some(LeaseId(lease))
             && key == lock_key(name.as_bytes(), LeaseId(lease));
         let value = STANDARD.decode(row.value).ok()?;
-        let value = output::printable(&String::from_utf8_lossy(&value));
+        let value = printable(&String::from_utf8_lossy(&value));
         is_entry.then_some(QueueEntry { created: row.create_revision.parse().ok()?, lease, value })
     };
     let mut entries: Vec<QueueEntry> = listed.kvs.into_iter().filter_map(entry).collect();

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use remora_model::CheckDef;
+use remora_text::printable;
 
 use super::advice::AgentFlags;
 use super::api::{Api, escape};
@@ -122,7 +123,7 @@ fn check_exists(api: &Api, id: &str) -> Result {
 }
 
 fn on_other_node(id: &str, node: &str) -> CliError {
-    let node = output::printable(node);
+    let node = printable(node);
     anyhow!("{id:?} is on the node {node}: run this command at its agent, or use the web UI").into()
 }
 

@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
+use remora_text::printable;
+
 use super::Result;
 use super::api::ApiArgs;
 
@@ -42,14 +44,6 @@ pub(super) fn rows(titles: Vec<String>, cells: Vec<Vec<String>>) -> String {
     let text = table.to_string();
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     lines.join("\n")
-}
-
-/// Escapes control characters, so that the text is one line and safe for a terminal.
-pub(super) fn printable(text: &str) -> String {
-    let escaped = |c: char| {
-        if c.is_control() { c.escape_default().to_string() } else { c.to_string() }
-    };
-    text.chars().map(escaped).collect()
 }
 
 pub(super) fn print_json(value: &impl Serialize) -> Result {

@@ -3,8 +3,11 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use remora_text::errors::error_message;
+use remora_text::printable;
+
 use super::api::{Api, ApiArgs};
-use super::{Exit, Result, error_message, output};
+use super::{Exit, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -34,7 +37,7 @@ pub(super) fn retry<T>(
         }
         let reason = error_message(&failure.error);
         if reason != last_reason {
-            note!("waiting: {}", output::printable(&reason));
+            note!("waiting: {}", printable(&reason));
             last_reason = reason;
         }
         sleep(POLL_INTERVAL);

@@ -4,16 +4,16 @@ use std::time::SystemTime;
 
 use http::{Method, StatusCode};
 
-use crate::diagnosis::{self, AgentStatus, Catalog, Problem, Report, Service};
-use crate::units::{count, human_duration};
+use remora_text::printable;
+use remora_text::units::{count, human_duration};
 
 use super::Result;
 use super::advice::AgentFlags;
 use super::api::{Api, Visibility};
-use super::output::printable;
 use super::service_health::ServiceHealth;
 use super::terminal::{clip, rows_of};
 use super::verdict::Verdict;
+use crate::diagnosis::{self, AgentStatus, Catalog, Problem, Report, Service};
 
 /// Aligns a line with the text after a problem's level.
 const INDENT: &str = "          ";

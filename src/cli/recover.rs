@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use anyhow::{Context as _, anyhow};
 
 use remora_cluster::ForceRecovery;
+use remora_text::units::count;
 
 use super::{CliError, Result, data_dir_owner, output};
-use crate::units::count;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

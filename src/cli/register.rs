@@ -11,14 +11,14 @@ use remora_consul::{Definition, DefinitionFile};
 use remora_model::{
     CheckDef, CheckKind, Locality, NamedPort, ServiceDef, Target, TlsTarget, given_meta, limits,
 };
+use remora_text::units::count;
+use remora_text::{printable, shell};
 
 use super::api::Api;
 use super::input::read_file;
 use super::output::{self, CommonArgs};
 use super::{CliError, Result, local_catalog};
 use crate::agent::config;
-use crate::shell;
-use crate::units::count;
 use service_flags::ServiceFlags;
 
 #[derive(clap::Args)]
@@ -88,7 +88,7 @@ fn success_message(
 ) -> String {
     match definition {
         Definition::Service(def, checks) => {
-            let id = output::printable(&def.id);
+            let id = printable(&def.id);
             let again = if existing.contains_key(&*def.id) { " again" } else { "" };
             // As in Consul, the checks of an earlier registration stay.
             let all = local_catalog::checks(api).unwrap_or_default();
@@ -101,7 +101,7 @@ fn success_message(
             let undo = format!("remora deregister {end_of_flags}{}", shell::quote(&def.id));
             format!("registered {id}{again} with {checks}; remove it with `{undo}`")
         }
-        Definition::Check(def) => format!("registered the check {}", output::printable(&def.id)),
+        Definition::Check(def) => format!("registered the check {}", printable(&def.id)),
     }
 }
 

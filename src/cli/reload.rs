@@ -2,11 +2,12 @@
 
 use serde::Deserialize;
 
-use super::Result;
+use remora_text::printable;
+use remora_text::units::count;
+
 use super::api::ApiArgs;
 use super::local_catalog::{self, Registered};
-use super::output::{self, printable};
-use crate::units::count;
+use super::{Result, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -3,6 +3,8 @@
 use serde::Deserialize;
 use serde_json::Value;
 
+use remora_text::printable;
+
 use super::Result;
 use super::api::escape;
 use super::output::{self, CommonArgs};
@@ -27,7 +29,7 @@ pub(super) fn run(args: &Args) -> Result {
         return output::print_json(&reply.json::<Value>()?);
     }
     let RevokeResponse { revoked } = reply.json()?;
-    let node = output::printable(&args.node);
+    let node = printable(&args.node);
     output::print(&format!(
         "revoked {node} (id {revoked}); it can rejoin while its join token is valid: see \
          `remora join-token list`"

@@ -8,10 +8,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use remora_text::printable;
+use remora_text::units::{count, human_bytes, human_duration};
+
 use super::Result;
 use super::api::escape;
 use super::output::{self, CommonArgs};
-use crate::units::{count, human_bytes, human_duration};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -168,7 +170,7 @@ fn remove(common: &CommonArgs, server: &str) -> Result {
     if common.output.json {
         return output::print_json(&reply.json::<Value>()?);
     }
-    output::print(&format!("removed server {}", output::printable(server)))
+    output::print(&format!("removed server {}", printable(server)))
 }
 
 #[cfg(test)]

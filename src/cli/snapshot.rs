@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use remora_cluster::TrailerStripper;
 use remora_consul::Unpacker;
 use remora_state::{BackupHead, BackupReader};
+use remora_text::units::count;
 
 use super::advice::AgentFlags;
 use super::api::{Api, ApiArgs, Reply};
@@ -28,7 +29,6 @@ use super::polling::{catch_up, retry};
 use super::progress::{Progress, Unit};
 use super::target::{Target, in_memory, is_stdio};
 use super::{CliError, Result};
-use crate::units::count;
 
 /// The agent is not a server, or the caller is not an operator. Waiting changes neither.
 const REFUSALS: [StatusCode; 2] = [StatusCode::MISDIRECTED_REQUEST, StatusCode::FORBIDDEN];

@@ -14,8 +14,9 @@ use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use crate::diagnosis::{AgentStatus, Report};
+use remora_text::errors::error_message;
 
+use super::Result;
 use super::advice::AgentFlags;
 use super::api::Api;
 use super::members::Member;
@@ -24,8 +25,7 @@ use super::problems::{self, Printer};
 use super::service_health::{self, ServiceHealth};
 use super::signals::Signals;
 use super::terminal::{self, Key, Screen};
-use super::{Result, error_message};
-
+use crate::diagnosis::{AgentStatus, Report};
 use layout::Viewport;
 use page::View;
 use traffic::{Counts, UpstreamTraffic};

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::units::count;
+use remora_text::printable;
+use remora_text::units::count;
 
 use super::Result;
 use super::output::{self, CommonArgs};
@@ -114,7 +115,7 @@ fn unserved_notes(instances: &[Instance]) -> String {
         let calls = count(unserved, "call");
         let note = format!("{service} at {listen}: {calls} got no instance in the last minute");
         notes.push('\n');
-        notes.push_str(&output::printable(&note));
+        notes.push_str(&printable(&note));
     }
     notes
 }

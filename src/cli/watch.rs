@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use remora_lifecycle::Backoff;
 use remora_model::Health;
+use remora_text::printable;
 
 use super::api::{Api, Reply, Visibility, escape};
 use super::health_entries::Entry;
@@ -112,7 +113,7 @@ fn report(args: &ServiceArgs, instances: &[Value]) -> Result {
     if args.command.is_empty() {
         return match args.common.output.json {
             true => output::print(&json),
-            false => output::print(&output::printable(&format!("{} {addresses}", args.name))),
+            false => output::print(&printable(&format!("{} {addresses}", args.name))),
         };
     }
     let variables =

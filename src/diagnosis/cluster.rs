@@ -1,9 +1,8 @@
 //! Problems of the cluster as a whole: why writes fail, or soon will.
 
 use remora_cluster::OTHER_CLUSTER;
-
-use crate::shell;
-use crate::units::{count, human_bytes};
+use remora_text::shell;
+use remora_text::units::{count, human_bytes};
 
 use super::{AgentStatus, Kind, Level, Problem, list_names};
 

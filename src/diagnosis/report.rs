@@ -5,8 +5,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use remora_model::Health;
-
-use crate::shell;
+use remora_text::shell;
 
 /// Maximum number of problems in a report. The rest are only counted.
 const MAX_PROBLEMS: usize = 100;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::units::count;
+use remora_text::units::count;
 
 use super::nodes::{NodeState, Nodes};
 use super::{Catalog, Failure, Kind, Level, Problem, Service, remora_command};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use crate::units::count;
+use remora_text::units::count;
 
 use super::facts::{BoardEntry, UpstreamInstance};
 use super::nodes::{NodeState, Nodes};

@@ -30,6 +30,7 @@ const PURE: &[&str] = &[
     "proxy/src/balance.rs",
     "render/src/lib.rs",
     "state/src/lib.rs",
+    "text/src/lib.rs",
 ];
 
 fn read(path: &Path) -> String {
@@ -97,10 +98,10 @@ fn parts_of_the_cluster_use_only_lower_ones() {
 
 #[test]
 fn modules_of_the_root_package_use_only_lower_ones() {
-    assert_uses_only("src", "diagnosis", &["shell", "units"]);
-    assert_uses_only("src", "admin", &["diagnosis", "units"]);
+    assert_uses_only("src", "diagnosis", &[]);
+    assert_uses_only("src", "admin", &["diagnosis"]);
     assert_uses_only("src", "ui", &[]);
-    assert_uses_only("src", "agent", &["admin", "shell", "ui", "units"]);
+    assert_uses_only("src", "agent", &["admin", "ui"]);
 }
 
 #[test]

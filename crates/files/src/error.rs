@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use remora_lifecycle::Signal;
-use remora_net::os_error_text;
+use remora_text::errors::os_error_text;
 
 /// An invalid configuration of templates or files.
 #[derive(Debug, thiserror::Error)]

@@ -54,7 +54,7 @@ impl Host for LocalHost {
     fn read_file(&self, path: &str) -> Result<Vec<u8>, String> {
         self.note(Path::new(path));
         read(Path::new(path))
-            .map_err(|error| format!("cannot read {path}: {}", remora_net::reason(&error)))
+            .map_err(|error| format!("cannot read {path}: {}", remora_text::errors::reason(&error)))
     }
 
     fn exists(&self, path: &str) -> bool {
@@ -74,7 +74,7 @@ impl Host for LocalHost {
         fs::read(Path::new(TIME_ZONES).join(name)).map_err(|error| {
             format!(
                 "cannot read the time zone {name} in {TIME_ZONES}: {}",
-                remora_net::reason(&error)
+                remora_text::errors::reason(&error)
             )
         })
     }
@@ -95,8 +95,9 @@ impl Host for LocalHost {
         let program = argv.first().map_or("", String::as_str);
         let most = limits::RENDERED_FILE;
         let ended = blocking(process::output(argv, limits::CHECK_TIMEOUT, most))?;
-        let ended = ended
-            .map_err(|error| format!("cannot run {program}: {}", remora_net::reason(&error)))?;
+        let ended = ended.map_err(|error| {
+            format!("cannot run {program}: {}", remora_text::errors::reason(&error))
+        })?;
         match ended.status {
             Some(status) if status.success() && !ended.said.is_cut() => Ok(ended.said.into_bytes()),
             Some(status) if status.success() => {

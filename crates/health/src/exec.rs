@@ -45,6 +45,6 @@ fn spawn_error(argv: &[String], error: &io::Error) -> String {
         io::ErrorKind::NotFound if searched => {
             format!("exec: {program:?}: executable file not found in $PATH")
         }
-        _ => format!("fork/exec {program}: {}", remora_net::os_error_text(error)),
+        _ => format!("fork/exec {program}: {}", remora_text::errors::os_error_text(error)),
     }
 }

@@ -8,7 +8,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
 use remora_net::dial::{lookup, normalize_address};
-use remora_net::os_error_text;
+use remora_text::errors::os_error_text;
 
 /// The payload of a UDP probe. The target need not understand it.
 const HELLO: &[u8] = b"remora health check\n";

@@ -14,10 +14,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use remora_model::TlsTarget;
+use remora_text::errors::os_error_text;
 
 use crate::{
-    ConnectError, Connection, ResolveError, Trust, client_tls, connect, os_error_text, resolve,
-    tls_error_text,
+    ConnectError, Connection, ResolveError, Trust, client_tls, connect, resolve, tls_error_text,
 };
 
 pub use address::normalize_address;

@@ -11,10 +11,10 @@ use http::{Method, StatusCode};
 use tokio::time::Instant;
 
 use remora_model::{HttpTarget, limits};
+use remora_text::errors::os_error_text;
 
 use crate::dial::Dialer;
 use crate::http::client::{Downgrade, FetchError, fetch};
-use crate::os_error_text;
 
 /// Where Kubernetes mounts `token`, `ca.crt` and `namespace`.
 const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

@@ -38,7 +38,7 @@ pub use tls::client_files::ClientFiles;
 pub use tls::connector::{HandshakeError, TlsConnector};
 pub use tls::pem::PemError;
 
-pub use os_error::{is_not_http, is_not_tls, os_error_text, reason, tls_error_text};
+pub use os_error::{is_not_http, is_not_tls, tls_error_text};
 /// Data types of keys and certificates, independent of any TLS session.
 pub use tls::certificate::{expiry_warning, validity};
 pub use tls::client::{Trust, client_tls};

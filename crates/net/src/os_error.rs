@@ -1,35 +1,12 @@
-//! Texts for errors of the operating system and of TLS.
+//! Texts for errors of TLS and HTTP.
 
 use std::error::Error;
-use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustls::pki_types::UnixTime;
 use rustls::{CertificateError, InvalidMessage};
 
-/// Describes why a connection failed: by the wrapped error, or else by the system's error.
-pub fn reason(error: &io::Error) -> String {
-    if error.get_ref().is_some() { error.to_string() } else { os_error_text(error) }
-}
-
-/// Describes an error as Go does, whose texts Consul's users know.
-pub fn os_error_text(error: &io::Error) -> String {
-    use io::ErrorKind as K;
-    let known = match error.kind() {
-        K::ConnectionRefused => "connection refused",
-        K::ConnectionReset => "connection reset by peer",
-        K::HostUnreachable => "no route to host",
-        K::NetworkUnreachable => "network is unreachable",
-        K::TimedOut => "connection timed out",
-        K::NotFound => "no such file or directory",
-        K::PermissionDenied => "permission denied",
-        _ => {
-            let text = error.to_string();
-            return text.split(" (os error").next().unwrap_or(&text).to_owned();
-        }
-    };
-    known.to_owned()
-}
+use remora_text::errors::find_cause;
 
 /// Returns the text of the TLS error that caused an error, if there is one.
 pub fn tls_error_text(error: &(dyn Error + 'static)) -> Option<String> {
@@ -49,23 +26,6 @@ pub fn is_not_http(error: &(dyn Error + 'static)) -> bool {
 fn is_other_protocol(error: &rustls::Error) -> bool {
     use InvalidMessage::{InvalidContentType, UnknownProtocolVersion};
     matches!(error, rustls::Error::InvalidMessage(InvalidContentType | UnknownProtocolVersion))
-}
-
-/// Returns the first error of type `E` among an error and its causes.
-fn find_cause<'e, E: Error + 'static>(error: &'e (dyn Error + 'static)) -> Option<&'e E> {
-    let mut at = Some(error);
-    while let Some(error) = at {
-        if let Some(cause) = error.downcast_ref::<E>() {
-            return Some(cause);
-        }
-        // `source` of an I/O error skips the error that it wraps.
-        let io = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        at = match io {
-            Some(wrapped) => Some(wrapped),
-            None => error.source(),
-        };
-    }
-    None
 }
 
 /// Describes a TLS error. For an invalid certificate the text includes the dates or hosts.

@@ -15,7 +15,8 @@ use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::{AlertDescription, Error as TlsError};
 
 use remora_model::{Endpoint, limits};
-use remora_net::{HandshakeError, TlsConnector, connect, os_error_text, resolve};
+use remora_net::{HandshakeError, TlsConnector, connect, resolve};
+use remora_text::errors::os_error_text;
 
 use super::endpoint::address;
 use super::stream::Stream;

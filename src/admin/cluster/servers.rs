@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use remora_cluster::{AdminRequest, Consistency};
 use remora_model::{NodeId, Role, limits};
 use remora_state::{Command, Settings};
+use remora_text::units::{human_bytes, human_duration};
 
 use super::{ApiError, parse, respond};
 use crate::admin::{AdminParts, status};
-use crate::units::{human_bytes, human_duration};
 
 #[derive(Serialize)]
 struct Servers {

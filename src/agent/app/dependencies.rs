@@ -9,9 +9,9 @@ use remora_cluster::Cluster;
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_model::{Folded, validate_service_name};
 use remora_state::Topic;
+use remora_text::units::human_duration;
 
 use crate::admin;
-use crate::units::human_duration;
 
 /// Timeout of one attempt to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use remora_identity::JoinToken;
 use remora_model::{bare, decode_text};
-use remora_net::os_error_text;
+use remora_text::errors::os_error_text;
 
 use super::error::ConfigError;
 

@@ -11,8 +11,7 @@ use uuid::Uuid;
 
 use remora_files::Account;
 use remora_model::limits;
-
-use crate::units;
+use remora_text::units;
 
 /// Deserializes a value. A key without a value is treated as missing, because the value may just be
 /// commented out.

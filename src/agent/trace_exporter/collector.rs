@@ -12,6 +12,7 @@ use prost::Message as _;
 use tokio::runtime::Handle;
 
 use remora_net::{is_not_http, tls_error_text};
+use remora_text::errors::without_errno;
 
 use super::settings::Settings;
 
@@ -112,7 +113,5 @@ fn reason(error: &(dyn Error + 'static)) -> String {
     while let Some(inner) = cause.source() {
         cause = inner;
     }
-    let cause = cause.to_string();
-    let words = || cause.split(" (os error").next().unwrap_or_default().to_owned();
-    tls_error_text(error).unwrap_or_else(words)
+    tls_error_text(error).unwrap_or_else(|| without_errno(cause.to_string()))
 }

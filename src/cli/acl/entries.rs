@@ -4,8 +4,10 @@ use anyhow::anyhow;
 use http::StatusCode;
 use serde_json::{Map, Value};
 
+use remora_text::printable;
+
 use crate::cli::api::{Api, escape};
-use crate::cli::output::{self, CommonArgs, printable};
+use crate::cli::output::{self, CommonArgs};
 use crate::cli::{CliError, Result};
 
 /// Length of a full ID.

@@ -51,7 +51,7 @@ fn rules(given: &str) -> Result<String> {
     let usage = |error: anyhow::Error| CliError::usage(error.context("--rules"));
     let is_file_name = given.ends_with(".hcl") || given.ends_with(".json");
     if is_file_name && !given.starts_with('@') && !given.contains(['=', '{', '#']) {
-        let flag = crate::shell::quote(&format!("@{given}")).into_owned();
+        let flag = remora_text::shell::quote(&format!("@{given}")).into_owned();
         return Err(usage(anyhow!("to read the rules from a file, write --rules {flag}")));
     }
     let bytes = read_value(given, limits::HTTP_BODY).map_err(|failure| usage(failure.error))?;

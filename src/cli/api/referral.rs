@@ -4,10 +4,9 @@
 //! the edge vouches for.
 
 use remora_identity::JoinToken;
+use remora_text::{printable, shell};
 
 use crate::admin::Referral;
-use crate::cli::output::printable;
-use crate::shell;
 
 /// Returns the error message. `arguments` are those of this process, without the program.
 pub(super) fn explain(agent: &str, server: &Referral, arguments: &[String]) -> String {

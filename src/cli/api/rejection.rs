@@ -3,8 +3,8 @@
 
 use http::StatusCode;
 
-use crate::cli::output::printable;
-use crate::units::human_bytes;
+use remora_text::printable;
+use remora_text::units::human_bytes;
 
 /// Maximum number of characters that are quoted from a response.
 const MAX_QUOTED: usize = 2000;

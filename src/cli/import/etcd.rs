@@ -15,13 +15,13 @@ use std::fs::File;
 use std::io;
 
 use remora_state::{ImportCounts, ImportSummary};
+use remora_text::units::count;
 
 use super::ImportArgs;
 use super::report::Report;
 use crate::cli::api::Api;
 use crate::cli::target::in_memory;
 use crate::cli::{CliError, Result};
-use crate::units::count;
 use compare::Baseline;
 use connection::{ConnectionArgs, Login};
 use upload::{Mode, upload};

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use anyhow::anyhow;
 use serde::Serialize;
 
+use remora_text::printable;
+use remora_text::units::count;
+
 use super::ImportArgs;
-use crate::cli::Result;
-use crate::cli::output::{self, printable};
-use crate::units::count;
+use crate::cli::{Result, output};
 
 /// Maximum number of names that are printed for one reason. `--json` has all.
 const MAX_NAMES: usize = 10;

@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use remora_identity::{JoinToken, OfflineTokens};
 use remora_net::kubernetes::ApiServer;
+use remora_text::printable;
 
 use crate::cli::{CliError, Result, output};
 
@@ -181,6 +182,6 @@ impl Secrets {
 fn rejection(verb: &str, name: &str, status: StatusCode, body: &str) -> CliError {
     let body: Value = serde_json::from_str(body).unwrap_or_default();
     let message = body.get("message").and_then(Value::as_str);
-    let message = message.map(|text| format!(": {}", output::printable(text))).unwrap_or_default();
+    let message = message.map(|text| format!(": {}", printable(text))).unwrap_or_default();
     anyhow!("cannot {verb} the Secret {name}: the API server answers {status}{message}").into()
 }

@@ -6,11 +6,13 @@ use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use serde_json::{Value, json};
 
+use remora_text::printable;
+use remora_text::units::count;
+
 use super::{describe_conflict, other_prefix, path, prefix_path, prefix_range, resolve_key};
 use crate::cli::Result;
 use crate::cli::api::Api;
-use crate::cli::output::{self, CommonArgs, printable};
-use crate::units::count;
+use crate::cli::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use remora_model::{decode_text, limits};
+use remora_text::units;
 
 use super::{RangeResponse, RangeRow, prefix_path, prefix_range};
 use crate::cli::api::Api;
@@ -19,7 +20,6 @@ use crate::cli::input::read_file;
 use crate::cli::output::{self, CommonArgs};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::{CliError, Result};
-use crate::units;
 
 /// Maximum number of concurrent writes of an import.
 const MAX_CONCURRENT_WRITES: usize = 32;

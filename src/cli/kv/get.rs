@@ -7,9 +7,11 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
 
+use remora_text::printable;
+
 use super::{path, prefix_path, print_names, warn_omitted};
 use crate::cli::Result;
-use crate::cli::output::{self, CommonArgs, printable};
+use crate::cli::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

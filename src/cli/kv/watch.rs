@@ -15,12 +15,12 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use remora_lifecycle::Backoff;
+use remora_text::printable;
 
 use super::{format_value, prefix_range};
 use crate::cli::api::{Api, Lines};
 use crate::cli::output::{self, CommonArgs};
 use crate::cli::{CliError, Result, handler};
-
 use key_revisions::{KeyRevisions, list, value};
 
 /// Minimum and maximum backoff before reconnecting to the agent.
@@ -280,7 +280,7 @@ fn report(event: &Event, args: &Args) -> Result {
         }
         return output::print(&row.to_string());
     }
-    let key = text.map_or_else(|_| format_value(key.clone()), output::printable);
+    let key = text.map_or_else(|_| format_value(key.clone()), printable);
     output::print(&format!("{} {key} {revision} {}", event.kind, format_value(value)))
 }
 

@@ -6,12 +6,13 @@ use anyhow::anyhow;
 use serde_json::{Value, json};
 
 use remora_model::limits;
+use remora_text::errors::error_message;
 
 use super::ServerList;
 use super::resize_plan::{Goal, Step, next_step};
 use crate::cli::api::{Api, ApiArgs};
 use crate::cli::polling::{catch_up, retry};
-use crate::cli::{CliError, Result, error_message, output};
+use crate::cli::{CliError, Result, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

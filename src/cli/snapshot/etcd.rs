@@ -8,12 +8,11 @@ use serde_json::{Value, json};
 
 use remora_model::limits;
 use remora_state::ImportSummary;
+use remora_text::units::{count, human_bytes};
 
 use super::{Source, Upload};
-use crate::cli::Result;
 use crate::cli::import::etcd::{Snapshot, encode, notes, spool_file};
-use crate::cli::output;
-use crate::units::{count, human_bytes};
+use crate::cli::{Result, output};
 
 pub(super) const IMPORT: &str = "/admin/import/etcd?force";
 pub(super) const IMPORT_STALE: &str = "/admin/import/etcd?force&stale";

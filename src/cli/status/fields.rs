@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value};
 
+use remora_text::printable;
+
 use crate::cli::output;
 
 /// Formats the status: scalars first, one per line, then a table for each list of objects. Unknown
@@ -36,7 +38,7 @@ fn flatten<'a>(name: &str, value: &'a Value, lines: &mut Lines, lists: &mut List
         Value::Array(items) if items.iter().any(Value::is_object) => {
             lists.push((name.to_owned(), items.iter().filter_map(Value::as_object).collect()));
         }
-        plain => lines.push((output::printable(name), text(plain))),
+        plain => lines.push((printable(name), text(plain))),
     }
 }
 
@@ -62,7 +64,7 @@ fn list(rows: &[&Map<String, Value>]) -> String {
 fn text(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        Value::String(text) => output::printable(text),
+        Value::String(text) => printable(text),
         Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(", "),
         other => other.to_string(),
     }

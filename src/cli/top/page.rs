@@ -4,16 +4,16 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
-use crate::cli::members::{self, Member};
-use crate::cli::output::{self, printable};
-use crate::cli::problems::{self, Printer};
-use crate::cli::service_health::{ServiceHealth, ServiceState};
-use crate::cli::services;
-use crate::cli::terminal::clip;
+use remora_text::printable;
 
 use super::Poll;
 use super::layout::{Claim, Section};
 use super::traffic::UpstreamTraffic;
+use crate::cli::members::{self, Member};
+use crate::cli::problems::{self, Printer};
+use crate::cli::service_health::{ServiceHealth, ServiceState};
+use crate::cli::terminal::clip;
+use crate::cli::{output, services};
 
 /// The data of one refresh. The fields are those of `--json`.
 #[derive(Serialize)]

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use remora_net::os_error_text;
 use remora_net::rpc::{ConnectionPool, RpcChannel};
+use remora_text::errors::os_error_text;
 
 use super::Cluster;
 use crate::membership::discovery;

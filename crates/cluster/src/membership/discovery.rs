@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use remora_net::reason;
 use remora_net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
+use remora_text::errors::reason;
 
 use super::bootstrap_expect::Discovered;
 use crate::peer::calls::{self, RequestError};

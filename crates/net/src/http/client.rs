@@ -20,10 +20,10 @@ use url::Url;
 
 use remora_lifecycle::process::Tail;
 use remora_model::HttpTarget;
+use remora_text::errors::os_error_text;
 
 use super::url::decode;
 use crate::dial::{DialError, Dialer, with_default_host};
-use crate::os_error_text;
 
 /// Most redirects to follow, as in Go's clients, and so in Consul's.
 const REDIRECTS: usize = 10;

@@ -13,11 +13,12 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, interval, timeout};
 
 use remora_lifecycle::{Backoff, Shutdown};
+use remora_text::errors::reason;
 
 use super::auth::tls::PeerTls;
 use super::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use super::{CallError, RpcChannel};
-use crate::{PeerNetwork, reason};
+use crate::PeerNetwork;
 
 /// A connection without calls for this long is closed.
 const UNUSED: Duration = Duration::from_secs(60);

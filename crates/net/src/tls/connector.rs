@@ -12,9 +12,11 @@ use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio_rustls::client::TlsStream;
 
+use remora_text::errors::reason;
+
 use super::client_files::ClientFiles;
 use super::pem::PemError;
-use crate::os_error::{reason, tls_error_text};
+use crate::os_error::tls_error_text;
 
 /// How old the certificates may be for a new connection.
 const RELOAD_AFTER: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use remora_lifecycle::Shutdown;
 use remora_model::limits;
-use remora_net::os_error_text;
+use remora_text::errors::os_error_text;
 
 use super::search::{Route, new_attempts};
 use super::socket::{self, DatagramSocket, Flow, Received};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
 
-use remora_net::os_error_text;
+use remora_text::errors::os_error_text;
 
 use super::search::{Route, Search};
 use super::session::Session;

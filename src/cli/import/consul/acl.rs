@@ -12,16 +12,19 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
 use serde_json::Value;
 
+use remora_text::errors::error_message;
+
 use super::client::Consul;
 use super::items::{Action, Item, Kind, Present};
 use super::origins::Origins;
 use super::target::{Obstacles, Target};
+use crate::cli::Result;
 use crate::cli::api::{Reply, escape};
 use crate::cli::import::report::Report;
-use crate::cli::{Result, error_message};
 use read::Side;
-pub(super) use rights::check_access;
 use select::{Selection, select};
+
+pub(super) use rights::check_access;
 
 /// Number of requests for single items that are in flight.
 const CONCURRENCY: usize = 16;

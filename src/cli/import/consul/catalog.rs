@@ -10,15 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::anyhow;
 
 use remora_state::MIRRORED;
+use remora_text::printable;
 
 use super::client::Consul;
 use super::target::{Obstacles, Target};
-use crate::cli::Result;
 use crate::cli::import::ImportArgs;
 use crate::cli::import::report::Report;
-use crate::cli::output::{self, printable};
+use crate::cli::{Result, output};
 use diff::{Diff, Overwrite};
 use read::Nodes;
+
 pub(super) use read::{ALL_NODES, Source, read_source};
 pub(super) use write::Failure;
 

@@ -11,9 +11,9 @@ use reqwest::Url;
 use serde::de::DeserializeOwned;
 
 use remora_net::ClientFiles;
+use remora_text::printable;
 
 use crate::cli::api::{TransportFailure, env_var, is_true, parse_endpoint, read_token_file};
-use crate::cli::output::printable;
 use crate::cli::{CliError, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -14,13 +14,14 @@ use anyhow::anyhow;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use remora_text::printable;
+
 use super::client::Consul;
 use super::origins::Origins;
 use super::target::{Identity, Target};
 use super::{acl, catalog, keys, state_file};
 use crate::cli::Result;
 use crate::cli::import::report::Report;
-use crate::cli::output::printable;
 use crate::cli::signals::{Signals, interrupted};
 use checkpoint::{Checkpoint, Copied, Miss};
 use rounds::{Round, Rounds};

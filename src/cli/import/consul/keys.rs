@@ -12,12 +12,14 @@ use http::StatusCode;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use remora_text::units::{count, human_bytes};
+
 use super::client::{Consul, REQUEST_TIMEOUT};
 use super::origins::Origins;
 use super::target::{Obstacles, Target, field};
 use crate::cli::Result;
 use crate::cli::import::report::Report;
-use crate::units::{count, human_bytes};
+
 pub(super) use write::apply;
 
 const ALL_KEYS: &str = "/v1/kv/?recurse&consistent";

@@ -4,10 +4,11 @@ use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::Value;
 
+use remora_text::printable;
+use remora_text::units::count;
+
 use crate::cli::Result;
 use crate::cli::api::Api;
-use crate::cli::output::printable;
-use crate::units::count;
 
 /// Maximum number of names in a refusal.
 const MAX_NAMES: usize = 10;

@@ -11,9 +11,9 @@ use prost::Message;
 
 use remora_model::limits;
 use remora_net::{ClientFiles, is_not_tls, tls_error_text};
+use remora_text::printable;
 
 use crate::cli::CliError;
-use crate::cli::output::printable;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for the next part of a response. etcd itself gives up on a quorum after 7 seconds.

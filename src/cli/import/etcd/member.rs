@@ -13,15 +13,16 @@ use remora_etcd_proto::{
 };
 use remora_model::limits;
 use remora_state::BackupReader;
+use remora_text::errors::error_message;
+use remora_text::units::human_bytes;
 
 use super::bolt::read_at;
 use super::connection::{Connection, Login};
 use super::grpc::{self, Channel};
 use super::snapshot::Snapshot;
 use super::spool_file;
+use crate::cli::Result;
 use crate::cli::progress::{Progress, Unit};
-use crate::cli::{Result, error_message};
-use crate::units::human_bytes;
 
 /// The number of bytes that is enough for the head of a backup.
 const BACKUP_START: u64 = 4096;

@@ -7,18 +7,19 @@ use anyhow::anyhow;
 use http::StatusCode;
 
 use remora_access::{Kind, Permission};
-use remora_etcd_proto::authpb::{self, permission::Type};
+use remora_etcd_proto::authpb;
+use remora_etcd_proto::authpb::permission::Type;
 use remora_model::{KeyRange, LeaseId};
 use remora_state::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, ImportSummary};
+use remora_text::printable;
+use remora_text::units::count;
 
 use super::snapshot::{Lease, Role, Snapshot, User};
 use crate::cli::Result;
 use crate::cli::api::Api;
-use crate::cli::output::printable;
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::snapshot::check_may_restore;
 use crate::cli::target::in_memory;
-use crate::units::count;
 
 /// Maximum number of conflicts that an error lists.
 const MAX_CONFLICTS: usize = 10;

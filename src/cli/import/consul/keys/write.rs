@@ -7,13 +7,13 @@ use http::{Method, StatusCode};
 use serde_json::json;
 
 use remora_model::limits;
+use remora_text::units::human_bytes;
 
 use super::super::target::{Settings, Target};
 use super::Change;
 use crate::cli::Result;
 use crate::cli::api::{escape_path, fits_in_url};
 use crate::cli::progress::{Progress, Unit};
-use crate::units::human_bytes;
 
 /// Number of transactions in flight, so that the cluster commits several with one disk sync.
 const CONCURRENCY: usize = 8;
