@@ -1,7 +1,6 @@
 //! Builds the agent bottom-up from its config, starts it, and stops it in reverse.
 
 mod app;
-pub mod config;
 mod config_watch;
 mod control_loop;
 mod frontends;
@@ -39,13 +38,13 @@ use crate::admin::ListenerInfo;
 use crate::ui;
 
 use app::{ForwardedSignals, Listing};
-use config::Resolved;
 use frontends::Frontends;
 use insecure_listeners::InsecureListeners;
 use listeners::Listeners;
+use remora_config::Resolved;
 use trace_exporter::TraceExporter;
 
-pub use app::{AppSpec, EnvNames, StartError};
+pub use app::StartError;
 pub use control_loop::ConfigSource;
 pub use signals::Signals;
 pub use temp_data_dir::TempDataDir;

@@ -12,9 +12,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::sleep;
 
+use remora_config::{Flags, Origin};
 use remora_lifecycle::run_blocking;
-
-use super::config::{Flags, Origin};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -5,10 +5,10 @@ use std::path::Path;
 use anyhow::Result;
 
 use remora_cluster::OwnToken;
+use remora_config::{Advertise, ConfigError, File, Flags, Origin};
 use remora_lifecycle::{ControlRequest, Gate, Level, TaskContext};
 
 use super::Agent;
-use super::config::{self, Advertise, ConfigError, File, Flags, Origin};
 use super::config_watch::ConfigWatch;
 use super::signals::{Event, Signals};
 
@@ -157,7 +157,8 @@ impl Agent {
             advertise: Some(Advertise::Addr(self.listeners.peer)),
             ..source.flags.clone()
         };
-        let resolved = config::resolve(file.clone(), &flags).map_err(|error| error.to_string())?;
+        let resolved =
+            remora_config::resolve(file.clone(), &flags).map_err(|error| error.to_string())?;
         // The steps that can fail without having changed anything come first.
         remora_files::check(&resolved.files).map_err(|error| error.to_string())?;
         let upstreams = self.upstreams.bind(resolved.proxy).map_err(|error| error.to_string())?;
@@ -213,7 +214,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> File {
-        config::parse(Path::new("remora.yaml"), text).unwrap()
+        remora_config::parse(Path::new("remora.yaml"), text).unwrap()
     }
 
     fn source(file: File) -> ConfigSource {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use anyhow::{Result, anyhow};
 
 use remora_cluster::Cluster;
+use remora_config::{HttpConfig, HttpListen};
 use remora_etcd::GrpcRouter;
 use remora_lifecycle::{Gate, TaskContext};
 use remora_net::http::{
@@ -13,7 +14,6 @@ use remora_net::http::{
 };
 use remora_telemetry::{Metrics, Tracer};
 
-use super::config::{HttpConfig, HttpListen};
 use crate::admin::ListenerInfo;
 
 const SETTING: &str = "http.listen";

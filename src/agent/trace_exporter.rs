@@ -11,8 +11,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use http::Uri;
-use http::uri::Scheme;
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry::{Context, KeyValue, Value};
 use opentelemetry_otlp::{
@@ -27,6 +25,7 @@ use opentelemetry_sdk::trace::{
 };
 use prometheus_client::metrics::counter::Counter;
 
+use remora_config::TracesConfig;
 use remora_lifecycle::run_blocking;
 use remora_net::ClientFiles;
 use remora_telemetry::{Metrics, Tracer};
@@ -35,35 +34,8 @@ use collector::Collector;
 use settings::Settings;
 use variables::Variables;
 
-/// The standard path for traces in OTLP over HTTP.
-pub(super) const TRACES_PATH: &str = "/v1/traces";
 /// Timeout for flushing the remaining spans at shutdown, whatever the timeout of an export is.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The config of the trace export. The environment supplies what it does not set.
-#[derive(Debug, Clone, PartialEq)]
-pub struct TracesConfig {
-    /// The URL to which spans are sent, with its path.
-    pub endpoint: Option<String>,
-    /// The fraction of the traces that begin on this agent and are sampled, from 0 to 1.
-    pub sample_ratio: Option<f64>,
-    /// The name of this agent.
-    pub node: String,
-}
-
-/// Parses the URL of a collector. The error is the rest of a sentence about the URL.
-pub(super) fn parse_collector_url(text: &str) -> Result<Uri, &'static str> {
-    let url = text
-        .parse::<Uri>()
-        .ok()
-        .filter(|url| [Some(&Scheme::HTTP), Some(&Scheme::HTTPS)].contains(&url.scheme()))
-        .ok_or("is not a collector's URL: write it like http://127.0.0.1:4318")?;
-    // The log shows the URL.
-    if url.authority().is_some_and(|host| host.as_str().contains('@')) {
-        return Err("has a password: send one by OTEL_EXPORTER_OTLP_HEADERS in the environment");
-    }
-    Ok(url)
-}
 
 /// Exporter of the spans that the agent's tracer records. Empty if tracing is off.
 pub(super) struct TraceExporter(Option<SdkTracerProvider>);

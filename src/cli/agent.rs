@@ -7,17 +7,16 @@ use std::io;
 use std::path::PathBuf;
 
 use remora_cluster::ClusterError;
+use remora_config::{
+    Advertise, ConfigError, Flags, HttpListen, Listen, Origin, Resolved, RoleSetting,
+};
 use remora_lifecycle::process;
 use remora_model::NodeName;
 use remora_net::BindError;
 use remora_telemetry::{LogConfig, LogFormat, init_logging};
 
 use super::{CliError, Exit, Result, data_dir_owner};
-use crate::agent::config::{
-    self, Advertise, ConfigError, Flags, HttpListen, Listen, Origin, Resolved, RoleSetting,
-};
 use crate::agent::{self, ConfigSource, StartError};
-
 use variables::Variables;
 
 #[derive(clap::Args)]
@@ -174,7 +173,7 @@ impl Args {
             (None, None) => Origin::Text { name: "flags", text: String::new() },
         };
         let (source, file) = ConfigSource::load(origin, flags.clone()).map_err(config_failure)?;
-        let resolved = config::resolve(file, &flags).map_err(config_failure)?;
+        let resolved = remora_config::resolve(file, &flags).map_err(config_failure)?;
         Ok((resolved, source))
     }
 

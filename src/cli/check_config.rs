@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::Error;
 
+use remora_config::{Advertise, ConfigError, File, Flags, Resolved};
 use remora_net::RouteError;
 
 use super::{CliError, Result};
-use crate::agent::config::{self, Advertise, ConfigError, File, Flags, Resolved};
 
 /// Stands in for the address of a machine without a default route (RFC 5737). Nothing uses it.
 const PLACEHOLDER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -20,7 +20,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result {
-    let file = config::load(&args.file).map_err(CliError::usage)?;
+    let file = remora_config::load(&args.file).map_err(CliError::usage)?;
     for warning in &file.warnings {
         note!("remora: warning: {warning}");
     }
@@ -35,7 +35,7 @@ pub(super) fn run(args: &Args) -> Result {
     }
     resolved.registration.check().map_err(|error| invalid(error.into()))?;
     resolved.dns.check(&resolved.registration.node).map_err(|error| invalid(error.into()))?;
-    config::check_host(&resolved).map_err(|error| invalid(error.into()))?;
+    remora_config::check_host(&resolved).map_err(|error| invalid(error.into()))?;
     remora_files::check(&resolved.files).map_err(|error| invalid(error.into()))?;
     println!("{}: valid", args.file.display());
     Ok(())
@@ -44,14 +44,14 @@ pub(super) fn run(args: &Args) -> Result {
 /// Resolves the config. A missing default route is not its fault: configs are also checked in
 /// builds and CI jobs that have no network.
 fn resolve(file: File) -> std::result::Result<Resolved, ConfigError> {
-    match config::resolve(file.clone(), &Flags::default()) {
+    match remora_config::resolve(file.clone(), &Flags::default()) {
         Err(ConfigError::Address(RouteError::NoRoute(_))) => {
             note!(
                 "remora: this machine has no default route: to run an agent here, set \
                  cluster.advertise"
             );
             let advertise = Some(Advertise::Ip(PLACEHOLDER_ADDRESS.into()));
-            config::resolve(file, &Flags { advertise, ..Flags::default() })
+            remora_config::resolve(file, &Flags { advertise, ..Flags::default() })
         }
         resolved => resolved,
     }

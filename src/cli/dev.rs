@@ -3,11 +3,11 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
+use remora_config::{File, Flags, HttpListen, Listen};
 use remora_telemetry::Output;
 
 use super::Result;
 use super::agent::{LogArgs, add_flag_hint};
-use crate::agent::config::{self, File, Flags, HttpListen, Listen};
 use crate::agent::{self, Agent, ConfigSource, Signals};
 
 #[derive(clap::Args)]
@@ -39,7 +39,7 @@ pub(super) fn run(args: Args) -> Result {
         let temp_data_dir = agent::TempDataDir::new()?;
         let (ports, flags) = args.ports();
         let flags = Flags { data_dir: Some(temp_data_dir.path().to_owned()), ..flags };
-        let resolved = config::resolve(File::default(), &flags)?;
+        let resolved = remora_config::resolve(File::default(), &flags)?;
         let source = ConfigSource::default();
         let stdout = Output::to_fd("stdout", io::stdout())?;
         let mut signals = Signals::listen()?;

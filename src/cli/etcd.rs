@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail};
 use zeroize::Zeroizing;
 
+use remora_config::{Flags, Origin, Resolved};
 use remora_etcd::ETCD_VERSION;
 use remora_model::limits::PASSWORD;
 use remora_model::without_line_end;
@@ -23,12 +24,11 @@ use remora_telemetry::{LogConfig, init_logging};
 
 use super::{CliError, Exit, Result, agent, output};
 use crate::agent::ConfigSource;
-use crate::agent::config::{self, Flags, Origin, Resolved};
-
 use cluster::Start;
-pub(super) use invocation::arguments;
 use settings::{Settings, Variables};
 use translate::{Host, Translation};
+
+pub(super) use invocation::arguments;
 
 /// The file that Bitnami's image passes to etcd if it exists.
 const BITNAMI_CONFIG: &str = "/opt/bitnami/etcd/conf/etcd.yaml";
@@ -80,7 +80,7 @@ fn load(flags: Settings) -> anyhow::Result<(Resolved, ConfigSource)> {
     let has_bitnami_config = settings.is_bitnami && Path::new(BITNAMI_CONFIG).exists();
     let path = settings.text("config-file").or(has_bitnami_config.then_some(BITNAMI_CONFIG));
     if let Some(path) = path.map(str::to_owned) {
-        let file = config::parse_as(Path::new(&path), &read(&path)?)?;
+        let file = remora_config::parse_as(Path::new(&path), &read(&path)?)?;
         settings = settings.replace_by_file(&file).context(path)?;
     }
     let translation = translate::translate(&settings, &ThisHost)?;
@@ -92,7 +92,7 @@ fn load(flags: Settings) -> anyhow::Result<(Resolved, ConfigSource)> {
     let origin = Origin::Text { name: "etcd's flags", text: translation.config.to_string() };
     let (source, file) =
         ConfigSource::load(origin, Flags::default()).map_err(translate::blame_flag)?;
-    let mut resolved = config::resolve(file, &Flags::default())?;
+    let mut resolved = remora_config::resolve(file, &Flags::default())?;
     if !translation.data_dir.join("identity").exists() {
         check_first_start(translation.start, resolved.cluster.token.is_some())?;
     }

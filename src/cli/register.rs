@@ -18,7 +18,6 @@ use super::api::Api;
 use super::input::read_file;
 use super::output::{self, CommonArgs};
 use super::{CliError, Result, local_catalog};
-use crate::agent::config;
 use service_flags::ServiceFlags;
 
 #[derive(clap::Args)]
@@ -41,8 +40,8 @@ pub(super) struct Args {
 /// Reads the definitions in a file. A file without any is an error.
 pub(super) fn read_definitions(file: &Path) -> Result<DefinitionFile> {
     let bytes = read_file(file, limits::HTTP_BODY)?;
-    let text = config::decode(file, &bytes).map_err(CliError::usage)?;
-    let parsed = config::parse_definitions(file, &text).map_err(CliError::usage)?;
+    let text = remora_config::decode(file, &bytes).map_err(CliError::usage)?;
+    let parsed = remora_config::parse_definitions(file, &text).map_err(CliError::usage)?;
     if parsed.definitions.is_empty() {
         let why = format!("{}: defines no service and no check", file.display());
         return Err(CliError::usage(anyhow::Error::msg(why)));
@@ -218,7 +217,7 @@ mod tests {
     use super::*;
 
     fn sent(file: &str, text: &str) -> Value {
-        let parsed = config::parse_definitions(Path::new(file), text).expect("a definition");
+        let parsed = remora_config::parse_definitions(Path::new(file), text).expect("a definition");
         match &parsed.definitions[..] {
             [Definition::Service(def, checks)] => service(def, checks),
             other => panic!("{other:?} is not one service"),

@@ -1,11 +1,10 @@
 //! `remora run`: runs an agent and an app together, as one process tree.
 
+use remora_config::{Argv, ChangeAction, EnvNames, Flags, RunSection, Span, StepSection};
 use remora_lifecycle::Signal;
 use remora_text::units::UnitError;
 
 use super::{Exit, Result};
-use crate::agent::EnvNames;
-use crate::agent::config::{Argv, ChangeAction, Flags, RunSection, Span, StepSection};
 
 #[derive(clap::Args)]
 // The agent's flattened `Args` already form a clap group of this name.

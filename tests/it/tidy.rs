@@ -106,7 +106,8 @@ fn modules_of_the_root_package_use_only_lower_ones() {
 
 #[test]
 fn modules_of_the_config_have_no_import_cycle() {
-    let all: Vec<PathBuf> = modules(&workspace().join("src/agent/config")).collect();
+    let all: Vec<PathBuf> =
+        modules(&workspace().join("crates/config/src")).filter(|it| !it.ends_with("lib")).collect();
     assert!(!all.is_empty());
     let mut remaining: Vec<&PathBuf> = all.iter().collect();
     let mut lower: Vec<&str> = Vec::new();
@@ -117,7 +118,7 @@ fn modules_of_the_config_have_no_import_cycle() {
         for module in std::mem::take(&mut remaining) {
             let name = module.file_name().unwrap().to_str().unwrap();
             let allowed = [&[name], lower.as_slice()].concat();
-            let imports = violations("crate::agent::config::", module, 1, &allowed);
+            let imports = violations("crate::", module, 1, &allowed);
             if imports.is_empty() {
                 lower.push(name);
             } else {

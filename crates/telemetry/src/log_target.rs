@@ -3,6 +3,7 @@
 /// Prefixes of targets in earlier releases, each with the prefixes that its code has now. The
 /// first match counts, so a module precedes its parent. Modules that log nothing need no row.
 const RENAMED: &[(&str, &[&str])] = &[
+    ("remora::agent::config", &["remora_config"]),
     ("remora::auth_method", &["remora_auth_method"]),
     ("remora::cluster::auth::acl_bootstrap", &["remora_cluster::handle::acl_bootstrap"]),
     ("remora::cluster::auth", &["remora_cluster::handle::acl_bootstrap"]),

@@ -7,10 +7,10 @@ use std::{env, io};
 use anyhow::bail;
 use rustix::fs::{Access, access};
 
+use remora_config::{AppSpec, OnChange};
 use remora_lifecycle::process::{self, Command, SECRETS, Stop, TerminalAccess, Tree};
 
 use super::environment::{EnvError, KeyVariables, exec_limit};
-use super::{AppSpec, OnChange};
 
 /// The variable by which `remora` finds the agent.
 const API: &str = "REMORA_HTTP_ADDR";

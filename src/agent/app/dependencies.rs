@@ -1,13 +1,13 @@
 //! Waits for the app's dependencies before it starts.
 
-use std::str::FromStr;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
 use remora_cluster::Cluster;
+use remora_config::Dependency;
 use remora_lifecycle::{Gate, Level, TaskContext};
-use remora_model::{Folded, validate_service_name};
+use remora_model::Folded;
 use remora_state::Topic;
 use remora_text::units::human_duration;
 
@@ -17,32 +17,6 @@ use crate::admin;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between two attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-
-/// A dependency that has to be available before the app starts.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Dependency {
-    /// A service with a healthy instance.
-    Service(String),
-    /// `host:port`, which has to accept a connection.
-    Address(String),
-}
-
-impl FromStr for Dependency {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Dependency, String> {
-        match text.rsplit_once(':') {
-            Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
-                Ok(Dependency::Address(text.to_owned()))
-            }
-            Some(_) => Err(format!("{text:?} is neither a service nor host:port")),
-            None => {
-                validate_service_name(text).map_err(|error| error.to_string())?;
-                Ok(Dependency::Service(text.to_owned()))
-            }
-        }
-    }
-}
 
 /// Waits until the agent is ready, and all dependencies are available. An error names the missing
 /// one.
@@ -59,7 +33,7 @@ pub(super) async fn wait(
         }
         for dependency in dependencies {
             waiting = Some(dependency);
-            dependency.wait_until_available(cluster).await;
+            wait_until_available(dependency, cluster).await;
         }
     };
     if timeout(within, all).await.is_ok() {
@@ -102,24 +76,22 @@ fn reason(core: &TaskContext, gate: Gate) -> String {
     cause.map(|(subject, entry)| format!(": {subject}: {}", entry.text)).unwrap_or_default()
 }
 
-impl Dependency {
-    async fn wait_until_available(&self, cluster: &Cluster) {
-        match self {
-            Dependency::Service(service) => {
-                let mut watch = cluster.watch([Topic::Service(Folded::new(service))]);
-                let is_there = || cluster.snapshot().healthy(service, None).next().is_some();
-                if !is_there() {
-                    tracing::info!(%service, "waiting for a healthy instance");
-                }
-                while !is_there() {
-                    watch.changed().await;
-                }
+async fn wait_until_available(dependency: &Dependency, cluster: &Cluster) {
+    match dependency {
+        Dependency::Service(service) => {
+            let mut watch = cluster.watch([Topic::Service(Folded::new(service))]);
+            let is_there = || cluster.snapshot().healthy(service, None).next().is_some();
+            if !is_there() {
+                tracing::info!(%service, "waiting for a healthy instance");
             }
-            Dependency::Address(address) => {
-                tracing::info!(%address, "waiting until it accepts a connection");
-                while !accepts(address).await {
-                    sleep(RETRY_DELAY).await;
-                }
+            while !is_there() {
+                watch.changed().await;
+            }
+        }
+        Dependency::Address(address) => {
+            tracing::info!(%address, "waiting until it accepts a connection");
+            while !accepts(address).await {
+                sleep(RETRY_DELAY).await;
             }
         }
     }

@@ -1,22 +1,19 @@
 //! The environment variables of the app, made from keys.
 
-mod names;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStringExt;
 
 use bytes::Bytes;
 use rustix::process::{Resource, getrlimit};
 
 use remora_cluster::Cluster;
+use remora_config::EnvNames;
 use remora_model::{KeyPath, NamedKey, PathDialect};
 use remora_replica::Watch;
 use remora_state::{NotHeld, State, Topic};
-
-pub use names::EnvNames;
 
 /// Linux's MAX_ARG_STRLEN: the maximum size of `NAME=VALUE` with its final NUL byte.
 const MAX_VARIABLE: usize = 128 * 1024;

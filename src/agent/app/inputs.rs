@@ -8,11 +8,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use remora_cluster::Cluster;
+use remora_config::AppSpec;
 use remora_files::{Obstacle, Progress, Renders};
 use remora_registration::is_restarting;
 use remora_state::Topic;
 
-use super::AppSpec;
 use super::environment::{EnvError, KeyVariables, topics, variables};
 
 /// How long a file may fail before `--once` gives up. That leaves time for a retry, and for the first

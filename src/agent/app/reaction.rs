@@ -9,14 +9,15 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Fuse, FusedFuture as _};
 use tokio::time::{Instant, timeout};
 
+use remora_config::OnChange;
 use remora_lifecycle::process::Command;
 use remora_lifecycle::{Gate, Level, Repeats, Signal};
 
 use super::changes::{Changes, Event};
+use super::command;
 use super::foreground::Termination;
 use super::inputs::Inputs;
 use super::supervisor::Supervisor;
-use super::{OnChange, command};
 
 /// The maximum of each wait for another replica or for the app's health, however large
 /// `wait_timeout` is. An app that never becomes healthy must not block changes for ever.

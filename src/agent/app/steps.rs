@@ -8,11 +8,12 @@ use anyhow::Result;
 use futures::future::join_all;
 use tokio::time::sleep;
 
+use remora_config::{AppSpec, ServiceWatch, Step};
 use remora_lifecycle::process::{SELF, Scope, Stop, TerminalAccess};
 use remora_lifecycle::{Backoff, Gate, ReadinessGates, Signal};
 
+use super::command;
 use super::environment::KeyVariables;
-use super::{AppSpec, ServiceWatch, Step, command};
 
 /// Minimum and maximum backoff before a watch command is restarted.
 const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use remora_config::AppSpec;
 use remora_lifecycle::{Gate, Signal, process};
 
-use super::AppSpec;
 use super::foreground::{Foreground, Termination};
 use super::forwarded_signals::ForwardedSignals;
 use super::listing::Listing;

@@ -5,6 +5,7 @@ use std::future::pending;
 use anyhow::{Context as _, Error, Result};
 use tokio::time::timeout;
 
+use remora_config::{AppSpec, OnChange, Step};
 use remora_lifecycle::process::{self, Command};
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_replica::Watch;
@@ -16,7 +17,7 @@ use super::forwarded_signals::ForwardedSignals;
 use super::inputs::{InputSource, Inputs};
 use super::listing::Listing;
 use super::reaction::Reaction;
-use super::{AppSpec, OnChange, SUBJECT, Step, command, dependencies};
+use super::{SUBJECT, command, dependencies};
 use crate::agent::Agent;
 
 const NOT_STARTED: &str = "the command was not started";

@@ -8,11 +8,11 @@ use std::time::Duration;
 use http::{HeaderName, HeaderValue};
 use opentelemetry_sdk::trace::Sampler;
 
+use remora_config::{TRACES_PATH, TracesConfig, parse_collector_url};
 use remora_model::limits;
 use remora_net::ClientFiles;
 
 use super::variables::{Variable, Variables, percent_decode};
-use super::{TRACES_PATH, TracesConfig, parse_collector_url};
 
 /// The specification's default collector.
 const DEFAULT_ENDPOINT: &str = "http://localhost:4318/v1/traces";

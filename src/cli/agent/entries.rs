@@ -5,7 +5,7 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::agent::config::{self, Service, TemplateSection, UpstreamSection};
+use remora_config::{Service, TemplateSection, UpstreamSection};
 
 /// Parses `web:8080` or `web:8080/healthz` into a service with a TCP or HTTP check. `source` is the
 /// flag or variable, for errors.
@@ -50,9 +50,11 @@ fn split_at_port(text: &str) -> Option<(&str, u16, &str)> {
 
 /// Parses JSON as a section of the config, which fills in the defaults.
 fn parse_section<T: DeserializeOwned>(source: &str, section: &Value) -> Result<T, String> {
-    config::parse_as(Path::new(source), &section.to_string()).map_err(|error| match error {
+    remora_config::parse_as(Path::new(source), &section.to_string()).map_err(|error| match error {
         // The user has not written the text that the position refers to.
-        config::ConfigError::Invalid { key, message, .. } => format!("{source}: {key}{message}"),
+        remora_config::ConfigError::Invalid { key, message, .. } => {
+            format!("{source}: {key}{message}")
+        }
         error => error.to_string(),
     })
 }

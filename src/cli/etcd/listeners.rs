@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use anyhow::{Context as _, Result, bail};
 use serde_json::{Value, json};
 
+use remora_config::{HttpListen, Listen};
+
 use super::settings::Settings;
-use crate::agent::config::{HttpListen, Listen};
 
 const TLS_FLAGS: [&str; 8] = [
     "cert-file",

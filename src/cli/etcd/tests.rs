@@ -106,7 +106,7 @@ fn settings_become_a_valid_config() {
     ] {
         let found = translated(line).unwrap_or_else(|error| panic!("{line}: {error}")).config;
         assert_eq!(found.pointer(pointer).unwrap_or(&Value::Null), &expected, "{line}");
-        config::parse(Path::new(line), &found.to_string()).unwrap();
+        remora_config::parse(Path::new(line), &found.to_string()).unwrap();
     }
 }
 
@@ -139,7 +139,8 @@ fn invalid_and_weakened_settings_are_refused() {
 
 #[test]
 fn an_invalid_translation_names_the_flag_and_no_position() {
-    let error = config::parse(Path::new("flags"), r#"{"limits": {"txn_ops": "x"}}"#).err().unwrap();
+    let error =
+        remora_config::parse(Path::new("flags"), r#"{"limits": {"txn_ops": "x"}}"#).err().unwrap();
     let message = translate::blame_flag(error).to_string();
     assert!(message.starts_with("--max-txn-ops: "), "{message}");
 }
@@ -159,7 +160,7 @@ fn a_config_file_replaces_flags_and_variables() {
     let text = "name: a\nproxy: off\ndiscovery:\nlisten-client-urls: https://0.0.0.0:1\nodd: 1\n\
                 client-transport-security: { cert-file: c, key-file: k, trusted-ca-file: ca }\n\
                 peer-transport-security: { cert-file: p, allowed-cn: [x] }\n";
-    let file = config::parse_as(Path::new("etcd.yaml"), text).unwrap();
+    let file = remora_config::parse_as(Path::new("etcd.yaml"), text).unwrap();
     let settings = parse("ETCD_DATA_DIR=/d --name b").unwrap().replace_by_file(&file).unwrap();
     let translation = translate::translate(&settings, &FakeHost).unwrap();
     assert_eq!(translation.data_dir, Path::new("a.etcd"));

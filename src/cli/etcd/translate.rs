@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
+use remora_config::ConfigError;
 use remora_telemetry::LogFormat;
 
 use super::cluster::{self, Start};
 use super::flags::{self, Handling};
 use super::settings::Settings;
 use super::{limits, listeners};
-use crate::agent::config::ConfigError;
 
 const BITNAMI_DATA: &str = "/bitnami/etcd/data";
 /// The keys of the config whose values come from a flag without being validated first.

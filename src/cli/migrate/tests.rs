@@ -12,8 +12,9 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
+use remora_config::{File, Flags};
+
 use super::translate;
-use crate::agent::config::{self, File, Flags};
 
 /// The result of a migration, with paths relative to the test's directory.
 struct Output {
@@ -44,15 +45,15 @@ fn migrate(dir: &TempDir, paths: &[&str]) -> Output {
     let paths: Vec<_> = paths.iter().map(|path| dir.path().join(path)).collect();
     let migrated = translate(&paths).unwrap();
     let yaml = migrated.to_yaml();
-    let config = config::parse(Path::new("migrated.yaml"), &yaml)
+    let config = remora_config::parse(Path::new("migrated.yaml"), &yaml)
         .unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     let flags = Flags {
         node: Some(serde_json::from_value("n1".into()).unwrap()),
         data_dir: Some(dir.path().join("data")),
         ..Flags::default()
     };
-    let resolved =
-        config::resolve(config.clone(), &flags).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
+    let resolved = remora_config::resolve(config.clone(), &flags)
+        .unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     resolved.registration.check().unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     resolved
         .dns

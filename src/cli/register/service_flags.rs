@@ -3,9 +3,9 @@
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
 
+use remora_config::Service;
 use remora_consul::Definition;
 
-use crate::agent::config::Service;
 use crate::cli::flags::duration_text;
 use crate::cli::{CliError, Result};
 

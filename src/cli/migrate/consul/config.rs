@@ -6,8 +6,9 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use remora_config::{ConfigError, Flags};
+
 use super::settings::Settings;
-use crate::agent::config::{self, ConfigError, Flags};
 use crate::cli::migrate::note::Place;
 use crate::cli::migrate::output::{quoted, scalar};
 
@@ -97,8 +98,8 @@ pub(super) fn validate(key: &str, value: Value) -> Result<(), String> {
         ConfigError::Invalid { key, message, .. } => format!("{key}{message}"),
         error => error.to_string(),
     };
-    let file = config::parse(Path::new(""), &to_yaml(&root)).map_err(describe)?;
-    let resolved = config::resolve(file, &Flags::default()).map_err(describe)?;
+    let file = remora_config::parse(Path::new(""), &to_yaml(&root)).map_err(describe)?;
+    let resolved = remora_config::resolve(file, &Flags::default()).map_err(describe)?;
     resolved.registration.check().map_err(|error| error.to_string())?;
     resolved.dns.check(&resolved.registration.node).map_err(|error| error.to_string())
 }

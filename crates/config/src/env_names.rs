@@ -39,7 +39,7 @@ impl FromStr for EnvNames {
 
 impl EnvNames {
     /// Returns the variable for a key's relative name, or `None` if no environment can hold it.
-    pub(super) fn variable_name(self, name: &[u8]) -> Option<OsString> {
+    pub fn variable_name(self, name: &[u8]) -> Option<OsString> {
         let name: Vec<u8> = name.iter().copied().skip_while(|byte| *byte == b'/').collect();
         let name = match self {
             EnvNames::Shell => shell_variable_name(&String::from_utf8_lossy(&name)).into_bytes(),

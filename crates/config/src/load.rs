@@ -80,7 +80,7 @@ pub fn parse(file: &Path, text: &str) -> Result<File, ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::agent::config::load::*;
+    use crate::load::*;
 
     fn error_text(text: &str) -> String {
         let error = parse(Path::new("c.yaml"), text).expect_err(text);

@@ -197,8 +197,8 @@ mod tests {
     use remora_files::Account;
     use remora_lifecycle::Signal;
 
-    use crate::agent::config::file_output::*;
-    use crate::agent::config::load::parse;
+    use crate::file_output::*;
+    use crate::load::parse;
 
     fn outputs(text: &str) -> Result<Config, String> {
         let file = parse(Path::new("c.yaml"), text).map_err(|error| error.to_string())?;

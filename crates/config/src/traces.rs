@@ -1,8 +1,8 @@
 //! The `traces` section of the config.
 
+use http::Uri;
+use http::uri::Scheme;
 use serde::{Deserialize, Deserializer, de};
-
-use crate::agent::trace_exporter::{TRACES_PATH, TracesConfig, parse_collector_url};
 
 /// The `traces` section.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -53,11 +53,39 @@ impl<'de> Deserialize<'de> for Ratio {
     }
 }
 
+/// The standard path for traces in OTLP over HTTP.
+pub const TRACES_PATH: &str = "/v1/traces";
+
+/// The config of the trace export. The environment supplies what it does not set.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TracesConfig {
+    /// The URL to which spans are sent, with its path.
+    pub endpoint: Option<String>,
+    /// The fraction of the traces that begin on this agent and are sampled, from 0 to 1.
+    pub sample_ratio: Option<f64>,
+    /// The name of this agent.
+    pub node: String,
+}
+
+/// Parses the URL of a collector. The error is the rest of a sentence about the URL.
+pub fn parse_collector_url(text: &str) -> Result<Uri, &'static str> {
+    let url = text
+        .parse::<Uri>()
+        .ok()
+        .filter(|url| [Some(&Scheme::HTTP), Some(&Scheme::HTTPS)].contains(&url.scheme()))
+        .ok_or("is not a collector's URL: write it like http://127.0.0.1:4318")?;
+    // The log shows the URL.
+    if url.authority().is_some_and(|host| host.as_str().contains('@')) {
+        return Err("has a password: send one by OTEL_EXPORTER_OTLP_HEADERS in the environment");
+    }
+    Ok(url)
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
 
-    use crate::agent::config::load::parse;
+    use crate::load::parse;
 
     fn read(traces: &str) -> Result<(String, Option<f64>), String> {
         let text = format!("traces: {{ {traces} }}\n");

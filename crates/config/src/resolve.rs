@@ -445,7 +445,7 @@ fn http(section: &HttpSection, upstreams: &[UpstreamSection]) -> Result<HttpConf
 mod tests {
     use std::io;
 
-    use crate::agent::config::resolve::*;
+    use crate::resolve::*;
 
     #[test]
     fn only_an_agent_without_peers_starts_without_a_route() {

@@ -252,7 +252,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::agent::config::parse;
+    use crate::parse;
 
     #[test]
     fn a_failed_check_closes_connections_only_if_configured() {

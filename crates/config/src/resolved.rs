@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use remora_net::http::TlsFiles;
 
+use super::app::AppSpec;
+use super::traces::TracesConfig;
 use super::value_types::HttpListen;
-use crate::agent::app::AppSpec;
-use crate::agent::trace_exporter::TracesConfig;
 
 /// The config of every crate, validated and consistent with each other.
 #[derive(Debug)]

@@ -10,9 +10,10 @@ use remora_lifecycle::Signal;
 use remora_lifecycle::process::{Scope, Stop};
 use remora_model::validate_service_name;
 
+use super::app::{AppSpec, Dependency, OnChange, ServiceWatch, Step};
+use super::env_names::EnvNames;
 use super::error::ConfigError;
 use super::value_types::{Argv, HttpListen, Span, given, texts};
-use crate::agent::app::{AppSpec, Dependency, EnvNames, OnChange, ServiceWatch, Step};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Default of `run.drain`. With `GRACE`, it fits into the 10 s that `docker stop` allows.
@@ -246,7 +247,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::agent::config::load::parse;
+    use crate::load::parse;
 
     fn resolved(yaml: &str, flags: Option<RunSection>) -> Result<Option<AppSpec>, String> {
         let file = parse(Path::new("c.yaml"), yaml).map_err(|error| error.to_string())?;

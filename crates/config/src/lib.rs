@@ -4,10 +4,12 @@
 //! the file, the line and the key.
 
 mod acl;
+mod app;
 mod check;
 mod client_urls;
 mod definitions;
 mod dns;
+mod env_names;
 mod error;
 mod file_output;
 mod host;
@@ -30,7 +32,9 @@ mod yaml;
 mod yaml_error;
 
 pub use acl::own_tokens;
+pub use app::{AppSpec, Dependency, OnChange, ServiceWatch, Step};
 pub use definitions::parse_definitions;
+pub use env_names::EnvNames;
 pub use error::ConfigError;
 pub use host::check_host;
 pub use load::{Origin, load, parse};
@@ -39,6 +43,7 @@ pub use resolved::{HttpConfig, Resolved};
 pub use run::{ChangeAction, RunSection, StepSection};
 pub use schema::{File, RoleSetting, TemplateSection};
 pub use service::Service;
+pub use traces::{TRACES_PATH, TracesConfig, parse_collector_url};
 pub use upstream::UpstreamSection;
 pub use value_types::{Advertise, Argv, HttpListen, Listen, Span};
 pub use yaml::{decode, parse_as};

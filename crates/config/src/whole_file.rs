@@ -45,8 +45,8 @@ mod tests {
 
     use remora_files::TemplateSource;
 
-    use crate::agent::config::file_output::file_outputs;
-    use crate::agent::config::load::parse;
+    use crate::file_output::file_outputs;
+    use crate::load::parse;
 
     /// Returns the template that an entry becomes.
     fn contents(entry: &str) -> Result<String, String> {
