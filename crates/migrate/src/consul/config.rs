@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use remora_config::{ConfigError, Flags};
 
 use super::settings::Settings;
-use crate::cli::migrate::note::Place;
-use crate::cli::migrate::output::{quoted, scalar};
+use crate::note::Place;
+use crate::output::{quoted, scalar};
 
 /// Keys that are written first, in this order. Others follow alphabetically.
 const FIRST: [&str; 9] =

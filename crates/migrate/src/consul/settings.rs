@@ -9,8 +9,8 @@ use remora_access::hcl::{Item, Value};
 
 use super::layout::ConsulFile;
 use super::reasons;
-use crate::cli::migrate::note::{Note, Place};
-use crate::cli::migrate::settings::{parse_duration, strings};
+use crate::note::{Note, Place};
+use crate::settings::{parse_duration, strings};
 
 /// Keys whose blocks are entries of a list, and do not merge.
 const ENTRIES: [&str; 6] =

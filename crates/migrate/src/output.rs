@@ -31,7 +31,7 @@ pub(super) type Map = Vec<(&'static str, Yaml)>;
 
 /// The translated settings.
 #[derive(Default)]
-pub(super) struct Migrated {
+pub struct Migrated {
     /// The agent's own settings as YAML, if those of a Consul agent were translated.
     pub(super) agent: Option<String>,
     pub(super) templates: Vec<Template>,
@@ -43,8 +43,13 @@ pub(super) struct Migrated {
 }
 
 impl Migrated {
+    /// Returns one line for each setting that is not translated, or not exactly.
+    pub fn notes(&self) -> impl Iterator<Item = String> {
+        self.notes.iter().map(Note::to_string)
+    }
+
     /// Returns the config as YAML. Differences and notes become comments.
-    pub(super) fn to_yaml(&self) -> String {
+    pub fn to_yaml(&self) -> String {
         let mut yaml = if self.agent.is_some() { String::new() } else { HEAD.to_owned() };
         yaml.push_str("# Different in Remora:\n");
         for difference in &self.differences {

@@ -7,8 +7,8 @@ use anyhow::{anyhow, bail};
 use remora_access::hcl::{self, Item, Value};
 
 use super::reasons;
-use crate::cli::migrate::files;
-use crate::cli::migrate::note::{Note, Place};
+use crate::files;
+use crate::note::{Note, Place};
 
 /// Keys that consul-template or envconsul have, and Consul does not.
 const OF_TOOLS: [&str; 7] = ["template", "consul", "vault", "exec", "prefix", "secret", "wait"];
@@ -16,14 +16,14 @@ const OF_TOOLS: [&str; 7] = ["template", "consul", "vault", "exec", "prefix", "s
 const SHARED: [&str; 5] = ["log_level", "log_file", "pid_file", "service", "telemetry"];
 
 /// A parsed config file.
-pub(in crate::cli::migrate) struct ConsulFile {
+pub(crate) struct ConsulFile {
     pub(super) place: Place,
     pub(super) items: Vec<Item>,
 }
 
 /// Returns whether a file, or one in a directory, configures a Consul agent. If `has_agent`,
 /// another path does, so a file with only shared keys belongs to it.
-pub(in crate::cli::migrate) fn is_agent_config(path: &Path, has_agent: bool) -> bool {
+pub(crate) fn is_agent_config(path: &Path, has_agent: bool) -> bool {
     let paths = if path.is_dir() {
         files::entries(path).unwrap_or_default().into_iter().filter(|it| is_loaded(it)).collect()
     } else {
@@ -35,13 +35,13 @@ pub(in crate::cli::migrate) fn is_agent_config(path: &Path, has_agent: bool) -> 
 }
 
 /// Returns whether the top-level items of a file can only be those of a Consul agent.
-pub(in crate::cli::migrate) fn configures_agent(items: &[Item]) -> bool {
+pub(crate) fn configures_agent(items: &[Item]) -> bool {
     !is_of_tool(items) && items.iter().any(is_consul_only)
 }
 
 /// Loads a file, or the `.hcl` and `.json` files of a directory in lexical order. Files of
 /// consul-template and envconsul are added to `of_tools` instead.
-pub(in crate::cli::migrate) fn load(
+pub(crate) fn load(
     path: &Path,
     of_tools: &mut Vec<PathBuf>,
     notes: &mut Vec<Note>,

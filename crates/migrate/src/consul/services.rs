@@ -12,7 +12,7 @@ use remora_model::{CheckDef, CheckKind, ServiceDef, Target};
 use super::config::{Config, validate};
 use super::settings::{Found, Settings};
 use super::{reasons, secrets, service_yaml};
-use crate::cli::migrate::note::Place;
+use crate::note::Place;
 
 const TOKEN: &str = "not needed: services in the agent's config need no ACL token";
 
