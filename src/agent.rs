@@ -21,7 +21,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
+use remora_admin::{ListenerInfo, ui};
 use remora_cluster::Cluster;
+use remora_config::Resolved;
 use remora_files::Files;
 use remora_forward::Forwarder;
 use remora_lifecycle::{
@@ -33,15 +35,10 @@ use remora_proxy::{Listen, Proxy};
 use remora_registration::{Registration, is_drained};
 use remora_telemetry::{Logs, Metrics, register_output_metrics};
 
-use crate::admin;
-use crate::admin::ListenerInfo;
-use crate::ui;
-
 use app::{ForwardedSignals, Listing};
 use frontends::Frontends;
 use insecure_listeners::InsecureListeners;
 use listeners::Listeners;
-use remora_config::Resolved;
 use trace_exporter::TraceExporter;
 
 pub use app::StartError;
@@ -167,7 +164,7 @@ impl Agent {
         let requests = HttpMetrics::new(&metrics);
         let forwarder = Forwarder::new(&cluster, &frontends);
         let listing = Listing::of(&cluster, &registration, &core.readiness_gates);
-        let pages = admin::AdminParts {
+        let pages = remora_admin::AdminParts {
             forwarder: forwarder.clone(),
             datacenter: resolved.consul.datacenter.clone(),
             cluster: cluster.clone(),
@@ -355,7 +352,7 @@ impl ListenerStatus {
             all.push(ListenerInfo::new(&format!("upstreams[{i}]"), listen.to_string(), insecure));
         }
         self.exposed.announce(&all);
-        all.push(ListenerInfo::new(admin::CLUSTER, self.peer.to_string(), false));
+        all.push(ListenerInfo::new(remora_admin::CLUSTER, self.peer.to_string(), false));
         self.published.send_replace(all);
     }
 }
@@ -376,7 +373,7 @@ fn with_addresses(
 fn api_router(
     consul: Router,
     etcd: remora_etcd::Config,
-    parts: admin::AdminParts,
+    parts: remora_admin::AdminParts,
 ) -> remora_etcd::GrpcRouter {
     let (gateway, rpc) = remora_etcd::routers(
         etcd,
@@ -387,7 +384,7 @@ fn api_router(
         parts.context.clone(),
     );
     let ui = if parts.has_ui { ui::router(&parts.requests) } else { Router::new() };
-    rpc.before(consul.merge(gateway).merge(ui).merge(admin::router(parts)))
+    rpc.before(consul.merge(gateway).merge(ui).merge(remora_admin::router(parts)))
 }
 
 /// Returns a listener without TLS.

@@ -7,9 +7,6 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("Remora runs on Linux only. On other systems, use the container image.");
 
-pub mod admin;
 pub mod agent;
 pub mod allocator;
 pub mod cli;
-pub mod diagnosis;
-pub mod ui;

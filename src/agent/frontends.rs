@@ -6,13 +6,13 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde_json::Value;
 
+use remora_admin::InstanceName;
 use remora_dns::QueryTotals;
 use remora_files::{Files, Renders};
 use remora_proxy::{Proxy, Traffic};
 use remora_registration::Registration;
 
 use super::app::Listing;
-use crate::admin::{self, InstanceName};
 
 /// Handles of the frontends that the admin endpoints call.
 pub(super) struct Frontends {
@@ -49,7 +49,7 @@ fn parts(instance: &InstanceName) -> (&str, &str, Option<&str>) {
     (&instance.service, &instance.id, instance.node.as_deref())
 }
 
-impl admin::Frontends for Frontends {
+impl remora_admin::Frontends for Frontends {
     fn upstreams(&self) -> Value {
         json(self.upstreams.status())
     }

@@ -3,10 +3,9 @@
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
+use remora_admin::ListenerInfo;
 use remora_lifecycle::{Level, StatusBoard};
 use remora_telemetry::{Labels, Metrics};
-
-use crate::admin::ListenerInfo;
 
 /// Reporter of the listeners that other hosts reach without TLS.
 pub(super) struct InsecureListeners {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, anyhow};
 
+use remora_admin::ListenerInfo;
 use remora_cluster::Cluster;
 use remora_config::{HttpConfig, HttpListen};
 use remora_etcd::GrpcRouter;
@@ -13,8 +14,6 @@ use remora_net::http::{
     serve,
 };
 use remora_telemetry::{Metrics, Tracer};
-
-use crate::admin::ListenerInfo;
 
 const SETTING: &str = "http.listen";
 

@@ -35,7 +35,7 @@ impl AgentFlags {
 mod tests {
     use clap::Parser as _;
 
-    use crate::diagnosis::remora_command;
+    use remora_admin::diagnosis::remora_command;
 
     use super::*;
 

@@ -6,6 +6,7 @@ use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::Value;
 
+use remora_admin::diagnosis::{Level, check_title};
 use remora_model::Health;
 use remora_text::printable;
 
@@ -14,7 +15,6 @@ use super::api::{Api, escape};
 use super::health_entries::{self, Instances, is_maintenance};
 use super::output::{self, CommonArgs};
 use super::verdict::{CheckArgs, Verdict};
-use crate::diagnosis::{Level, check_title};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -5,6 +5,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
 
+use remora_admin::diagnosis::remora_command;
 use remora_text::printable;
 use remora_text::units::count;
 
@@ -12,7 +13,6 @@ use super::advice::AgentFlags;
 use super::api::{Api, ApiArgs, Visibility, escape};
 use super::members::Member;
 use super::{Result, output};
-use crate::diagnosis::remora_command;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

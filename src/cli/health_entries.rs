@@ -3,9 +3,8 @@
 use serde::Deserialize;
 use serde_json::Value;
 
+use remora_admin::diagnosis::check_title;
 use remora_model::{CheckDef, Health};
-
-use crate::diagnosis::check_title;
 
 use super::Result;
 use super::api::{Api, escape};

@@ -3,9 +3,8 @@
 use anyhow::anyhow;
 use serde_json::json;
 
+use remora_admin::diagnosis::remora_command;
 use remora_model::Health;
-
-use crate::diagnosis::remora_command;
 
 use super::Result;
 use super::advice::AgentFlags;

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use http::{Method, StatusCode};
 
+use remora_admin::diagnosis::{self, AgentStatus, Catalog, Problem, Report, Service};
 use remora_text::printable;
 use remora_text::units::{count, human_duration};
 
@@ -13,7 +14,6 @@ use super::api::{Api, Visibility};
 use super::service_health::ServiceHealth;
 use super::terminal::{clip, rows_of};
 use super::verdict::Verdict;
-use crate::diagnosis::{self, AgentStatus, Catalog, Problem, Report, Service};
 
 /// Aligns a line with the text after a problem's level.
 const INDENT: &str = "          ";

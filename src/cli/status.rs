@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use serde_json::Value;
 
-use crate::diagnosis::{AgentStatus, Report};
+use remora_admin::diagnosis::{AgentStatus, Report};
 
 use super::advice::AgentFlags;
 use super::output::{self, CommonArgs};
@@ -84,7 +84,7 @@ mod tests {
 
     use remora_model::Health;
 
-    use crate::diagnosis::{Catalog, FailingInstance, Failure, Service, diagnose};
+    use remora_admin::diagnosis::{Catalog, FailingInstance, Failure, Service, diagnose};
 
     use super::*;
 

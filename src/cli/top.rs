@@ -14,6 +14,7 @@ use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
+use remora_admin::diagnosis::{AgentStatus, Report};
 use remora_text::errors::error_message;
 
 use super::Result;
@@ -25,7 +26,6 @@ use super::problems::{self, Printer};
 use super::service_health::{self, ServiceHealth};
 use super::signals::Signals;
 use super::terminal::{self, Key, Screen};
-use crate::diagnosis::{AgentStatus, Report};
 use layout::Viewport;
 use page::View;
 use traffic::{Counts, UpstreamTraffic};

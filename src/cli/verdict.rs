@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 
-use crate::diagnosis::Level;
+use remora_admin::diagnosis::Level;
 
 use super::{CliError, Exit, Result};
 

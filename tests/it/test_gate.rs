@@ -105,8 +105,8 @@ fn the_lint_script_rejects_findings_in_new_scripts_only() {
         ("scripts/unquoted", UNQUOTED_SHELL, "SC2086"),
         ("tests/unused.py", "import os\n", "F401"),
         ("untyped.py", UNTYPED_PYTHON, "no-untyped-def"),
-        ("src/unused.js", "const unused = 1;\n", "no-unused-vars"),
-        ("src/mistyped.js", "/** @type {number} */\nexport const n = \"\";\n", "TS2322"),
+        ("crates/unused.js", "const unused = 1;\n", "no-unused-vars"),
+        ("crates/mistyped.js", "/** @type {number} */\nexport const n = \"\";\n", "TS2322"),
     ] {
         checkout.write(file, text);
         let output = checkout.run(&["scripts/lint"]).expect_err(file);

@@ -97,14 +97,6 @@ fn parts_of_the_cluster_use_only_lower_ones() {
 }
 
 #[test]
-fn modules_of_the_root_package_use_only_lower_ones() {
-    assert_uses_only("src", "diagnosis", &[]);
-    assert_uses_only("src", "admin", &["diagnosis"]);
-    assert_uses_only("src", "ui", &[]);
-    assert_uses_only("src", "agent", &["admin", "ui"]);
-}
-
-#[test]
 fn modules_of_the_config_have_no_import_cycle() {
     let all: Vec<PathBuf> =
         modules(&workspace().join("crates/config/src")).filter(|it| !it.ends_with("lib")).collect();

@@ -3,6 +3,7 @@
 /// Prefixes of targets in earlier releases, each with the prefixes that its code has now. The
 /// first match counts, so a module precedes its parent. Modules that log nothing need no row.
 const RENAMED: &[(&str, &[&str])] = &[
+    ("remora::admin", &["remora_admin"]),
     ("remora::agent::config", &["remora_config"]),
     ("remora::auth_method", &["remora_auth_method"]),
     ("remora::cluster::auth::acl_bootstrap", &["remora_cluster::handle::acl_bootstrap"]),
@@ -61,7 +62,7 @@ const RENAMED: &[(&str, &[&str])] = &[
     ("remora::registration", &["remora_registration"]),
     ("remora::replica", &["remora_replica"]),
     ("remora::telemetry", &["remora_telemetry"]),
-    ("remora::web", &["remora::admin"]),
+    ("remora::web", &["remora_admin"]),
 ];
 
 /// Replaces old targets in a filter: `remora::raft=debug` becomes `remora_raft=debug`.
@@ -101,7 +102,7 @@ mod tests {
                 "remora_cluster::replication=debug,remora_cluster::edge::receiver=debug",
             ),
             ("remora::presence=warn", "remora_registration=warn"),
-            ("remora::web=off", "remora::admin=off"),
+            ("remora::web=off", "remora_admin=off"),
         ];
         for (old, new) in cases {
             assert_eq!(upgrade_filter(old), new);

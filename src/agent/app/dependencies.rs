@@ -11,8 +11,6 @@ use remora_model::Folded;
 use remora_state::Topic;
 use remora_text::units::human_duration;
 
-use crate::admin;
-
 /// Timeout of one attempt to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between two attempts to connect.
@@ -67,7 +65,7 @@ fn describe(gate: Gate) -> &'static str {
 /// Returns why a gate is closed, as far as that is known.
 fn reason(core: &TaskContext, gate: Gate) -> String {
     if gate == Gate::Rendered {
-        return format!(": {}", admin::closed_reason(core, gate));
+        return format!(": {}", remora_admin::closed_reason(core, gate));
     }
     let entries = core.status_board.entries();
     let is_cause = |subject: &str| !subject.starts_with("files/") && subject != super::SUBJECT;

@@ -3,10 +3,9 @@
 //! The command is printed and not sent: the user's token must not travel to an address that only
 //! the edge vouches for.
 
+use remora_admin::Referral;
 use remora_identity::JoinToken;
 use remora_text::{printable, shell};
-
-use crate::admin::Referral;
 
 /// Returns the error message. `arguments` are those of this process, without the program.
 pub(super) fn explain(agent: &str, server: &Referral, arguments: &[String]) -> String {

@@ -4,9 +4,10 @@ use anyhow::anyhow;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 
+use remora_admin::Referral;
+
 use super::rejection::{Rejection, body_message};
 use super::{Visibility, referral};
-use crate::admin::Referral;
 use crate::cli::{CliError, Result, translated_arguments};
 
 /// An HTTP response whose body has been read.

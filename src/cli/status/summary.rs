@@ -2,12 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use remora_admin::diagnosis::{AgentStatus, Listener, Quorum};
 use remora_text::printable;
 use remora_text::units::{count, human_bytes, human_duration};
 
 use crate::cli::service_health::{ServiceHealth, ServiceState};
 use crate::cli::terminal::width;
-use crate::diagnosis::{AgentStatus, Listener, Quorum};
 
 /// Width of the column of titles.
 const TITLE_WIDTH: usize = 10;

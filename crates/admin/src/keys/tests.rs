@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use remora_cluster::Cluster;
 use remora_state::{Command, KvCommand};
 
-use crate::admin::tests::{get, pages_of, solo};
+use crate::tests::{get, pages_of, solo};
 
 async fn put(cluster: &Cluster, key: &'static [u8], value: &'static str) {
     let key = Bytes::from_static(key);

@@ -14,7 +14,7 @@ use remora_cluster::Consistency;
 use remora_state::Command;
 
 use super::{ApiError, parse, respond};
-use crate::admin::AdminParts;
+use crate::AdminParts;
 
 #[derive(Serialize)]
 struct AclSettings {

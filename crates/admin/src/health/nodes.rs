@@ -13,7 +13,7 @@ use remora_state::{NodeRow, State};
 use super::instances::{AgentState, Check, checks_status, instance_status, instances_on};
 use super::listing::{Row, SortPart, Status, meta_text, number_key, text_key};
 use super::services::InstanceCounts;
-use crate::admin::status::{cluster_port, raft_role};
+use crate::status::{cluster_port, raft_role};
 
 #[derive(Debug, Serialize)]
 pub struct Node<'a> {

@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 use super::{Frontends, InstanceName};
-use crate::admin::tests::{get, pages_with, solo};
+use crate::tests::{get, pages_with, solo};
 
 /// A mock of the frontends that records its calls. Only `web-1` and the file `/f` exist.
 #[derive(Debug, Clone, Default)]
-pub(in crate::admin) struct Recorder(Arc<Mutex<Vec<String>>>);
+pub(crate) struct Recorder(Arc<Mutex<Vec<String>>>);
 
 impl Recorder {
     fn record(&self, instance: &InstanceName, what: &str) -> Result<(), String> {

@@ -9,7 +9,7 @@ use remora_cluster::Cluster;
 use remora_model::{CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef, Source};
 use remora_state::{CatalogOp, Command, NodeDef};
 
-use crate::admin::tests::{get, pages_of};
+use crate::tests::{get, pages_of};
 
 async fn write(cluster: &Cluster, ops: Vec<CatalogOp>) {
     cluster.propose(Command::Catalog(ops)).await.expect("a cluster of one accepts it");

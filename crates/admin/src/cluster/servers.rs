@@ -15,7 +15,7 @@ use remora_state::{Command, Settings};
 use remora_text::units::{human_bytes, human_duration};
 
 use super::{ApiError, parse, respond};
-use crate::admin::{AdminParts, status};
+use crate::{AdminParts, status};
 
 #[derive(Serialize)]
 struct Servers {

@@ -5,6 +5,7 @@ mod authorization;
 mod caller;
 mod cluster;
 mod credentials;
+pub mod diagnosis;
 mod drain;
 mod health;
 mod import;
@@ -17,6 +18,7 @@ mod snapshot;
 mod status;
 mod status_stream;
 mod traffic;
+pub mod ui;
 
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ use remora_state::names::{NameCommand, ServiceNames};
 use remora_state::{Command, TokenDef, TokenPut, TokenRow};
 
 use super::{ApiError, parse, respond};
-use crate::admin::AdminParts;
+use crate::AdminParts;
 
 /// Default TTL of a server's join token, which is meant to be used soon.
 const SERVER_TTL: Duration = Duration::from_secs(24 * 3600);
