@@ -21,7 +21,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use remora_admin::{ListenerInfo, ui};
+use remora_admin::ui;
+use remora_admin_api::ListenerInfo;
 use remora_cluster::Cluster;
 use remora_config::Resolved;
 use remora_files::Files;

@@ -8,10 +8,10 @@ macro_rules! note {
 mod acl;
 mod advice;
 mod agent;
-mod api;
 mod check_config;
 mod checks;
 mod completion;
+mod connection;
 mod consul_syntax;
 mod data_dir_owner;
 mod deregister;
@@ -23,7 +23,6 @@ mod examples;
 mod flags;
 mod force_leave;
 mod handler;
-mod health_entries;
 mod held_lock;
 mod help;
 mod import;
@@ -49,13 +48,13 @@ mod problems;
 mod progress;
 mod ready;
 mod recover;
+mod referral;
 mod register;
 mod reload;
 mod render;
 mod revoke;
 mod run;
 mod servers;
-mod service_health;
 mod services;
 mod signals;
 mod snapshot;
@@ -66,12 +65,16 @@ mod top;
 mod upstreams;
 mod verdict;
 mod version;
+mod visibility;
 mod watch;
 
 use std::process::{ExitCode, ExitStatus};
 
 use clap::{FromArgMatches as _, Parser, Subcommand};
+use futures::FutureExt as _;
+use tokio::runtime::Runtime;
 
+use remora_client::Error;
 use remora_lifecycle::process;
 use remora_telemetry::{flush_outputs, print_error};
 use remora_text::errors::error_message;
@@ -196,7 +199,10 @@ struct CliError {
 
 impl<E: Into<anyhow::Error>> From<E> for CliError {
     fn from(error: E) -> Self {
-        CliError { exit: Exit::Failed, error: error.into() }
+        let error = error.into();
+        let is_usage = error.is::<remora_import::UsageError>()
+            || matches!(error.downcast_ref(), Some(Error::EmptyKey | Error::KeyNotInUrl(_)));
+        CliError { exit: if is_usage { Exit::Usage } else { Exit::Failed }, error }
     }
 }
 
@@ -210,6 +216,12 @@ impl CliError {
         let Some(hint) = hint else { return self };
         CliError { error: anyhow::anyhow!("{}; {hint}", error_message(&self.error)), ..self }
     }
+}
+
+/// Appends advice to the error of a request that the agent has denied.
+fn hint_if_denied(error: Error, hint: &str) -> CliError {
+    let hint = error.has_status(http::StatusCode::FORBIDDEN).then(|| hint.to_owned());
+    CliError::from(error).with_hint(hint)
 }
 
 type Result<T = ()> = std::result::Result<T, CliError>;
@@ -254,47 +266,57 @@ fn translated_arguments() -> Vec<String> {
     words.map(|word| word.to_string_lossy().into_owned()).collect()
 }
 
+/// Creates the runtime of a command that is not an agent.
+fn runtime() -> Result<Runtime> {
+    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
+}
+
+fn block_on(command: impl Future<Output = Result>) -> Result {
+    // With the type erased, all commands share one copy of the scheduler's code.
+    runtime()?.block_on(command.boxed_local())
+}
+
 fn run(command: Command) -> Result<Exit> {
     let done = match command {
         Command::Dev(args) => dev::run(args),
         Command::Agent(args) => return agent::run(args),
         Command::Etcd(args) => return etcd::run(&args),
         Command::Run(args) => return run::run(args),
-        Command::Ready(args) => ready::run(&args),
-        Command::Drain(args) => drain::run(&args),
-        Command::Leave(args) => leave::run(&args),
-        Command::Members(args) => members::run(&args),
-        Command::Status(args) => status::run(&args),
-        Command::Top(args) => top::run(&args),
-        Command::Servers(args) => servers::run(&args),
-        Command::JoinToken(args) => join_token::run(&args),
-        Command::Acl(args) => acl::run(&args),
-        Command::Revoke(args) => revoke::run(&args),
-        Command::Services(args) => services::run(&args),
-        Command::Checks(args) => checks::run(&args),
-        Command::Lookup(args) => lookup::run(&args),
-        Command::Upstreams(args) => upstreams::run(&args),
-        Command::Watch(args) => watch::run(&args),
-        Command::Register(args) => register::run(&args),
-        Command::Deregister(args) => deregister::run(&args),
-        Command::Maint(args) => maint::run(&args),
-        Command::Reload(args) => reload::run(&args),
-        Command::Monitor(args) => monitor::run(&args),
-        Command::Kv(args) => kv::run(&args),
-        Command::Lock(args) => lock::run(&args),
-        Command::Elect(args) => elect::run(&args),
-        Command::Snapshot(args) => snapshot::run(args),
-        Command::Recover(args) => recover::run(&args),
+        Command::Ready(args) => block_on(ready::run(&args)),
+        Command::Drain(args) => block_on(drain::run(&args)),
+        Command::Leave(args) => block_on(leave::run(&args)),
+        Command::Members(args) => block_on(members::run(&args)),
+        Command::Status(args) => block_on(status::run(&args)),
+        Command::Top(args) => block_on(top::run(&args)),
+        Command::Servers(args) => block_on(servers::run(&args)),
+        Command::JoinToken(args) => block_on(join_token::run(&args)),
+        Command::Acl(args) => block_on(acl::run(&args)),
+        Command::Revoke(args) => block_on(revoke::run(&args)),
+        Command::Services(args) => block_on(services::run(&args)),
+        Command::Checks(args) => block_on(checks::run(&args)),
+        Command::Lookup(args) => block_on(lookup::run(&args)),
+        Command::Upstreams(args) => block_on(upstreams::run(&args)),
+        Command::Watch(args) => block_on(watch::run(&args)),
+        Command::Register(args) => block_on(register::run(&args)),
+        Command::Deregister(args) => block_on(deregister::run(&args)),
+        Command::Maint(args) => block_on(maint::run(&args)),
+        Command::Reload(args) => block_on(reload::run(&args)),
+        Command::Monitor(args) => block_on(monitor::run(&args)),
+        Command::Kv(args) => block_on(kv::run(&args)),
+        Command::Lock(args) => block_on(lock::run(&args)),
+        Command::Elect(args) => block_on(elect::run(&args)),
+        Command::Snapshot(args) => block_on(snapshot::run(args)),
+        Command::Recover(args) => block_on(recover::run(&args)),
         Command::Render(args) => render::run(&args),
-        Command::Import(args) => import::run(&args),
+        Command::Import(args) => block_on(import::run(&args)),
         Command::Migrate(args) => migrate::run(&args),
-        Command::Kubernetes(args) => kubernetes::run(&args),
+        Command::Kubernetes(args) => block_on(kubernetes::run(&args)),
         Command::CheckConfig(args) => check_config::run(&args),
         Command::Completion(args) => completion::run(&args),
-        Command::ForceLeave(args) => force_leave::run(&args),
+        Command::ForceLeave(args) => block_on(force_leave::run(&args)),
         Command::Version(args) => version::run(args),
         Command::Man(args) => completion::write_man_pages(&args),
-        Command::Tied(job) => lock_watchdog::run(&job),
+        Command::Tied(job) => block_on(lock_watchdog::run(&job)),
     };
     done.map(|()| Exit::Done)
 }

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde_json::Value;
 
-use remora_admin::InstanceName;
+use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
 use remora_dns::QueryTotals;
 use remora_files::{Files, Renders};
 use remora_proxy::{Proxy, Traffic};
@@ -50,12 +50,12 @@ fn parts(instance: &InstanceName) -> (&str, &str, Option<&str>) {
 }
 
 impl remora_admin::Frontends for Frontends {
-    fn upstreams(&self) -> Value {
-        json(self.upstreams.status())
+    fn upstreams(&self) -> Vec<UpstreamInstance> {
+        self.upstreams.status()
     }
 
-    fn upstream_totals(&self) -> Value {
-        json(self.upstreams.totals())
+    fn upstream_totals(&self) -> Vec<UpstreamTotal> {
+        self.upstreams.totals()
     }
 
     fn take_upstream_traffic(&self) -> Vec<(String, String, Traffic)> {

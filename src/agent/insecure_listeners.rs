@@ -3,7 +3,7 @@
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
-use remora_admin::ListenerInfo;
+use remora_admin_api::ListenerInfo;
 use remora_lifecycle::{Level, StatusBoard};
 use remora_telemetry::{Labels, Metrics};
 

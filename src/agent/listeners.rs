@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, anyhow};
 
-use remora_admin::ListenerInfo;
+use remora_admin_api::ListenerInfo;
 use remora_cluster::Cluster;
 use remora_config::{HttpConfig, HttpListen};
 use remora_etcd::GrpcRouter;

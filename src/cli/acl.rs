@@ -11,15 +11,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use http::StatusCode;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
+use remora_admin_api::{AclRequest, AclSettings, DefaultPolicyParam};
+use remora_client::{Document, NewToken};
 use remora_cluster::AclReset;
 use remora_text::units::count;
 
-use super::Result;
-use super::api::Reply;
 use super::output::{self, CommonArgs};
+use super::{CliError, Result};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -66,64 +65,49 @@ enum Command {
     Role(named::Args<role::RoleArgs>),
 }
 
-#[derive(Deserialize)]
-struct AclStatus {
-    enabled: bool,
-    default_policy: String,
-    bootstrapped: bool,
-    tokens: usize,
-    policies: usize,
-    roles: usize,
-}
-
-#[derive(Deserialize)]
-struct BootstrapToken {
-    #[serde(rename = "AccessorID")]
-    accessor: String,
-    #[serde(rename = "SecretID")]
-    secret: String,
-}
-
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     match &args.command {
-        None => {
-            let reply = args.common.api.open()?.get("/admin/acl")?.success()?;
-            print_status(&args.common, &reply)
+        None => print_status(&args.common, &args.common.api.open()?.acl_settings().await?),
+        Some(Command::Enable { default_policy, common }) => enable(common, default_policy).await,
+        Some(Command::Disable { common }) => {
+            set_mode(common, false, DefaultPolicyParam::Deny).await
         }
-        Some(Command::Enable { default_policy, common }) => enable(common, default_policy),
-        Some(Command::Disable { common }) => set_mode(common, &json!({ "enabled": false })),
-        Some(Command::Bootstrap { common }) => print_token(common, bootstrap(common, Vec::new())?),
-        Some(Command::Reset { data_dir, common }) => reset(common, data_dir),
-        Some(Command::Token(args)) => token::run(args),
-        Some(Command::Policy(args)) => named::run(args),
-        Some(Command::Role(args)) => named::run(args),
+        Some(Command::Bootstrap { common }) => {
+            print_token(common, &common.api.open()?.bootstrap_acls(None).await?)
+        }
+        Some(Command::Reset { data_dir, common }) => reset(common, data_dir).await,
+        Some(Command::Token(args)) => token::run(args).await,
+        Some(Command::Policy(args)) => named::run(args).await,
+        Some(Command::Role(args)) => named::run(args).await,
     }
 }
 
 /// Enables ACLs, and says so if that replaces the default policy of ACLs that were enabled already.
-fn enable(common: &CommonArgs, policy: &str) -> Result {
-    let before = common.api.open()?.get("/admin/acl")?.json::<AclStatus>().ok();
-    set_mode(common, &json!({ "enabled": true, "default_policy": policy }))?;
+async fn enable(common: &CommonArgs, policy: &str) -> Result {
+    let before = common.api.open()?.acl_settings().await.ok();
+    let default =
+        if policy == "allow" { DefaultPolicyParam::Allow } else { DefaultPolicyParam::Deny };
+    set_mode(common, true, default).await?;
     if let Some(before) = before.filter(|acl| acl.enabled && acl.default_policy != policy) {
         note!("the default policy was changed from {} to {policy}", before.default_policy);
     }
     Ok(())
 }
 
-fn set_mode(common: &CommonArgs, body: &Value) -> Result {
-    let reply = common.api.open()?.post("/admin/acl", serde_json::to_vec(body)?)?.success()?;
-    print_status(common, &reply)
+async fn set_mode(
+    common: &CommonArgs,
+    enabled: bool,
+    default_policy: DefaultPolicyParam,
+) -> Result {
+    let request = AclRequest { enabled, default_policy };
+    print_status(common, &common.api.open()?.set_acl_settings(&request).await?)
 }
 
-fn print_status(common: &CommonArgs, reply: &Reply) -> Result {
-    if common.output.json {
-        return output::print_json(&reply.json::<Value>()?);
+fn print_status(common: &CommonArgs, settings: &Document<AclSettings>) -> Result {
+    if common.output.json || !settings.enabled {
+        return common.output.print(settings, "ACLs are disabled: requests need no token");
     }
-    let AclStatus { enabled, default_policy, bootstrapped, tokens, policies, roles } =
-        reply.json()?;
-    if !enabled {
-        return output::print("ACLs are disabled: requests need no token");
-    }
+    let AclSettings { default_policy, bootstrapped, tokens, policies, roles, .. } = &settings.value;
     output::print(&format!("ACLs are enabled; default policy: {default_policy}"))?;
     let counts = [count(tokens, "token"), count(policies, "policy"), count(roles, "role")];
     output::print(&counts.join(", "))?;
@@ -135,35 +119,24 @@ fn print_status(common: &CommonArgs, reply: &Reply) -> Result {
 
 /// Writes a random secret into the server's data directory, and bootstraps with that secret.
 /// Knowing the secret proves access to the directory.
-fn reset(common: &CommonArgs, data_dir: &Path) -> Result {
+async fn reset(common: &CommonArgs, data_dir: &Path) -> Result {
     let secret = uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string();
-    let body = serde_json::to_vec(&json!({ "BootstrapSecret": secret }))?;
+    let api = common.api.open()?;
     let reset = AclReset::leave(data_dir, &secret)?;
-    let done = bootstrap(common, body).and_then(|reply| {
-        if reply.status == StatusCode::FORBIDDEN {
-            let why = anyhow!(
-                "the agent did not find the reset file: --http-addr must be the address of the \
-                 server that uses {}",
-                data_dir.display()
-            );
-            return Err(why.into());
-        }
-        print_token(common, reply)
-    });
+    let done = match api.bootstrap_acls(Some(&secret)).await {
+        Ok(token) => print_token(common, &token),
+        Err(error) if error.has_status(StatusCode::FORBIDDEN) => Err(CliError::from(anyhow!(
+            "the agent did not find the reset file: --http-addr must be the address of the server \
+             that uses {}",
+            data_dir.display()
+        ))),
+        Err(error) => Err(error.into()),
+    };
     reset.remove()?;
     done
 }
 
-fn bootstrap(common: &CommonArgs, body: Vec<u8>) -> Result<Reply> {
-    common.api.open()?.put("/v1/acl/bootstrap", body)
-}
-
-fn print_token(common: &CommonArgs, reply: Reply) -> Result {
-    let reply = reply.success()?;
-    if common.output.json {
-        return output::print_json(&reply.json::<Value>()?);
-    }
-    let BootstrapToken { accessor, secret } = reply.json()?;
-    output::print(&format!("AccessorID: {accessor}"))?;
-    output::print(&format!("SecretID:   {secret}"))
+fn print_token(common: &CommonArgs, token: &Document<NewToken>) -> Result {
+    let NewToken { accessor, secret } = &token.value;
+    common.output.print(token, &format!("AccessorID: {accessor}\nSecretID:   {secret}"))
 }

@@ -2,7 +2,7 @@
 
 use remora_text::shell;
 
-use super::api::ApiArgs;
+use super::connection::ApiArgs;
 
 /// The flags that select an agent, quoted, each after a space.
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl AgentFlags {
 mod tests {
     use clap::Parser as _;
 
-    use remora_admin::diagnosis::remora_command;
+    use remora_text::shell::remora_command;
 
     use super::*;
 

@@ -6,14 +6,14 @@ use anyhow::anyhow;
 use http::StatusCode;
 use serde_json::json;
 
+use remora_client::{Client, Error, Placement};
 use remora_consul::Definition;
 use remora_text::printable;
 use remora_text::units::count;
 
-use super::api::{Api, Reply, escape};
-use super::local_catalog::{self, Placement};
-use super::output::{self, CommonArgs};
-use super::{CliError, Result, register};
+use super::local_catalog::{self, Location};
+use super::output::CommonArgs;
+use super::{CliError, Result, hint_if_denied, register};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -33,19 +33,15 @@ pub(super) struct Args {
     common: CommonArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let mut ids: Vec<String> = args.id.iter().chain(&args.id_flag).cloned().collect();
     for file in &args.file {
         ids.extend(service_ids(file)?);
     }
     let api = args.common.api.open()?;
     for id in &ids {
-        let report = deregister(&api, id, args.any_node)?;
-        if args.common.output.json {
-            output::print_json(&json!({ "deregistered": id }))?;
-        } else {
-            output::print(&report)?;
-        }
+        let report = deregister(&api, id, args.any_node).await?;
+        args.common.output.print(&json!({ "deregistered": id }), &report)?;
     }
     Ok(())
 }
@@ -64,9 +60,9 @@ fn service_ids(file: &Path) -> Result<Vec<String>> {
 }
 
 /// Deregisters an instance, and returns the report.
-fn deregister(api: &Api, id: &str, any_node: bool) -> Result<String> {
-    let placement = local_catalog::placement(api, id);
-    if let Some(Placement { node, source, agent, is_local: false }) = &placement
+async fn deregister(api: &Client, id: &str, any_node: bool) -> Result<String> {
+    let location = local_catalog::locate(api, id).await;
+    if let Some(Location::Remote(Placement { node, source, agent })) = &location
         && source == "config"
         && agent.as_deref() == Some("alive")
     {
@@ -78,7 +74,7 @@ fn deregister(api: &Api, id: &str, any_node: bool) -> Result<String> {
         .into());
     }
     // The API would remove it, and IDs repeat across nodes because they default to the name.
-    if let Some(Placement { node, is_local: false, .. }) = placement.as_ref().filter(|_| !any_node)
+    if let Some(Location::Remote(Placement { node, .. })) = location.as_ref().filter(|_| !any_node)
     {
         let node = printable(node);
         return Err(anyhow!(
@@ -89,21 +85,21 @@ fn deregister(api: &Api, id: &str, any_node: bool) -> Result<String> {
     }
     // The catalog hides an instance from a token that may not read its node, so its absence there
     // proves nothing. The agent must confirm that the instance is its own.
-    if placement.is_none() && !any_node {
-        check_reply(api.get(&format!("/v1/agent/service/{}", escape(id)))?, id)?;
+    if location.is_none() && !any_node {
+        api.local_instance(id).await.map_err(|error| explain(error, id))?;
     }
-    let instances = local_catalog::instances(api);
-    let checks = local_catalog::checks(api).unwrap_or_default();
-    check_reply(api.put(&format!("/v1/agent/service/deregister/{}", escape(id)), Vec::new())?, id)?;
-    let checks = checks.values().filter(|check| check["ServiceID"] == id).count();
-    let detail = match &placement {
-        Some(Placement { node, is_local: false, .. }) => {
+    let instances = local_catalog::instances(api).await;
+    let checks = local_catalog::count_checks(api, id).await;
+    api.deregister_service(id).await.map_err(|error| explain(error, id))?;
+    let detail = match &location {
+        Some(Location::Remote(Placement { node, .. })) => {
             format!(" on the node {}", printable(node))
         }
         None if instances.is_some_and(|local| !local.contains_key(id)) => " on another node".into(),
         _ if checks == 0 => String::new(),
         _ => format!(" and its {}", count(checks, "check")),
     };
+    let placement = location.map(|(Location::Local(it) | Location::Remote(it))| it);
     let aftermath = if placement.is_some_and(|placement| placement.source == "config") {
         "; it is in its agent's config, so it returns at the next reload or restart"
     } else {
@@ -112,15 +108,15 @@ fn deregister(api: &Api, id: &str, any_node: bool) -> Result<String> {
     Ok(format!("deregistered {}{detail}{aftermath}", printable(id)))
 }
 
-/// Fails unless the agent has accepted a request about the instance.
-fn check_reply(reply: Reply, id: &str) -> Result {
-    if reply.status == StatusCode::NOT_FOUND {
+/// Explains why a request about the instance has failed.
+fn explain(error: Error, id: &str) -> CliError {
+    if error.has_status(StatusCode::NOT_FOUND) {
         let advice = "`remora services NAME` lists the IDs and their nodes, and one on another \
                       node needs --any-node";
-        return Err(anyhow!("not deregistered: the agent has no instance {id:?}; {advice}").into());
+        return anyhow!("not deregistered: the agent has no instance {id:?}; {advice}").into();
     }
-    let hint =
-        "in a preStop hook, use `remora drain`: it needs no token at an agent with --sidecar";
-    let hint = (reply.status == StatusCode::FORBIDDEN).then(|| hint.to_owned());
-    reply.success().map(drop).map_err(|error| error.with_hint(hint))
+    hint_if_denied(
+        error,
+        "in a preStop hook, use `remora drain`: it needs no token at an agent with --sidecar",
+    )
 }

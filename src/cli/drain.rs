@@ -1,7 +1,5 @@
 //! `remora drain`: takes the agent's instances out of service, as the preStop hook of a sidecar.
 
-use serde::{Deserialize, Serialize};
-
 use remora_text::units::count;
 
 use super::output::{self, CommonArgs};
@@ -13,21 +11,16 @@ pub(super) struct Args {
     common: CommonArgs,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Drained {
-    /// False if an agent has not confirmed the change in time.
-    confirmed: bool,
-}
-
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let drained: Drained = api.post("/admin/agent/drain", Vec::new())?.success()?.json()?;
+    let drained = api.drain().await?;
     if args.common.output.json {
         return output::print_json(&drained);
     }
     // An unreachable server is no failure of this hook: the catalog has the change.
     let agents = if drained.confirmed { "all agents have" } else { "not every agent has" };
     let instances = local_catalog::instances(&api)
+        .await
         .map_or_else(|| "the agent".to_owned(), |instances| count(instances.len(), "instance"));
     output::print(&format!("drained {instances}: {agents} confirmed it"))
 }

@@ -14,7 +14,7 @@ pub(super) struct Args {
     hold: HoldArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let Args { name, value, hold } = args;
     lease_lock::run(&LockRequest {
         kind: "election",
@@ -23,4 +23,5 @@ pub(super) fn run(args: &Args) -> Result {
         slots: 1,
         args: hold,
     })
+    .await
 }

@@ -4,27 +4,24 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use futures::future::join;
-use http::Method;
-use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
+use remora_client::Client;
+use remora_etcd_proto::RangeRequest;
+
 use super::Result;
-use super::api::Api;
 use super::lease::{Lease, Uptime};
 use super::lease_lock::{LockRequest, MARGIN};
 use super::lock_attempt::queue_key;
 
 /// A held lock. Another process can get it only after both leases are lost.
 pub(super) struct HeldLock<'a> {
-    pub(super) api: &'a Api,
+    pub(super) api: &'a Client,
     pub(super) request: &'a LockRequest<'a>,
     /// The fencing token: the create revision of the queue key, higher than that of all previous
     /// holders.
-    pub(super) fence: u64,
+    pub(super) fence: i64,
     /// The lease of the queue key.
     pub(super) queue_lease: &'a Rc<Lease<'a>>,
     pub(super) guard: &'a Lease<'a>,
@@ -80,19 +77,8 @@ impl HeldLock<'_> {
 
 /// Returns whether a lease's key in the queue of the lock `name` still exists, with the same create
 /// revision and lease.
-pub(super) async fn has_key(api: &Api, name: &str, lease: i64, fence: u64) -> Result<bool> {
-    #[derive(Deserialize)]
-    struct Row {
-        create_revision: String,
-        #[serde(default)]
-        lease: String,
-    }
-    let key = STANDARD.encode(queue_key(name, lease));
-    let body = json!({ "key": key, "keys_only": true }).to_string();
-    let reply = api.send(Method::POST, "/v3/kv/range", body.into_bytes()).await?;
-    let listed: Value = reply.success()?.json()?;
-    let Some(row) = listed["kvs"].get(0) else { return Ok(false) };
-    let row: Row = serde_json::from_value(row.clone())?;
-    let (fence, lease) = (fence.to_string(), lease.to_string());
-    Ok(row.create_revision == fence && row.lease == lease)
+pub(super) async fn has_key(api: &Client, name: &str, lease: i64, fence: i64) -> Result<bool> {
+    let key = queue_key(name, lease).into();
+    let listed = api.call(&RangeRequest { key, keys_only: true, ..Default::default() }).await?;
+    Ok(listed.kvs.first().is_some_and(|row| row.create_revision == fence && row.lease == lease))
 }

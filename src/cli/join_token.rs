@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
+use remora_admin_api::{JoinTokenRequest, JoinTokenSummary};
 use remora_identity::{JoinToken, OfflineTokens};
-use remora_model::TokenId;
+use remora_model::{Folded, Role, TokenId};
 use remora_text::units::human_duration;
 
-use super::api::escape;
 use super::output::{self, CommonArgs};
 use super::{CliError, Result};
 
@@ -60,51 +58,29 @@ enum Command {
     },
 }
 
-#[derive(Deserialize)]
-struct Row {
-    id: String,
-    role: String,
-    expires_in_s: Option<u64>,
-    uses_left: Option<u64>,
-    offline: bool,
-    founding: bool,
-    #[serde(default)]
-    policies: Vec<String>,
-    /// None: any service.
-    services: Option<Vec<String>>,
-}
-
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     match &args.command {
-        Some(Command::List { common }) => list(common),
-        Some(Command::Retire { id, common }) => retire(common, id),
+        Some(Command::List { common }) => list(common).await,
+        Some(Command::Retire { id, common }) => retire(common, id).await,
         None if args.offline => offline(args),
-        None => create(args),
+        None => create(args).await,
     }
 }
 
-fn create(args: &Args) -> Result {
-    let mut body = json!({ "role": args.role, "ttl": args.ttl, "uses": args.uses });
-    if !args.policies.is_empty() {
-        // Sent only if needed: an older release rejects this field instead of ignoring it.
-        body["policies"] = json!(args.policies);
-    }
-    if !args.services.is_empty() {
-        body["services"] = json!(args.services);
-    }
-    let api = args.common.api.open()?;
-    let reply = api.post("/admin/join-token", serde_json::to_vec(&body)?)?.success()?;
-    let made: Value = reply.json()?;
-    if args.common.output.json {
-        return output::print_json(&made);
-    }
-    match made["token"].as_str() {
-        Some(token) => output::print(token),
-        None => {
-            Err(anyhow!("the response has no token: check that --http-addr is a Remora agent")
-                .into())
-        }
-    }
+async fn create(args: &Args) -> Result {
+    let request = JoinTokenRequest {
+        role: match args.role.as_str() {
+            "server" => Role::Server,
+            "relay" => Role::Relay,
+            _ => Role::Edge,
+        },
+        ttl: args.ttl.clone(),
+        uses: args.uses,
+        policies: Some(args.policies.clone()).filter(|names| !names.is_empty()),
+        services: Some(args.services.clone()).filter(|names| !names.is_empty()),
+    };
+    let created = args.common.api.open()?.create_join_token(&request).await?;
+    args.common.output.print(&created, &created.token)
 }
 
 fn offline(args: &Args) -> Result {
@@ -119,17 +95,13 @@ fn offline(args: &Args) -> Result {
     selected.into_iter().try_for_each(|token| output::print(&token.reveal()))
 }
 
-fn list(common: &CommonArgs) -> Result {
-    let reply = common.api.open()?.get("/admin/join-tokens")?.success()?;
-    if common.output.json {
-        return output::print_json(&reply.json::<Value>()?);
-    }
-    let rows = reply.json::<Vec<Row>>()?.into_iter().map(row).collect();
+async fn list(common: &CommonArgs) -> Result {
+    let tokens = common.api.open()?.join_tokens().await?;
     let titles = ["ID", "ROLE", "EXPIRES", "USES LEFT", "CREATED", "POLICIES", "SERVICES"];
-    output::print(&output::table(titles, rows))
+    common.output.print(&tokens, &output::table(titles, tokens.iter().map(row).collect()))
 }
 
-fn row(row: Row) -> [String; 7] {
+fn row(row: &JoinTokenSummary) -> [String; 7] {
     let expires = match row.expires_in_s {
         None => "never".to_owned(),
         Some(0) => "expired".to_owned(),
@@ -141,31 +113,30 @@ fn row(row: Row) -> [String; 7] {
         (false, true) => "offline",
         (false, false) => "online",
     };
-    let services = match row.services {
+    let services = match &row.services {
         None => "(any)".to_owned(),
         Some(names) if names.is_empty() => "(none)".to_owned(),
-        Some(names) => names.join(" "),
+        Some(names) => names.iter().map(Folded::as_str).collect::<Vec<_>>().join(" "),
     };
-    [row.id, row.role, expires, uses, made.to_owned(), row.policies.join(" "), services]
+    let role = row.role.as_str().to_owned();
+    [row.id.clone(), role, expires, uses, made.to_owned(), row.policies.join(" "), services]
 }
 
-fn retire(common: &CommonArgs, text: &str) -> Result {
+async fn retire(common: &CommonArgs, text: &str) -> Result {
     // A whole token is reduced to its id, so that its secret is never sent.
     let id = TokenId::parse(text.trim())
         .or_else(|| JoinToken::parse(text).ok().map(|token| token.id()))
         .ok_or_else(|| {
             CliError::usage(anyhow!("a token's id has 16 hex digits: the fourth part of the token"))
         })?;
-    let path = format!("/admin/join-tokens/{}", escape(&id.to_string()));
-    let reply = common.api.open()?.delete(&path)?.success()?;
-    let response: Value = reply.json()?;
+    let response = common.api.open()?.retire_join_token(id).await?;
     if common.output.json {
         return output::print_json(&response);
     }
     output::print(&format!(
         "retired join token {id}; agents that have joined with it stay members"
     ))?;
-    if response["founding_key_ended"] == true {
+    if response.founding_key_ended {
         output::print(
             "the bootstrap key is retired: no agent can join with an offline token any more",
         )?;
@@ -179,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_row_shows_expiry_and_remaining_uses() {
-        let listed = |json: &str| row(serde_json::from_str(json).expect("a row")).join("|");
+        let listed = |json: &str| row(&serde_json::from_str(json).expect("a row")).join("|");
         assert_eq!(
             listed(
                 r#"{"id": "0123456789abcdef", "role": "edge", "expires_in_s": null,

@@ -16,9 +16,8 @@ enum Command {
     Secrets(secrets::Args),
 }
 
-pub(super) fn run(args: &Args) -> Result {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(super) async fn run(args: &Args) -> Result {
     match &args.command {
-        Command::Secrets(args) => runtime.block_on(secrets::run(args)),
+        Command::Secrets(args) => secrets::run(args).await,
     }
 }

@@ -3,13 +3,12 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use http::Method;
 use rustix::time::{ClockId, clock_gettime};
-use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::api::{Api, Reply};
+use remora_client::Client;
+use remora_etcd_proto::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest};
+
 use super::lease_lock::MARGIN;
 use super::{CliError, Result};
 
@@ -38,7 +37,7 @@ impl Uptime {
 
 /// A granted etcd lease, with the time of its last renewal.
 pub(super) struct Lease<'a> {
-    api: &'a Api,
+    api: &'a Client,
     pub(super) id: i64,
     ttl: Duration,
     /// True if this client chose the id, not the server.
@@ -47,33 +46,26 @@ pub(super) struct Lease<'a> {
     renewed_at: Cell<Option<Uptime>>,
 }
 
-/// Returns the body of a grant request. With id 0, the server chooses the id.
-pub(super) fn grant_request(id: i64, ttl: Duration) -> Vec<u8> {
+/// Returns the request for a lease. With id 0, the server chooses the id.
+pub(super) fn grant_request(id: i64, ttl: Duration) -> LeaseGrantRequest {
     let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
-    json!({ "ID": id, "TTL": seconds }).to_string().into_bytes()
+    LeaseGrantRequest { id, ttl: i64::try_from(seconds).unwrap_or(i64::MAX) }
 }
 
 impl<'a> Lease<'a> {
-    /// Parses the response to a grant request that was sent at `sent`. Returns none if a lease with
+    /// Takes the response to a grant request that was sent at `sent`. Returns none if a lease with
     /// that id already exists.
     pub(super) fn from_grant(
-        api: &'a Api,
+        api: &'a Client,
         has_chosen_id: bool,
         sent: Uptime,
-        reply: Reply,
-    ) -> Result<Option<Lease<'a>>> {
-        #[derive(Deserialize)]
-        struct GrantResponse {
-            #[serde(rename = "ID")]
-            id: String,
-            #[serde(rename = "TTL")]
-            ttl: String,
-        }
-        if String::from_utf8_lossy(&reply.body).contains("lease already exists") {
-            return Ok(None);
-        }
-        let granted: GrantResponse = reply.success()?.json()?;
-        let (id, ttl) = (granted.id.parse()?, Duration::from_secs(granted.ttl.parse()?));
+        response: remora_client::Result<LeaseGrantResponse>,
+    ) -> remora_client::Result<Option<Lease<'a>>> {
+        let LeaseGrantResponse { id, ttl, .. } = match response {
+            Err(error) if error.message().contains("lease already exists") => return Ok(None),
+            response => response?,
+        };
+        let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or_default());
         Ok(Some(Lease { api, id, ttl, has_chosen_id, renewed_at: Cell::new(Some(sent)) }))
     }
 
@@ -95,8 +87,10 @@ impl<'a> Lease<'a> {
     pub(super) async fn keep_alive(&self, every: Duration) {
         while let Some(left) = self.expires_at().map(Uptime::left).filter(|left| !left.is_zero()) {
             let sent = Uptime::now();
-            let alive =
-                async { Ok(self.renew().await? || (self.has_chosen_id && self.regrant().await?)) };
+            let alive = async {
+                Ok(self.api.renew_lease(self.id).await?
+                    || (self.has_chosen_id && self.regrant().await?))
+            };
             let pause = match timeout(left.min(RENEWAL_TIMEOUT), alive).await {
                 Ok(Ok(alive)) => {
                     self.renewed_at.set(alive.then_some(sent));
@@ -110,29 +104,22 @@ impl<'a> Lease<'a> {
     }
 
     async fn regrant(&self) -> Result<bool> {
-        let body = grant_request(self.id, self.ttl);
-        let reply = self.api.send(Method::POST, "/v3/lease/grant", body).await?;
-        Ok(reply.status.is_success())
-    }
-
-    /// Renews the lease once, and returns whether it still exists.
-    async fn renew(&self) -> Result<bool> {
-        let body = json!({ "ID": self.id }).to_string().into_bytes();
-        let reply = self.api.send(Method::POST, "/v3/lease/keepalive", body).await?;
-        Ok(reply.success()?.json::<Value>()?["result"]["TTL"].is_string())
+        match self.api.call(&grant_request(self.id, self.ttl)).await {
+            Err(error) if error.status().is_none() => Err(error.into()),
+            response => Ok(response.is_ok()),
+        }
     }
 }
 
 /// Revokes a lease whose id other processes use too, but only while it is certainly this one's.
 /// Otherwise the lease has expired, or will.
-pub(super) async fn revoke_shared(api: &Api, id: i64, owned_until: Uptime) {
+pub(super) async fn revoke_shared(api: &Client, id: i64, owned_until: Uptime) {
     let left = owned_until.left();
     if !left.is_zero() {
         let _ = timeout(left, revoke(api, id)).await;
     }
 }
 
-pub(super) async fn revoke(api: &Api, id: i64) -> Result {
-    let body = json!({ "ID": id }).to_string().into_bytes();
-    api.send(Method::POST, "/v3/lease/revoke", body).await?.success().map(|_| ())
+pub(super) async fn revoke(api: &Client, id: i64) -> Result {
+    Ok(api.call(&LeaseRevokeRequest { id }).await.map(drop)?)
 }

@@ -11,10 +11,11 @@ use anyhow::{Context as _, anyhow};
 use rustix::process::getpgrp;
 use rustix::termios::tcgetpgrp;
 
+use remora_client::fits_in_url;
 use remora_lifecycle::Signal;
 use remora_lifecycle::process::{Scope, Stop, Tree};
 
-use super::api::{ApiArgs, fits_in_url};
+use super::connection::ApiArgs;
 use super::held_lock::HeldLock;
 use super::lock_attempt::LockAttempt;
 use super::lock_watchdog::Watchdog;
@@ -110,7 +111,7 @@ impl LockRequest<'_> {
 }
 
 /// Acquires the lock, runs the command, and releases the lock.
-pub(super) fn run(request: &LockRequest<'_>) -> Result {
+pub(super) async fn run(request: &LockRequest<'_>) -> Result {
     if request.name.is_empty() {
         return Err(CliError::usage(anyhow!("a name must not be empty")));
     }
@@ -119,12 +120,10 @@ pub(super) fn run(request: &LockRequest<'_>) -> Result {
         return Err(CliError::usage(anyhow!("{:?}: {message}", request.name)));
     }
     let api = request.args.api.open()?;
-    api.block_on(async {
-        let mut attempt = LockAttempt::new(&api, request);
-        let held = hold(&mut attempt, request).await;
-        attempt.release().await;
-        held
-    })
+    let mut attempt = LockAttempt::new(&api, request);
+    let held = hold(&mut attempt, request).await;
+    attempt.release().await;
+    held
 }
 
 async fn hold(attempt: &mut LockAttempt<'_>, request: &LockRequest<'_>) -> Result {

@@ -2,7 +2,7 @@
 
 use remora_text::units::count;
 
-use super::api::ApiArgs;
+use super::connection::ApiArgs;
 use super::{Result, local_catalog, output};
 
 #[derive(clap::Args)]
@@ -11,10 +11,11 @@ pub(super) struct Args {
     api: ApiArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.api.open()?;
     let instances = local_catalog::instances(&api)
+        .await
         .map_or_else(|| "its instances".to_owned(), |instances| count(instances.len(), "instance"));
-    api.put("/v1/agent/leave", Vec::new())?.success()?;
+    api.leave().await?;
     output::print(&format!("the agent is shutting down, and takes {instances} out of service"))
 }

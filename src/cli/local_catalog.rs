@@ -3,60 +3,38 @@
 //! These reads return `None` if they fail, or if ACLs may hide something. A report then lacks the
 //! detail. A guard must not take `None` for "safe".
 
-use std::collections::BTreeMap;
+use remora_client::{Client, Definitions, Listing, Placement, Visibility};
 
-use serde::Deserialize;
-use serde_json::Value;
-
-use super::api::{Api, Visibility, escape};
-
-/// Definitions by ID.
-pub(super) type Registered = BTreeMap<String, Value>;
-
-pub(super) fn instances(api: &Api) -> Option<Registered> {
-    read_all(api, "/v1/agent/services")
+pub(super) async fn instances(api: &Client) -> Option<Definitions> {
+    if_complete(api.local_instances().await.ok()?)
 }
 
-pub(super) fn checks(api: &Api) -> Option<Registered> {
-    read_all(api, "/v1/agent/checks")
+/// Returns the number of an instance's checks, or 0 if it is unknown.
+pub(super) async fn count_checks(api: &Client, id: &str) -> usize {
+    let checks = api.local_checks().await.ok().and_then(if_complete).unwrap_or_default();
+    checks.values().filter(|check| check.service_id == id).count()
 }
 
-fn read_all(api: &Api, path: &str) -> Option<Registered> {
-    let reply = api.get(path).ok()?.success().ok()?;
-    if reply.visibility == Visibility::Complete { reply.json().ok() } else { None }
+pub(super) fn if_complete<T>(listing: Listing<T>) -> Option<T> {
+    (listing.visibility == Visibility::Complete).then_some(listing.items)
 }
 
-/// An instance in the catalog, with what decides whether its deregistration lasts.
-#[derive(Deserialize)]
-pub(super) struct Placement {
-    pub(super) node: String,
-    /// `config`, `api` or `catalog`.
-    pub(super) source: String,
-    /// The state of the node's agent; none on an external node.
-    pub(super) agent: Option<String>,
-    /// True if the node is that of the agent that was asked.
-    #[serde(skip)]
-    pub(super) is_local: bool,
+/// Where an instance is, seen from the agent that was asked.
+pub(super) enum Location {
+    Local(Placement),
+    Remote(Placement),
 }
 
 /// Returns the instance that an ID means at this agent: its own, or else the only one with the ID.
-pub(super) fn placement(api: &Api, id: &str) -> Option<Placement> {
-    #[derive(Deserialize)]
-    struct Page {
-        rows: Vec<Placement>,
-    }
-    let read = |path: &str| api.get(path).ok()?.success().ok();
-    let rows = |query: &str| {
-        let path = format!("/status/catalog/instances?id={}{query}", escape(id));
-        Some(read(&path)?.json::<Page>().ok()?.rows)
-    };
-    let status: Value = read("/status")?.json().ok()?;
-    if let Some(own) = rows(&format!("&node={}", escape(status["node"].as_str()?)))?.pop() {
-        return Some(Placement { is_local: true, ..own });
+pub(super) async fn locate(api: &Client, id: &str) -> Option<Location> {
+    let status = api.status().await.ok()?;
+    if let Some(own) = api.placements(id, Some(&status.node)).await.ok()?.pop() {
+        return Some(Location::Local(own));
     }
     // The agent's own instance may not have reached the catalog yet.
-    if read(&format!("/v1/agent/service/{}", escape(id))).is_some() {
+    if api.local_instance(id).await.is_ok() {
         return None;
     }
-    <[Placement; 1]>::try_from(rows("")?).ok().map(|[only]| only)
+    let [only] = api.placements(id, None).await.ok()?.try_into().ok()?;
+    Some(Location::Remote(only))
 }

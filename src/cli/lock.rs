@@ -14,9 +14,10 @@ pub(super) struct Args {
     hold: HoldArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let Args { name, slots, hold } = args;
     lease_lock::run(&LockRequest { kind: "lock", name, value: holder(), slots: *slots, args: hold })
+        .await
 }
 
 /// Returns the host name and process id, which waiters print as the lock's holder.

@@ -5,34 +5,30 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use http::{Method, StatusCode};
-use serde_json::json;
+use http::StatusCode;
 use tokio::time::{sleep, timeout};
 
+use remora_client::{Client, Consistency, Error, prefix_range};
+use remora_etcd_proto::{KeyValue, PutRequest, RangeResponse};
 use remora_identity::Sha256;
 use remora_model::{LeaseId, lease_of_lock_key, lock_key};
 use remora_text::printable;
 
-use super::api::{Api, Reply, escape_path};
 use super::held_lock::{HeldLock, has_key};
-use super::kv::{RangeResponse, RangeRow, prefix_range};
 use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke, revoke_shared};
 use super::lease_lock::LockRequest;
 use super::{CliError, Result};
 
-/// Wait time of one blocking query on the queue.
-const BLOCKING_WAIT: &str = "20s";
 /// Timeout for revoking the leases, which expire anyway.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(5);
 const PREVIOUS_STILL_RUNNING: &str = "the command of the previous holder is still running";
 
-type PendingGrant<'a> = Pin<Box<dyn Future<Output = Result<Option<Lease<'a>>>> + 'a>>;
+type PendingGrant<'a> =
+    Pin<Box<dyn Future<Output = remora_client::Result<Option<Lease<'a>>>> + 'a>>;
 
 /// One attempt to acquire a lock, with the leases that it holds so far.
 pub(super) struct LockAttempt<'a> {
-    api: &'a Api,
+    api: &'a Client,
     request: &'a LockRequest<'a>,
     /// The lease of this process's key in the queue. Any client may delete that key.
     queue_lease: Option<Rc<Lease<'a>>>,
@@ -48,17 +44,16 @@ pub(super) struct LockAttempt<'a> {
     reached: bool,
 }
 
-/// Turns a denial into an error that names the permission, which etcd's API does not.
-fn permitted(reply: Reply, name: &str) -> Result<Reply> {
-    if reply.status != StatusCode::FORBIDDEN {
-        return Ok(reply);
+/// Adds the permission to a denial, because etcd's API does not name it.
+fn explain(error: Error, name: &str) -> CliError {
+    if !error.has_status(StatusCode::FORBIDDEN) {
+        return error.into();
     }
-    let need = format!("{name:?} needs key_prefix \"{name}/\" write");
-    reply.success().map_err(|failure| failure.error.context(need).into())
+    anyhow!(error).context(format!("{name:?} needs key_prefix \"{name}/\" write")).into()
 }
 
 impl<'a> LockAttempt<'a> {
-    pub(super) fn new(api: &'a Api, request: &'a LockRequest<'a>) -> LockAttempt<'a> {
+    pub(super) fn new(api: &'a Client, request: &'a LockRequest<'a>) -> LockAttempt<'a> {
         let (queue_lease, guard, pending_guard, blocker) = (None, None, None, None);
         LockAttempt { api, request, queue_lease, guard, pending_guard, blocker, reached: false }
     }
@@ -68,10 +63,10 @@ impl<'a> LockAttempt<'a> {
     pub(super) async fn acquire(&mut self) -> Result<HeldLock<'_>> {
         let request = self.request;
         let fence = loop {
-            let body = grant_request(0, request.lease_ttl());
-            let (sent, reply) = self.send_with_retry(Method::POST, "/v3/lease/grant", body).await?;
-            let reply = permitted(reply, request.name)?;
-            let Some(queue_lease) = Lease::from_grant(self.api, false, sent, reply)? else {
+            let grant = grant_request(0, request.lease_ttl());
+            let (sent, response) = self.send_with_retry(async |api| api.call(&grant).await).await?;
+            let granted = Lease::from_grant(self.api, false, sent, response);
+            let Some(queue_lease) = granted.map_err(|error| explain(error, request.name))? else {
                 continue;
             };
             let queue_lease = Rc::new(queue_lease);
@@ -120,32 +115,28 @@ impl<'a> LockAttempt<'a> {
 
     /// Puts the queue key and waits for the lock. Returns the fencing token, or none if the key or
     /// its lease is gone.
-    async fn queue(&mut self, queue_lease: &Lease<'a>) -> Result<Option<u64>> {
+    async fn queue(&mut self, queue_lease: &Lease<'a>) -> Result<Option<i64>> {
         let name = self.request.name;
-        let put = json!({
-            "key": STANDARD.encode(queue_key(name, queue_lease.id)),
-            "value": STANDARD.encode(&self.request.value),
-            "lease": queue_lease.id,
-        });
-        let put = put.to_string().into_bytes();
-        let (_, put_reply) = self.send_with_retry(Method::POST, "/v3/kv/put", put).await?;
-        if put_reply.status == StatusCode::NOT_FOUND {
-            return Ok(None);
-        }
-        permitted(put_reply, name)?.success()?;
+        let put = PutRequest {
+            key: queue_key(name, queue_lease.id).into(),
+            value: self.request.value.clone().into(),
+            lease: queue_lease.id,
+            ..Default::default()
+        };
+        match self.send_with_retry(async |api| api.call(&put).await).await?.1 {
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => return Ok(None),
+            response => response.map_err(|error| explain(error, name))?,
+        };
+        let folder = format!("{name}/");
+        let all = prefix_range(&folder);
         let mut index = 0;
         loop {
-            let folder =
-                format!("/v1/kv/{}/?keys&index={index}&wait={BLOCKING_WAIT}", escape_path(name));
-            let (_, changed) = self.send_with_retry(Method::GET, &folder, Vec::new()).await?;
+            let after = Consistency::After(index);
+            let changed = self.send_with_retry(async |api| api.key_names(&folder, "", after).await);
             // The index is taken before the queue is read, so that no later change is missed.
-            index = changed.index.unwrap_or(0);
-            if changed.status != StatusCode::NOT_FOUND {
-                changed.success()?;
-            }
-            let all = prefix_range(&format!("{name}/")).to_string().into_bytes();
-            let (_, listed) = self.send_with_retry(Method::POST, "/v3/kv/range", all).await?;
-            let entries = queue_entries(name, listed.success()?.json()?);
+            index = changed.await?.1?.index.unwrap_or(0);
+            let (_, listed) = self.send_with_retry(async |api| api.call(&all).await).await?;
+            let entries = queue_entries(name, listed?);
             let Some(at) = entries.iter().position(|other| other.lease == queue_lease.id) else {
                 return Ok(None);
             };
@@ -181,11 +172,10 @@ impl<'a> LockAttempt<'a> {
         }
         let first = u32::try_from(at).unwrap_or_default();
         for slot in (0..slots).map(|nth| (first + nth) % slots) {
-            let body = grant_request(guard_id(self.request.name, slot), self.request.lease_ttl());
+            let grant = grant_request(guard_id(self.request.name, slot), self.request.lease_ttl());
             let pending_guard = self.pending_guard.insert(Box::pin(async move {
                 let sent = Uptime::now();
-                let reply = api.send(Method::POST, "/v3/lease/grant", body).await?;
-                Lease::from_grant(api, true, sent, reply)
+                Lease::from_grant(api, true, sent, api.call(&grant).await)
             }));
             let granted = pending_guard.await;
             self.pending_guard = None;
@@ -220,25 +210,21 @@ impl<'a> LockAttempt<'a> {
 
     /// Sends a request, and retries while the agent is unreachable or has no leader. The queue key
     /// stays for as long as its lease lives. Also returns when the answered request was sent.
-    async fn send_with_retry(
+    async fn send_with_retry<T>(
         &mut self,
-        method: Method,
-        path: &str,
-        body: Vec<u8>,
-    ) -> Result<(Uptime, Reply)> {
+        send: impl AsyncFn(&Client) -> remora_client::Result<T>,
+    ) -> Result<(Uptime, remora_client::Result<T>)> {
         loop {
             let sent = Uptime::now();
-            let result = self.api.send(method.clone(), path, body.clone()).await;
-            // Fails at once if the agent has never responded: the address may be wrong.
-            let result = if self.reached { result } else { Ok(result?) };
-            self.reached = true;
-            let result = match result {
-                Ok(reply) if reply.status.is_server_error() => reply.success(),
-                result => result,
-            };
+            let result = send(self.api).await;
+            let was_reached = std::mem::replace(&mut self.reached, true);
             match result {
-                Ok(reply) => return Ok((sent, reply)),
-                Err(failure) => self.tolerate(failure)?,
+                // Fails at once if the agent has never responded: the address may be wrong.
+                Err(error) if error.status().is_none() && !was_reached => return Err(error.into()),
+                Err(error) if error.status().is_none_or(|status| status.is_server_error()) => {
+                    self.tolerate(error.into())?;
+                }
+                result => return Ok((sent, result)),
             }
             sleep(RETRY_DELAY).await;
         }
@@ -265,20 +251,18 @@ fn guard_id(name: &str, slot: u32) -> i64 {
 /// A holder or waiter in the queue.
 #[derive(Debug, PartialEq, Eq)]
 struct QueueEntry {
-    created: u64,
+    created: i64,
     lease: i64,
     value: String,
 }
 
 /// Returns the queue's entries, oldest first. Other keys below the lock's name are ignored.
 fn queue_entries(name: &str, listed: RangeResponse) -> Vec<QueueEntry> {
-    let entry = |row: RangeRow| {
-        let (key, lease) = (STANDARD.decode(row.key).ok()?, row.lease.parse().ok()?);
+    let entry = |KeyValue { key, value, lease, create_revision, .. }| {
         let is_entry = lease_of_lock_key(&key) == Some(LeaseId(lease))
             && key == lock_key(name.as_bytes(), LeaseId(lease));
-        let value = STANDARD.decode(row.value).ok()?;
         let value = printable(&String::from_utf8_lossy(&value));
-        is_entry.then_some(QueueEntry { created: row.create_revision.parse().ok()?, lease, value })
+        is_entry.then_some(QueueEntry { created: create_revision, lease, value })
     };
     let mut entries: Vec<QueueEntry> = listed.kvs.into_iter().filter_map(entry).collect();
     entries.sort_by_key(|entry| entry.created);
@@ -302,14 +286,15 @@ fn describe_holder(ahead: &[QueueEntry]) -> String {
 mod tests {
     use super::*;
 
-    fn listed(rows: &[(&str, i64, u64, &str)]) -> RangeResponse {
-        let row = |(key, lease, created, value): &(&str, i64, u64, &str)| RangeRow {
-            key: STANDARD.encode(key),
-            value: STANDARD.encode(value),
-            create_revision: created.to_string(),
-            lease: lease.to_string(),
+    fn listed(rows: &[(&str, i64, i64, &str)]) -> RangeResponse {
+        let row = |&(key, lease, create_revision, value): &(&str, i64, i64, &str)| KeyValue {
+            key: key.to_owned().into(),
+            value: value.to_owned().into(),
+            create_revision,
+            lease,
+            ..KeyValue::default()
         };
-        RangeResponse { kvs: rows.iter().map(row).collect() }
+        RangeResponse { kvs: rows.iter().map(row).collect(), ..RangeResponse::default() }
     }
 
     #[test]

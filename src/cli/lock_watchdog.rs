@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use remora_lifecycle::process::{self, Tree};
 
 use super::Result;
-use super::api::ApiArgs;
+use super::connection::ApiArgs;
 use super::held_lock::HeldLock;
 use super::lease::{Uptime, revoke, revoke_shared};
 
@@ -72,7 +72,7 @@ impl Drop for Watchdog {
     }
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     // An outer `remora lock` signals its whole tree, and the inner command may still need this.
     process::block_signals()?;
     let guard_owned_until = wait()?;
@@ -87,8 +87,7 @@ pub(super) fn run(args: &Args) -> Result {
             let _ = revoke(&api, *lease).await;
         }
     };
-    // The timeout must be created inside the runtime.
-    let _ = api.block_on(async { timeout(REVOKE_TIMEOUT, revoke_all).await });
+    let _ = timeout(REVOKE_TIMEOUT, revoke_all).await;
     Ok(())
 }
 

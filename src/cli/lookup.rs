@@ -3,13 +3,13 @@
 use anyhow::anyhow;
 use serde_json::json;
 
-use remora_admin::diagnosis::remora_command;
+use remora_client::{Document, ServiceEntry};
 use remora_model::Health;
+use remora_text::shell::remora_command;
 
-use super::Result;
 use super::advice::AgentFlags;
-use super::health_entries::{self, Entry};
 use super::output::{self, CommonArgs};
+use super::{Result, visibility};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -22,9 +22,9 @@ pub(super) struct Args {
     common: CommonArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let mut instances = health_entries::of_service(&api, &args.name, args.tag.as_deref())?.entries;
+    let mut instances = visibility::instances(&api, &args.name, args.tag.as_deref()).await?.items;
     let registered = instances.len();
     let in_maintenance = instances.iter().filter(|entry| entry.state() == "maintenance").count();
     instances.retain(|entry| entry.health() != Health::Critical);
@@ -47,7 +47,7 @@ pub(super) fn run(args: &Args) -> Result {
     Ok(())
 }
 
-fn row(entry: &Entry) -> [String; 3] {
+fn row(entry: &Document<ServiceEntry>) -> [String; 3] {
     [entry.endpoint(), entry.node.name.clone(), entry.service.id.clone()]
 }
 

@@ -2,15 +2,15 @@
 
 use anyhow::anyhow;
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde::Serialize;
 
+use remora_admin_api::AgentStatus;
+use remora_client::{Check, Client, Consistency, is_maintenance};
 use remora_model::CheckDef;
 use remora_text::printable;
 
 use super::advice::AgentFlags;
-use super::api::{Api, escape};
-use super::local_catalog::{self, Placement};
+use super::local_catalog::{self, Location};
 use super::output::{self, CommonArgs};
 use super::{CliError, Result};
 
@@ -41,44 +41,20 @@ struct MaintenanceEntry {
     reason: String,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Check {
-    node: String,
-    #[serde(rename = "CheckID")]
-    id: String,
-    notes: String,
-    #[serde(rename = "ServiceID")]
-    service_id: String,
-}
-
-/// The fields of `/status` that identify the agent's node.
-#[derive(Deserialize)]
-struct Status {
-    node: String,
-    /// Only those that the token may read.
-    members: Vec<MemberName>,
-}
-
-#[derive(Deserialize)]
-struct MemberName {
-    name: String,
-}
-
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let Status { node, members } = api.get("/status")?.success()?.json()?;
+    let AgentStatus { node, members, .. } = api.status().await?.value;
     if args.enable || args.disable {
-        switch(&api, &node, args)?;
+        switch(&api, &node, args).await?;
         let state = if args.enable { "enabled" } else { "disabled" };
         match &args.service {
             Some(id) => note!("maintenance is {state} for the instance {id:?}"),
             None => note!("maintenance is {state} for the node {node:?}"),
         }
     } else if let Some(id) = &args.service {
-        check_exists(&api, id)?;
+        check_exists(&api, id).await?;
     }
-    let mut maintained = maintained(&api, &node, None)?;
+    let mut maintained = maintained(&api, &node).await?;
     let is_node_maintained = maintained.iter().any(|entry| entry.service_id.is_empty());
     if let Some(id) = &args.service {
         maintained.retain(|entry| entry.service_id == *id);
@@ -111,13 +87,15 @@ pub(super) fn run(args: &Args) -> Result {
 }
 
 /// Fails if neither the agent nor the catalog has the instance on this node.
-fn check_exists(api: &Api, id: &str) -> Result {
-    if api.get(&format!("/v1/agent/service/{}", escape(id)))?.status != StatusCode::NOT_FOUND {
-        return Ok(());
+async fn check_exists(api: &Client, id: &str) -> Result {
+    match api.local_instance(id).await {
+        Err(error) if error.has_status(StatusCode::NOT_FOUND) => {}
+        Err(error) if error.status().is_none() => return Err(error.into()),
+        _ => return Ok(()),
     }
-    match local_catalog::placement(api, id) {
-        Some(Placement { is_local: true, .. }) => Ok(()),
-        Some(Placement { node, .. }) => Err(on_other_node(id, &node)),
+    match local_catalog::locate(api, id).await {
+        Some(Location::Local(_)) => Ok(()),
+        Some(Location::Remote(placement)) => Err(on_other_node(id, &placement.node)),
         None => Err(anyhow!("this node has no instance with the ID {id:?}").into()),
     }
 }
@@ -128,44 +106,30 @@ fn on_other_node(id: &str, node: &str) -> CliError {
 }
 
 /// Enables or disables maintenance.
-fn switch(api: &Api, node: &str, args: &Args) -> Result {
-    let subject = match &args.service {
-        Some(id) => format!("service/maintenance/{}", escape(id)),
-        None => "maintenance".to_owned(),
+async fn switch(api: &Client, node: &str, args: &Args) -> Result {
+    let switched = api.set_maintenance(args.service.as_deref(), args.enable, &args.reason).await;
+    let Err(error) = switched else { return Ok(()) };
+    let Some(id) = args.service.as_ref().filter(|_| error.status().is_some()) else {
+        return Err(error.into());
     };
-    let reason = escape(&args.reason);
-    let path = format!("/v1/agent/{subject}?enable={}&reason={reason}", args.enable);
-    let Err(error) = api.put(&path, Vec::new())?.success() else { return Ok(()) };
     // The agent does not know an instance that was put on its node through the catalog.
-    match &args.service {
-        Some(id) if args.disable && !maintained(api, node, Some(id))?.is_empty() => {
-            let check = format!("{}{id}", CheckDef::SERVICE_MAINTENANCE);
-            let body = json!({ "Node": node, "CheckID": check }).to_string();
-            api.put("/v1/catalog/deregister", body.into_bytes())?.success().map(drop)
-        }
-        Some(id) => match local_catalog::placement(api, id) {
-            Some(Placement { node, is_local: false, .. }) => Err(on_other_node(id, &node)),
-            _ => Err(error),
-        },
-        None => Err(error),
+    if args.disable && maintained(api, node).await?.iter().any(|entry| entry.service_id == *id) {
+        let check = format!("{}{id}", CheckDef::SERVICE_MAINTENANCE);
+        return Ok(api.deregister_check(node, &check).await?);
+    }
+    match local_catalog::locate(api, id).await {
+        Some(Location::Remote(placement)) => Err(on_other_node(id, &placement.node)),
+        _ => Err(error.into()),
     }
 }
 
-/// Returns the node and its instances that are in maintenance. With `service`, returns at most that
-/// instance. It reads the catalog, because the agent's own list lacks what other agents have set.
-fn maintained(api: &Api, node: &str, service: Option<&str>) -> Result<Vec<MaintenanceEntry>> {
-    let reply = api.get(&format!("/v1/health/node/{}?stale", escape(node)))?.success()?;
-    let checks: Vec<Check> = reply.json()?;
-    let is_maintenance = |check: &Check| {
-        let of_node = check.id == CheckDef::NODE_MAINTENANCE;
-        of_node || check.id.starts_with(CheckDef::SERVICE_MAINTENANCE)
-    };
-    let is_selected = |check: &Check| service.is_none_or(|id| id == check.service_id);
-    let checks = checks.into_iter().filter(|check| is_maintenance(check) && is_selected(check));
-    let maintained = |Check { node, service_id, notes, .. }| MaintenanceEntry {
-        node,
-        service_id,
-        reason: notes,
-    };
-    Ok(checks.map(maintained).collect())
+/// Returns the node and its instances that are in maintenance. It reads the catalog, because the
+/// agent's own list lacks what other agents have set.
+async fn maintained(api: &Client, node: &str) -> Result<Vec<MaintenanceEntry>> {
+    let checks = api.node_checks(node, Consistency::Stale).await?.items.into_iter();
+    let entries = checks.filter(|check| is_maintenance(&check.id)).map(|check| {
+        let Check { node, service_id, notes, .. } = check.value;
+        MaintenanceEntry { node, service_id, reason: notes }
+    });
+    Ok(entries.collect())
 }

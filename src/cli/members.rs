@@ -2,11 +2,10 @@
 
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use remora_admin_api::Member;
 
-use super::Result;
 use super::output::{self, CommonArgs};
+use super::{Result, visibility};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -14,41 +13,16 @@ pub(super) struct Args {
     common: CommonArgs,
 }
 
-/// A member as `/status` lists it.
-#[derive(Debug, Clone, Deserialize, Serialize)]
-pub(super) struct Member {
-    pub(super) id: u64,
-    pub(super) name: String,
-    pub(super) role: String,
-    /// `leader`, `voter` or `standby`; none on an edge.
-    pub(super) raft: Option<String>,
-    address: String,
-    version: String,
-    pub(super) alive: bool,
-    /// True if it has stopped cleanly. Older releases do not report that.
-    #[serde(default)]
-    pub(super) left: bool,
-}
-
-#[derive(Deserialize)]
-struct Status<T> {
-    members: Vec<T>,
-}
-
 pub(super) const TITLES: [&str; 6] = ["NODE", "ID", "ADDRESS", "ROLE", "STATUS", "VERSION"];
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let reply = api.get("/status")?.success()?;
-    let members = reply.json::<Status<Member>>()?.members;
-    if members.is_empty() {
-        return api.explain_empty_list();
+    let status = api.status().await?;
+    if status.members.is_empty() {
+        return visibility::explain_empty_list(&api).await;
     }
-    if args.common.output.json {
-        return output::print_json(&reply.json::<Status<Value>>()?.members);
-    }
-    let rows = members.into_iter().map(row).collect();
-    output::print(&output::table(TITLES, rows))
+    let rows = status.members.iter().cloned().map(row).collect();
+    args.common.output.print(&status.json()["members"], &output::table(TITLES, rows))
 }
 
 pub(super) fn row(member: Member) -> [String; 6] {
@@ -83,7 +57,7 @@ mod tests {
              "version": "0.1.0", "alive": true},
             {"id": 2, "name": "n2", "role": "edge", "raft": null, "address": "10.0.0.2:8300",
              "version": "0.1.0", "alive": false}]}"#;
-        let status: Status<Member> = serde_json::from_str(page).expect("a status");
+        let status: remora_admin_api::AgentStatus = serde_json::from_str(page).expect("a status");
         let rows: Vec<String> = status.members.into_iter().map(|m| row(m).join(" ")).collect();
         assert_eq!(rows[0], "n1 1 10.0.0.1:8300 leader alive 0.1.0");
         assert_eq!(rows[1], "n2 2 10.0.0.2 edge unreachable 0.1.0");

@@ -3,7 +3,6 @@
 use std::io::{self, Write as _};
 
 use anyhow::anyhow;
-use http::Method;
 
 use super::Result;
 use super::output::CommonArgs;
@@ -21,21 +20,16 @@ pub(super) struct Args {
     common: CommonArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let json = if args.common.output.json { "&logjson" } else { "" };
-    let recent = if args.recent { "&recent" } else { "" };
-    let path = format!("/v1/agent/monitor?loglevel={}{json}{recent}", args.log_level);
-    api.block_on(async {
-        let mut lines = api.lines(Method::GET, &path, Vec::new()).await?;
-        let mut out = io::stdout();
-        while let Some(line) = lines.next().await? {
-            match out.write_all(&line).and_then(|()| out.flush()) {
-                // The reader has closed the pipe, as in `remora monitor | head`.
-                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-                written => written?,
-            }
+    let mut lines = api.monitor(&args.log_level, args.common.output.json, args.recent).await?;
+    let mut out = io::stdout();
+    while let Some(line) = lines.next_line().await? {
+        match out.write_all(&line).and_then(|()| out.flush()) {
+            // The reader has closed the pipe, as in `remora monitor | head`.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+            written => written?,
         }
-        Err(anyhow!("the log stream ended: the agent is stopping or has restarted").into())
-    })
+    }
+    Err(anyhow!("the log stream ended: the agent is stopping or has restarted").into())
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use remora_text::printable;
 
 use super::Result;
-use super::api::ApiArgs;
+use super::connection::ApiArgs;
 
 /// The flag that selects the output format.
 #[derive(clap::Args, Clone, Copy)]
@@ -61,5 +61,12 @@ pub(super) fn print_bytes(bytes: &[u8]) -> Result {
         // The reader has closed the pipe, as in `remora kv tree | head`.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         done => Ok(done?),
+    }
+}
+
+impl OutputArgs {
+    /// Prints the text, or with `--json` the value.
+    pub(super) fn print(self, value: &impl Serialize, text: &str) -> Result {
+        if self.json { print_json(value) } else { print(text) }
     }
 }

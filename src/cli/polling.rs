@@ -1,34 +1,31 @@
 //! Repeats requests to a cluster whose servers start, stop, or have no quorum yet.
 
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use tokio::time::sleep;
+
+use remora_client::Client;
 use remora_text::errors::error_message;
 use remora_text::printable;
 
-use super::api::{Api, ApiArgs};
+use super::connection::ApiArgs;
 use super::{Exit, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns once the agent has everything that was acknowledged before. Fails without a quorum.
-pub(super) fn catch_up(api: &Api) -> Result {
-    api.get("/readyz/linearizable_read")?.success().map(drop)
-}
-
 /// Calls `attempt` until it succeeds, and returns the client that it used. Prints each new reason
 /// for waiting. After the timeout, returns the last error.
-pub(super) fn retry<T>(
+pub(super) async fn retry<T>(
     args: &ApiArgs,
     timeout: Duration,
-    mut attempt: impl FnMut(&Api) -> Result<T>,
-) -> Result<(Api, T)> {
+    mut attempt: impl AsyncFnMut(&Client) -> Result<T>,
+) -> Result<(Client, T)> {
     let started = Instant::now();
     let mut last_reason = String::new();
     loop {
         // A new connection, because a load balancer keeps each one at the same server.
         let api = args.open()?;
-        let failure = match attempt(&api) {
+        let failure = match attempt(&api).await {
             Ok(value) => return Ok((api, value)),
             Err(failure) => failure,
         };
@@ -40,6 +37,6 @@ pub(super) fn retry<T>(
             note!("waiting: {}", printable(&reason));
             last_reason = reason;
         }
-        sleep(POLL_INTERVAL);
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -2,16 +2,16 @@
 
 use std::time::SystemTime;
 
-use http::{Method, StatusCode};
+use http::StatusCode;
 
-use remora_admin::diagnosis::{self, AgentStatus, Catalog, Problem, Report, Service};
+use remora_admin::diagnosis::{self, Catalog, Service};
+use remora_admin_api::{AgentStatus, InstanceCounts, Problem, Report, ServiceSummary};
+use remora_client::{Client, Consistency, Visibility};
 use remora_text::printable;
 use remora_text::units::{count, human_duration};
 
 use super::Result;
 use super::advice::AgentFlags;
-use super::api::{Api, Visibility};
-use super::service_health::ServiceHealth;
 use super::terminal::{clip, rows_of};
 use super::verdict::Verdict;
 
@@ -25,13 +25,11 @@ const EFFECT_LIMITS: [usize; 5] = [20, 12, 8, 5, 3];
 /// Returns the agent's diagnosis. For an agent of a release without one, it is made here from the
 /// status and the services' numbers, which do not link services to nodes.
 pub(super) async fn fetch(
-    api: &Api,
+    api: &Client,
     status: &AgentStatus,
-    services: &[ServiceHealth],
+    services: &[ServiceSummary],
 ) -> Result<Report> {
-    let reply = api.send(Method::GET, "/status/problems", Vec::new()).await?;
-    if reply.status != StatusCode::NOT_FOUND {
-        let report: Report = reply.success()?.json()?;
+    if let Some(report) = api.problems().await? {
         if !report.complete {
             probe_acls(api).await?;
         }
@@ -44,22 +42,21 @@ pub(super) async fn fetch(
 }
 
 /// Returns how ACLs affect the catalog. Fails for an unknown token, which `/status` treats as none.
-async fn probe_acls(api: &Api) -> Result<Visibility> {
-    let reply = api.send(Method::GET, "/v1/catalog/services?stale", Vec::new()).await?;
-    let reply = if reply.status == StatusCode::FORBIDDEN { reply.success()? } else { reply };
-    Ok(reply.visibility)
+async fn probe_acls(api: &Client) -> Result<Visibility> {
+    match api.services(Consistency::Stale).await {
+        Ok(services) => Ok(services.visibility),
+        Err(error) if error.status().is_some_and(|it| it != StatusCode::FORBIDDEN) => {
+            Ok(Visibility::Complete)
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
-fn service_facts(service: &ServiceHealth) -> Service {
-    Service {
-        name: service.name.clone(),
-        passing: service.passing,
-        warning: service.warning,
-        critical: service.critical,
-        maintenance: service.maintenance,
-        changed: service.changed.clone(),
-        ..Service::default()
-    }
+fn service_facts(service: &ServiceSummary) -> Service {
+    let InstanceCounts { passing, warning, critical, maintenance } = service.instances;
+    let name = service.name.to_string();
+    let changed = service.changed.as_deref().map(str::to_owned);
+    Service { name, passing, warning, critical, maintenance, changed, ..Service::default() }
 }
 
 pub(super) fn verdict(report: &Report) -> Verdict {

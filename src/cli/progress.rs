@@ -6,17 +6,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use remora_text::units::Unit;
+
 /// Shortest time between two updates of the line.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// Moves the cursor to the start of the line, and clears the line.
 const CLEAR: &str = "\r\u{1b}[K";
-
-/// The unit in which progress is counted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unit {
-    Bytes,
-    Keys,
-}
 
 /// A progress counter. Clones share the line, which is cleared when the last clone is dropped.
 #[derive(Clone)]

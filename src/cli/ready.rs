@@ -1,12 +1,14 @@
 //! `remora ready`: reports through its exit code whether the agent is ready.
 
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use tokio::time::sleep;
+
+use remora_client::Probe;
 
 use super::Result;
-use super::api::{Api, ApiArgs};
+use super::connection::ApiArgs;
 
 /// Interval between polls of an agent that is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,34 +28,30 @@ pub(super) struct Args {
     api: ApiArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let started = Instant::now();
     loop {
-        let Err(error) = check(args) else { return Ok(()) };
+        let Err(error) = check(args).await else { return Ok(()) };
         if args.wait.is_none_or(|wait| started.elapsed() >= wait) {
             return Err(error);
         }
-        sleep(POLL_INTERVAL);
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Polls the agent once.
-fn check(args: &Args) -> Result {
+async fn check(args: &Args) -> Result {
     let api = args.api.open()?;
-    // The agent can serve its app even while the cluster has no leader.
-    probe(&api, "/readyz?exclude=linearizable_read")?;
-    // A server passes that probe before it has registered.
-    probe(&api, "/readyz/registered")
-}
-
-/// Sends a probe. The error lists the readiness checks that fail.
-fn probe(api: &Api, path: &str) -> Result {
-    let reply = api.get(path)?;
-    if reply.status.is_success() {
-        return Ok(());
+    // The agent can serve its app even while the cluster has no leader. A server passes the first
+    // probe before it has registered.
+    for probe in [Probe::WithoutLeader, Probe::Registered] {
+        if let Err(error) = api.probe(probe).await {
+            if error.status().is_none() {
+                return Err(error.into());
+            }
+            let failed = error.message().lines().filter_map(|line| line.strip_prefix("[-]"));
+            return Err(anyhow!("not ready: {}", failed.collect::<Vec<_>>().join("; ")).into());
+        }
     }
-    let text = String::from_utf8_lossy(&reply.body);
-    let failed = text.lines().filter_map(|line| line.strip_prefix("[-]"));
-    let failed: Vec<&str> = failed.collect();
-    Err(anyhow!("not ready: {}", failed.join("; ")).into())
+    Ok(())
 }

@@ -20,7 +20,7 @@ pub(super) struct Args {
     yes: bool,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let survivor = ForceRecovery::open(&args.data_dir).map_err(|error| {
         CliError::from(error).with_hint(data_dir_owner::access_hint(&args.data_dir))
     })?;
@@ -28,9 +28,8 @@ pub(super) fn run(args: &Args) -> Result {
     if !args.yes && !confirmed(survivor.name.as_str())? {
         return Err(CliError::usage(anyhow!("nothing was changed")));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let name = survivor.name.clone();
-    let recovered = runtime.block_on(survivor.recover());
+    let recovered = survivor.recover().await;
     // A recovery that has failed may have written files, too.
     let returned = data_dir_owner::return_files(&args.data_dir);
     recovered?;

@@ -2,19 +2,14 @@
 
 mod service_flags;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
-
+use remora_client::{Client, Definitions, registration};
 use remora_consul::{Definition, DefinitionFile};
-use remora_model::{
-    CheckDef, CheckKind, Locality, NamedPort, ServiceDef, Target, TlsTarget, given_meta, limits,
-};
+use remora_model::limits;
 use remora_text::units::count;
 use remora_text::{printable, shell};
 
-use super::api::Api;
 use super::input::read_file;
 use super::output::{self, CommonArgs};
 use super::{CliError, Result, local_catalog};
@@ -49,7 +44,7 @@ pub(super) fn read_definitions(file: &Path) -> Result<DefinitionFile> {
     Ok(parsed)
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let mut definitions = Vec::from_iter(args.service.definition()?);
     for file in args.file.iter().chain(&args.files) {
         let parsed = read_definitions(file)?;
@@ -59,17 +54,21 @@ pub(super) fn run(args: &Args) -> Result {
         definitions.extend(parsed.definitions);
     }
     let api = args.common.api.open()?;
-    let existing = local_catalog::instances(&api).unwrap_or_default();
+    let existing = local_catalog::instances(&api).await.unwrap_or_default();
     let mut bodies = Vec::new();
     for definition in &definitions {
-        let (path, body) = match definition {
-            Definition::Service(def, checks) => ("service", service(def, checks)),
-            Definition::Check(def) => ("check", check(def)),
+        let body = match definition {
+            Definition::Service(def, checks) => {
+                api.register_service(def, checks).await?;
+                registration::service(def, checks)
+            }
+            Definition::Check(def) => {
+                api.register_check(def).await?;
+                registration::check(def)
+            }
         };
-        let path = format!("/v1/agent/{path}/register");
-        api.put(&path, body.to_string().into_bytes())?.success()?;
         if !args.common.output.json {
-            output::print(&success_message(&api, definition, &existing))?;
+            output::print(&success_message(&api, definition, &existing).await)?;
         }
         bodies.push(body);
     }
@@ -80,18 +79,13 @@ pub(super) fn run(args: &Args) -> Result {
     }
 }
 
-fn success_message(
-    api: &Api,
-    definition: &Definition,
-    existing: &local_catalog::Registered,
-) -> String {
+async fn success_message(api: &Client, definition: &Definition, existing: &Definitions) -> String {
     match definition {
         Definition::Service(def, checks) => {
             let id = printable(&def.id);
             let again = if existing.contains_key(&*def.id) { " again" } else { "" };
             // As in Consul, the checks of an earlier registration stay.
-            let all = local_catalog::checks(api).unwrap_or_default();
-            let total = all.values().filter(|check| check["ServiceID"] == *def.id).count();
+            let total = local_catalog::count_checks(api, &def.id).await;
             let checks = match total.saturating_sub(checks.len()) {
                 0 => count(checks.len(), "check"),
                 kept => format!("{} ({kept} kept from before)", count(total, "check")),
@@ -104,122 +98,16 @@ fn success_message(
     }
 }
 
-/// Returns the request body for Consul's `agent/service/register`.
-fn service(def: &ServiceDef, checks: &[CheckDef]) -> Value {
-    let port = |port: &NamedPort| {
-        let NamedPort { name, port, default } = port;
-        json!({ "Name": name, "Port": port, "Default": default })
-    };
-    let locality = |Locality { region, zone }| json!({ "Region": region, "Zone": zone });
-    let tagged = def.tagged_addresses.iter();
-    let tagged =
-        tagged.map(|(name, to)| (name.clone(), json!({ "Address": to.address, "Port": to.port })));
-    json!({
-        "ID": def.id,
-        "Name": def.name,
-        "Tags": def.tags,
-        "Meta": given_meta(&def.meta).collect::<BTreeMap<_, _>>(),
-        "Address": def.address,
-        "TaggedAddresses": tagged.collect::<serde_json::Map<_, _>>(),
-        "Port": def.port,
-        "Ports": def.ports().iter().map(port).collect::<Vec<_>>(),
-        "SocketPath": def.socket_path(),
-        "Locality": Locality::of(&def.meta).map(locality),
-        "Weights": { "Passing": def.weights.passing, "Warning": def.weights.warning },
-        "EnableTagOverride": def.enable_tag_override,
-        "Checks": checks.iter().map(check).collect::<Vec<_>>(),
-    })
-}
-
-fn check(def: &CheckDef) -> Value {
-    let mut body = json!({
-        "CheckID": def.id,
-        "Name": def.name,
-        "Notes": def.notes,
-        "ServiceID": def.service_id,
-        "Status": def.initial.as_str(),
-        "SuccessBeforePassing": def.flaps.rise,
-        "FailuresBeforeWarning": def.flaps.warn,
-        "FailuresBeforeCritical": def.flaps.fall,
-        "OutputMaxSize": def.output_max,
-    });
-    let kind = match &def.kind {
-        CheckKind::Ttl { ttl } => json!({ "TTL": duration(*ttl) }),
-        CheckKind::Probe { target, interval, timeout } => {
-            let mut probe = probe_fields(target);
-            probe["Interval"] = json!(duration(*interval));
-            probe["Timeout"] = json!(duration(*timeout));
-            probe
-        }
-        CheckKind::Alias { node, service } => {
-            json!({ "AliasNode": node, "AliasService": service })
-        }
-        CheckKind::Presence | CheckKind::Static | CheckKind::Maintenance => json!({}),
-    };
-    let after = def
-        .deregister_after
-        .map(|after| json!({ "DeregisterCriticalServiceAfter": duration(after) }));
-    if let Value::Object(body) = &mut body {
-        for part in [Some(kind), after].into_iter().flatten() {
-            if let Value::Object(part) = part {
-                body.extend(part);
-            }
-        }
-    }
-    body
-}
-
-/// Returns the fields of Consul's check definition that describe a probe's target.
-fn probe_fields(target: &Target) -> Value {
-    let with_tls = |mut probe: Value, tls_field: &str, tls: Option<&TlsTarget>| {
-        probe[tls_field] = json!(tls.is_some());
-        if let Some(tls) = tls {
-            probe["TLSServerName"] = json!(tls.server_name);
-            probe["TLSSkipVerify"] = json!(tls.skip_verify);
-        }
-        probe
-    };
-    match target {
-        Target::Http(http) => json!({
-            "HTTP": http.url,
-            "Method": http.method,
-            "Header": http.headers,
-            "Body": http.body,
-            "DisableRedirects": !http.redirects,
-            "TLSServerName": http.tls.server_name,
-            "TLSSkipVerify": http.tls.skip_verify,
-        }),
-        Target::Tcp { address, tls } => {
-            with_tls(json!({ "TCP": address }), "TCPUseTLS", tls.as_ref())
-        }
-        Target::Udp { address } => json!({ "UDP": address }),
-        Target::Grpc { address, service, tls } => {
-            let whole = match service.is_empty() {
-                true => address.clone(),
-                false => format!("{address}/{service}"),
-            };
-            with_tls(json!({ "GRPC": whole }), "GRPCUseTLS", tls.as_ref())
-        }
-        Target::H2Ping { address, tls } => {
-            with_tls(json!({ "H2PING": address }), "H2PingUseTLS", tls.as_ref())
-        }
-        Target::Exec { argv } => json!({ "Args": argv }),
-    }
-}
-
-/// Formats a duration in Go's syntax. Checks need no finer unit than milliseconds.
-fn duration(duration: std::time::Duration) -> String {
-    format!("{}ms", duration.as_millis())
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn sent(file: &str, text: &str) -> Value {
         let parsed = remora_config::parse_definitions(Path::new(file), text).expect("a definition");
         match &parsed.definitions[..] {
-            [Definition::Service(def, checks)] => service(def, checks),
+            [Definition::Service(def, checks)] => registration::service(def, checks),
             other => panic!("{other:?} is not one service"),
         }
     }

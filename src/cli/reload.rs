@@ -1,13 +1,11 @@
 //! `remora reload`: makes the agent reload its config file.
 
-use serde::Deserialize;
-
+use remora_client::Definitions;
 use remora_text::printable;
 use remora_text::units::count;
 
-use super::api::ApiArgs;
-use super::local_catalog::{self, Registered};
-use super::{Result, output};
+use super::connection::ApiArgs;
+use super::{Result, local_catalog, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -15,36 +13,23 @@ pub(super) struct Args {
     api: ApiArgs,
 }
 
-#[derive(Deserialize)]
-struct Status {
-    /// Empty if the caller may not read the agent.
-    #[serde(default)]
-    board: Vec<Entry>,
-}
-
-#[derive(Deserialize)]
-struct Entry {
-    subject: String,
-    text: String,
-}
-
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.api.open()?;
-    let before = local_catalog::instances(&api);
-    api.put("/v1/agent/reload", Vec::new())?.success()?;
-    let status: Status = api.get("/status")?.success()?.json()?;
+    let before = local_catalog::instances(&api).await;
+    api.reload().await?;
+    let status = api.status().await?;
     let mut report = "reloaded".to_owned();
-    if let Some((before, after)) = before.zip(local_catalog::instances(&api)) {
+    if let Some((before, after)) = before.zip(local_catalog::instances(&api).await) {
         report = format!("{report}: {}", describe_changes(&before, &after));
     }
     // The agent's problems include the config keys that need a restart.
-    if let Some(entry) = status.board.iter().find(|entry| entry.subject == "config") {
+    if let Some(entry) = status.board.iter().flatten().find(|entry| entry.subject == "config") {
         report = format!("{report}, except for {}", printable(&entry.text));
     }
     output::print(&report)
 }
 
-fn describe_changes(before: &Registered, after: &Registered) -> String {
+fn describe_changes(before: &Definitions, after: &Definitions) -> String {
     let added = after.keys().filter(|id| !before.contains_key(*id)).count();
     let removed = before.keys().filter(|id| !after.contains_key(*id)).count();
     let changed = after.iter().filter(|(id, new)| before.get(*id).is_some_and(|old| old != *new));
@@ -59,7 +44,7 @@ mod tests {
 
     #[test]
     fn changes_are_counted_by_id() {
-        let parse = |text| serde_json::from_str::<Registered>(text).unwrap();
+        let parse = |text| serde_json::from_str::<Definitions>(text).unwrap();
         let before = parse(r#"{"same": 1, "changed": 1, "removed": 1, "removed too": 1}"#);
         let after = parse(r#"{"same": 1, "changed": 2, "added": 1}"#);
         let expected = "3 instances registered (1 added, 1 changed, 2 removed)";

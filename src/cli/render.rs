@@ -19,7 +19,7 @@ use remora_files::{LocalHost, environment};
 use remora_render::{Delimiters, Engine, Host, Outcome, Rendering, Syntax, Template};
 use remora_state::State;
 
-use super::api::ApiArgs;
+use super::connection::ApiArgs;
 use super::{CliError, Exit, Result, output};
 
 #[derive(clap::Args)]

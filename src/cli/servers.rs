@@ -5,14 +5,11 @@ mod resize_plan;
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-
+use remora_admin_api::{ClusterSettings, Server, SettingsRequest};
 use remora_text::printable;
 use remora_text::units::{count, human_bytes, human_duration};
 
 use super::Result;
-use super::api::escape;
 use super::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
@@ -52,7 +49,7 @@ enum Command {
 }
 
 /// The cluster settings to change. An omitted setting keeps its value.
-#[derive(clap::Args, Serialize)]
+#[derive(clap::Args)]
 #[group(required = true, multiple = true)]
 struct SettingsArgs {
     /// Number of servers that vote
@@ -69,65 +66,23 @@ struct SettingsArgs {
     history: Option<u64>,
 }
 
-#[derive(Deserialize)]
-struct ServerList {
-    #[serde(flatten)]
-    settings: Settings,
-    servers: Vec<Server>,
-}
-
-#[derive(Deserialize)]
-struct Settings {
-    voters: u32,
-    standbys: u32,
-    /// Bytes.
-    quota: u64,
-    /// Seconds.
-    history: u64,
-}
-
-impl Settings {
-    fn describe(&self) -> String {
-        format!(
-            "target: {}, {}; quota: {}; history: {}",
-            count(self.voters, "voter"),
-            count(self.standbys, "standby"),
-            human_bytes(self.quota),
-            human_duration(Duration::from_secs(self.history))
-        )
-    }
-}
-
-#[derive(Deserialize)]
-struct Server {
-    id: u64,
-    name: String,
-    address: String,
-    raft: Option<String>,
-    version: String,
-    /// None if the agent is of an older release.
-    alive: Option<bool>,
-}
-
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     match &args.command {
-        None => list(&args.common),
-        Some(Command::Set { settings, common }) => set(common, settings),
-        Some(Command::TransferLeader { server, common }) => transfer(common, server.as_deref()),
-        Some(Command::Resize(args)) => resize::run(args),
-        Some(Command::Remove { server, common }) => remove(common, server),
+        None => list(&args.common).await,
+        Some(Command::Set { settings, common }) => set(common, settings).await,
+        Some(Command::TransferLeader { server, common }) => {
+            transfer(common, server.as_deref()).await
+        }
+        Some(Command::Resize(args)) => resize::run(args).await,
+        Some(Command::Remove { server, common }) => remove(common, server).await,
     }
 }
 
-fn list(common: &CommonArgs) -> Result {
-    let reply = common.api.open()?.get("/admin/servers")?.success()?;
-    if common.output.json {
-        return output::print_json(&reply.json::<Value>()?);
-    }
-    let page: ServerList = reply.json()?;
-    let rows = page.servers.iter().map(row).collect();
-    output::print(&output::table(["SERVER", "ID", "ADDRESS", "ROLE", "VERSION", "STATUS"], rows))?;
-    output::print(&page.settings.describe())
+async fn list(common: &CommonArgs) -> Result {
+    let list = common.api.open()?.servers().await?;
+    let titles = ["SERVER", "ID", "ADDRESS", "ROLE", "VERSION", "STATUS"];
+    let table = output::table(titles, list.servers.iter().map(row).collect());
+    common.output.print(&list, &format!("{table}\n{}", describe(&list.settings)))
 }
 
 fn row(server: &Server) -> [String; 6] {
@@ -137,40 +92,43 @@ fn row(server: &Server) -> [String; 6] {
     [name.clone(), id.to_string(), address.clone(), role, version.clone(), status]
 }
 
-fn set(common: &CommonArgs, settings: &SettingsArgs) -> Result {
-    let body = serde_json::to_vec(settings)?;
-    let reply = common.api.open()?.post("/admin/servers/set", body)?.success()?;
-    if common.output.json {
-        return output::print_json(&reply.json::<Value>()?);
-    }
-    output::print(&reply.json::<Settings>()?.describe())
+async fn set(common: &CommonArgs, args: &SettingsArgs) -> Result {
+    let SettingsArgs { voters, standbys, quota, history } = *args;
+    let request = SettingsRequest { voters, standbys, quota, history };
+    let settings = common.api.open()?.change_settings(&request).await?;
+    common.output.print(&settings, &describe(&settings))
 }
 
-fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
+async fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
     let api = common.api.open()?;
-    let body = serde_json::to_vec(&json!({ "id": server }))?;
-    let response: Value = api.post("/admin/servers/transfer-leader", body)?.success()?.json()?;
+    let response = api.transfer_leader(server).await?;
     if common.output.json {
         return output::print_json(&response);
     }
-    let Some(id) = response["leader"].as_u64() else {
+    let Some(id) = response.leader else {
         return output::print("leadership was transferred");
     };
     // The transfer has succeeded, so a failed lookup only costs the name.
-    let list = api.get("/admin/servers").and_then(|reply| reply.json::<ServerList>());
-    match list.into_iter().flat_map(|list| list.servers).find(|server| server.id == id) {
+    let list = api.servers().await;
+    match list.into_iter().flat_map(|list| list.value.servers).find(|server| server.id == id) {
         Some(server) => output::print(&format!("leader: {} (id {id})", server.name)),
         None => output::print(&format!("leader: server {id}")),
     }
 }
 
-fn remove(common: &CommonArgs, server: &str) -> Result {
-    let path = format!("/admin/servers/{}", escape(server));
-    let reply = common.api.open()?.delete(&path)?.success()?;
-    if common.output.json {
-        return output::print_json(&reply.json::<Value>()?);
-    }
-    output::print(&format!("removed server {}", printable(server)))
+async fn remove(common: &CommonArgs, server: &str) -> Result {
+    let response = common.api.open()?.remove_server(server).await?;
+    common.output.print(&response, &format!("removed server {}", printable(server)))
+}
+
+fn describe(settings: &ClusterSettings) -> String {
+    format!(
+        "target: {}, {}; quota: {}; history: {}",
+        count(settings.voters, "voter"),
+        count(settings.standbys, "standby"),
+        human_bytes(settings.quota),
+        human_duration(Duration::from_secs(settings.history))
+    )
 }
 
 #[cfg(test)]
@@ -179,8 +137,8 @@ mod tests {
 
     #[test]
     fn settings_are_shown_in_human_units() {
-        let settings = Settings { voters: 1, standbys: 2, quota: 3 << 30, history: 5400 };
+        let settings = ClusterSettings { voters: 1, standbys: 2, quota: 3 << 30, history: 5400 };
         let expected = "target: 1 voter, 2 standbys; quota: 3 GiB; history: 1h 30m";
-        assert_eq!(settings.describe(), expected);
+        assert_eq!(describe(&settings), expected);
     }
 }

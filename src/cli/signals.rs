@@ -5,7 +5,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use remora_lifecycle::{Signal, process};
 
-use super::{CliError, Exit, Result};
+use super::{CliError, Exit};
 
 /// Listeners for SIGINT, SIGTERM and SIGHUP.
 pub(super) struct Signals {
@@ -15,7 +15,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    pub(super) fn listen() -> Result<Signals> {
+    pub(super) fn listen() -> std::io::Result<Signals> {
         Ok(Signals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,

@@ -6,7 +6,7 @@ mod etcd;
 mod user_data;
 
 use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::num::NonZeroUsize;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
@@ -14,24 +14,25 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow};
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
+use remora_admin_api::{ImportParams, RestoreResponse};
+use remora_client::{Client, Probe};
 use remora_cluster::TrailerStripper;
 use remora_consul::Unpacker;
-use remora_state::{BackupHead, BackupReader};
-use remora_text::units::count;
+use remora_import::etcd::{MAGIC_END, Snapshot, has_magic};
+use remora_lifecycle::disk::in_memory;
+use remora_state::{BackupHead, BackupReader, ImportSummary};
+use remora_text::units::{Unit, count};
 
 use super::advice::AgentFlags;
-use super::api::{Api, ApiArgs, Reply};
-use super::import::etcd::{MAGIC_END, Snapshot, has_magic};
+use super::connection::ApiArgs;
 use super::output::{self, OutputArgs};
-use super::polling::{catch_up, retry};
-use super::progress::{Progress, Unit};
-use super::target::{Target, in_memory, is_stdio};
+use super::polling::retry;
+use super::progress::Progress;
+use super::signals::{Signals, interrupted};
+use super::target::{Target, is_stdio};
 use super::{CliError, Result};
-
-/// The agent is not a server, or the caller is not an operator. Waiting changes neither.
-const REFUSALS: [StatusCode; 2] = [StatusCode::MISDIRECTED_REQUEST, StatusCode::FORBIDDEN];
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -91,35 +92,45 @@ struct RestoreArgs {
     api: ApiArgs,
 }
 
-pub(super) fn run(args: Args) -> Result {
+pub(super) async fn run(args: Args) -> Result {
     match args.command {
-        Command::Save { dir: Some(dir), keep, api, .. } => save_dated(&dir, keep, &api),
-        Command::Save { file, api, .. } => save(&file.unwrap_or_default(), &api),
-        Command::Restore(args) => restore(&args),
+        Command::Save { dir: Some(dir), keep, api, .. } => save_dated(&dir, keep, &api).await,
+        Command::Save { file, api, .. } => save(&file.unwrap_or_default(), &api).await,
+        Command::Restore(args) => restore(&args).await,
         Command::Inspect { file, output } => inspect(&file, output),
     }
 }
 
-fn save_dated(dir: &Path, keep: Option<NonZeroUsize>, api: &ApiArgs) -> Result {
+async fn save_dated(dir: &Path, keep: Option<NonZeroUsize>, api: &ApiArgs) -> Result {
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let name = directory::file_name(SystemTime::now());
-    save(&dir.join(&name), api)?;
+    save(&dir.join(&name), api).await?;
     keep.map_or(Ok(()), |keep| directory::delete_old(dir, &name, keep.get()))
 }
 
 /// Saves a backup. A file is written only if the backup is complete and verified. With a pipe, only
 /// the exit code reveals a truncated backup.
-fn save(file: &Path, api: &ApiArgs) -> Result {
+async fn save(file: &Path, api: &ApiArgs) -> Result {
     let api = api.open()?;
     let mut target = Target::open(file)?;
     let mut reader = BackupReader::default();
     let progress = Progress::new("saving", Unit::Bytes, None);
-    api.download("/admin/snapshot", |chunk| {
-        progress.add(chunk.len());
-        let written = target.file().write_all(chunk);
-        written.with_context(|| format!("cannot write {}", target_name(file)))?;
-        Ok(reader.push(chunk)?)
-    })?;
+    let download = async {
+        let mut backup = api.download_backup().await?;
+        while let Some(chunk) = backup.next_chunk().await? {
+            progress.add(chunk.len());
+            let written = target.file().write_all(&chunk);
+            written.with_context(|| format!("cannot write {}", target_name(file)))?;
+            reader.push(&chunk)?;
+        }
+        Result::Ok(())
+    };
+    // A signal must not leave a partial file behind.
+    let mut signals = Signals::listen()?;
+    tokio::select! {
+        done = download => done?,
+        signal = signals.next() => return Err(interrupted(signal, "receiving the response")),
+    }
     drop(progress);
     let BackupHead { revision, keys, instances, .. } = reader.finish()?.0;
     let is_stream = matches!(target, Target::Stream(_));
@@ -137,15 +148,8 @@ fn target_name(file: &Path) -> String {
     if is_stdio(file) { "standard output".to_owned() } else { file.display().to_string() }
 }
 
-#[derive(Deserialize)]
-struct RestoreResponse {
-    revision: i64,
-    keys: u64,
-}
-
 /// A verified file, ready to be sent.
 struct Upload {
-    path: &'static str,
     body: File,
     /// `None` for a backup of Remora.
     etcd: Option<etcd::Contents>,
@@ -156,13 +160,20 @@ enum Attempt {
     /// The cluster has this kind of user data.
     Skipped(&'static str),
     /// The access control before the attempt, and the agent's final reply or the lack of one.
-    Answered(Option<access::Access>, Box<Result<Reply>>),
+    Answered(Option<access::Access>, Box<remora_client::Result<Restored>>),
 }
 
-fn restore(args: &RestoreArgs) -> Result {
+enum Restored {
+    Backup(RestoreResponse),
+    Etcd(ImportSummary),
+}
+
+async fn restore(args: &RestoreArgs) -> Result {
     let wait = args.wait.unwrap_or_default();
     // A cluster that has its data needs no backup, so a missing one is not an error then.
-    if let (_, Some(kind)) = retry(&args.api, wait, |api| check_cluster(api, args))? {
+    if let (_, Some(kind)) =
+        retry(&args.api, wait, async |api| check_cluster(api, args).await).await?
+    {
         return report_skipped(kind);
     }
     let path = &args.file;
@@ -176,26 +187,26 @@ fn restore(args: &RestoreArgs) -> Result {
             let error = anyhow!("{name} is not a snapshot of etcd: remove --bump-revision");
             return Err(CliError::usage(error));
         }
-        Checked::Backup(body) => {
-            let path =
-                if args.allow_open { "/admin/snapshot?allow_open" } else { "/admin/snapshot" };
-            Upload { path, body, etcd: None }
-        }
+        Checked::Backup(body) => Upload { body, etcd: None },
         Checked::Etcd(snapshot) => etcd::prepare(snapshot, args.bump_revision, &source.name)?,
     };
-    let (api, attempt) = retry(&args.api, wait, |api| attempt_restore(api, args, &upload))?;
-    let (before, reply) = match attempt {
+    let (api, attempt) =
+        retry(&args.api, wait, async |api| attempt_restore(api, args, &upload).await).await?;
+    let (before, restored) = match attempt {
         Attempt::Skipped(kind) => return report_skipped(kind),
-        Attempt::Answered(before, reply) => (before, (*reply)?.success()?),
+        Attempt::Answered(before, restored) => (before, (*restored)?),
     };
-    if let Some(contents) = &upload.etcd {
-        return etcd::report(contents, &reply.json()?, &source.name);
-    }
-    let RestoreResponse { revision, keys } = reply.json()?;
-    let flags = AgentFlags::of(&args.api);
-    let warnings = before.map(|before| access::warnings(before, access::fetch(&api), &flags));
-    for warning in warnings.unwrap_or_default() {
-        note!("remora: warning: {warning}");
+    let RestoreResponse { revision, keys } = match restored {
+        Restored::Backup(response) => response,
+        Restored::Etcd(summary) => {
+            return etcd::report(upload.etcd.unwrap_or_default(), &summary, &source.name);
+        }
+    };
+    if let Some(before) = before {
+        let after = access::fetch(&api).await;
+        for warning in access::warnings(before, after, &AgentFlags::of(&args.api)) {
+            note!("remora: warning: {warning}");
+        }
     }
     let keys = count(keys, "key");
     output::print(&format!("restored {}: {keys}, now at revision {revision}", source.name))
@@ -206,63 +217,62 @@ fn report_skipped(kind: &str) -> Result {
 }
 
 /// Fails if the restore has to wait. Returns the kind of user data that prevents it, if any.
-fn check_cluster(api: &Api, args: &RestoreArgs) -> Result<Option<&'static str>> {
+async fn check_cluster(api: &Client, args: &RestoreArgs) -> Result<Option<&'static str>> {
     if args.if_empty {
-        return user_data::fetch(api);
+        return user_data::fetch(api).await;
     }
     if args.wait.is_some() {
-        catch_up(api)?;
+        api.probe(Probe::LinearizableRead).await?;
     }
     Ok(None)
 }
 
 /// Sends the upload. Fails only if it is certain that nothing has changed, so that a failure may be
 /// retried.
-fn attempt_restore(api: &Api, args: &RestoreArgs, upload: &Upload) -> Result<Attempt> {
+async fn attempt_restore(api: &Client, args: &RestoreArgs, upload: &Upload) -> Result<Attempt> {
     // Verifying a large backup takes minutes, in which clients may have written.
-    if let Some(kind) = check_cluster(api, args)? {
+    if let Some(kind) = check_cluster(api, args).await? {
         return Ok(Attempt::Skipped(kind));
     }
-    let probe = api.get("/admin/servers")?;
-    if REFUSALS.contains(&probe.status) {
-        return Ok(Attempt::Answered(None, Box::new(Ok(probe))));
-    }
     // A forming cluster confirms reads before its servers accept requests.
-    probe.success()?;
-    let before = access::fetch(api);
-    let mut reply = send(api, upload.path, &upload.body);
+    match api.servers().await {
+        Err(error) if error.is_refusal() => return Ok(Attempt::Answered(None, Err(error).into())),
+        servers => servers?,
+    };
+    let before = access::fetch(api).await;
+    let stale = upload.etcd.is_some() && args.bump_revision.is_none();
+    let mut restored = send(api, upload, args.allow_open, stale).await?;
     // Earlier releases reject the parameter.
-    if upload.path == etcd::IMPORT_STALE
-        && is_rejection(&reply, StatusCode::BAD_REQUEST, "the parameters are")
-    {
-        reply = send(api, etcd::IMPORT, &upload.body);
+    if stale && is_rejection(&restored, StatusCode::BAD_REQUEST, "the parameters are") {
+        restored = send(api, upload, args.allow_open, false).await?;
     }
     // The status alone may be a proxy's, which cannot know the outcome.
-    if is_rejection(&reply, StatusCode::SERVICE_UNAVAILABLE, "nothing was ") {
-        reply = Ok(reply?.success()?);
+    if is_rejection(&restored, StatusCode::SERVICE_UNAVAILABLE, "nothing was ") {
+        restored = Ok(restored?);
     }
-    Ok(Attempt::Answered(before, Box::new(reply)))
+    Ok(Attempt::Answered(before, restored.into()))
 }
 
-fn send(api: &Api, path: &str, body: &File) -> Result<Reply> {
-    let mut body = body.try_clone()?;
-    body.rewind()?;
+/// Fails only if the upload cannot be read. The inner result is that of the request.
+async fn send(
+    api: &Client,
+    upload: &Upload,
+    allow_open: bool,
+    stale: bool,
+) -> io::Result<remora_client::Result<Restored>> {
+    let body = upload.body.try_clone()?;
     let progress = Progress::new("restoring", Unit::Bytes, Some(body.metadata()?.len()));
-    api.upload(path, body, &progress)
+    let on_progress = move |len| progress.add(len);
+    Ok(if upload.etcd.is_some() {
+        let params = ImportParams { force: true, dry_run: false, stale };
+        api.import_etcd(body, params, on_progress).await.map(Restored::Etcd)
+    } else {
+        api.restore(body, allow_open, on_progress).await.map(Restored::Backup)
+    })
 }
 
-fn is_rejection(reply: &Result<Reply>, status: StatusCode, start: &str) -> bool {
-    reply.as_ref().is_ok_and(|it| it.status == status && it.body.starts_with(start.as_bytes()))
-}
-
-/// Fails if the agent is not a server, or the caller is not an operator. The agent would reject the
-/// upload without reading it, and its reason would be lost with the connection.
-pub(super) fn check_may_restore(api: &Api) -> Result {
-    let reply = api.get("/admin/servers")?;
-    if REFUSALS.contains(&reply.status) {
-        reply.success()?;
-    }
-    Ok(())
+fn is_rejection<T>(result: &remora_client::Result<T>, status: StatusCode, start: &str) -> bool {
+    result.as_ref().is_err_and(|it| it.has_status(status) && it.message().starts_with(start))
 }
 
 #[derive(Serialize)]
@@ -364,9 +374,7 @@ impl Source {
         // A pipe can be read only once, so its content is buffered in memory.
         let mut copy = if self.is_stream { Some(in_memory()?) } else { None };
         self.read(copy.as_mut())?;
-        let mut file = copy.map_or_else(|| self.file.try_clone(), Ok)?;
-        file.rewind()?;
-        Ok(Checked::Backup(file))
+        Ok(Checked::Backup(copy.map_or_else(|| self.file.try_clone(), Ok)?))
     }
 
     /// Reads and verifies the whole backup. Also copies it into the given file, if any.

@@ -6,16 +6,14 @@ mod summary;
 
 use std::time::SystemTime;
 
-use serde_json::Value;
+use remora_admin_api::Report;
 
-use remora_admin::diagnosis::{AgentStatus, Report};
-
+use super::Result;
 use super::advice::AgentFlags;
 use super::output::{self, CommonArgs};
 use super::problems::{self, Printer};
 use super::terminal::{self, Size, rows_of};
 use super::verdict::{CheckArgs, Verdict};
-use super::{Result, service_health};
 
 /// Rows of the screen that are left for the command line and the next prompt.
 const PROMPT_ROWS: usize = 2;
@@ -33,29 +31,27 @@ pub(super) struct Args {
     common: CommonArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     if args.common.output.json && !args.check.check {
-        let status: Value = args.common.api.open()?.get("/status")?.success()?.json()?;
-        return output::print_json(&status);
+        return output::print_json(&args.common.api.open()?.status().await?);
     }
-    args.check.exit(show(args))
+    args.check.exit(show(args).await)
 }
 
-fn show(args: &Args) -> Result<Verdict> {
+async fn show(args: &Args) -> Result<Verdict> {
     let api = args.common.api.open()?;
-    let reply = api.get("/status")?.success()?;
-    let status: AgentStatus = reply.json()?;
-    let services = api.block_on(service_health::fetch(&api))?;
-    let report = api.block_on(problems::fetch(&api, &status, &services))?;
+    let status = api.status().await?;
+    let services = api.service_summaries().await?;
+    let report = problems::fetch(&api, &status, &services).await?;
     if args.common.output.json {
-        output::print_json(&reply.json::<Value>()?)?;
+        output::print_json(&status)?;
         return Ok(problems::verdict(&report));
     }
     let size = terminal::size();
     let printer = Printer { flags: &AgentFlags::of(&args.common.api), now: SystemTime::now() };
     let summary = summary::lines(&status, &services, report.complete, printer.now, size.columns);
     let text = if args.verbose {
-        let fields = vec![fields::page(&reply.json()?)];
+        let fields = vec![fields::page(&status.json())];
         join(&[problems::headline(&report), printer.all(&report), summary, fields])
     } else {
         screen(&report, summary, &printer, size)
@@ -82,6 +78,7 @@ fn join(parts: &[Vec<String>]) -> String {
 mod tests {
     use serde_json::json;
 
+    use remora_admin_api::AgentStatus;
     use remora_model::Health;
 
     use remora_admin::diagnosis::{Catalog, FailingInstance, Failure, Service, diagnose};

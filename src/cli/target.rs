@@ -8,7 +8,8 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
-use rustix::fs::{MemfdFlags, memfd_create};
+
+use remora_lifecycle::disk::in_memory;
 
 use super::{CliError, Result};
 
@@ -149,11 +150,6 @@ impl PartialFile {
         io::copy(&mut self.file, &mut target)?;
         target.sync_all()
     }
-}
-
-/// Creates an anonymous in-memory file, for data that cannot be kept on disk.
-pub(super) fn in_memory() -> io::Result<File> {
-    Ok(memfd_create("backup", MemfdFlags::CLOEXEC)?.into())
 }
 
 impl Drop for PartialFile {

@@ -9,21 +9,17 @@ use std::io::{self, IsTerminal as _};
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
-use http::Method;
-use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use remora_admin::diagnosis::{AgentStatus, Report};
+use remora_admin_api::{AgentStatus, Report, ServiceSummary};
+use remora_client::Client;
 use remora_text::errors::error_message;
 
 use super::Result;
 use super::advice::AgentFlags;
-use super::api::Api;
-use super::members::Member;
-use super::output::{self, CommonArgs};
+use super::output::CommonArgs;
 use super::problems::{self, Printer};
-use super::service_health::{self, ServiceHealth};
 use super::signals::Signals;
 use super::terminal::{self, Key, Screen};
 use layout::Viewport;
@@ -46,38 +42,26 @@ pub(super) struct Args {
 struct Poll {
     at: Instant,
     status: AgentStatus,
-    members: Vec<Member>,
     report: Report,
-    services: Vec<ServiceHealth>,
+    services: Vec<ServiceSummary>,
     counts: Counts,
 }
 
-#[derive(Deserialize)]
-struct Members {
-    members: Vec<Member>,
-}
-
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
     let flags = AgentFlags::of(&args.common.api);
-    api.block_on(async {
-        let first = poll(&api).await?;
-        if !args.common.output.json && io::stdout().is_terminal() {
-            return live(&api, &flags, first, args.interval).await;
-        }
-        sleep(args.interval).await;
-        let view = view(&first, &poll(&api).await?, &flags);
-        if args.common.output.json {
-            output::print_json(&view)
-        } else {
-            output::print(&view.text())
-        }
-    })
+    let first = poll(&api).await?;
+    if !args.common.output.json && io::stdout().is_terminal() {
+        return live(&api, &flags, first, args.interval).await;
+    }
+    sleep(args.interval).await;
+    let view = view(&first, &poll(&api).await?, &flags);
+    args.common.output.print(&view, &view.text())
 }
 
 /// Redraws the view at each interval until the user quits. Keeps polling while the agent is down,
 /// and handles keys while a poll waits for it.
-async fn live(api: &Api, flags: &AgentFlags, first: Poll, interval: Duration) -> Result {
+async fn live(api: &Client, flags: &AgentFlags, first: Poll, interval: Duration) -> Result {
     let mut signals = Signals::listen()?;
     let mut resizes = signal(SignalKind::window_change())?;
     let mut screen = Screen::open()?;
@@ -127,28 +111,20 @@ fn name_width() -> usize {
     terminal::size().columns / 3
 }
 
-async fn poll(api: &Api) -> Result<Poll> {
-    let get = async |path| api.send(Method::GET, path, Vec::new()).await?.success();
-    let page = get("/status").await?;
-    let metrics = get("/metrics").await?;
+async fn poll(api: &Client) -> Result<Poll> {
+    let status = api.status().await?.value;
+    let counts = Counts::read(&api.metrics().await?);
     let at = Instant::now();
-    let status = page.json()?;
-    let services = service_health::fetch(api).await?;
-    Ok(Poll {
-        at,
-        members: page.json::<Members>()?.members,
-        report: problems::fetch(api, &status, &services).await?,
-        status,
-        services,
-        counts: Counts::read(&String::from_utf8_lossy(&metrics.body)),
-    })
+    let services = api.service_summaries().await?;
+    let report = problems::fetch(api, &status, &services).await?;
+    Ok(Poll { at, status, report, services, counts })
 }
 
 /// Builds the view, with the rates between two polls.
 fn view(before: &Poll, now: &Poll, flags: &AgentFlags) -> View {
     let elapsed = now.at.duration_since(before.at);
     let mut upstreams = BTreeMap::new();
-    for instance in &now.status.upstreams {
+    for instance in now.status.upstreams.iter().flatten() {
         let upstream = upstreams.entry(&instance.service).or_insert_with(|| {
             UpstreamTraffic::between(&instance.service, (&before.counts, &now.counts), elapsed)
         });

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
-use serde_json::{Value, json};
-
+use remora_admin_api::{EjectRequest, InstanceDetails, InstanceName, UpstreamInstance};
 use remora_text::printable;
 use remora_text::units::count;
 
-use super::Result;
 use super::output::{self, CommonArgs};
+use super::{Result, visibility};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -28,56 +26,25 @@ pub(super) struct Args {
     common: CommonArgs,
 }
 
-#[derive(Deserialize)]
-struct Status {
-    /// None if the caller may not read this agent.
-    upstreams: Option<Vec<Value>>,
-}
-
-/// An instance as `/status` lists it. An upstream without instances has one row, whose errors
-/// are the calls that got no instance.
-#[derive(Deserialize)]
-struct Instance {
-    service: String,
-    #[serde(default)]
-    listen: String,
-    state: String,
-    /// Calls to the upstream in the last minute that got no instance.
-    #[serde(default)]
-    recent_unserved: u64,
-    #[serde(default)]
-    node: String,
-    #[serde(default)]
-    id: String,
-    #[serde(default)]
-    address: String,
-    active: Option<u32>,
-    latency_ms: Option<f64>,
-    errors: Option<u64>,
-    ejections: Option<u64>,
-    #[serde(default)]
-    reason: String,
-}
-
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let (eject, readmit) = (args.eject.as_ref(), args.readmit.as_ref());
-    if let Some(id) = eject.or(readmit) {
-        let mut instance = json!({ "service": args.service, "id": id });
-        if let Some(period) = &args.period {
-            instance["for"] = json!(period);
-        }
-        let what = if readmit.is_some() { "readmit" } else { "eject" };
-        let path = format!("/admin/agent/{what}");
-        api.post(&path, serde_json::to_vec(&instance)?)?.success()?;
+    let service = args.service.clone().unwrap_or_default();
+    if let Some(id) = args.eject.clone() {
+        api.eject(&EjectRequest { service, id, node: None, period: args.period.clone() }).await?;
+    } else if let Some(id) = args.readmit.clone() {
+        api.readmit(&InstanceName { service, id, node: None }).await?;
     }
-    let status: Status = api.get("/status")?.success()?.json()?;
-    let Some(mut rows) = status.upstreams else { return api.explain_empty_list() };
-    if let Some(service) = &args.service {
-        rows.retain(|row| row["service"].as_str() == Some(service));
-    }
+    let status = api.status().await?;
+    let Some(all) = &status.upstreams else { return visibility::explain_empty_list(&api).await };
+    let json = status.json();
+    let selected = all
+        .iter()
+        .enumerate()
+        .filter(|(_, row)| args.service.as_ref().is_none_or(|service| *service == row.service));
+    let (json, rows): (Vec<_>, Vec<_>) =
+        selected.map(|(at, row)| (&json["upstreams"][at], row.clone())).unzip();
     if args.common.output.json {
-        return output::print_json(&rows);
+        return output::print_json(&json);
     }
     if rows.is_empty() {
         return match &args.service {
@@ -85,9 +52,8 @@ pub(super) fn run(args: &Args) -> Result {
             None => output::print("this agent has no upstreams"),
         };
     }
-    let instances: Vec<Instance> = serde_json::from_value(Value::Array(rows))?;
-    let notes = unserved_notes(&instances);
-    let rows = instances.into_iter().map(cells).collect();
+    let notes = unserved_notes(&rows);
+    let rows = rows.into_iter().map(cells).collect();
     let titles = [
         "SERVICE",
         "LISTEN",
@@ -106,7 +72,7 @@ pub(super) fn run(args: &Args) -> Result {
 
 /// Returns a line for each upstream whose calls recently got no instance. No instance's row counts
 /// those.
-fn unserved_notes(instances: &[Instance]) -> String {
+fn unserved_notes(instances: &[UpstreamInstance]) -> String {
     let affected = instances.iter().filter(|row| row.recent_unserved > 0);
     let counts: BTreeMap<_, _> =
         affected.map(|row| ((&row.service, &row.listen), row.recent_unserved)).collect();
@@ -120,23 +86,39 @@ fn unserved_notes(instances: &[Instance]) -> String {
     notes
 }
 
-fn cells(instance: Instance) -> [String; 11] {
-    let Instance { service, listen, state, node, id, address, reason, .. } = instance;
+fn cells(row: UpstreamInstance) -> [String; 11] {
+    let UpstreamInstance { service, listen, state, errors, instance, .. } = row;
+    let errors = errors.map_or_else(|| "-".to_owned(), |errors| errors.to_string());
+    let Some(InstanceDetails { node, id, address, active, latency_ms, ejections, reason, .. }) =
+        instance
+    else {
+        let cells =
+            [service.as_str(), &listen, "no instance", "-", "-", "-", "-", "-", &errors, "-", ""];
+        return cells.map(str::to_owned);
+    };
     // The agent keeps the reason of the last ejection.
     let reason = if state == "ok" { String::new() } else { reason };
-    let state = if state == "none" { "no instance".to_owned() } else { state };
-    let [node, id, address] =
-        [node, id, address].map(|text| if text.is_empty() { "-".to_owned() } else { text });
-    let number = |count: Option<u64>| count.map_or_else(|| "-".to_owned(), |n| n.to_string());
-    let latency = instance.latency_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms"));
-    let active = number(instance.active.map(u64::from));
-    let errors = number(instance.errors);
-    let ejections = number(instance.ejections);
-    [service, listen, state, node, id, address, active, latency, errors, ejections, reason]
+    let latency = format!("{latency_ms:.1} ms");
+    let active = active.to_string();
+    [
+        service,
+        listen,
+        state,
+        node,
+        id,
+        address,
+        active,
+        latency,
+        errors,
+        ejections.to_string(),
+        reason,
+    ]
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -163,7 +145,7 @@ mod tests {
             { "service": "api", "listen": "127.0.0.1:2", "state": "ok", "recent_unserved": 0 },
             { "service": "db", "listen": "127.0.0.1:3", "state": "none", "recent_unserved": 1 },
         ]);
-        let instances: Vec<Instance> = serde_json::from_value(rows).expect("rows");
+        let instances: Vec<UpstreamInstance> = serde_json::from_value(rows).expect("rows");
         assert_eq!(
             unserved_notes(&instances),
             "\ndb at 127.0.0.1:3: 1 call got no instance in the last minute\

@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 
-use remora_admin::diagnosis::Level;
+use remora_admin_api::Level;
 
 use super::{CliError, Exit, Result};
 

@@ -1,22 +1,19 @@
 //! `remora watch`: prints a service's instances on each change, or runs a command for it.
 
-use std::thread::sleep;
 use std::time::Duration;
 
 use http::StatusCode;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
+use remora_client::{Consistency, Document, ServiceEntry, Visibility};
 use remora_lifecycle::Backoff;
 use remora_model::Health;
 use remora_text::printable;
 
-use super::api::{Api, Reply, Visibility, escape};
-use super::health_entries::Entry;
 use super::output::{self, CommonArgs};
-use super::{Result, handler};
+use super::{Result, handler, visibility};
 
-/// Wait time of one blocking query.
-const BLOCKING_WAIT: &str = "20s";
 /// Minimum and maximum backoff before reconnecting to the agent.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
@@ -48,27 +45,32 @@ struct ServiceArgs {
     command: Vec<String>,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let Subject::Service(args) = &args.command;
     let api = args.common.api.open()?;
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let (mut index, mut reported) = (None, None);
     loop {
-        let reply = match query(&api, args, index) {
-            Ok(reply) => reply,
-            // A failure of the first request is not retried.
-            Err(failure) if reported.is_none() => return Err(failure),
-            Err(failure) => {
-                note!("the watch was interrupted, reconnecting: {:#}", failure.error);
+        let mode = index.map_or(Consistency::Default, Consistency::After);
+        let listing = match api.instances(&args.name, args.tag.as_deref(), mode).await {
+            Ok(listing) => listing,
+            // A failure of the first request is not retried, nor is a denial.
+            Err(error) if reported.is_none() || error.has_status(StatusCode::FORBIDDEN) => {
+                return Err(error.into());
+            }
+            Err(error) => {
+                note!("the watch was interrupted, reconnecting: {error}");
                 index = None;
-                sleep(backoff.next_delay());
+                sleep(backoff.next_delay()).await;
                 continue;
             }
         };
         backoff.reset();
-        index = reply.index;
-        let is_filtered = reply.visibility == Visibility::Filtered;
-        let instances = instances(&api, args, reply)?;
+        index = listing.index;
+        let is_filtered = listing.visibility == Visibility::Filtered;
+        // A handler would take an empty list for an outage.
+        visibility::check_instances(&api, &args.name, &listing).await?;
+        let instances = usable_instances(listing.items);
         // The query also returns when only the output of a check has changed.
         if reported.as_ref() != Some(&instances) {
             if is_filtered {
@@ -80,28 +82,14 @@ pub(super) fn run(args: &Args) -> Result {
     }
 }
 
-/// With an index, waits for a change. Fails only if a retry may help, so a denial is a reply.
-fn query(api: &Api, args: &ServiceArgs, index: Option<u64>) -> Result<Reply> {
-    let tag = args.tag.as_ref().map(|tag| format!("&tag={}", escape(tag))).unwrap_or_default();
-    let since =
-        index.map(|index| format!("&index={index}&wait={BLOCKING_WAIT}")).unwrap_or_default();
-    let path = format!("/v1/health/service/{}?{tag}{since}", escape(&args.name));
-    let reply = api.get(&path)?;
-    if reply.status == StatusCode::FORBIDDEN { Ok(reply) } else { reply.success() }
-}
-
-/// Returns the instances that are not critical, by address. Fails if ACLs hide the service, because
-/// a handler would take an empty list for an outage.
-fn instances(api: &Api, args: &ServiceArgs, reply: Reply) -> Result<Vec<Value>> {
-    let reply = reply.success()?;
-    let mut entries: Vec<Entry> = reply.json()?;
-    api.check_instances_visible(reply.visibility, &args.name, entries.is_empty())?;
+/// Returns the instances that are not critical, by address.
+fn usable_instances(mut entries: Vec<Document<ServiceEntry>>) -> Vec<Value> {
     entries.retain(|entry| entry.health() != Health::Critical);
     entries.sort_by_key(|entry| (entry.endpoint(), entry.service.id.clone()));
-    Ok(entries.iter().map(row).collect())
+    entries.iter().map(row).collect()
 }
 
-fn row(entry: &Entry) -> Value {
+fn row(entry: &Document<ServiceEntry>) -> Value {
     let (node, service) = (&entry.node.name, &entry.service);
     json!({ "address": entry.endpoint(), "node": node, "id": service.id, "tags": service.tags })
 }

@@ -19,6 +19,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use remora_access::{Level, RequiredPermission, Resource, Visibility};
+use remora_admin_api::{EjectRequest, InstanceName, UpstreamInstance, UpstreamTotal};
 use remora_dns::QueryTotals;
 use remora_proxy::Traffic;
 
@@ -33,25 +34,13 @@ const MIN_EJECTION: Duration = Duration::from_secs(1);
 /// periods.
 const MAX_EJECTION: Duration = Duration::from_secs(24 * 3600);
 
-/// An instance as an operator names it.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct InstanceName {
-    /// The service, or `tag.service`.
-    pub service: String,
-    pub id: String,
-    /// None: on any node.
-    #[serde(default)]
-    pub node: Option<String>,
-}
-
-/// The interface to this agent's other frontends. Lists are JSON, because each frontend defines its
-/// own rows.
+/// The interface to this agent's other frontends. Some lists are JSON, because a frontend defines
+/// their rows.
 pub trait Frontends: Send + Sync {
     /// Returns the balancer's status of each instance.
-    fn upstreams(&self) -> Value;
+    fn upstreams(&self) -> Vec<UpstreamInstance>;
     /// Returns the balancer's totals of each upstream.
-    fn upstream_totals(&self) -> Value;
+    fn upstream_totals(&self) -> Vec<UpstreamTotal>;
     /// Returns the service, the listener and the traffic of each upstream since the previous call.
     fn take_upstream_traffic(&self) -> Vec<(String, String, Traffic)>;
     /// Returns the DNS queries since the agent's start.
@@ -123,17 +112,6 @@ async fn dns(
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
     let is_visible = visibility.service(&service);
     json(&parts, &if is_visible { parts.frontends.dns(&service) } else { Vec::new() })
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct EjectRequest {
-    service: String,
-    id: String,
-    node: Option<String>,
-    /// Such as `10m`.
-    #[serde(rename = "for")]
-    period: Option<String>,
 }
 
 async fn eject(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {

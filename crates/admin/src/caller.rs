@@ -1,16 +1,15 @@
 //! `/status/caller`: who the caller is and what it may do, so that a client can tell "not
 //! permitted" from "empty". It depends on rules alone, and reveals nothing about what exists.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Query, State};
 use bytes::Bytes;
 use http::{HeaderMap, Response};
-use serde::{Deserialize, Serialize};
 
 use remora_access::{Authorizer, Caller, Denied, Level, RequiredPermission, Resource};
+use remora_admin_api::{CallerInfo, Permission};
 use remora_model::KeyRange;
 
 use super::AdminParts;
@@ -21,21 +20,6 @@ use super::credentials::TokenParam;
 const MAX_CHECKS: usize = 500;
 /// The resources whose lists are filtered by permissions.
 const LISTED: [Resource; 4] = [Resource::Service, Resource::Node, Resource::Key, Resource::Session];
-
-#[derive(Serialize)]
-struct Description {
-    /// True if neither ACLs nor users are enabled, so that every request is allowed.
-    open: bool,
-    acls: bool,
-    users: bool,
-    /// False if the credential is unknown or has expired.
-    valid: bool,
-    /// The user's name, or the token's description.
-    name: Option<String>,
-    accessor: Option<String>,
-    /// For each resource, whether the caller may read all of it.
-    reads_all: BTreeMap<&'static str, bool>,
-}
 
 pub async fn describe(
     State(parts): State<Arc<AdminParts>>,
@@ -49,12 +33,12 @@ pub async fn describe(
     respond(&parts, description.map_err(ApiError::from))
 }
 
-fn description(state: &remora_state::State, caller: &Caller) -> Description {
+fn description(state: &remora_state::State, caller: &Caller) -> CallerInfo {
     let authorizer = state.authorizer_or_anonymous(caller).ok();
     let accessor = authorizer.as_ref().and_then(Authorizer::token);
     let token = accessor.and_then(|accessor| state.acl().token(accessor));
     let reads_all = |resource: Resource| authorizer.as_ref().is_some_and(|a| a.sees_all(resource));
-    Description {
+    CallerInfo {
         open: !state.requires_authentication(),
         acls: state.acl().enabled(),
         users: state.accounts().enabled(),
@@ -64,24 +48,13 @@ fn description(state: &remora_state::State, caller: &Caller) -> Description {
             _ => token.map(|token| token.description.clone()),
         },
         accessor: accessor.map(|accessor| accessor.to_string()),
-        reads_all: LISTED.map(|resource| (resource.name(), reads_all(resource))).into(),
+        reads_all: LISTED.map(|resource| (resource.name().to_owned(), reads_all(resource))).into(),
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Permission {
-    /// A resource of ACL rules, `key_prefix` or `management`.
-    resource: String,
-    #[serde(default)]
-    name: String,
-    level: String,
-}
-
-impl Permission {
-    fn is_for_admin_routes(&self) -> bool {
-        self.resource == "management" || (self.resource == "agent" && self.level == "write")
-    }
+fn is_for_admin_routes(permission: &Permission) -> bool {
+    let Permission { resource, level, .. } = permission;
+    resource == "management" || (resource == "agent" && level == "write")
 }
 
 /// Responds with one boolean for each permission in the body.
@@ -103,7 +76,7 @@ pub async fn check(
         let authorizer = state.authorizer_or_anonymous(&requester.caller)?;
         let anonymous = state.authorizer_or_anonymous(&Caller::Nobody)?;
         let results = permissions.iter().map(|permission| {
-            let is_anonymous = has_default_token && permission.is_for_admin_routes();
+            let is_anonymous = has_default_token && is_for_admin_routes(permission);
             is_allowed(if is_anonymous { &anonymous } else { &authorizer }, permission)
         });
         results.collect::<Result<Vec<bool>, ApiError>>()

@@ -27,8 +27,6 @@ use remora_cluster::{AdminError, ProposeError, ReadError};
 
 use super::{AdminParts, TEXT, build_response, import, snapshot};
 
-pub use referral::Referral;
-
 pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     let add = |router: Router<Arc<AdminParts>>, (path, handler)| router.route(path, handler);
     let router = endpoints().into_iter().fold(Router::new(), add);

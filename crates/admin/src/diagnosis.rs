@@ -5,7 +5,6 @@ mod agent;
 mod cluster;
 mod facts;
 mod nodes;
-mod report;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -14,11 +13,11 @@ mod upstreams;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
+use remora_admin_api::{AgentStatus, Level, Problem, Report};
 use remora_text::units::count;
 
 pub use cluster::Quorum;
-pub use facts::{AgentStatus, Catalog, FailingInstance, Failure, Listener, Service, check_title};
-pub use report::{Kind, Level, Problem, Report, remora_command};
+pub use facts::{Catalog, FailingInstance, Failure, Service};
 
 /// Maximum number of names in one sentence. The rest are only counted.
 const MAX_NAMES: usize = 3;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderValue, Request, Response, StatusCode};
 
+use remora_admin_api::ImportParams;
 use remora_cluster::{AuthenticatedCaller, ImportError, ImportOptions};
 use remora_model::limits;
 use remora_net::http::{BodyError, pieces};
@@ -29,7 +30,7 @@ pub async fn etcd(
         Ok(permit) => permit,
         Err(refused) => return *refused,
     };
-    let Some(Options { force, dry_run, stale }) = Options::parse(request.uri().query()) else {
+    let Some(ImportParams { force, dry_run, stale }) = parse_params(request.uri().query()) else {
         let text = "the parameters are `force`, `dry_run` and `stale`, each alone or true or false";
         return text_response(&parts, StatusCode::BAD_REQUEST, &text);
     };
@@ -53,29 +54,20 @@ pub async fn etcd(
     }
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Options {
-    force: bool,
-    dry_run: bool,
-    stale: bool,
-}
-
-impl Options {
-    /// Returns `None` for an unknown parameter: a misspelled `dry_run` must not import anything.
-    fn parse(query: Option<&str>) -> Option<Options> {
-        let mut options = Options::default();
-        for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, "true"));
-            match name {
-                "force" => options.force = value.parse().ok()?,
-                "dry_run" => options.dry_run = value.parse().ok()?,
-                "stale" => options.stale = value.parse().ok()?,
-                "token" => {}
-                _ => return None,
-            }
+/// Returns `None` for an unknown parameter: a misspelled `dry_run` must not import anything.
+fn parse_params(query: Option<&str>) -> Option<ImportParams> {
+    let mut options = ImportParams::default();
+    for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, "true"));
+        match name {
+            "force" => options.force = value.parse().ok()?,
+            "dry_run" => options.dry_run = value.parse().ok()?,
+            "stale" => options.stale = value.parse().ok()?,
+            "token" => {}
+            _ => return None,
         }
-        Some(options)
     }
+    Some(options)
 }
 
 /// Reads a body of at most `max` bytes.
@@ -123,17 +115,17 @@ mod tests {
 
     #[test]
     fn only_known_parameters_are_accepted() {
-        let options = |force, dry_run| Some(Options { force, dry_run, stale: false });
+        let options = |force, dry_run| Some(ImportParams { force, dry_run, stale: false });
         for (query, expected) in [
             ("", options(false, false)),
             ("force", options(true, false)),
             ("force=false&dry_run", options(false, true)),
             ("token=t&dry_run=true&force", options(true, true)),
-            ("stale", Some(Options { stale: true, ..Options::default() })),
+            ("stale", Some(ImportParams { stale: true, ..ImportParams::default() })),
             ("dry-run", None),
             ("force=no", None),
         ] {
-            assert_eq!(Options::parse(Some(query)), expected, "{query}");
+            assert_eq!(parse_params(Some(query)), expected, "{query}");
         }
     }
 }

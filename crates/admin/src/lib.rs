@@ -36,14 +36,14 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use remora_access::Caller;
+use remora_admin_api::ListenerInfo;
 use remora_cluster::{Cluster, Credential};
 use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
 use remora_lifecycle::TaskContext;
 use remora_net::http::HttpMetrics;
 use remora_telemetry::{Format, Metrics, prometheus};
 
-pub use agent::{Frontends, InstanceName};
-pub use cluster::Referral;
+pub use agent::Frontends;
 pub use probes::closed_reason;
 
 /// The name of the listener for other agents.
@@ -69,23 +69,6 @@ impl AdminParts {
     async fn caller(&self, credential: &Credential) -> Caller {
         let requester = self.cluster.authenticate(credential).await;
         requester.map_or(Caller::Nobody, |requester| requester.caller)
-    }
-}
-
-/// A listener, as `status` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct ListenerInfo {
-    /// The listener's config section: `http`, `dns`, `cluster`, `upstreams[0]`.
-    pub name: String,
-    /// An address and port, with `https://` for TLS, or `unix:` and a path.
-    pub address: String,
-    /// True if other hosts can reach the listener without TLS.
-    pub insecure: bool,
-}
-
-impl ListenerInfo {
-    pub fn new(name: &str, address: String, insecure: bool) -> ListenerInfo {
-        ListenerInfo { name: name.to_owned(), address, insecure }
     }
 }
 

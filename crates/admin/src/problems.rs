@@ -9,17 +9,17 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::routing::get;
-use http::{HeaderMap, Response, StatusCode};
+use http::{HeaderMap, Response};
 
 use remora_access::Visibility;
+use remora_admin_api::check_title;
 use remora_model::{Folded, Health};
 use remora_state::{CheckRow, NodeRow};
 
-use crate::diagnosis::{self, AgentStatus, Catalog, FailingInstance, Failure, Service};
-
 use super::credentials::TokenParam;
 use super::health::HealthChanges;
-use super::{AdminParts, TEXT, build_response, json, status};
+use super::{AdminParts, json, status};
+use crate::diagnosis::{self, Catalog, FailingInstance, Failure, Service};
 
 pub(super) fn routes(parts: &Arc<AdminParts>, changes: &HealthChanges) -> Router<Arc<AdminParts>> {
     Router::new().route("/status/problems", get(show)).with_state((parts.clone(), changes.clone()))
@@ -32,14 +32,7 @@ async fn show(
 ) -> Response<Body> {
     let credential = token_param.or_default(&headers, &parts.cluster);
     // Reading the page itself keeps one place that decides what of it a caller may see.
-    let page = status::write_page(&parts, &credential, |page| serde_json::to_vec(page)).await;
-    let status: AgentStatus = match page.and_then(|page| serde_json::from_slice(&page)) {
-        Ok(status) => status,
-        Err(error) => {
-            let text = format!("cannot read this agent's status: {error}\n");
-            return build_response(&parts, StatusCode::INTERNAL_SERVER_ERROR, TEXT, text);
-        }
-    };
+    let status = status::read(&parts, &credential).await;
     let caller = parts.caller(&credential).await;
     let state = parts.cluster.snapshot();
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
@@ -140,7 +133,7 @@ fn worst_failure(checks: &[Arc<CheckRow>]) -> Option<Failure> {
         .max_by_key(|check| (check.status, &*check.def.id == remora_state::PRESENCE_CHECK))?;
     Some(Failure {
         status: worst.status,
-        check: diagnosis::check_title(&worst.def.id, &worst.def.name).to_owned(),
+        check: check_title(&worst.def.id, &worst.def.name).to_owned(),
         output: worst.output.clone(),
     })
 }

@@ -9,12 +9,13 @@ use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use remora_admin_api::RestoreResponse;
 use remora_cluster::{AuthenticatedCaller, Backup, RestoreError, RestoreOptions, Restored};
 use remora_consul::{UploadError, unpack_upload};
 use remora_model::limits;
 use remora_net::http::{BodyError, pieces};
 
-use super::{AdminParts, TEXT, build_response};
+use super::{AdminParts, TEXT, build_response, json};
 
 /// Limit of snapshots that one agent receives at the same time.
 const MAX_CONCURRENT: usize = 2;
@@ -60,11 +61,7 @@ pub async fn restore(
     let allow_open = query.any(|pair| matches!(pair, "allow_open" | "allow_open=true"));
     let pieces = unpack_upload(pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT));
     match parts.cluster.restore_with(&requester, RestoreOptions { allow_open }, pieces).await {
-        Ok(Ok(Restored { revision, keys })) => {
-            let body = serde_json::json!({ "revision": revision, "keys": keys });
-            let kind = HeaderValue::from_static("application/json");
-            build_response(&parts, StatusCode::OK, kind, body.to_string())
-        }
+        Ok(Ok(Restored { revision, keys })) => json(&parts, &RestoreResponse { revision, keys }),
         Ok(Err(error)) => failed(&parts, &error),
         Err(UploadError::Body(error @ BodyError::Slow(_))) => {
             text_response(&parts, StatusCode::REQUEST_TIMEOUT, &error)

@@ -1,134 +1,20 @@
 //! `/status`: one JSON page about this agent, its readiness, and the cluster's members.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::body::Body;
 use axum::extract::{Query, State};
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
-use serde::Serialize;
-use serde_json::Value;
+use http::{HeaderMap, Response};
 
 use remora_access::{RequiredPermission, Resource, Visibility};
-use remora_cluster::{ClusterStatus, Credential, Liveness, RaftRole, ServerFault};
+use remora_admin_api::{AgentStatus, BoardEntry, ListenerInfo, Member};
+use remora_cluster::{ClusterStatus, Credential, Liveness, RaftRole};
 use remora_lifecycle::{Gate, Level};
 use remora_model::{NodeId, Role};
 
 use super::credentials::TokenParam;
-use super::{AdminParts, CLUSTER, ListenerInfo, build_response};
-
-/// The response of `/status`.
-#[derive(Serialize)]
-pub(super) struct Page<'a> {
-    #[serde(flatten)]
-    agent: Agent<'a>,
-    #[serde(flatten)]
-    cluster: Cluster,
-    #[serde(flatten)]
-    held: HeldData,
-    #[serde(rename = "gates")]
-    readiness_gates: BTreeMap<&'static str, bool>,
-    /// None if the caller may not read this agent. The same holds for `status_board`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    listeners: Option<Vec<ListenerInfo>>,
-    /// The instances behind the upstreams.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    upstreams: Option<Value>,
-    /// The upstreams as a whole.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    upstream_totals: Option<Value>,
-    /// The members that the caller may see.
-    members: Vec<Member<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "board")]
-    status_board: Option<Vec<Entry>>,
-}
-
-#[derive(Serialize)]
-struct Agent<'a> {
-    node: &'a str,
-    /// 0 until the agent has joined.
-    id: u64,
-    version: &'static str,
-    role: &'static str,
-    /// None on an edge.
-    raft: Option<RaftRole>,
-    datacenter: &'a str,
-    synced: bool,
-    /// Milliseconds since this agent last had contact with the leader.
-    last_contact_ms: u64,
-    /// The upstream that an edge replicates from.
-    upstream: Option<SocketAddr>,
-    /// True if any listener is insecure.
-    insecure: bool,
-    /// When this agent's peer certificate expires (RFC 3339, UTC).
-    certificate_ends: Option<String>,
-}
-
-#[derive(Serialize)]
-struct Cluster {
-    /// 32 hexadecimal digits.
-    cluster_id: String,
-    /// Changes with a restore or a forced recovery, which can undo acknowledged writes.
-    history_id: String,
-    leader: Option<u64>,
-    leader_address: Option<SocketAddr>,
-    term: u64,
-    voters: Vec<u64>,
-    /// Number of unreachable agents whose nodes the leader does not fail yet.
-    paused_expiries: u64,
-    index: u64,
-    revision: i64,
-    applied: u64,
-    keys: usize,
-    /// Bytes of all keys, leases and sessions.
-    size: u64,
-    /// Bytes above which writes are rejected.
-    quota: u64,
-}
-
-#[derive(Serialize)]
-struct HeldData {
-    /// False on an edge whose join token names policies.
-    holds_all_keys: bool,
-    /// False if the join token's policies do not allow every service and node.
-    holds_whole_catalog: bool,
-    /// The names of the join token's policies. A deleted policy is not listed, and allows nothing.
-    key_policies: Vec<String>,
-    /// The only services that the join token lets this agent register. None: any.
-    allowed_services: Option<remora_state::names::ServiceNames>,
-}
-
-#[derive(Serialize)]
-struct Member<'a> {
-    id: u64,
-    name: &'a str,
-    role: &'static str,
-    /// `leader`, `voter` or `standby`; none on an edge.
-    raft: Option<&'static str>,
-    /// On an edge, only the host is meaningful. Released clients expect a port here.
-    address: SocketAddr,
-    host: IpAddr,
-    /// The port on which it accepts other agents; none on an edge.
-    port: Option<u16>,
-    version: &'a str,
-    /// True if the member currently responds, as seen by this agent or by its upstream.
-    alive: bool,
-    /// True if the member is an edge or relay that has stopped cleanly, which is not a problem.
-    left: bool,
-    /// Why a server that responds does not count toward the failure tolerance.
-    fault: Option<ServerFault>,
-}
-
-#[derive(Serialize)]
-struct Entry {
-    subject: String,
-    level: Level,
-    text: String,
-    for_s: u64,
-}
+use super::{AdminParts, CLUSTER, json};
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
 pub async fn show(
@@ -136,45 +22,68 @@ pub async fn show(
     Query(token_param): Query<TokenParam>,
     headers: HeaderMap,
 ) -> Response<Body> {
-    let write = |page: &Page<'_>| serde_json::to_vec(page).unwrap_or_default();
-    let body = write_page(&parts, &token_param.or_default(&headers, &parts.cluster), write).await;
-    build_response(&parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
+    json(&parts, &read(&parts, &token_param.or_default(&headers, &parts.cluster)).await)
 }
 
-/// Builds the current status, and passes it to `write`.
-pub(super) async fn write_page<T>(
-    parts: &AdminParts,
-    credential: &Credential,
-    write: impl FnOnce(&Page<'_>) -> T,
-) -> T {
+/// Returns the current status, as far as the caller may see it.
+pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentStatus {
+    let cluster = &parts.cluster;
     let caller = parts.caller(credential).await;
-    let liveness = parts.cluster.liveness().await;
-    let state = parts.cluster.snapshot();
+    let liveness = cluster.liveness().await;
+    let state = cluster.snapshot();
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
-    let read = RequiredPermission::Rule(
-        Resource::Agent,
-        parts.cluster.name().as_str(),
-        remora_access::Level::Read,
-    );
+    let node = cluster.name().as_str();
+    let read = RequiredPermission::Rule(Resource::Agent, node, remora_access::Level::Read);
     let may_read_agent = state.authorize(&caller, read).is_ok();
     let members = state.members().filter(|member| visibility.node(member.name.as_str()));
-    let cluster_status = parts.cluster.cluster_status();
-    write(&Page {
-        agent: agent(parts, &cluster_status),
-        cluster: cluster(&state, &cluster_status, &liveness),
-        held: held(&state, cluster_status.id),
-        readiness_gates: Gate::ALL
-            .iter()
-            .map(|g| (g.name(), parts.context.readiness_gates.is_open(*g)))
-            .collect(),
-        listeners: may_read_agent.then(|| listeners(parts, &cluster_status)),
+    let status = cluster.cluster_status();
+    let policies = state.policies_of(status.id).into_iter().flat_map(|policies| policies.iter());
+    let policies = policies.filter_map(|id| state.acl().policy(*id));
+    let gates = &parts.context.readiness_gates;
+    AgentStatus {
+        node: node.to_owned(),
+        id: status.id.0,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        role: status.role.as_str().to_owned(),
+        raft: status.raft.map(|role| role_name(role).to_owned()),
+        datacenter: parts.datacenter.clone(),
+        synced: status.synced,
+        last_contact_ms: u64::try_from(status.last_contact.as_millis()).unwrap_or(u64::MAX),
+        source: status.upstream,
+        insecure: parts.listeners.borrow().iter().any(|listener| listener.insecure),
+        certificate_ends: cluster.certificate_expiry().map(date),
+        cluster_id: format!("{:032x}", state.identity().cluster),
+        history_id: format!("{:016x}", state.identity().lineage),
+        leader: status.leader.map(|id| id.0),
+        leader_address: status.leader_addr,
+        term: status.term,
+        voters: status.voters.iter().map(|id| id.0).collect(),
+        paused_expiries: liveness.health.paused_expiries,
+        index: state.index(),
+        revision: state.revision(),
+        applied: state.applied().index,
+        keys: state.key_count(),
+        size: state.live_size(),
+        quota: state.identity().settings.quota,
+        holds_all_keys: state.holds_all_keys(),
+        holds_whole_catalog: state.holds_catalog(),
+        key_policies: policies.map(|policy| policy.name.to_string()).collect(),
+        allowed_services: state.member_services(status.id).cloned(),
+        gates: Gate::ALL.map(|gate| (gate.name().to_owned(), gates.is_open(gate))).into(),
+        listeners: may_read_agent.then(|| listeners(parts, &status)),
         upstreams: may_read_agent.then(|| parts.frontends.upstreams()),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
-        members: members
-            .map(|member| describe(&state, &cluster_status, &liveness, member))
-            .collect(),
-        status_board: may_read_agent.then(|| status_board(parts)),
-    })
+        members: members.map(|member| describe(&state, &status, &liveness, member)).collect(),
+        board: may_read_agent.then(|| status_board(parts)),
+    }
+}
+
+fn role_name(role: RaftRole) -> &'static str {
+    match role {
+        RaftRole::Leader => "leader",
+        RaftRole::Voter => "voter",
+        RaftRole::Learner => "learner",
+    }
 }
 
 /// Returns the open listeners. An edge has closed the listener for other agents.
@@ -184,74 +93,25 @@ fn listeners(parts: &AdminParts, cluster_status: &ClusterStatus) -> Vec<Listener
     parts.listeners.borrow().iter().filter(open).cloned().collect()
 }
 
-fn agent<'a>(parts: &'a AdminParts, cluster_status: &ClusterStatus) -> Agent<'a> {
-    Agent {
-        node: parts.cluster.name().as_str(),
-        id: cluster_status.id.0,
-        version: env!("CARGO_PKG_VERSION"),
-        role: cluster_status.role.as_str(),
-        raft: cluster_status.raft,
-        datacenter: &parts.datacenter,
-        synced: cluster_status.synced,
-        last_contact_ms: u64::try_from(cluster_status.last_contact.as_millis()).unwrap_or(u64::MAX),
-        upstream: cluster_status.upstream,
-        insecure: parts.listeners.borrow().iter().any(|listener| listener.insecure),
-        certificate_ends: parts.cluster.certificate_expiry().map(date),
-    }
-}
-
 fn date(at: SystemTime) -> String {
     humantime::format_rfc3339_seconds(at).to_string()
 }
 
-fn cluster(
+fn describe(
     state: &remora_state::State,
     cluster_status: &ClusterStatus,
     liveness: &Liveness,
-) -> Cluster {
-    Cluster {
-        cluster_id: format!("{:032x}", state.identity().cluster),
-        history_id: format!("{:016x}", state.identity().lineage),
-        leader: cluster_status.leader.map(|id| id.0),
-        leader_address: cluster_status.leader_addr,
-        term: cluster_status.term,
-        voters: cluster_status.voters.iter().map(|id| id.0).collect(),
-        paused_expiries: liveness.health.paused_expiries,
-        index: state.index(),
-        revision: state.revision(),
-        applied: state.applied().index,
-        keys: state.key_count(),
-        size: state.live_size(),
-        quota: state.identity().settings.quota,
-    }
-}
-
-fn held(state: &remora_state::State, id: NodeId) -> HeldData {
-    let policies = state.policies_of(id).into_iter().flat_map(|policies| policies.iter());
-    let names = policies.filter_map(|id| state.acl().policy(*id)).map(|row| row.name.to_string());
-    HeldData {
-        holds_all_keys: state.holds_all_keys(),
-        holds_whole_catalog: state.holds_catalog(),
-        key_policies: names.collect(),
-        allowed_services: state.member_services(id).cloned(),
-    }
-}
-
-fn describe<'a>(
-    state: &remora_state::State,
-    cluster_status: &ClusterStatus,
-    liveness: &Liveness,
-    member: &'a remora_model::Member,
-) -> Member<'a> {
+    member: &remora_model::Member,
+) -> Member {
     Member {
         id: member.id.0,
-        name: member.name.as_str(),
-        role: member.role.as_str(),
-        raft: raft_role(cluster_status, member.id, member.role),
-        address: member.peer_addr,
-        host: member.peer_addr.ip(),
+        name: member.name.to_string(),
+        role: member.role.as_str().to_owned(),
+        raft: raft_role(cluster_status, member.id, member.role).map(str::to_owned),
+        address: member.peer_addr.to_string(),
+        host: member.peer_addr.ip().to_string(),
         port: cluster_port(member),
-        version: &member.version,
+        version: member.version.clone(),
         alive: !liveness.unreachable.contains(&member.id),
         left: state.has_left(member),
         fault: liveness.health.faults.get(&member.id).copied(),
@@ -276,12 +136,17 @@ pub(super) fn raft_role(
     }
 }
 
-fn status_board(parts: &AdminParts) -> Vec<Entry> {
+fn status_board(parts: &AdminParts) -> Vec<BoardEntry> {
     let entries = parts.context.status_board.entries().into_iter();
     entries
-        .map(|(subject, entry)| Entry {
+        .map(|(subject, entry)| BoardEntry {
             subject,
-            level: entry.level,
+            level: match entry.level {
+                Level::Ok => "ok",
+                Level::Warning => "warning",
+                Level::Failed => "failed",
+            }
+            .to_owned(),
             text: entry.text,
             for_s: entry.since.elapsed().as_secs(),
         })

@@ -56,8 +56,8 @@ pub async fn stream(
 impl StatusStream {
     async fn next(&mut self) -> Bytes {
         self.ticks.tick().await;
-        let page = |page: &status::Page<'_>| serde_json::to_value(page).unwrap_or_default();
-        let page = match status::write_page(&self.parts, &self.credential, page).await {
+        let status = status::read(&self.parts, &self.credential).await;
+        let page = match serde_json::to_value(status).unwrap_or_default() {
             Value::Object(page) => page,
             _ => Map::new(),
         };

@@ -43,7 +43,7 @@ pub use peer::error::{ClusterError, ProposeError, ReadError};
 pub use peer::export::{Backup, ExportError};
 pub use peer::messages::admin::AdminRequest;
 pub use peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError};
-pub use peer::messages::health::{ClusterHealth, Liveness, ServerFault};
+pub use peer::messages::health::{ClusterHealth, Liveness};
 pub use peer::own_tokens::{OwnToken, OwnTokens};
 pub use peer::settings_drift::ConfiguredSettings;
 pub use peer::status::{ClusterStatus, HeaderInfo, OTHER_CLUSTER, RaftRole, TtlStatus};

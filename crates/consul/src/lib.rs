@@ -56,7 +56,6 @@ pub use definition_file::{
 pub use http::decode::{DecodeError, UNKNOWN_KEY};
 pub use mesh_upstreams::DroppedUpstream;
 pub use snapshot::{BackupFileError, Unpacker, UploadError, unpack_upload};
-pub use template_data::{TemplateAgent, TemplateData, TemplateKey, TemplateService};
 
 /// The settings of the Consul API.
 #[derive(Debug, Clone)]

@@ -8,18 +8,15 @@
 //! it. That makes the JSON names of the catalog's rows an interface between releases.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use remora_access::{Denied, Level, RequiredPermission, Resource};
+use remora_admin_api::{TemplateAgent, TemplateData, TemplateKey, TemplateService};
 use remora_forward::Subject;
-use remora_model::{CheckDef, CheckKind, HttpTarget, KeyRange, Revision, Target};
-use remora_state::{CheckRow, InstanceKey, InstanceRow, KeyRow, Lock, NodeDef, NodeRow, State};
+use remora_model::{CheckDef, CheckKind, HttpTarget, KeyRange, Target};
+use remora_state::{CheckRow, InstanceKey, NodeDef, NodeRow, State};
 
 use super::blocking::{self, Class};
 use super::http::auth::AclFilter;
@@ -28,46 +25,6 @@ use super::http::params::Params;
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
 use super::placement::Placement;
-
-/// The response to a request without a subject: the names that templates take from their agent.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct TemplateAgent {
-    pub node: String,
-    pub datacenter: String,
-}
-
-/// The response to one read. It has nothing that Consul's routes hide from the same caller.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TemplateData {
-    pub keys: Vec<TemplateKey>,
-    pub services: Vec<TemplateService>,
-    pub nodes: Vec<NodeRow>,
-    pub instances: Vec<Arc<InstanceRow>>,
-    pub checks: Vec<CheckRow>,
-}
-
-/// A key with the fields that templates can read. `key` and `value` are encoded as base64.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct TemplateKey {
-    #[serde(serialize_with = "encode", deserialize_with = "decode")]
-    pub key: Bytes,
-    #[serde(serialize_with = "encode", deserialize_with = "decode")]
-    pub value: Bytes,
-    pub flags: u64,
-    pub create: Revision,
-    pub modified: Revision,
-    pub lock: Option<Arc<Lock>>,
-}
-
-/// An entry of the list of services.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct TemplateService {
-    pub name: Arc<str>,
-    pub tags: Vec<Arc<str>>,
-    /// The instances on the nodes that the caller may read.
-    pub instances: Vec<InstanceKey>,
-}
 
 /// The subject of a request.
 enum Read<'a> {
@@ -211,19 +168,6 @@ fn list_nodes(acl_filter: &AclFilter<'_>) -> TemplateData {
     TemplateData { nodes, ..TemplateData::default() }
 }
 
-impl TemplateKey {
-    fn new(key: &Bytes, row: &KeyRow) -> TemplateKey {
-        TemplateKey {
-            key: key.clone(),
-            value: row.value.clone(),
-            flags: row.flags,
-            create: row.create,
-            modified: row.modified,
-            lock: row.lock.clone(),
-        }
-    }
-}
-
 /// Returns a node without the details of its agent.
 fn redact_node(row: &NodeRow) -> NodeRow {
     let def = NodeDef { agent: None, presence_ttl: Duration::ZERO, ..row.def.clone() };
@@ -261,13 +205,4 @@ fn redact_target(target: &Target) -> Target {
         Target::H2Ping { .. } => Target::H2Ping { address, tls: None },
         Target::Exec { .. } => Target::Exec { argv: Vec::new() },
     }
-}
-
-fn encode<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&STANDARD.encode(bytes))
-}
-
-fn decode<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    STANDARD.decode(text).map(Bytes::from).map_err(serde::de::Error::custom)
 }

@@ -174,3 +174,8 @@ impl DiskFile for RealFile {
         self.0.sync_data()
     }
 }
+
+/// Creates an anonymous in-memory file, for data that cannot be kept on disk.
+pub fn in_memory() -> io::Result<File> {
+    Ok(rustix::fs::memfd_create("backup", rustix::fs::MemfdFlags::CLOEXEC)?.into())
+}

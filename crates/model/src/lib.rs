@@ -31,7 +31,7 @@ pub use json_size::{JsonTooLarge, check_json_size};
 pub use key_path::{KeyListing, KeyPath, KeySource, NamedKey, PathDialect, shell_variable_name};
 pub use lock_key::{lease_of_lock_key, lock_key};
 pub use log_mark::LogMark;
-pub use member::{Member, Role};
+pub use member::{Member, Role, ServerFault};
 pub use name::{Folded, NameError, NodeName, fold, validate_service_name};
 pub use range::KeyRange;
 pub use sorted_map::SortedMap;

@@ -51,3 +51,23 @@ pub struct Member {
     /// The highest feature level that the member's version supports.
     pub level: u32,
 }
+
+/// Why a server that responds does not count toward the failure tolerance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum ServerFault {
+    #[error("its disk does not complete writes")]
+    DiskHung,
+    #[error("its disk is full")]
+    DiskFull,
+    #[error("it has not stored the entries that were committed")]
+    Behind,
+    #[error("it has no contact with the leader")]
+    NoLeader,
+    #[error("it runs, but does not accept connections")]
+    OneWay,
+    /// A fault that a later release has added. This variant stays last.
+    #[error("it reports a fault")]
+    #[serde(other)]
+    Other,
+}

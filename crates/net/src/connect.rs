@@ -11,7 +11,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use super::os_error::os_error_text;
+use remora_text::errors::os_error_text;
 
 /// How long an address is tried alone before the next one is tried, too.
 pub(super) const HEAD_START: Duration = Duration::from_millis(250);

@@ -24,8 +24,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
 use remora_model::limits;
-
-use super::os_error::os_error_text;
+use remora_text::errors::os_error_text;
 
 /// After this time without an answer a query is sent again, then after twice as long.
 const RESEND: Duration = Duration::from_secs(1);

@@ -64,5 +64,4 @@ pub use error::Error;
 pub use manual_ejection::EjectionError;
 pub use reload::{BoundUpstreams, ListenerResources, Proxy, bind, start};
 pub use services::DnsZone;
-pub use status::{InstanceStatus, UpstreamTotal};
 pub use traffic::Traffic;

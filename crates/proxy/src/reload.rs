@@ -8,6 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{Instant, sleep};
 
+use remora_admin_api::{UpstreamInstance, UpstreamTotal};
 use remora_cluster::Cluster;
 use remora_lifecycle::{Shutdown, TaskContext};
 use remora_net::http::{ServerTls, UnixSocketListener};
@@ -21,9 +22,8 @@ use super::listener::Listener;
 use super::metrics::ProxyMetrics;
 use super::services::{DnsZone, ServiceUpstreams};
 use super::starter::{Started, Starter};
-use super::status::{self, InstanceStatus, UpstreamTotal};
-use super::udp;
 use super::upstream::Upstream;
+use super::{status, udp};
 
 /// A stopping agent goes on serving until no client has connected for this long.
 const DRAIN_QUIET_TIME: Duration = Duration::from_secs(1);
@@ -186,7 +186,7 @@ impl Proxy {
     }
 
     /// Returns the status of each instance.
-    pub fn status(&self) -> Vec<InstanceStatus> {
+    pub fn status(&self) -> Vec<UpstreamInstance> {
         let upstreams = self.upstreams().into_iter();
         upstreams.flat_map(|(listen, upstream)| status::instances(&listen, &upstream)).collect()
     }

@@ -3,97 +3,25 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use serde::Serialize;
-
-use crate::balance::RecentSummary;
+use remora_admin_api::{InstanceDetails, Recent, UpstreamInstance, UpstreamTotal};
 
 use super::config::Listen;
 use super::listener::Listener;
 use super::upstream::Upstream;
+use crate::balance::RecentSummary;
 
-/// An instance of an upstream. An upstream without any has one row that says so.
-#[derive(Debug, Clone, Serialize)]
-pub struct InstanceStatus {
-    /// The service, or `tag.service`.
-    pub service: String,
-    pub listen: String,
-    /// `ok`; `ejected` because its requests failed; or `none`: there is no healthy instance.
-    pub state: &'static str,
-    /// See [`UpstreamTotal::recent_unserved`]. It is the same in all rows of an upstream.
-    pub recent_unserved: u64,
-    #[serde(flatten)]
-    pub instance: Option<InstanceDetails>,
-    /// Takes the place of `instance` in the state `none`.
-    #[serde(flatten)]
-    pub outage: Option<Outage>,
-}
-
-/// The figures of an upstream without instances.
-#[derive(Debug, Clone, Serialize)]
-pub struct Outage {
-    /// Requests and connections that got no instance since the agent's start.
-    pub errors: u64,
-    #[serde(flatten)]
-    pub recent: Recent,
-}
-
-/// An instance with the load and errors that the proxy has observed.
-#[derive(Debug, Clone, Serialize)]
-pub struct InstanceDetails {
-    pub node: String,
-    pub id: String,
-    pub address: String,
-    pub weight: u16,
-    /// Requests, or connections over TCP, that the instance handles now.
-    pub active: u32,
-    /// Smoothed, in milliseconds.
-    pub latency_ms: f64,
-    pub errors: u64,
-    pub ejections: u64,
-    /// The reason of the last ejection; empty if there was none.
-    pub reason: String,
-    /// The end of the ejection (RFC 3339, UTC). None: the instance is not ejected, or its trial is
-    /// due.
-    pub ejected_until: Option<String>,
-    #[serde(flatten)]
-    pub recent: Recent,
-}
-
-/// Statistics of the last minute.
-#[derive(Debug, Clone, Serialize)]
-pub struct Recent {
-    /// Requests, TCP connections or UDP sessions per second, failed attempts included. For an
-    /// upstream, the rate and the errors include what got no instance.
-    pub rate: f64,
-    pub recent_errors: u64,
-    /// Half of the responses began within this time. None: there were none.
-    pub p50_ms: Option<f64>,
-    pub p99_ms: Option<f64>,
-}
-
-impl From<RecentSummary> for Recent {
-    fn from(summary: RecentSummary) -> Recent {
-        let RecentSummary { rate, failed, unserved: _, p50, p99 } = summary;
-        let millis = |time: Duration| tenths(time.as_secs_f64() * 1000.0);
-        Recent {
-            rate: tenths(rate),
-            recent_errors: failed,
-            p50_ms: p50.map(millis),
-            p99_ms: p99.map(millis),
-        }
+fn recent(summary: RecentSummary) -> Recent {
+    let RecentSummary { rate, failed, unserved: _, p50, p99 } = summary;
+    Recent {
+        rate: tenths(rate),
+        recent_errors: failed,
+        p50_ms: p50.map(millis),
+        p99_ms: p99.map(millis),
     }
 }
 
-/// An upstream with all its instances, including those that have left.
-#[derive(Debug, Clone, Serialize)]
-pub struct UpstreamTotal {
-    pub service: String,
-    pub listen: String,
-    pub active: u32,
-    /// Requests and connections of the last minute that got no instance.
-    pub recent_unserved: u64,
-    #[serde(flatten)]
-    pub recent: Recent,
+fn millis(time: Duration) -> f64 {
+    tenths(time.as_secs_f64() * 1000.0)
 }
 
 fn tenths(value: f64) -> f64 {
@@ -122,25 +50,25 @@ pub(super) fn total(listen: &Listen, upstream: &Upstream) -> UpstreamTotal {
         listen: listen.to_string(),
         active: targets.iter().map(|target| target.load.outstanding()).sum(),
         recent_unserved: summary.unserved,
-        recent: summary.into(),
+        recent: recent(summary),
     }
 }
 
-pub(super) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<InstanceStatus> {
+pub(super) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamInstance> {
     let now = upstream.now();
     let summary = upstream.meter.summary(now);
-    let row = |state, instance, outage| InstanceStatus {
+    let empty = UpstreamInstance {
         service: upstream.label.clone(),
         listen: listen.to_string(),
-        state,
+        state: "none".to_owned(),
         recent_unserved: summary.unserved,
-        instance,
-        outage,
+        errors: Some(upstream.meter.unserved_total()),
+        recent: recent(summary),
+        instance: None,
     };
     let targets = upstream.targets();
     if targets.is_empty() {
-        let outage = Outage { errors: upstream.meter.unserved_total(), recent: summary.into() };
-        return vec![row("none", None, Some(outage))];
+        return vec![empty];
     }
     let rows = targets.into_iter().map(|target| {
         let until = target.health.ejected_until(now);
@@ -152,14 +80,18 @@ pub(super) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<InstanceSta
             address: target.address(),
             weight: target.endpoint.weight,
             active: target.load.outstanding(),
-            latency_ms: tenths(target.load.latency(now).as_secs_f64() * 1000.0),
-            errors: target.meter.series.errors(),
+            latency_ms: millis(target.load.latency(now)),
             ejections: target.meter.series.ejections(),
             reason: target.reason(),
             ejected_until: until.map(|until| date(until.saturating_sub(now))),
-            recent: target.meter.recent.summary(now).into(),
         };
-        row(state, Some(observed), None)
+        UpstreamInstance {
+            state: state.to_owned(),
+            errors: Some(target.meter.series.errors()),
+            recent: recent(target.meter.recent.summary(now)),
+            instance: Some(observed),
+            ..empty.clone()
+        }
     });
     rows.collect()
 }

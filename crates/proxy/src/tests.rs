@@ -209,8 +209,7 @@ impl Harness {
 
     /// Returns the errors of all instances in the set.
     fn errors(&self) -> u64 {
-        let instances = self.proxy.status().into_iter().filter_map(|row| row.instance);
-        instances.map(|instance| instance.errors).sum()
+        self.proxy.status().iter().filter_map(|row| row.instance.as_ref().and(row.errors)).sum()
     }
 
     /// Returns why an instance is ejected; none if it is not.

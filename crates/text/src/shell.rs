@@ -39,6 +39,13 @@ fn escape(character: char) -> String {
     }
 }
 
+/// Returns `remora WORDS NAME`, quoted, with `--` before a name that looks like a flag.
+pub fn remora_command(words: &[&str], name: &str) -> String {
+    let separator = name.starts_with('-').then_some("--");
+    let words = ["remora"].into_iter().chain(words.iter().copied());
+    command(words.chain(separator).chain([name]))
+}
+
 #[cfg(test)]
 mod tests {
     use std::process::Command;
@@ -79,5 +86,11 @@ mod tests {
         let output = Command::new("bash").args(["-c", &line]).output().expect("bash runs");
         let printed = String::from_utf8(output.stdout).expect("UTF-8");
         assert_eq!(printed.split_terminator('\0').collect::<Vec<_>>(), words);
+    }
+
+    #[test]
+    fn a_name_in_a_command_is_one_operand() {
+        assert_eq!(remora_command(&["checks"], "a;echo hi"), "remora checks 'a;echo hi'");
+        assert_eq!(remora_command(&["checks"], "--json"), "remora checks -- --json");
     }
 }

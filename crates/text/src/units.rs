@@ -105,6 +105,13 @@ pub fn human_duration(duration: Duration) -> String {
     }
 }
 
+/// The unit in which progress is counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unit {
+    Bytes,
+    Keys,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStringExt;
 
 use bytes::Bytes;
 use rustix::process::{Resource, getrlimit};

@@ -18,21 +18,19 @@ use super::environment::KeyVariables;
 /// Minimum and maximum backoff before a watch command is restarted.
 const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-impl Step {
-    /// Returns the arguments with which the step runs.
-    pub(super) fn argv(&self) -> Vec<String> {
-        match &self.lock {
-            Some(lock) => wrap_in_remora(&["lock", lock], &self.command),
-            None => self.command.clone(),
-        }
+/// Returns the arguments with which the step runs.
+pub(super) fn argv(step: &Step) -> Vec<String> {
+    match &step.lock {
+        Some(lock) => wrap_in_remora(&["lock", lock], &step.command),
+        None => step.command.clone(),
     }
+}
 
-    /// Returns how the step is stopped. It need not know the app's signal.
-    pub(super) fn stop(&self, grace: Duration) -> Stop {
-        // `remora lock` passes the signal on.
-        let scope = if self.lock.is_some() { Scope::Command } else { Scope::Tree };
-        Stop { signal: Signal::TERM, scope, grace }
-    }
+/// Returns how the step is stopped. It need not know the app's signal.
+pub(super) fn stop(step: &Step, grace: Duration) -> Stop {
+    // `remora lock` passes the signal on.
+    let scope = if step.lock.is_some() { Scope::Command } else { Scope::Tree };
+    Stop { signal: Signal::TERM, scope, grace }
 }
 
 fn wrap_in_remora(arguments: &[&str], command: &[String]) -> Vec<String> {

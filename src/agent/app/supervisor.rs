@@ -17,7 +17,7 @@ use super::forwarded_signals::ForwardedSignals;
 use super::inputs::{InputSource, Inputs};
 use super::listing::Listing;
 use super::reaction::Reaction;
-use super::{SUBJECT, command, dependencies};
+use super::{SUBJECT, command, dependencies, steps};
 use crate::agent::Agent;
 
 const NOT_STARTED: &str = "the command was not started";
@@ -134,8 +134,8 @@ impl<'s> Supervisor<'s> {
     }
 
     async fn run_step(&mut self, step: &Step) -> Result<Termination> {
-        let stop = step.stop(self.spec.stop.grace);
-        let command = command::build(&step.argv(), stop, self.spec, &self.inputs.keys)?;
+        let stop = steps::stop(step, self.spec.stop.grace);
+        let command = command::build(&steps::argv(step), stop, self.spec, &self.inputs.keys)?;
         self.foreground.start(command, Role::Step).await?;
         let command = step.command.join(" ");
         if self.foreground.wait().await == Termination::StopRequested {

@@ -2,11 +2,11 @@
 
 use anyhow::anyhow;
 use http::StatusCode;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
+use remora_client::{Client, Object, ObjectKind};
 use remora_text::printable;
 
-use crate::cli::api::{Api, escape};
 use crate::cli::output::{self, CommonArgs};
 use crate::cli::{CliError, Result};
 
@@ -15,21 +15,13 @@ const ID_LEN: usize = 36;
 /// Fields that are left out of an entry's field list. `Rules` is printed separately.
 const HIDDEN: [&str; 4] = ["Hash", "CreateIndex", "ModifyIndex", "Rules"];
 
-/// A kind of ACL entry (token, policy or role), with its names in the API.
+/// A kind of ACL entry: token, policy or role.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kind {
-    /// The singular name, used in paths and errors.
-    pub(super) name: &'static str,
-    /// The path of the list.
-    pub(super) list: &'static str,
-    /// The field with the ID.
-    pub(super) id: &'static str,
+    pub(super) object: ObjectKind,
     /// The columns of the list: fields of the API.
     pub(super) columns: &'static [&'static str],
 }
-
-/// A token, policy or role as a JSON object.
-pub(super) type Entry = Map<String, Value>;
 
 /// The way in which the command line identifies an entry.
 pub(super) enum Name<'a> {
@@ -39,101 +31,107 @@ pub(super) enum Name<'a> {
 }
 
 impl Kind {
-    pub(super) fn list(self, common: &CommonArgs) -> Result {
-        let entries = self.entries(&common.api.open()?)?;
+    pub(super) fn name(self) -> &'static str {
+        self.object.words().0
+    }
+
+    pub(super) fn plural(self) -> &'static str {
+        self.object.words().1
+    }
+
+    pub(super) async fn list(self, common: &CommonArgs) -> Result {
+        let entries = common.api.open()?.objects(self.object).await?;
         if common.output.json {
             return output::print_json(&entries);
         }
-        let cell = |entry: &Entry, column: &&str| entry.get(*column).map(text).unwrap_or_default();
-        let row = |entry: &Entry| self.columns.iter().map(|column| cell(entry, column)).collect();
+        let cell = |entry: &Object, column: &&str| entry.get(*column).map(text).unwrap_or_default();
+        let row = |entry: &Object| self.columns.iter().map(|column| cell(entry, column)).collect();
         let titles = self.columns.iter().map(|column| column.to_uppercase()).collect();
         output::print(&output::rows(titles, entries.iter().map(row).collect()))
     }
 
-    fn entries(self, api: &Api) -> Result<Vec<Entry>> {
-        api.get(&format!("/v1/acl/{}", self.list))?.success()?.json()
-    }
-
     /// Fetches an entry by name, ID or ID prefix.
-    pub(super) fn find(self, api: &Api, name: &Name<'_>) -> Result<Entry> {
-        let (path, given) = match name {
-            Name::Name(name) => (format!("name/{}", escape(name)), *name),
-            Name::Id(id) if id.len() >= ID_LEN => (escape(id), *id),
-            Name::Id(prefix) => (self.complete_id(api, prefix)?, *prefix),
+    pub(super) async fn find(self, api: &Client, name: &Name<'_>) -> Result<Object> {
+        let (found, given) = match *name {
+            Name::Name(name) => (api.object_named(self.object, name).await, name),
+            Name::Id(id) if id.len() >= ID_LEN => (api.object(self.object, id).await, id),
+            Name::Id(prefix) => {
+                (api.object(self.object, &self.complete_id(api, prefix).await?).await, prefix)
+            }
         };
-        let reply = api.get(&format!("/v1/acl/{}/{path}", self.name))?;
-        if [StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&reply.status) {
+        if let Err(error) = &found
+            && let Some(StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) = error.status()
+        {
             // Consul responds alike to a missing entry and to an invalid token. Fetching the list
             // fails only for the invalid token.
-            self.entries(api)?;
-            let Kind { name, list, .. } = self;
-            let advice = format!("`remora acl {name} list` lists the {list}");
+            api.objects(self.object).await?;
+            let (name, plural) = self.object.words();
+            let advice = format!("`remora acl {name} list` lists the {plural}");
             return Err(anyhow!("there is no {name} {given:?}; {advice}").into());
         }
-        reply.success()?.json()
+        Ok(found?)
     }
 
-    fn complete_id(self, api: &Api, prefix: &str) -> Result<String> {
-        let entries = self.entries(api)?;
-        let ids = entries.iter().filter_map(|entry| entry.get(self.id)?.as_str());
+    async fn complete_id(self, api: &Client, prefix: &str) -> Result<String> {
+        let entries = api.objects(self.object).await?;
+        let ids = entries.iter().filter_map(|entry| entry.get(self.object.id_field())?.as_str());
         let found: Vec<&str> = ids.filter(|id| id.starts_with(prefix)).collect();
         match found.as_slice() {
             [id] => Ok((*id).to_owned()),
-            [] => Err(anyhow!("no {} has an ID that begins with {prefix:?}", self.name).into()),
+            [] => Err(anyhow!("no {} has an ID that begins with {prefix:?}", self.name()).into()),
             more => {
-                let (count, name) = (more.len(), self.name);
+                let (count, name) = (more.len(), self.name());
                 let why = anyhow!("{count} {name} IDs begin with {prefix:?}: use a longer prefix");
                 Err(CliError::usage(why))
             }
         }
     }
 
-    pub(super) fn read(self, common: &CommonArgs, name: &Name<'_>) -> Result {
-        show(common, &self.find(&common.api.open()?, name)?)
+    pub(super) async fn read(self, common: &CommonArgs, name: &Name<'_>) -> Result {
+        show(common, &self.find(&common.api.open()?, name).await?)
     }
 
-    pub(super) fn create(self, common: &CommonArgs, api: &Api, entry: &Entry) -> Result {
-        let body = serde_json::to_vec(entry)?;
-        show(common, &api.put(&format!("/v1/acl/{}", self.name), body)?.success()?.json()?)
+    pub(super) async fn create(self, common: &CommonArgs, api: &Client, entry: &Object) -> Result {
+        show(common, &api.create_object(self.object, entry).await?)
     }
 
     /// Replaces the fields that `changes` has, and keeps the others.
-    pub(super) fn update(
+    pub(super) async fn update(
         self,
         common: &CommonArgs,
-        api: &Api,
+        api: &Client,
         name: &Name<'_>,
-        changes: Entry,
+        changes: Object,
     ) -> Result {
-        let mut entry = self.find(api, name)?;
-        let path = format!("/v1/acl/{}/{}", self.name, self.id_of(&entry));
+        let mut entry = self.find(api, name).await?;
+        let id = self.id_of(&entry);
         entry.extend(changes);
-        show(common, &api.put(&path, serde_json::to_vec(&entry)?)?.success()?.json()?)
+        show(common, &api.update_object(self.object, &id, &entry).await?)
     }
 
-    pub(super) fn delete(self, common: &CommonArgs, name: &Name<'_>) -> Result {
+    pub(super) async fn delete(self, common: &CommonArgs, name: &Name<'_>) -> Result {
         let api = common.api.open()?;
-        let entry = self.find(&api, name)?;
+        let entry = self.find(&api, name).await?;
         let id = self.id_of(&entry);
-        api.delete(&format!("/v1/acl/{}/{id}", self.name))?.success()?;
+        api.delete_object(self.object, &id).await?;
         if common.output.json {
             return output::print_json(&serde_json::json!({ "deleted": id }));
         }
         let name = entry.get("Name").map(|name| format!(" ({})", printable(&text(name))));
-        output::print(&format!("deleted {} {id}{}", self.name, name.unwrap_or_default()))
+        output::print(&format!("deleted {} {id}{}", self.name(), name.unwrap_or_default()))
     }
 
-    pub(super) fn id_of(self, entry: &Entry) -> String {
-        entry.get(self.id).and_then(Value::as_str).unwrap_or_default().to_owned()
+    pub(super) fn id_of(self, entry: &Object) -> String {
+        entry.get(self.object.id_field()).and_then(Value::as_str).unwrap_or_default().to_owned()
     }
 }
 
-pub(super) fn show(common: &CommonArgs, entry: &Entry) -> Result {
+pub(super) fn show(common: &CommonArgs, entry: &Object) -> Result {
     if common.output.json { output::print_json(entry) } else { output::print(&format_entry(entry)) }
 }
 
 /// Formats an entry with one field per line, followed by its rules.
-fn format_entry(entry: &Entry) -> String {
+fn format_entry(entry: &Object) -> String {
     let fields = entry.iter().filter(|(name, _)| !HIDDEN.contains(&name.as_str()));
     let fields: Vec<_> = fields.map(|(name, value)| (name, text(value))).collect();
     let fields: Vec<_> = fields.into_iter().filter(|(_, value)| !value.is_empty()).collect();

@@ -1,12 +1,10 @@
 //! The options that link a token or a role to policies and identities.
 
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::cli::Result;
-use crate::cli::api::Api;
+use remora_client::{Client, Object};
 
-use super::entries::Entry;
+use crate::cli::Result;
 
 /// The flags that link policies and identities. A given list replaces the existing one.
 #[derive(clap::Args)]
@@ -25,14 +23,9 @@ pub(super) struct LinkArgs {
     node_identity: Vec<String>,
 }
 
-#[derive(Deserialize)]
-struct Status {
-    datacenter: String,
-}
-
 impl LinkArgs {
     /// Adds the lists that were given to the body of a request.
-    pub(super) fn add_to(&self, entry: &mut Entry, api: &Api) -> Result {
+    pub(super) async fn add_to(&self, entry: &mut Object, api: &Client) -> Result {
         add_list(entry, "Policies", named(&self.policy_name, &self.policy_id));
         // Consul's command line takes the datacenters after a colon.
         let service = |text: &String| match text.split_once(':') {
@@ -47,7 +40,7 @@ impl LinkArgs {
         for text in &self.node_identity {
             let (name, datacenter) = match text.split_once(':') {
                 Some((name, datacenter)) => (name, datacenter.to_owned()),
-                None => (&**text, api.get("/status")?.success()?.json::<Status>()?.datacenter),
+                None => (&**text, api.status().await?.value.datacenter),
             };
             nodes.push(json!({ "NodeName": name, "Datacenter": datacenter }));
         }
@@ -63,14 +56,14 @@ pub(super) fn named(names: &[String], ids: &[String]) -> Vec<Value> {
 }
 
 /// Adds a list unless it is empty.
-pub(super) fn add_list(entry: &mut Entry, field: &str, items: Vec<Value>) {
+pub(super) fn add_list(entry: &mut Object, field: &str, items: Vec<Value>) {
     if !items.is_empty() {
         entry.insert(field.to_owned(), items.into());
     }
 }
 
 /// Adds a string field if its flag was given.
-pub(super) fn add_text(entry: &mut Entry, field: &str, text: Option<&String>) {
+pub(super) fn add_text(entry: &mut Object, field: &str, text: Option<&String>) {
     if let Some(text) = text {
         entry.insert(field.to_owned(), text.clone().into());
     }

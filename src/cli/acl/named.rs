@@ -1,9 +1,10 @@
 //! The subcommands for the kinds of entries that have a name: policies and roles.
 
-use super::entries::{Entry, Kind, Name};
+use remora_client::{Client, Object};
+
+use super::entries::{Kind, Name};
 use super::links::add_text;
 use crate::cli::Result;
-use crate::cli::api::Api;
 use crate::cli::output::CommonArgs;
 
 /// The flags with which `create` and `update` set the fields of one kind of entry.
@@ -15,7 +16,7 @@ pub(super) trait Fields: clap::Args {
     fn common(&self) -> &CommonArgs;
 
     /// Opens the API, and returns it with the fields that were given.
-    fn prepare(&self) -> Result<(Api, Entry)>;
+    async fn prepare(&self) -> Result<(Client, Object)>;
 }
 
 #[derive(clap::Args)]
@@ -26,7 +27,7 @@ pub(super) struct Args<F: Fields> {
 
 #[derive(clap::Subcommand)]
 enum Command<F: Fields> {
-    #[command(about = format!("List the {}", F::KIND.list))]
+    #[command(about = format!("List the {}", F::KIND.plural()))]
     List {
         #[command(flatten)]
         common: CommonArgs,
@@ -38,9 +39,9 @@ enum Command<F: Fields> {
         #[command(flatten)]
         common: CommonArgs,
     },
-    #[command(about = format!("Create a {}", F::KIND.name))]
+    #[command(about = format!("Create a {}", F::KIND.name()))]
     Create {
-        #[arg(long, help = format!("Name of the {}", F::KIND.name))]
+        #[arg(long, help = format!("Name of the {}", F::KIND.name()))]
         name: String,
         #[command(flatten)]
         fields: F,
@@ -53,7 +54,7 @@ enum Command<F: Fields> {
         fields: F,
     },
     #[command(
-        about = format!("Delete a {}; tokens that have it lose its permissions", F::KIND.name)
+        about = format!("Delete a {}; tokens that have it lose its permissions", F::KIND.name())
     )]
     Delete {
         #[command(flatten)]
@@ -88,20 +89,20 @@ impl NameArgs {
     }
 }
 
-pub(super) fn run<F: Fields>(args: &Args<F>) -> Result {
+pub(super) async fn run<F: Fields>(args: &Args<F>) -> Result {
     match &args.command {
-        Command::List { common } => F::KIND.list(common),
-        Command::Read { name, common } => F::KIND.read(common, &name.name()),
-        Command::Delete { name, common } => F::KIND.delete(common, &name.name()),
+        Command::List { common } => F::KIND.list(common).await,
+        Command::Read { name, common } => F::KIND.read(common, &name.name()).await,
+        Command::Delete { name, common } => F::KIND.delete(common, &name.name()).await,
         Command::Create { name, fields } => {
-            let (api, mut entry) = fields.prepare()?;
+            let (api, mut entry) = fields.prepare().await?;
             add_text(&mut entry, "Name", Some(name));
-            F::KIND.create(fields.common(), &api, &entry)
+            F::KIND.create(fields.common(), &api, &entry).await
         }
         Command::Update { name, fields } => {
-            let (api, mut changes) = fields.prepare()?;
+            let (api, mut changes) = fields.prepare().await?;
             add_text(&mut changes, "Name", name.new_name());
-            F::KIND.update(fields.common(), &api, &name.name(), changes)
+            F::KIND.update(fields.common(), &api, &name.name(), changes).await
         }
     }
 }

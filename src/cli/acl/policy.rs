@@ -2,12 +2,12 @@
 
 use anyhow::anyhow;
 
+use remora_client::{Client, Object, ObjectKind};
 use remora_model::{decode_text, limits};
 
-use super::entries::{Entry, Kind};
+use super::entries::Kind;
 use super::links::add_text;
 use super::named::Fields;
-use crate::cli::api::Api;
 use crate::cli::input::read_value;
 use crate::cli::output::CommonArgs;
 use crate::cli::{CliError, Result};
@@ -25,12 +25,7 @@ pub(super) struct PolicyArgs {
 }
 
 impl Fields for PolicyArgs {
-    const KIND: Kind = Kind {
-        name: "policy",
-        list: "policies",
-        id: "ID",
-        columns: &["Name", "ID", "Description"],
-    };
+    const KIND: Kind = Kind { object: ObjectKind::Policy, columns: &["Name", "ID", "Description"] };
     const READ_HELP: &'static str = "Show a policy with its rules";
     const UPDATE_HELP: &'static str = "Change a policy";
 
@@ -38,8 +33,8 @@ impl Fields for PolicyArgs {
         &self.common
     }
 
-    fn prepare(&self) -> Result<(Api, Entry)> {
-        let mut entry = Entry::new();
+    async fn prepare(&self) -> Result<(Client, Object)> {
+        let mut entry = Object::new();
         add_text(&mut entry, "Description", self.description.as_ref());
         let rules = self.rules.as_deref().map(rules).transpose()?;
         add_text(&mut entry, "Rules", rules.as_ref());

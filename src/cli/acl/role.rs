@@ -1,10 +1,11 @@
 //! `remora acl role`: manages roles, which are named sets of policies and identities.
 
-use super::entries::{Entry, Kind};
+use remora_client::{Client, Object, ObjectKind};
+
+use super::entries::Kind;
 use super::links::{LinkArgs, add_text};
 use super::named::Fields;
 use crate::cli::Result;
-use crate::cli::api::Api;
 use crate::cli::output::CommonArgs;
 
 #[derive(clap::Args)]
@@ -19,12 +20,8 @@ pub(super) struct RoleArgs {
 }
 
 impl Fields for RoleArgs {
-    const KIND: Kind = Kind {
-        name: "role",
-        list: "roles",
-        id: "ID",
-        columns: &["Name", "ID", "Policies", "Description"],
-    };
+    const KIND: Kind =
+        Kind { object: ObjectKind::Role, columns: &["Name", "ID", "Policies", "Description"] };
     const READ_HELP: &'static str = "Show a role";
     const UPDATE_HELP: &'static str = "Change a role; a list that is given replaces the old one";
 
@@ -32,11 +29,11 @@ impl Fields for RoleArgs {
         &self.common
     }
 
-    fn prepare(&self) -> Result<(Api, Entry)> {
+    async fn prepare(&self) -> Result<(Client, Object)> {
         let api = self.common.api.open()?;
-        let mut entry = Entry::new();
+        let mut entry = Object::new();
         add_text(&mut entry, "Description", self.description.as_ref());
-        self.links.add_to(&mut entry, &api)?;
+        self.links.add_to(&mut entry, &api).await?;
         Ok((api, entry))
     }
 }

@@ -1,16 +1,14 @@
 //! `remora acl token`: the secrets that clients authenticate with.
 
+use remora_client::{Client, Object, ObjectKind};
+
+use super::entries::{self, Kind, Name};
+use super::links::{LinkArgs, add_list, add_text, named};
 use crate::cli::Result;
-use crate::cli::api::Api;
 use crate::cli::output::CommonArgs;
 
-use super::entries::{self, Entry, Kind, Name};
-use super::links::{LinkArgs, add_list, add_text, named};
-
 const TOKEN: Kind = Kind {
-    name: "token",
-    list: "tokens",
-    id: "AccessorID",
+    object: ObjectKind::Token,
     columns: &["AccessorID", "Description", "Policies", "Roles", "ExpirationTime"],
 };
 
@@ -105,57 +103,53 @@ struct TokenArgs {
     common: CommonArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     match &args.command {
-        Command::List { common } => TOKEN.list(common),
+        Command::List { common } => TOKEN.list(common).await,
         Command::Read { token, common } => {
             // Without an ID, `--self` was given.
             let id = token.accessor_id.as_deref();
             match id {
-                Some(id) => TOKEN.read(common, &Name::Id(id)),
-                None => read_self(common),
+                Some(id) => TOKEN.read(common, &Name::Id(id)).await,
+                None => entries::show(common, &common.api.open()?.own_token().await?),
             }
         }
         Command::Create { accessor, secret, expires_ttl, fields } => {
             let api = fields.common.api.open()?;
-            let mut entry = fields.entry(&api)?;
+            let mut entry = fields.entry(&api).await?;
             add_text(&mut entry, "AccessorID", accessor.as_ref());
             add_text(&mut entry, "SecretID", secret.as_ref());
             add_text(&mut entry, "ExpirationTTL", expires_ttl.as_ref());
-            TOKEN.create(&fields.common, &api, &entry)
+            TOKEN.create(&fields.common, &api, &entry).await
         }
         Command::Update { accessor_id, fields } => {
             let api = fields.common.api.open()?;
-            let changes = fields.entry(&api)?;
-            TOKEN.update(&fields.common, &api, &Name::Id(accessor_id), changes)
+            let changes = fields.entry(&api).await?;
+            TOKEN.update(&fields.common, &api, &Name::Id(accessor_id), changes).await
         }
         Command::Clone { accessor_id, description, common } => {
-            clone(common, accessor_id, description.as_ref())
+            clone(common, accessor_id, description.as_ref()).await
         }
-        Command::Delete { accessor_id, common } => TOKEN.delete(common, &Name::Id(accessor_id)),
+        Command::Delete { accessor_id, common } => {
+            TOKEN.delete(common, &Name::Id(accessor_id)).await
+        }
     }
 }
 
-fn read_self(common: &CommonArgs) -> Result {
-    let reply = common.api.open()?.get("/v1/acl/token/self")?.success()?;
-    entries::show(common, &reply.json()?)
-}
-
-fn clone(common: &CommonArgs, accessor: &str, description: Option<&String>) -> Result {
+async fn clone(common: &CommonArgs, accessor: &str, description: Option<&String>) -> Result {
     let api = common.api.open()?;
-    let id = TOKEN.id_of(&TOKEN.find(&api, &Name::Id(accessor))?);
-    let mut changes = Entry::new();
+    let id = TOKEN.id_of(&TOKEN.find(&api, &Name::Id(accessor)).await?);
+    let mut changes = Object::new();
     add_text(&mut changes, "Description", description);
-    let reply = api.put(&format!("/v1/acl/token/{id}/clone"), serde_json::to_vec(&changes)?)?;
-    entries::show(common, &reply.success()?.json()?)
+    entries::show(common, &api.clone_token(&id, &changes).await?)
 }
 
 impl TokenArgs {
-    fn entry(&self, api: &Api) -> Result<Entry> {
-        let mut entry = Entry::new();
+    async fn entry(&self, api: &Client) -> Result<Object> {
+        let mut entry = Object::new();
         add_text(&mut entry, "Description", self.description.as_ref());
         add_list(&mut entry, "Roles", named(&self.role_name, &self.role_id));
-        self.links.add_to(&mut entry, api)?;
+        self.links.add_to(&mut entry, api).await?;
         Ok(entry)
     }
 }

@@ -1,26 +1,18 @@
-//! `remora import consul`: plans every kind of data, then writes, then compares both sides.
+//! `remora import consul`.
 
-mod acl;
-mod catalog;
-mod client;
-mod follow;
-mod items;
-mod keys;
-mod left_out;
-mod origins;
-mod state_file;
-mod target;
+mod source;
 
-use anyhow::anyhow;
-use serde_json::Value;
+use std::path::PathBuf;
+
+use serde_json::json;
+
+use remora_import::Console;
+use remora_import::consul::{self, Options, Target};
+use remora_text::printable;
 
 use super::ImportArgs;
-use super::report::Report;
-use crate::cli::{CliError, Result};
-use client::{Consul, SourceArgs};
-use follow::{FollowArgs, Follower};
-use origins::Origins;
-use target::{Obstacles, Target, field};
+use crate::cli::Result;
+use source::SourceArgs;
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -34,96 +26,37 @@ pub(super) struct Args {
     /// Copy only ACLs and prepared queries, and leave keys and the catalog as they are
     #[arg(long, conflicts_with_all = ["follow", "remove_mirror"])]
     only_acls: bool,
-    #[command(flatten)]
-    following: FollowArgs,
+    /// Also mirror the nodes of Consul's agents, and copy changes of keys and the catalog until
+    /// stopped
+    #[arg(long)]
+    follow: bool,
+    /// File in which --follow records what it has copied, so that it continues after a restart.
+    /// Every import records in FILE.origins what came from Consul
+    #[arg(long, value_name = "FILE", default_value = "remora-import.state")]
+    state: PathBuf,
+    /// Remove the nodes and instances that --follow has mirrored, and copy nothing
+    #[arg(long, conflicts_with = "follow")]
+    remove_mirror: bool,
     #[command(flatten)]
     import: ImportArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
-    if args.following.remove_mirror {
-        let target = Target::connect(args.import.common.api.open_beside_consul()?)?;
-        let removal = catalog::remove_mirror(&target, &args.import);
-        return target.api.block_on(removal);
+pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
+    let ImportArgs { dry_run, force, ref common } = args.import;
+    if args.remove_mirror {
+        let target = Target::connect(common.api.open_beside_consul()?, console).await?;
+        let names = consul::remove_mirror(&target, dry_run).await?;
+        let verb = if dry_run { "Would remove" } else { "Removed" };
+        let lines: Vec<_> =
+            names.iter().map(|name| format!("{verb} {}", printable(name))).collect();
+        let text = if lines.is_empty() { "Nothing is mirrored." } else { &lines.join("\n") };
+        return common.output.print(&json!({ "removed": names }), text);
     }
-    let consul = args.source.open()?;
-    let target = Target::connect(args.import.common.api.open_beside_consul()?)?;
-    target.api.block_on(import(args, &consul, &target))?.finish(&args.import)
-}
-
-async fn import(args: &Args, consul: &Consul, target: &Target) -> Result<Report> {
-    let mut report = Report::default();
-    let mut obstacles = Obstacles::default();
-    note!("reading Consul at {}", consul.label);
-    let (agent, _) = consul.get::<Value>("/v1/agent/self").await?;
-    if *field(&agent, "/Config/NodeID") == target.node_id {
-        return Err(CliError::usage(anyhow!("--from and --http-addr are the same agent")));
-    }
-    let scope = acl::check_access(consul, target, &agent, args.no_acls, &mut report).await?;
-    let identity = target.identity().await?;
-    let mut origins = Origins::load(&args.following.state, &identity.cluster)?;
-    let follower = Follower::new(&args.following, consul, target, identity)?;
-    if let Some(follower) = &follower
-        && let Some(checkpoint) = follower.earlier_run()?
-    {
-        if !args.import.dry_run {
-            follower
-                .run(checkpoint, &scope, &acl::Rejections::new(), &mut origins, &mut report)
-                .await?;
-        }
-        return Ok(report);
-    }
-    let force = args.import.force;
-    if args.only_acls {
-        let acls =
-            acl::plan(consul, target, &scope, args, &mut origins, &mut obstacles, &mut report)
-                .await?;
-        obstacles.check(force)?;
-        if !args.import.dry_run {
-            origins.save()?;
-            let rejections = acl::apply(target, &acls).await?;
-            acl::compare(consul, target, &scope, &rejections, &origins, &mut report).await?;
-        }
-        report.note("Keys and the catalog were neither copied nor compared.");
-        return Ok(report);
-    }
-    let keys =
-        keys::plan(consul, target, args.prune, &mut origins, &mut obstacles, &mut report).await?;
-    let acls =
-        acl::plan(consul, target, &scope, args, &mut origins, &mut obstacles, &mut report).await?;
-    let mirrors = follower.is_some();
-    let nodes = catalog::plan(consul, target, mirrors, &mut obstacles, &mut report).await?;
-    left_out::list(consul, &agent, &mut report).await?;
-    obstacles.check(force)?;
-    if args.import.dry_run {
-        return Ok(report);
-    }
-
-    origins.save()?;
-    // ACLs first, so that no key is ever less protected than in Consul.
-    note!("copying");
-    let rejections = acl::apply(target, &acls).await?;
-    keys::apply(target, &keys.changes).await?;
-    catalog::apply(target, &nodes, &mut report).await?;
-    let checkpoint = follower.as_ref().map(|it| it.record(&keys, nodes)).transpose()?;
-    drop(keys);
-
-    note!("comparing both sides");
-    if let Some((follower, checkpoint)) = follower.zip(checkpoint) {
-        // The end may be days away.
-        let mut interim = Report::default();
-        acl::compare(consul, target, &scope, &rejections, &origins, &mut interim).await?;
-        for section in report.findings().into_iter().chain(interim.findings()).chain(report.notes())
-        {
-            note!("{section}");
-        }
-        follower.run(checkpoint, &scope, &rejections, &mut origins, &mut report).await?;
-    } else {
-        acl::compare(consul, target, &scope, &rejections, &origins, &mut report).await?;
-        keys::compare(consul, target, args.prune, &origins, &mut report).await?;
-        catalog::compare(consul, target, &mut report).await?;
-    }
-    Ok(report)
+    let source = args.source.open()?;
+    let target = Target::connect(common.api.open_beside_consul()?, console).await?;
+    let Args { prune, no_acls, only_acls, follow, ref state, .. } = *args;
+    let options = Options { dry_run, force, prune, no_acls, only_acls, follow, state };
+    args.import.finish(&consul::import(&options, &source, &target).await?)
 }

@@ -1,34 +1,18 @@
-//! `remora import etcd`: loads a snapshot of a running etcd, and compares both sides.
-//!
-//! A member of etcd sends its own database, however stale. So the import makes a linearizable read
-//! first, and refuses a snapshot that is behind it. No acknowledged write is lost silently.
+//! `remora import etcd`, with etcdctl's flags and `ETCDCTL_*` variables.
 
-mod bolt;
-mod compare;
-mod connection;
-mod grpc;
-mod member;
-mod snapshot;
-mod upload;
+use std::path::PathBuf;
 
-use std::fs::File;
-use std::io;
+use anyhow::{anyhow, bail};
+use url::Url;
+use zeroize::Zeroizing;
 
-use remora_state::{ImportCounts, ImportSummary};
-use remora_text::units::count;
+use remora_admin_api::ImportParams;
+use remora_import::Console;
+use remora_import::etcd::{self, Connection, Login};
+use remora_net::ClientFiles;
 
 use super::ImportArgs;
-use super::report::Report;
-use crate::cli::api::Api;
-use crate::cli::target::in_memory;
 use crate::cli::{CliError, Result};
-use compare::Baseline;
-use connection::{ConnectionArgs, Login};
-use upload::{Mode, upload};
-
-pub(in crate::cli) use bolt::{MAGIC_END, has_magic};
-pub(in crate::cli) use snapshot::Snapshot;
-pub(in crate::cli) use upload::encode;
 
 #[derive(clap::Args)]
 #[group(skip)]
@@ -39,100 +23,118 @@ pub(super) struct Args {
     etcd: ConnectionArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
     let connection = args.etcd.resolve().map_err(CliError::usage)?;
-    let mut api = args.import.common.api.open()?;
-    let (mut member, snapshot) = member::fetch_snapshot(&connection)?;
-    let keys = count(snapshot.keys.len(), "key");
-    note!("read {keys} at revision {} from {}", snapshot.revision, member.url());
+    let ImportArgs { force, dry_run, ref common } = args.import;
+    let params = ImportParams { force, dry_run, stale: false };
+    args.import.finish(&etcd::import(&connection, common.api.open()?, params, console).await?)
+}
 
-    // The import enables authentication, after which only etcd's users are known to work. That may
-    // have happened in an earlier run.
-    let login = connection.login.as_ref().filter(|_| snapshot.auth_enabled);
-    if !api.has_credentials() {
-        use_login(&mut api, login);
+#[derive(clap::Args)]
+#[command(next_help_heading = "Connection to etcd")]
+struct ConnectionArgs {
+    /// Client URLs of etcd's members, separated by commas. The first that works is used
+    #[arg(long, alias = "endpoints", env = "ETCDCTL_ENDPOINTS", value_name = "URL")]
+    #[arg(required = true, value_delimiter = ',')]
+    from: Vec<String>,
+    /// CA certificates for etcd's certificate, PEM [default: the system's] [env: ETCDCTL_CACERT]
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<String>,
+    /// Client certificate for etcd, PEM [env: ETCDCTL_CERT]
+    #[arg(long, value_name = "FILE")]
+    cert: Option<String>,
+    /// Private key of that certificate, PEM [env: ETCDCTL_KEY]
+    #[arg(long, value_name = "FILE")]
+    key: Option<String>,
+    /// User of etcd with the role root [env: ETCDCTL_USER]
+    #[arg(long, value_name = "NAME[:PASSWORD]")]
+    user: Option<String>,
+    /// Password of that user [env: ETCDCTL_PASSWORD]
+    #[arg(long)]
+    password: Option<String>,
+    /// Accept any certificate from etcd
+    #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = clap::builder::FalseyValueParser::new(), hide_possible_values = true)]
+    insecure_skip_tls_verify: Option<bool>,
+}
+
+impl ConnectionArgs {
+    fn resolve(&self) -> anyhow::Result<Connection> {
+        let file =
+            |flag, given| setting(flag, given).map(|(name, path)| (name, PathBuf::from(path)));
+        let pair = match (file("cert", &self.cert), file("key", &self.key)) {
+            (None, None) => None,
+            (Some(cert), Some(key)) => Some([cert, key]),
+            (Some((name, _)), None) => bail!("{name} needs --key as well"),
+            (None, Some((name, _))) => bail!("{name} needs --cert as well"),
+        };
+        let skip_verify = self.insecure_skip_tls_verify.unwrap_or(false);
+        let files = ClientFiles { ca: file("cacert", &self.cacert), pair, skip_verify };
+        let has_tls = files.ca.is_some() || files.pair.is_some() || skip_verify;
+        let endpoints = self.from.iter().map(|text| parse_endpoint(text.trim(), has_tls));
+        let password = setting("password", &self.password).map(|(_, password)| password);
+        let login = setting("user", &self.user).map(|(_, user)| parse_login(&user, password));
+        Ok(Connection {
+            endpoints: endpoints.collect::<anyhow::Result<_>>()?,
+            files,
+            login: login.transpose()?,
+        })
     }
-    let baseline = Baseline::of(&snapshot);
-    let is_etcd_open = !snapshot.auth_enabled;
-    let mode = Mode { force: args.import.force, dry_run: args.import.dry_run };
-    let summary = upload(&api, snapshot, mode)?;
-    let mut report = describe(&summary);
-    if is_etcd_open && summary.auth_enabled {
-        report.note(
-            "Authentication is disabled in etcd, but stays enabled here: clients need a login.",
-        );
-    }
-    if !mode.dry_run {
-        note!("imported; comparing both sides");
-        // The import keeps a root password from the server's config, which may not be etcd's.
-        let users = api.post("/v3/auth/user/list", b"{}".to_vec());
-        if !users.is_ok_and(|reply| reply.status.is_success()) {
-            use_login(&mut api, login);
+}
+
+/// Returns the origin and the value of a flag, or else of its variable. Empty counts as unset.
+fn setting(flag: &str, given: &Option<String>) -> Option<(String, String)> {
+    let variable = format!("ETCDCTL_{}", flag.to_uppercase());
+    let found = given.clone().map(|value| (format!("--{flag}"), value));
+    let found = found.or_else(|| std::env::var(&variable).ok().map(|value| (variable, value)));
+    found.filter(|(_, value)| !value.is_empty())
+}
+
+/// As in etcdctl, an address without a scheme uses TLS if a TLS flag is set.
+fn parse_endpoint(text: &str, has_tls: bool) -> anyhow::Result<String> {
+    let scheme = if has_tls { "https" } else { "http" };
+    let full = if text.contains("://") { text.to_owned() } else { format!("{scheme}://{text}") };
+    let url = Url::parse(&full).ok().filter(|url| {
+        ["http", "https"].contains(&url.scheme()) && url.path() == "/" && !full.contains('@')
+    });
+    // The text is not repeated, because it may contain a password.
+    let url = url.ok_or_else(|| anyhow!("--from: expected host:port, or http[s]://host:port"))?;
+    Ok(url.origin().ascii_serialization())
+}
+
+/// As in etcdctl, the name may contain a colon if the password is separate.
+fn parse_login(user: &str, password: Option<String>) -> anyhow::Result<Login> {
+    let (name, password) = match (password, user.split_once(':')) {
+        (Some(password), _) => (user, password),
+        (None, Some((name, password))) => (name, password.to_owned()),
+        (None, None) => bail!("--user needs a password: set ETCDCTL_PASSWORD or --password"),
+    };
+    Ok(Login { name: name.to_owned(), password: Zeroizing::new(password) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_and_logins_are_parsed_as_by_etcdctl() {
+        for (text, has_tls, expected) in [
+            ("a:2379", false, Some("http://a:2379")),
+            ("[::1]:2379", true, Some("https://[::1]:2379")),
+            ("http://a:2379/", true, Some("http://a:2379")),
+            ("http://root:secret@a:2379", false, None),
+            ("backups/etcd.db", false, None),
+            ("", false, None),
+        ] {
+            assert_eq!(parse_endpoint(text, has_tls).ok().as_deref(), expected, "{text}");
         }
-        // etcd's token may have expired during a large upload.
-        let compared = member
-            .log_in(login)
-            .and_then(|()| compare::compare(&member, &api, &baseline, &summary, &mut report));
-        let hint = "the data is imported, but not compared: run the command again";
-        compared.map_err(|error| error.with_hint(Some(hint.to_owned())))?;
+        let parse = |user, password: Option<&str>| {
+            let login = parse_login(user, password.map(str::to_owned)).ok()?;
+            Some(format!("{} {}", login.name, login.password.as_str()))
+        };
+        assert_eq!(parse("a:b:c", None).as_deref(), Some("a b:c"));
+        assert_eq!(parse("a:b", Some("c")).as_deref(), Some("a:b c"));
+        assert_eq!(parse("a", None), None);
     }
-    report.finish(&args.import)
-}
-
-fn use_login(api: &mut Api, login: Option<&Login>) {
-    if let Some(Login { name, password }) = login.cloned() {
-        api.use_login(name, password);
-    }
-}
-
-/// Returns the counts of each kind of data, with its name in the plural.
-fn kinds(summary: &ImportSummary) -> [(&'static str, ImportCounts); 4] {
-    let ImportSummary { keys, leases, users, roles, .. } = *summary;
-    [("keys", keys), ("leases", leases), ("users", users), ("roles", roles)]
-}
-
-fn describe(summary: &ImportSummary) -> Report {
-    let mut report = Report::default();
-    for (kind, counts) in kinds(summary) {
-        report.tally(kind, (counts.added + counts.replaced) as usize, counts.unchanged as usize);
-    }
-    report.skip(
-        format!("history before revision {}", summary.source_revision),
-        "it counts as compacted",
-    );
-    notes(summary).into_iter().for_each(|note| report.note(note));
-    report
-}
-
-/// Returns what the operator has to know about the result of an import.
-pub(in crate::cli) fn notes(summary: &ImportSummary) -> Vec<String> {
-    let mut notes = Vec::new();
-    for (kind, ImportCounts { deleted, kept, .. }) in kinds(summary) {
-        if deleted > 0 {
-            notes.push(format!("Deletions of {kind} that etcd no longer has: {deleted}."));
-        }
-        if kept > 0 {
-            notes.push(format!("The cluster's own {kind}, which stay: {kept}."));
-        }
-    }
-    if summary.repeated {
-        let text =
-            "This data was imported before. --force would overwrite later changes in Remora.";
-        notes.push(text.to_owned());
-    } else if !summary.continues_watches {
-        let revision = summary.revision;
-        notes.push(format!(
-            "With this data, the revision is {revision}: all of etcd's watchers get ErrCompacted."
-        ));
-    }
-    if summary.auth_enabled {
-        notes.push("With this data, commands need REMORA_USER and REMORA_PASSWORD.".to_owned());
-    }
-    notes
-}
-
-/// Returns a file without a name, for a snapshot. That includes history and free pages, so it is
-/// kept out of memory if there is a temporary directory.
-pub(in crate::cli) fn spool_file() -> io::Result<File> {
-    tempfile::tempfile().or_else(|_| in_memory())
 }

@@ -1,18 +1,18 @@
 //! `remora kv del`: deletes keys through etcd's API, because Consul's does not say how many.
 
 use anyhow::anyhow;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use http::StatusCode;
-use serde_json::{Value, json};
 
+use remora_client::{Client, Error, check_key, check_prefix, prefix_range};
+use remora_etcd_proto::compare::{CompareTarget, TargetUnion};
+use remora_etcd_proto::request_op::Request;
+use remora_etcd_proto::response_op::Response;
+use remora_etcd_proto::{Compare, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
 use remora_text::printable;
 use remora_text::units::count;
 
-use super::{describe_conflict, other_prefix, path, prefix_path, prefix_range, resolve_key};
-use crate::cli::Result;
-use crate::cli::api::Api;
+use super::{describe_conflict, other_prefix, resolve_key};
 use crate::cli::output::{self, CommonArgs};
+use crate::cli::{CliError, Result, hint_if_denied};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -28,22 +28,26 @@ pub(super) struct Args {
     common: CommonArgs,
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
     // A prefix is taken literally: a second `--recurse /` would otherwise delete every key.
-    let key = &if args.recurse { args.key.clone() } else { resolve_key(&api, &args.key) };
+    let key = &if args.recurse { args.key.clone() } else { resolve_key(&api, &args.key).await };
     // Rejects the same names as the other `kv` commands.
-    let validate = if args.recurse { prefix_path } else { path };
-    validate(key)?;
-    let range =
-        if args.recurse { prefix_range(key) } else { json!({ "key": STANDARD.encode(key) }) };
+    let range = if args.recurse {
+        check_prefix(key)?;
+        let RangeRequest { key, range_end, .. } = prefix_range(key);
+        DeleteRangeRequest { key, range_end, prev_kv: false }
+    } else {
+        check_key(key)?;
+        DeleteRangeRequest { key: key.clone().into(), ..Default::default() }
+    };
     let deleted = match args.cas {
-        Some(revision) => delete_at(&api, key, revision)?,
-        None => number(&call(&api, "/v3/kv/deleterange", &range)?["deleted"]),
+        Some(revision) => delete_at(&api, key, range, revision).await?,
+        None => api.call(&range).await.map_err(explain)?.deleted,
     };
     if args.recurse
         && deleted == 0
-        && let Some(other) = other_prefix(&api, key)
+        && let Some(other) = other_prefix(&api, key).await
     {
         let advice = format!("slashes count, so the keys with the prefix {other:?} were kept");
         return Err(anyhow!("not deleted: no key has the prefix {key:?}; {advice}").into());
@@ -60,33 +64,38 @@ pub(super) fn run(args: &Args) -> Result {
 
 /// Deletes a key if it is at a revision, and returns the number of deleted keys. As in Consul, a
 /// missing key is not an error.
-fn delete_at(api: &Api, key: &str, revision: u64) -> Result<u64> {
-    let encoded = STANDARD.encode(key);
+async fn delete_at(
+    api: &Client,
+    key: &str,
+    range: DeleteRangeRequest,
+    revision: u64,
+) -> Result<i64> {
     // No revision exceeds an `i64`, so the maximum matches nothing either.
-    let expected = i64::try_from(revision).unwrap_or(i64::MAX).to_string();
-    let transaction = json!({
-        "compare": [{ "key": encoded, "target": "MOD", "mod_revision": expected }],
-        "success": [{ "request_delete_range": { "key": encoded } }],
-        "failure": [{ "request_range": { "key": encoded, "keys_only": true } }],
-    });
-    let response = &call(api, "/v3/kv/txn", &transaction)?["responses"][0];
-    if number(&response["response_range"]["count"]) > 0 {
-        let current = number(&response["response_range"]["kvs"][0]["mod_revision"]);
-        let why = describe_conflict(key, revision, Some(current));
-        return Err(anyhow!("not deleted: {why}").into());
+    let expected = i64::try_from(revision).unwrap_or(i64::MAX);
+    let read = RangeRequest { key: range.key.clone(), keys_only: true, ..Default::default() };
+    let transaction = TxnRequest {
+        compare: vec![Compare {
+            key: range.key.clone(),
+            target: CompareTarget::Mod.into(),
+            target_union: Some(TargetUnion::ModRevision(expected)),
+            ..Default::default()
+        }],
+        success: vec![RequestOp { request: Some(Request::RequestDeleteRange(range)) }],
+        failure: vec![RequestOp { request: Some(Request::RequestRange(read)) }],
+    };
+    let mut responses = api.call(&transaction).await.map_err(explain)?.responses;
+    match responses.pop().and_then(|op| op.response) {
+        Some(Response::ResponseDeleteRange(response)) => Ok(response.deleted),
+        Some(Response::ResponseRange(response)) if response.count > 0 => {
+            let current = response.kvs.first().map(|entry| entry.mod_revision.unsigned_abs());
+            Err(anyhow!("not deleted: {}", describe_conflict(key, revision, current)).into())
+        }
+        _ => Ok(0),
     }
-    Ok(number(&response["response_delete_range"]["deleted"]))
 }
 
-fn call(api: &Api, path: &str, request: &Value) -> Result<Value> {
-    let reply = api.post(path, request.to_string().into_bytes())?;
-    // Unlike Consul's API, etcd's does not say which permission is missing.
+/// Unlike Consul's API, etcd's does not say which permission is missing.
+fn explain(error: Error) -> CliError {
     let hint = "deleting needs `key:write` on the key, or on the whole prefix with --recurse";
-    let hint = (reply.status == StatusCode::FORBIDDEN).then(|| hint.to_owned());
-    reply.success().map_err(|error| error.with_hint(hint))?.json()
-}
-
-/// Reads a number of etcd's JSON gateway, which writes it as a string and omits a zero.
-fn number(field: &Value) -> u64 {
-    field.as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
+    hint_if_denied(error, hint)
 }

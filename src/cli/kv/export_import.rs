@@ -7,19 +7,19 @@ use anyhow::{Context as _, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use http::{Method, StatusCode};
-use serde::{Deserialize, Serialize};
+use http::StatusCode;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use remora_client::{Client, Consistency, KeyEntry, fits_in_url, prefix_range};
+use remora_etcd_proto::{KeyValue, PutRequest};
 use remora_model::{decode_text, limits};
-use remora_text::units;
+use remora_text::units::{self, Unit};
 
-use super::{RangeResponse, RangeRow, prefix_path, prefix_range};
-use crate::cli::api::Api;
 use crate::cli::input::read_file;
 use crate::cli::output::{self, CommonArgs};
-use crate::cli::progress::{Progress, Unit};
-use crate::cli::{CliError, Result};
+use crate::cli::progress::Progress;
+use crate::cli::{CliError, Result, visibility};
 
 /// Maximum number of concurrent writes of an import.
 const MAX_CONCURRENT_WRITES: usize = 32;
@@ -57,49 +57,24 @@ struct Entry {
     value: String,
 }
 
-/// A key as `/v1/kv` lists it.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ConsulRow {
-    key: String,
-    flags: u64,
-    value: Option<String>,
-}
-
-pub(super) fn export(args: &ExportArgs) -> Result {
+pub(super) async fn export(args: &ExportArgs) -> Result {
     let api = args.common.api.open()?;
-    let reply = api.get(&format!("{}?recurse&consistent", prefix_path(&args.prefix)?))?;
-    let (omitted, visibility) = (reply.omitted, reply.visibility);
-    let listed: Vec<ConsulRow> = match reply.status {
-        StatusCode::NOT_FOUND => Vec::new(),
-        _ => reply.success()?.json()?,
-    };
-    let entry = |listed: ConsulRow| Entry {
-        key: Some(listed.key),
-        key64: None,
-        flags: listed.flags,
-        value: listed.value.unwrap_or_default(),
-    };
-    let mut entries: Vec<Entry> = listed.into_iter().map(entry).collect();
-    api.check_keys_visible(visibility, &args.prefix, entries.is_empty() && omitted == 0)?;
-    if omitted > 0 {
-        entries.extend(binary_keys(&api, &args.prefix)?);
-    }
-    output::print_json(&entries)
-}
-
-/// Fetches the keys that are not UTF-8 through etcd's API. Consul's JSON cannot represent them.
-fn binary_keys(api: &Api, prefix: &str) -> Result<Vec<Entry>> {
-    let body = prefix_range(prefix).to_string().into_bytes();
-    let response: RangeResponse = api.post("/v3/kv/range", body)?.success()?.json()?;
+    let keys = api.keys(&args.prefix, Consistency::Consistent).await?;
+    visibility::check_keys(&api, &args.prefix, &keys).await?;
     let mut entries = Vec::new();
-    for RangeRow { key, value, .. } in response.kvs {
-        let bytes = STANDARD.decode(&key).context("a key that is not base64")?;
-        if std::str::from_utf8(&bytes).is_err() {
-            entries.push(Entry { key: None, key64: Some(key), flags: 0, value });
+    for KeyEntry { key, flags, value, .. } in keys.items.into_iter().map(|entry| entry.value) {
+        entries.push(Entry { key: Some(key), key64: None, flags, value: STANDARD.encode(value) });
+    }
+    // Consul's JSON cannot represent keys that are not UTF-8, but etcd's can.
+    if keys.omitted > 0 {
+        for KeyValue { key, value, .. } in api.call(&prefix_range(&args.prefix)).await?.kvs {
+            if str::from_utf8(&key).is_err() {
+                let key64 = Some(STANDARD.encode(key));
+                entries.push(Entry { key: None, key64, flags: 0, value: STANDARD.encode(value) });
+            }
         }
     }
-    Ok(entries)
+    output::print_json(&entries)
 }
 
 /// Reads an export from a file. As in Consul, `@FILE` and the JSON itself work too.
@@ -113,22 +88,23 @@ fn read_export(source: &str) -> Result<Vec<u8>> {
 }
 
 /// Imports a file. The whole file is validated before the first key is written.
-pub(super) fn import(args: &ImportArgs) -> Result {
+pub(super) async fn import(args: &ImportArgs) -> Result {
     let pairs = parse(&read_export(&args.file)?, &args.prefix)
         .map_err(|why| CliError::usage(anyhow!("{}: {why}", args.file)))?;
     let api = args.common.api.open()?;
     let count = pairs.len();
     let mut written = 0;
     let progress = Progress::new("importing", Unit::Keys, Some(count as u64));
-    let imported: Result = api.block_on(async {
+    let imported = async {
         let mut puts =
             stream::iter(pairs).map(|pair| put(&api, pair)).buffer_unordered(MAX_CONCURRENT_WRITES);
         while puts.try_next().await?.is_some() {
             written += 1;
             progress.add(1);
         }
-        Ok(())
-    });
+        Result::Ok(())
+    }
+    .await;
     drop(progress);
     if let Err(failure) = imported {
         let message = format!(
@@ -137,10 +113,8 @@ pub(super) fn import(args: &ImportArgs) -> Result {
         );
         return Err(CliError { error: failure.error.context(message), ..failure });
     }
-    if args.common.output.json {
-        return output::print_json(&json!({ "imported": count }));
-    }
-    output::print(&format!("imported {}", units::count(count, "key")))
+    let text = format!("imported {}", units::count(count, "key"));
+    args.common.output.print(&json!({ "imported": count }), &text)
 }
 
 /// A key of an export, decoded.
@@ -212,29 +186,22 @@ fn parse_entry(mut entry: Map<String, Value>) -> std::result::Result<Entry, Stri
 /// Writes one key, preferably through Consul's API, which keeps the flags. Falls back to etcd's API
 /// for a key without flags that doesn't fit in a URL, or whose value Consul's API rejects as too
 /// large.
-async fn put(api: &Api, pair: Pair) -> Result {
+async fn put(api: &Client, pair: Pair) -> Result {
     let Pair { key, flags, value } = pair;
-    let url_path = std::str::from_utf8(&key).ok().and_then(|key| prefix_path(key).ok());
     let key_text = String::from_utf8_lossy(&key).into_owned();
-    let failed = |failure: CliError| CliError {
-        error: failure.error.context(format!("{key_text:?} was not written")),
-        ..failure
-    };
-    if let Some(path) = url_path {
-        let path = format!("{path}?flags={flags}");
-        let reply = api.send(Method::PUT, &path, value.clone()).await.map_err(failed)?;
-        let too_large = reply.status == StatusCode::PAYLOAD_TOO_LARGE;
-        if !too_large || flags != 0 {
-            return reply.success().map(|_| ()).map_err(failed);
+    let context = || format!("{key_text:?} was not written");
+    if let Some(name) = str::from_utf8(&key).ok().filter(|key| fits_in_url(key)) {
+        match api.put_key(name, value.clone(), Some(flags), None).await {
+            Err(error) if error.has_status(StatusCode::PAYLOAD_TOO_LARGE) && flags == 0 => {}
+            result => return Ok(result.map(drop).with_context(context)?),
         }
     } else if flags != 0 {
         return Err(
             anyhow!("{key_text:?}: cannot set flags on a key that does not fit in a URL").into()
         );
     }
-    let body = json!({"key": STANDARD.encode(&key), "value": STANDARD.encode(value)});
-    let reply = api.send(Method::POST, "/v3/kv/put", body.to_string().into_bytes()).await;
-    reply.and_then(|reply| reply.success()).map(|_| ()).map_err(failed)
+    let request = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+    Ok(api.call(&request).await.map(drop).with_context(context)?)
 }
 
 #[cfg(test)]

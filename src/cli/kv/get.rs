@@ -1,15 +1,13 @@
 //! `remora kv get`: prints a value, or keys in the formats of `consul kv get`.
 
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::StatusCode;
-use serde::Deserialize;
-use serde_json::Value;
 
+use remora_client::{Consistency, KeyEntry};
 use remora_text::printable;
 
-use super::{path, prefix_path, print_names, warn_omitted};
+use super::{check_listing, print_names};
 use crate::cli::Result;
 use crate::cli::output::{self, CommonArgs};
 
@@ -37,55 +35,31 @@ pub(super) struct Args {
     common: CommonArgs,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Entry {
-    key: String,
-    /// Base64; none for an empty value.
-    value: Option<String>,
-    flags: u64,
-    create_index: u64,
-    modify_index: u64,
-    lock_index: u64,
-    session: Option<String>,
-}
-
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
     let key = args.key.as_deref().unwrap_or_default();
     if args.keys {
         let separator = args.separator.as_deref().unwrap_or("/");
-        return print_names(&api, key, separator, args.common.output);
+        return print_names(&api, key, separator, args.common.output).await;
     }
-    let url_path = if args.recurse { prefix_path(key)? + "?recurse" } else { path(key)? };
-    let is_raw = !(args.recurse || args.detailed || args.base64 || args.common.output.json);
-    let reply = api.get(&if is_raw { url_path + "?raw" } else { url_path })?;
-    let is_missing = reply.status == StatusCode::NOT_FOUND;
-    if args.recurse {
-        warn_omitted(reply.omitted);
-        api.check_keys_visible(reply.visibility, key, is_missing)?;
-    }
-    if is_missing && !args.recurse {
-        return Err(anyhow!("there is no key {key:?}").into());
-    }
-    if is_missing {
-        return if args.common.output.json { output::print("[]") } else { Ok(()) };
-    }
-    let reply = reply.success()?;
-    if is_raw {
-        return output::print_bytes(&reply.body);
-    }
+    let missing = || anyhow!("there is no key {key:?}");
+    let entries = if args.recurse {
+        check_listing(&api, key, api.keys(key, Consistency::Default).await?).await?
+    } else if args.detailed || args.base64 || args.common.output.json {
+        vec![api.key(key).await?.ok_or_else(missing)?]
+    } else {
+        return output::print_bytes(&api.value(key).await?.ok_or_else(missing)?);
+    };
     if args.common.output.json {
-        return output::print_json(&reply.json::<Value>()?);
+        return output::print_json(&entries);
     }
-    let entries: Vec<Entry> = reply.json()?;
     let blocks = entries.iter().map(|entry| format_entry(entry, args));
     let gap: &[u8] = if args.detailed { b"\n" } else { b"" };
-    output::print_bytes(&blocks.collect::<Result<Vec<_>>>()?.join(gap))
+    output::print_bytes(&blocks.collect::<Vec<_>>().join(gap))
 }
 
 /// Formats a key as whole lines. The value comes last, byte for byte.
-fn format_entry(entry: &Entry, args: &Args) -> Result<Vec<u8>> {
+fn format_entry(entry: &KeyEntry, args: &Args) -> Vec<u8> {
     let key = printable(&entry.key);
     let head = if args.detailed {
         let fields = [
@@ -103,12 +77,7 @@ fn format_entry(entry: &Entry, args: &Args) -> Result<Vec<u8>> {
     } else {
         String::new()
     };
-    let encoded = entry.value.as_deref().unwrap_or_default();
-    let value = if args.base64 {
-        encoded.into()
-    } else {
-        let decoded = STANDARD.decode(encoded);
-        decoded.with_context(|| format!("the value of {:?} is not base64", entry.key))?
-    };
-    Ok([head.as_bytes(), &value, b"\n"].concat())
+    let value =
+        if args.base64 { &STANDARD.encode(&entry.value).into_bytes() } else { &entry.value };
+    [head.as_bytes(), value, b"\n"].concat()
 }

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::anyhow;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use http::{Method, StatusCode};
+use http::StatusCode;
 
-use remora_consul::{TemplateAgent, TemplateData};
+use remora_admin_api::{TemplateAgent, TemplateData};
+use remora_client::{Client, Error, Listing, TemplateSubject, Visibility};
 use remora_files::environment;
 use remora_model::limits::RENDER_ROUNDS;
 use remora_render::{Dependency, OWN_DATACENTER, OWN_NODE, Outcome, Template};
@@ -15,10 +16,8 @@ use remora_state::{NotHeld, State};
 
 use super::partial_state::{PartialState, key_range};
 use super::render_once;
-use crate::cli::api::{Api, Reply, Visibility, escape};
-use crate::cli::{CliError, Result};
+use crate::cli::{CliError, Result, runtime};
 
-const ROUTE: &str = "/v1/agent/template-data";
 const MAX_CONCURRENT_READS: usize = 16;
 
 /// The result of fetching one dependency.
@@ -34,17 +33,20 @@ enum Fetched {
     Failed(String),
 }
 
+type Reply = remora_client::Result<Listing<TemplateData>>;
 type Results = BTreeMap<Dependency, Fetched>;
 
-pub(super) fn render(api: &Api, template: &Template) -> Result<Outcome> {
+pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
+    // Rendering stays outside of the runtime, because some functions of templates start their own.
+    let runtime = runtime()?;
     let name = template.name();
     let mut environment = environment();
-    match identify_agent(api) {
+    match runtime.block_on(api.template_agent()) {
         Ok(TemplateAgent { node, datacenter }) => {
             environment.insert(OWN_NODE.to_owned(), node);
             environment.insert(OWN_DATACENTER.to_owned(), datacenter);
         }
-        Err(failure) => return render_without_agent(template, failure),
+        Err(failure) => return render_without_agent(template, explain(failure)),
     }
     let mut state = PartialState::default();
     let mut results = Results::new();
@@ -67,7 +69,7 @@ pub(super) fn render(api: &Api, template: &Template) -> Result<Outcome> {
                 outcome => Ok(outcome),
             };
         }
-        let replies = fetch(api, &new)?;
+        let replies = runtime.block_on(fetch(api, &new))?;
         for (read, reply) in new.into_iter().zip(replies) {
             results.insert(read.clone(), store(&mut state, read, reply));
         }
@@ -86,10 +88,6 @@ fn is_denial(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Failed(error) if error.to_string().contains(&denial))
 }
 
-fn identify_agent(api: &Api) -> Result<TemplateAgent> {
-    parse(api.get(ROUTE)?)
-}
-
 /// Renders a template that reads nothing from the cluster. For any other, returns `failure`.
 fn render_without_agent(template: &Template, failure: CliError) -> Result<Outcome> {
     let rendering = render_once(template, State::default(), environment());
@@ -106,42 +104,43 @@ fn render_without_agent(template: &Template, failure: CliError) -> Result<Outcom
     }
 }
 
-/// Returns the responses in the order of the reads.
-fn fetch(api: &Api, reads: &[&Dependency]) -> Result<Vec<Reply>> {
-    let targets: Vec<String> = reads.iter().map(|read| target(read)).collect();
-    let requests = stream::iter(&targets).map(|target| api.send(Method::GET, target, Vec::new()));
-    api.block_on(requests.buffered(MAX_CONCURRENT_READS).try_collect())
+/// Returns the responses in the order of the reads. Fails if a request has no response.
+async fn fetch(api: &Client, reads: &[&Dependency]) -> Result<Vec<Reply>> {
+    let requests =
+        stream::iter(reads).map(async |read| match api.template_data(subject(read)).await {
+            Err(error) if error.status().is_none() => Err(error.into()),
+            reply => Ok(reply),
+        });
+    requests.buffered(MAX_CONCURRENT_READS).try_collect().await
 }
 
-/// Names are sent in the query, where no parser removes dots or slashes from them.
-fn target(read: &Dependency) -> String {
+fn subject(read: &Dependency) -> TemplateSubject<'_> {
     match read {
-        Dependency::Key(key) => format!("{ROUTE}?key={}", escape(key)),
-        Dependency::Prefix(prefix) => format!("{ROUTE}?prefix={}", escape(prefix)),
-        Dependency::Service(name) => format!("{ROUTE}?service={}", escape(name.as_str())),
-        Dependency::Services => format!("{ROUTE}?services"),
-        Dependency::Nodes => format!("{ROUTE}?nodes"),
+        Dependency::Key(key) => TemplateSubject::Key(key),
+        Dependency::Prefix(prefix) => TemplateSubject::Prefix(prefix),
+        Dependency::Service(name) => TemplateSubject::Service(name.as_str()),
+        Dependency::Services => TemplateSubject::Services,
+        Dependency::Nodes => TemplateSubject::Nodes,
     }
 }
 
-fn parse<T: serde::de::DeserializeOwned>(reply: Reply) -> Result<T> {
-    if reply.status == StatusCode::NOT_FOUND {
-        return Err(anyhow!("the agent or its server is too old to serve {ROUTE}").into());
+fn explain(error: Error) -> CliError {
+    if error.has_status(StatusCode::NOT_FOUND) {
+        return anyhow!("the agent or its server is too old to serve the data of templates").into();
     }
-    reply.success()?.json()
+    error.into()
 }
 
 /// Adds the rows of a response to the state.
 fn store(state: &mut PartialState, read: &Dependency, reply: Reply) -> Fetched {
-    if reply.status == StatusCode::FORBIDDEN
+    if reply.as_ref().is_err_and(|error| error.has_status(StatusCode::FORBIDDEN))
         && let Some(range) = key_range(read)
     {
         state.deny(range);
         return Fetched::KeysDenied;
     }
-    let visibility = reply.visibility;
-    match parse::<TemplateData>(reply) {
-        Ok(data) => {
+    match reply {
+        Ok(Listing { items: data, visibility, .. }) => {
             let is_empty = data.services.is_empty() && data.nodes.is_empty();
             state.insert(read, data);
             match read {
@@ -149,7 +148,7 @@ fn store(state: &mut PartialState, read: &Dependency, reply: Reply) -> Fetched {
                 _ => Fetched::Complete,
             }
         }
-        Err(failure) => Fetched::Failed(failure.error.to_string()),
+        Err(error) => Fetched::Failed(explain(error).error.to_string()),
     }
 }
 
@@ -209,7 +208,7 @@ fn describe(read: &Dependency) -> String {
 
 #[cfg(test)]
 mod tests {
-    use remora_consul::TemplateKey;
+    use remora_admin_api::TemplateKey;
     use remora_render::{Engine, Syntax};
 
     use super::super::partial_state::state_of_keys;

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::anyhow;
 
-use remora_consul::TemplateKey;
+use remora_admin_api::TemplateKey;
 use remora_model::{limits, read_text};
 use remora_state::State;
 

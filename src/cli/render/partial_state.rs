@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use remora_consul::{TemplateData, TemplateKey, TemplateService};
+use remora_admin_api::{TemplateData, TemplateKey, TemplateService};
 use remora_model::{Applied, ClusterTime, Folded, KeyRange, LeaseId, ServiceDef, Source};
 use remora_render::Dependency;
 use remora_state::{Change, Changes, CheckKey, InstanceKey, InstanceRow, KeyGrant, KeyRow, State};

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use serde_json::{Value, json};
 
+use remora_admin_api::{ServerList, SettingsRequest};
+use remora_client::{Client, Probe};
 use remora_model::limits;
 use remora_text::errors::error_message;
 
-use super::ServerList;
 use super::resize_plan::{Goal, Step, next_step};
-use crate::cli::api::{Api, ApiArgs};
-use crate::cli::polling::{catch_up, retry};
+use crate::cli::connection::ApiArgs;
+use crate::cli::polling::retry;
 use crate::cli::{CliError, Result, output};
 
 #[derive(clap::Args)]
@@ -41,28 +41,30 @@ fn parse_replicas(text: &str) -> std::result::Result<u32, String> {
     replicas.ok_or_else(|| format!("from 1 to {} servers are allowed", limits::SERVERS))
 }
 
-pub(super) fn run(args: &Args) -> Result {
+pub(super) async fn run(args: &Args) -> Result {
     let goal = Goal { prefix: &args.prefix, replicas: args.replicas, prune: args.prune };
     if !args.prune && args.from.is_some_and(|from| from <= args.replicas) {
         // The upgrade may be the repair of a cluster that is down, so nothing may block it.
-        if let Err(failure) = prepare_growth(&goal, &args.api) {
+        if let Err(failure) = prepare_growth(&goal, &args.api).await {
             note!("the number of voters is unchanged: {}", error_message(&failure.error));
         }
         return output::print("no server has to stop");
     }
     let mut resize = Resize { goal, previous_voters: None };
-    if let Err(failure) = retry(&args.api, args.timeout, |api| resize.advance(api)) {
-        resize.roll_back(&args.api);
+    if let Err(failure) =
+        retry(&args.api, args.timeout, async |api| resize.advance(api).await).await
+    {
+        resize.roll_back(&args.api).await;
         let error = failure.error.context(format!("cannot resize to {}", args.replicas));
         return Err(CliError { exit: failure.exit, error });
     }
     output::print(&format!("voters: {}", args.replicas))
 }
 
-fn prepare_growth(goal: &Goal<'_>, api: &ApiArgs) -> Result {
+async fn prepare_growth(goal: &Goal<'_>, api: &ApiArgs) -> Result {
     let api = api.open()?;
-    match next_step(goal, &list_servers(&api)?) {
-        Step::SetVoters(voters) if voters == goal.replicas => set_voters(&api, voters),
+    match next_step(goal, &list_servers(&api).await?) {
+        Step::SetVoters(voters) if voters == goal.replicas => set_voters(&api, voters).await,
         _ => Ok(()),
     }
 }
@@ -75,12 +77,12 @@ struct Resize<'a> {
 
 impl Resize<'_> {
     /// Takes the next step. Succeeds only if none is left.
-    fn advance(&mut self, api: &Api) -> Result {
-        let mut list = list_servers(api)?;
+    async fn advance(&mut self, api: &Client) -> Result {
+        let mut list = list_servers(api).await?;
         if next_step(&self.goal, &list) == Step::Done {
             // A server shows new voters before they are committed. A later write commits them.
-            set_voters(api, self.goal.replicas)?;
-            list = list_servers(api)?;
+            set_voters(api, self.goal.replicas).await?;
+            list = list_servers(api).await?;
         }
         let name = |id| list.servers.iter().find(|s| s.id == id).map_or("", |s| s.name.as_str());
         let reason = match next_step(&self.goal, &list) {
@@ -88,15 +90,15 @@ impl Resize<'_> {
             Step::Wait(reason) => reason,
             Step::SetVoters(voters) => {
                 self.previous_voters.get_or_insert(list.settings.voters);
-                set_voters(api, voters)?;
+                set_voters(api, voters).await?;
                 format!("the number of voters is changing to {voters}")
             }
             Step::TransferLeader(id) => {
-                post(api, "/admin/servers/transfer-leader", &json!({ "id": id }))?;
+                api.transfer_leader(Some(&id.to_string())).await?;
                 format!("leadership is moving to {}", name(id))
             }
             Step::Remove(id) => {
-                api.delete(&format!("/admin/servers/{id}"))?.success()?;
+                api.remove_server(&id.to_string()).await?;
                 format!("server {} is being removed", name(id))
             }
         };
@@ -104,24 +106,21 @@ impl Resize<'_> {
     }
 
     /// Restores the number of voters if the StatefulSet keeps its size because this command fails.
-    fn roll_back(&self, api: &ApiArgs) {
+    async fn roll_back(&self, api: &ApiArgs) {
         let Some(voters) = self.previous_voters.filter(|_| !self.goal.prune) else { return };
-        if api.open().and_then(|api| set_voters(&api, voters)).is_err() {
+        if async { set_voters(&api.open()?, voters).await }.await.is_err() {
             note!("the number of voters was changed: run `remora servers set --voters {voters}`");
         }
     }
 }
 
-fn list_servers(api: &Api) -> Result<ServerList> {
+async fn list_servers(api: &Client) -> Result<ServerList> {
     // Any server may answer, also one that lags or was removed.
-    catch_up(api)?;
-    api.get("/admin/servers")?.success()?.json()
+    api.probe(Probe::LinearizableRead).await?;
+    Ok(api.servers().await?.value)
 }
 
-fn set_voters(api: &Api, voters: u32) -> Result {
-    post(api, "/admin/servers/set", &json!({ "voters": voters }))
-}
-
-fn post(api: &Api, path: &str, body: &Value) -> Result {
-    api.post(path, serde_json::to_vec(body)?)?.success().map(drop)
+async fn set_voters(api: &Client, voters: u32) -> Result {
+    let request = SettingsRequest { voters: Some(voters), ..SettingsRequest::default() };
+    Ok(api.change_settings(&request).await.map(drop)?)
 }

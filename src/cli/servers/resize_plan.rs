@@ -4,7 +4,7 @@
 //! promotes the oldest standbys, and demotes the newest voters other than itself. So a departing
 //! server that is older than a kept one has to be removed. If it joins again, it is the newest.
 
-use super::{Server, ServerList};
+use remora_admin_api::{Server, ServerList};
 
 /// The servers that a StatefulSet is to have.
 pub(super) struct Goal<'a> {
@@ -37,20 +37,6 @@ impl Goal<'_> {
 
     fn drops(&self, server: &Server) -> bool {
         self.ordinal(server).is_some_and(|ordinal| ordinal >= self.replicas)
-    }
-}
-
-impl Server {
-    fn leads(&self) -> bool {
-        self.raft.as_deref() == Some("leader")
-    }
-
-    fn votes(&self) -> bool {
-        self.leads() || self.raft.as_deref() == Some("voter")
-    }
-
-    fn is_alive(&self) -> bool {
-        self.alive != Some(false)
     }
 }
 
@@ -132,7 +118,7 @@ fn prune(goal: &Goal<'_>, servers: &[Server]) -> Step {
 mod tests {
     use super::Step::{Done, Remove, SetVoters, TransferLeader};
     use super::*;
-    use crate::cli::servers::Settings;
+    use remora_admin_api::ClusterSettings;
 
     /// Takes the servers in the order of their ids, which begin at 1. Each is its name without the
     /// prefix, then `L`eader, `V`oter or `S`tandby, in lower case if the server is down.
@@ -154,7 +140,7 @@ mod tests {
             }
         };
         let servers = servers.split(' ').zip(1..).map(server).collect();
-        let settings = Settings { voters, standbys: 1, quota: 0, history: 0 };
+        let settings = ClusterSettings { voters, standbys: 1, quota: 0, history: 0 };
         let list = ServerList { settings, servers };
         next_step(&Goal { prefix: "r-", replicas, prune }, &list)
     }

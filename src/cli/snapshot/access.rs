@@ -1,28 +1,25 @@
 //! Warns if a restore has weakened access control. A backup holds the ACLs and users of its time.
 
-use serde::Deserialize;
-use serde_json::Value;
+use remora_admin_api::CallerInfo;
+use remora_client::Client;
 
 use crate::cli::advice::AgentFlags;
-use crate::cli::api::Api;
 
 /// The fields of `/status/caller` that a restore can change.
-#[derive(Deserialize, Clone, Copy)]
+#[derive(Clone, Copy)]
 pub(super) struct Access {
     acls: bool,
     users: bool,
     valid: bool,
     /// True if the default policy is deny. None if the caller may not read it.
-    #[serde(skip)]
     denies: Option<bool>,
 }
 
 /// Returns none if the agent does not tell, as older releases don't.
-pub(super) fn fetch(api: &Api) -> Option<Access> {
-    let read = |path| api.get(path).ok()?.success().ok();
-    let access: Access = read("/status/caller")?.json().ok()?;
-    let acl = read("/admin/acl").and_then(|reply| reply.json::<Value>().ok());
-    Some(Access { denies: acl.map(|acl| acl["default_policy"] == "deny"), ..access })
+pub(super) async fn fetch(api: &Client) -> Option<Access> {
+    let CallerInfo { acls, users, valid, .. } = api.caller().await.ok()?;
+    let denies = api.acl_settings().await.ok().map(|acl| acl.default_policy == "deny");
+    Some(Access { acls, users, valid, denies })
 }
 
 pub(super) fn warnings(before: Access, after: Option<Access>, flags: &AgentFlags) -> Vec<String> {

@@ -6,16 +6,14 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 use serde_json::{Value, json};
 
+use remora_import::etcd::{Snapshot, encode, notes, spool_file};
 use remora_model::limits;
 use remora_state::ImportSummary;
 use remora_text::units::{count, human_bytes};
 
 use super::{Source, Upload};
-use crate::cli::import::etcd::{Snapshot, encode, notes, spool_file};
 use crate::cli::{Result, output};
 
-pub(super) const IMPORT: &str = "/admin/import/etcd?force";
-pub(super) const IMPORT_STALE: &str = "/admin/import/etcd?force&stale";
 /// More writes than etcd is likely to have taken after a snapshot: a week at 1,500 per second.
 const DEFAULT_BUMP: i64 = 1_000_000_000;
 /// Keeps revisions exact for clients that read them as floating-point numbers.
@@ -48,22 +46,22 @@ pub(super) fn prepare(mut snapshot: Snapshot, bump: Option<i64>, name: &str) -> 
              stopped cleanly; prefer a file of `etcdctl snapshot save`"
         );
     }
-    let path = if bump.is_none() { IMPORT_STALE } else { IMPORT };
     let bump = bump.unwrap_or(DEFAULT_BUMP);
     let contents = Contents { keys: snapshot.keys.len(), revision: snapshot.revision, bump };
     snapshot.revision = snapshot.revision.saturating_add(bump);
-    Ok(Upload { path, body: encode(snapshot)?, etcd: Some(contents) })
+    Ok(Upload { body: encode(snapshot)?, etcd: Some(contents) })
 }
 
 /// What the report of a restore says about the file.
+#[derive(Default)]
 pub(super) struct Contents {
     keys: usize,
     revision: i64,
     bump: i64,
 }
 
-pub(super) fn report(contents: &Contents, summary: &ImportSummary, name: &str) -> Result {
-    let Contents { keys, revision, bump } = *contents;
+pub(super) fn report(contents: Contents, summary: &ImportSummary, name: &str) -> Result {
+    let Contents { keys, revision, bump } = contents;
     if bump > 0 {
         note!(
             "The file's revision {revision} was advanced by {bump} or more (--bump-revision), \

@@ -1,30 +1,27 @@
 //! Finds data in a cluster that a restore would destroy, for `snapshot restore --if-empty`.
 
-use anyhow::anyhow;
-
 use remora_access::{MANAGEMENT, READ_ONLY, ROOT};
+use remora_client::Client;
 use remora_model::Source;
 use remora_state::{BackupReader, State};
 
 use crate::cli::Result;
-use crate::cli::api::Api;
 
 /// The prefix of the ACL policies that servers create from their config.
 const OWN_POLICIES: &str = "remora-";
 
 /// Returns the kind of user data that the cluster has, if any. Reads a backup, which is complete
 /// and current whichever server sends it.
-pub(super) fn fetch(api: &Api) -> Result<Option<&'static str>> {
-    let has_keys = |reader: &BackupReader| reader.head().is_some_and(|head| head.keys > 0);
+pub(super) async fn fetch(api: &Client) -> Result<Option<&'static str>> {
     let mut reader = BackupReader::default();
-    let downloaded = api.stream("/admin/snapshot", |chunk| {
-        reader.push(chunk)?;
-        if has_keys(&reader) { Err(anyhow!("the rest is not needed").into()) } else { Ok(()) }
-    });
-    if has_keys(&reader) {
-        return Ok(Some("keys"));
+    let mut backup = api.download_backup().await?;
+    while let Some(chunk) = backup.next_chunk().await? {
+        let pushed = reader.push(&chunk);
+        if reader.head().is_some_and(|head| head.keys > 0) {
+            return Ok(Some("keys"));
+        }
+        pushed?;
     }
-    downloaded?;
     Ok(find_besides_keys(&reader.finish()?.1))
 }
 

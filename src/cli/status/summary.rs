@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use remora_admin::diagnosis::{AgentStatus, Listener, Quorum};
+use remora_admin::diagnosis::Quorum;
+use remora_admin_api::{AgentStatus, ListenerInfo, ServiceSummary, Status};
 use remora_text::printable;
 use remora_text::units::{count, human_bytes, human_duration};
 
-use crate::cli::service_health::{ServiceHealth, ServiceState};
 use crate::cli::terminal::width;
 
 /// Width of the column of titles.
@@ -16,7 +16,7 @@ const MAX_LISTENER_LINES: usize = 3;
 
 pub(super) fn lines(
     status: &AgentStatus,
-    services: &[ServiceHealth],
+    services: &[ServiceSummary],
     is_complete: bool,
     now: SystemTime,
     columns: usize,
@@ -55,15 +55,14 @@ fn quorum(status: &AgentStatus) -> String {
     format!("{leader}, {} of {} alive, {tolerance}", quorum.alive, count(quorum.voters, "voter"))
 }
 
-fn population(status: &AgentStatus, services: &[ServiceHealth]) -> String {
+fn population(status: &AgentStatus, services: &[ServiceSummary]) -> String {
     let members = &status.members;
     let unreachable = members.iter().filter(|member| !member.alive && !member.left).count();
     let left = members.iter().filter(|member| member.left).count();
     let agents = breakdown(members.len(), "agent", &[(unreachable, "unreachable"), (left, "left")]);
-    let states =
-        [ServiceState::Critical, ServiceState::Warning, ServiceState::Maintenance].map(|state| {
-            (services.iter().filter(|service| service.state() == state).count(), state.as_str())
-        });
+    let states = [Status::Critical, Status::Warning, Status::Maintenance].map(|state| {
+        (services.iter().filter(|service| service.status == state).count(), state.as_str())
+    });
     format!("{agents}, {}", breakdown(services.len(), "service", &states))
 }
 
@@ -109,10 +108,11 @@ fn condition(status: &AgentStatus, now: SystemTime) -> String {
 /// Fills lines of at most `columns` columns with the listeners.
 fn listeners(status: &AgentStatus, columns: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for (nth, listener) in status.listeners.iter().enumerate() {
+    let all = status.listeners.as_deref().unwrap_or_default();
+    for (nth, listener) in all.iter().enumerate() {
         let text = describe(status, listener);
         let is_last_line = lines.len() == MAX_LISTENER_LINES;
-        let rest = format!(" and {} more", status.listeners.len() - nth);
+        let rest = format!(" and {} more", all.len() - nth);
         let reserved = if is_last_line { rest.len() } else { 0 };
         match lines.last_mut() {
             Some(line) if width(line) + 2 + width(&text) + reserved <= columns => {
@@ -128,9 +128,9 @@ fn listeners(status: &AgentStatus, columns: usize) -> Vec<String> {
     lines
 }
 
-fn describe(status: &AgentStatus, listener: &Listener) -> String {
-    let Listener { name, address, insecure } = listener;
-    let mut services = status.upstreams.iter().filter(|row| row.listen == *address);
+fn describe(status: &AgentStatus, listener: &ListenerInfo) -> String {
+    let ListenerInfo { name, address, insecure } = listener;
+    let mut services = status.upstreams.iter().flatten().filter(|row| row.listen == *address);
     let name = match services.next() {
         Some(first) if services.all(|row| row.service == first.service) => {
             format!("upstream {}", first.service)

@@ -4,16 +4,15 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
+use remora_admin_api::{Member, ServiceSummary, Status};
 use remora_text::printable;
 
 use super::Poll;
 use super::layout::{Claim, Section};
 use super::traffic::UpstreamTraffic;
-use crate::cli::members::{self, Member};
 use crate::cli::problems::{self, Printer};
-use crate::cli::service_health::{ServiceHealth, ServiceState};
 use crate::cli::terminal::clip;
-use crate::cli::{output, services};
+use crate::cli::{members, output, services};
 
 /// The data of one refresh. The fields are those of `--json`.
 #[derive(Serialize)]
@@ -21,7 +20,7 @@ pub(super) struct View {
     node: String,
     /// The lines that `remora status` begins with: the headline, then the problems.
     report: Vec<String>,
-    services: Vec<ServiceHealth>,
+    services: Vec<ServiceSummary>,
     upstreams: Vec<UpstreamTraffic>,
     servers: Vec<Member>,
     /// The number of lines of the headline.
@@ -39,7 +38,7 @@ impl View {
     ) -> View {
         sort_worst_first(&mut upstreams);
         let mut servers: Vec<Member> =
-            poll.members.iter().filter(|member| member.raft.is_some()).cloned().collect();
+            poll.status.members.iter().filter(|member| member.raft.is_some()).cloned().collect();
         servers.sort_by_key(|server| server.alive);
         let headline = problems::headline(&poll.report);
         View {
@@ -70,14 +69,14 @@ impl View {
     pub(super) fn sections(&self, name_width: usize) -> Vec<Section> {
         let mut services = self.services.clone();
         for service in &mut services {
-            service.name = clip(&service.name, name_width);
+            service.name = clip(&service.name, name_width).into();
         }
         let upstreams = upstreams(&self.upstreams, name_width);
         let rows = self.report[self.headline_len..].to_vec();
         let problems =
             Section { title: "Problems", header: None, claim: Claim::Share(rows.len()), rows };
         let servers = self.servers.iter().cloned().map(members::row).collect();
-        let failing = self.services.iter().filter(|it| it.state() != ServiceState::Passing).count();
+        let failing = self.services.iter().filter(|it| it.status != Status::Passing).count();
         let mut sections = vec![
             problems,
             table("Servers", &output::table(members::TITLES, servers), Claim::All),

@@ -12,7 +12,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
-use super::{Frontends, InstanceName};
+use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
+
+use super::Frontends;
 use crate::tests::{get, pages_with, solo};
 
 /// A mock of the frontends that records its calls. Only `web-1` and the file `/f` exist.
@@ -31,12 +33,12 @@ impl Recorder {
 }
 
 impl Frontends for Recorder {
-    fn upstreams(&self) -> Value {
-        json!([])
+    fn upstreams(&self) -> Vec<UpstreamInstance> {
+        Vec::new()
     }
 
-    fn upstream_totals(&self) -> Value {
-        json!([])
+    fn upstream_totals(&self) -> Vec<UpstreamTotal> {
+        Vec::new()
     }
 
     fn take_upstream_traffic(&self) -> Vec<(String, String, remora_proxy::Traffic)> {

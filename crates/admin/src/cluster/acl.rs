@@ -7,26 +7,14 @@ use axum::body::Body;
 use axum::extract::State;
 use bytes::Bytes;
 use http::Response;
-use serde::{Deserialize, Serialize};
 
 use remora_access::{AclCommand, DefaultPolicy};
+use remora_admin_api::{AclRequest, AclSettings, DefaultPolicyParam};
 use remora_cluster::Consistency;
 use remora_state::Command;
 
 use super::{ApiError, parse, respond};
 use crate::AdminParts;
-
-#[derive(Serialize)]
-struct AclSettings {
-    enabled: bool,
-    /// The policy where no rule matches: `deny` or `allow`.
-    default_policy: &'static str,
-    /// True if the initial management token has been created.
-    bootstrapped: bool,
-    tokens: usize,
-    policies: usize,
-    roles: usize,
-}
 
 pub(super) async fn show(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
     respond(&parts, current_settings(&parts).await)
@@ -38,29 +26,12 @@ async fn current_settings(parts: &AdminParts) -> Result<AclSettings, ApiError> {
     let switch = acl.switch();
     Ok(AclSettings {
         enabled: switch.enabled,
-        default_policy: switch.default.word(),
+        default_policy: switch.default.word().to_owned(),
         bootstrapped: switch.bootstrapped != 0,
         tokens: acl.tokens().count(),
         policies: acl.policies().count(),
         roles: acl.roles().count(),
     })
-}
-
-/// The body of a request to enable or disable ACLs.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct AclRequest {
-    enabled: bool,
-    #[serde(default)]
-    default_policy: DefaultPolicyParam,
-}
-
-#[derive(Debug, Default, Clone, Copy, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum DefaultPolicyParam {
-    #[default]
-    Deny,
-    Allow,
 }
 
 pub(super) async fn switch(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {

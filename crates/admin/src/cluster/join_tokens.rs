@@ -8,8 +8,8 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use bytes::Bytes;
 use http::Response;
-use serde::{Deserialize, Deserializer, Serialize};
 
+use remora_admin_api::{JoinTokenRequest, JoinTokenSummary, NewJoinToken, RetireResponse};
 use remora_cluster::{Cluster, Consistency};
 use remora_identity::JoinToken;
 use remora_model::{AclId, ClusterTime, Folded, Role, TokenId, limits, validate_service_name};
@@ -26,69 +26,6 @@ const SERVER_USES: u64 = 1;
 const MAX_LISTED_SPENT: usize = 20;
 const MAX_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// The body of a request to create a join token.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct CreateRequest {
-    #[serde(default = "edge")]
-    role: Role,
-    /// Such as `24h`. None: the default of the role.
-    ttl: Option<String>,
-    uses: Option<u64>,
-    /// Names of ACL policies. Edges and relays that join with the token hold only keys that the
-    /// policies let them read. None: all keys.
-    #[serde(default, deserialize_with = "present")]
-    policies: Option<Vec<String>>,
-    /// The only services that edges which join with the token may register. None: any.
-    #[serde(default, deserialize_with = "present")]
-    services: Option<Vec<String>>,
-}
-
-/// Decodes a list that must not be null: only its absence lifts a restriction.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
-    Vec::deserialize(deserializer).map(Some)
-}
-
-fn edge() -> Role {
-    Role::Edge
-}
-
-#[derive(Serialize)]
-struct CreateResponse {
-    id: String,
-    role: &'static str,
-    /// The secret token. No other response contains it.
-    token: String,
-    expires_in_s: Option<u64>,
-    uses: Option<u64>,
-    policies: Vec<String>,
-    services: Option<ServiceNames>,
-}
-
-#[derive(Serialize)]
-struct TokenSummary {
-    id: String,
-    role: &'static str,
-    /// In cluster time, which does not advance without a leader. 0: the token has expired.
-    expires_in_s: Option<u128>,
-    uses_left: Option<u64>,
-    /// Created offline, before the cluster was bootstrapped.
-    offline: bool,
-    /// True if the cluster was bootstrapped with this token.
-    founding: bool,
-    /// Ids or names of its policies.
-    policies: Vec<String>,
-    /// The only services that its edges may register. None: any.
-    services: Option<ServiceNames>,
-}
-
-#[derive(Serialize)]
-struct RetireResponse {
-    retired: String,
-    /// The bootstrap key was retired too, so tokens that were created offline are no longer valid.
-    founding_key_ended: bool,
-}
-
 pub(super) async fn create(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
     let made = async { create_token(&parts, parse(&body)?).await };
     respond(&parts, made.await)
@@ -96,8 +33,8 @@ pub(super) async fn create(State(parts): State<Arc<AdminParts>>, body: Bytes) ->
 
 async fn create_token(
     parts: &AdminParts,
-    request: CreateRequest,
-) -> Result<CreateResponse, ApiError> {
+    request: JoinTokenRequest,
+) -> Result<NewJoinToken, ApiError> {
     let cluster = &parts.cluster;
     cluster.require_server()?;
     let (ttl, uses) = ttl_and_uses(&request)?;
@@ -123,9 +60,9 @@ async fn create_token(
     };
     cluster.decide(command).await?;
     tracing::info!(id = %token.id(), role = request.role.as_str(), "join token created");
-    Ok(CreateResponse {
+    Ok(NewJoinToken {
         id: token.id().to_string(),
-        role: request.role.as_str(),
+        role: request.role,
         token: token.reveal().to_string(),
         expires_in_s: ttl.map(|ttl| ttl.as_secs()),
         uses,
@@ -137,7 +74,7 @@ async fn create_token(
 /// Returns the services to which the request limits the token, if it does.
 fn services(
     state: &remora_state::State,
-    request: &CreateRequest,
+    request: &JoinTokenRequest,
 ) -> Result<Option<ServiceNames>, ApiError> {
     let Some(names) = &request.services else { return Ok(None) };
     let invalid = |why: String| ApiError::Request(format!("services: {why}"));
@@ -174,7 +111,7 @@ fn empty_list(field: &str) -> ApiError {
 /// Returns the policies to which the request limits the token, if it does.
 fn policies(
     state: &remora_state::State,
-    request: &CreateRequest,
+    request: &JoinTokenRequest,
 ) -> Result<Option<Arc<[AclId]>>, ApiError> {
     let Some(names) = &request.policies else { return Ok(None) };
     if names.is_empty() {
@@ -223,7 +160,7 @@ fn check_token_limit(cluster: &Cluster) -> Result<(), ApiError> {
 }
 
 /// Returns the token's TTL and its number of uses.
-fn ttl_and_uses(request: &CreateRequest) -> Result<(Option<Duration>, Option<u64>), ApiError> {
+fn ttl_and_uses(request: &JoinTokenRequest) -> Result<(Option<Duration>, Option<u64>), ApiError> {
     let is_server = request.role == Role::Server;
     let ttl = match &request.ttl {
         None => is_server.then_some(SERVER_TTL),
@@ -244,7 +181,7 @@ pub(super) async fn list(State(parts): State<Arc<AdminParts>>) -> Response<Body>
     respond(&parts, list_tokens(&parts).await)
 }
 
-async fn list_tokens(parts: &AdminParts) -> Result<Vec<TokenSummary>, ApiError> {
+async fn list_tokens(parts: &AdminParts) -> Result<Vec<JoinTokenSummary>, ApiError> {
     parts.cluster.require_server()?;
     let read = parts.cluster.read(Consistency::Linearizable).await;
     let state = read.map_err(|error| ApiError::Failed(error.to_string()))?;
@@ -258,17 +195,17 @@ fn describe(
     row: &TokenRow,
     now: ClusterTime,
     founding: Option<TokenId>,
-) -> TokenSummary {
+) -> JoinTokenSummary {
     let name = |id: &AclId| {
         state.acl().policy(*id).map_or_else(|| id.to_string(), |policy| policy.name.to_string())
     };
     let policies = state.token_policies(row.def.id).into_iter().flat_map(|all| all.iter());
-    TokenSummary {
+    JoinTokenSummary {
         policies: policies.map(name).collect(),
         services: state.token_services(row.def.id).cloned(),
         id: row.def.id.to_string(),
-        role: row.def.role.as_str(),
-        expires_in_s: row.ends.map(|ends| ends.since(now).as_millis().div_ceil(1000)),
+        role: row.def.role,
+        expires_in_s: row.ends.map(|ends| ends.since(now).as_millis().div_ceil(1000) as u64),
         uses_left: row.left,
         offline: row.offline,
         founding: founding == Some(row.def.id),

@@ -1,48 +1,13 @@
 //! Refers an operator from an edge or relay to a server that is alive.
 
-use std::net::IpAddr;
-
 use axum::body::Body;
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use serde::{Deserialize, Serialize};
-use url::{Host, Url};
+use http::Response;
 
+use remora_admin_api::{REFERRAL_HEADER, Referral};
 use remora_cluster::Cluster;
 
-const HEADER: HeaderName = HeaderName::from_static("x-remora-server");
 const NO_SERVER: &str = "this request needs a server, and this agent reaches none: start the \
                          servers, or check the network; `remora status` shows the cause\n";
-
-/// A live server, as JSON in the header `X-Remora-Server` of a response with status 421.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Referral {
-    pub name: String,
-    /// The address at which other agents reach the server.
-    pub host: IpAddr,
-    /// None if the server listens for HTTP on unix sockets only.
-    pub url: Option<String>,
-}
-
-impl Referral {
-    pub fn from_headers(headers: &HeaderMap) -> Option<Referral> {
-        serde_json::from_slice(headers.get(HEADER)?.as_bytes()).ok()
-    }
-
-    /// Returns whether the URL can work from another host.
-    pub fn is_remotely_reachable(&self) -> bool {
-        let url = self.url.as_deref().and_then(|url| Url::parse(url).ok());
-        match url.as_ref().and_then(Url::host) {
-            Some(Host::Domain(name)) => name != "localhost",
-            Some(Host::Ipv4(ip)) => !ip.is_loopback(),
-            Some(Host::Ipv6(ip)) => !ip.is_loopback(),
-            None => false,
-        }
-    }
-
-    fn to_header(&self) -> Option<HeaderValue> {
-        HeaderValue::from_bytes(&serde_json::to_vec(self).ok()?).ok()
-    }
-}
 
 /// Adds a referral to the response, or reports in its body that no server is alive.
 pub(super) async fn add(cluster: &Cluster, response: &mut Response<Body>) {
@@ -55,7 +20,7 @@ pub(super) async fn add(cluster: &Cluster, response: &mut Response<Body>) {
         url: server.client_urls.first().cloned(),
     });
     if let Some(header) = choose(referrals).as_ref().and_then(Referral::to_header) {
-        response.headers_mut().insert(HEADER, header);
+        response.headers_mut().insert(REFERRAL_HEADER, header);
     } else {
         response.headers_mut().remove(http::header::CONTENT_LENGTH);
         *response.body_mut() = Body::from(NO_SERVER);

@@ -7,8 +7,11 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use bytes::Bytes;
 use http::Response;
-use serde::{Deserialize, Serialize};
 
+use remora_admin_api::{
+    ClusterSettings, RemoveResponse, RevokeResponse, Server, ServerList, SettingsRequest,
+    TransferRequest, TransferResponse,
+};
 use remora_cluster::{AdminRequest, Consistency};
 use remora_model::{NodeId, Role, limits};
 use remora_state::{Command, Settings};
@@ -17,56 +20,24 @@ use remora_text::units::{human_bytes, human_duration};
 use super::{ApiError, parse, respond};
 use crate::{AdminParts, status};
 
-#[derive(Serialize)]
-struct Servers {
-    #[serde(flatten)]
-    wanted: SettingsResponse,
-    servers: Vec<Server>,
-}
-
-#[derive(Serialize)]
-struct Server {
-    id: u64,
-    name: String,
-    address: std::net::SocketAddr,
-    /// `leader`, `voter` or `standby`.
-    raft: Option<&'static str>,
-    version: String,
-    /// True if the server currently responds.
-    alive: bool,
-}
-
 pub(super) async fn list(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
     respond(&parts, list_servers(&parts).await)
 }
 
-async fn list_servers(parts: &AdminParts) -> Result<Servers, ApiError> {
+async fn list_servers(parts: &AdminParts) -> Result<ServerList, ApiError> {
     parts.cluster.require_server()?;
     let silent = parts.cluster.silent().await;
     let (state, cluster_status) = (parts.cluster.snapshot(), parts.cluster.cluster_status());
-    let wanted = SettingsResponse::from(&state.identity().settings);
+    let settings = describe(&state.identity().settings);
     let servers = state.servers().map(|member| Server {
         id: member.id.0,
         name: member.name.to_string(),
-        address: member.peer_addr,
-        raft: status::raft_role(&cluster_status, member.id, member.role),
+        address: member.peer_addr.to_string(),
+        raft: status::raft_role(&cluster_status, member.id, member.role).map(str::to_owned),
         version: member.version.clone(),
-        alive: !silent.contains(&member.id),
+        alive: Some(!silent.contains(&member.id)),
     });
-    Ok(Servers { wanted, servers: servers.collect() })
-}
-
-/// The body of a leadership transfer. Every field is optional.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct TransferRequest {
-    /// A server's name or id.
-    id: Option<serde_json::Value>,
-}
-
-#[derive(Serialize)]
-struct TransferResponse {
-    leader: Option<u64>,
+    Ok(ServerList { settings, servers: servers.collect() })
 }
 
 pub(super) async fn transfer_leader(
@@ -96,31 +67,9 @@ fn server(parts: &AdminParts, text: &str) -> Result<NodeId, ApiError> {
     }
 }
 
-/// The body of a request to change the cluster's settings. Omitted fields keep their values.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct SettingsRequest {
-    voters: Option<u32>,
-    standbys: Option<u32>,
-    /// Bytes.
-    quota: Option<u64>,
-    /// Seconds.
-    history: Option<u64>,
-}
-
-#[derive(Serialize)]
-struct SettingsResponse {
-    voters: u32,
-    standbys: u32,
-    quota: u64,
-    history: u64,
-}
-
-impl From<&Settings> for SettingsResponse {
-    fn from(settings: &Settings) -> SettingsResponse {
-        let Settings { voters, standbys, quota, history, .. } = *settings;
-        SettingsResponse { voters, standbys, quota, history: history.as_secs() }
-    }
+fn describe(settings: &Settings) -> ClusterSettings {
+    let Settings { voters, standbys, quota, history, .. } = *settings;
+    ClusterSettings { voters, standbys, quota, history: history.as_secs() }
 }
 
 pub(super) async fn set(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
@@ -128,10 +77,7 @@ pub(super) async fn set(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Re
     respond(&parts, done.await)
 }
 
-async fn change(
-    parts: &AdminParts,
-    wanted: &SettingsRequest,
-) -> Result<SettingsResponse, ApiError> {
+async fn change(parts: &AdminParts, wanted: &SettingsRequest) -> Result<ClusterSettings, ApiError> {
     parts.cluster.require_server()?;
     let read = parts.cluster.read(Consistency::Linearizable).await;
     let state = read.map_err(|error| ApiError::Failed(error.to_string()))?;
@@ -140,7 +86,7 @@ async fn change(
     settings.standbys = wanted.standbys.unwrap_or(settings.standbys);
     settings.quota = wanted.quota.unwrap_or(settings.quota);
     settings.history = wanted.history.map_or(settings.history, Duration::from_secs);
-    let agreed = SettingsResponse::from(&settings);
+    let agreed = describe(&settings);
     let (voters, standbys) = (settings.voters, settings.standbys);
     if voters == 0 {
         return Err(ApiError::Request("voters: a cluster needs at least one voter".to_owned()));
@@ -170,11 +116,6 @@ async fn change(
     Ok(agreed)
 }
 
-#[derive(Serialize)]
-struct RemoveResponse {
-    removed: u64,
-}
-
 pub(super) async fn remove(
     State(parts): State<Arc<AdminParts>>,
     Path(id): Path<String>,
@@ -191,11 +132,6 @@ pub(super) async fn remove(
         Ok(RemoveResponse { removed: id.0 })
     };
     respond(&parts, done.await)
-}
-
-#[derive(Serialize)]
-struct RevokeResponse {
-    revoked: u64,
 }
 
 pub(super) async fn revoke(

@@ -15,8 +15,6 @@ use remora_net::http::HttpMetrics;
 use remora_state::{Admission, Command, Outcome, TokenDef, TokenPut, Trust};
 use remora_telemetry::Metrics;
 
-use crate::admin;
-
 const ROOT: Digest = Digest([9; 32]);
 
 /// The admin router on a single-node cluster.
@@ -36,7 +34,7 @@ pub(super) fn harness() -> Harness {
     let trust = Trust { root: Some(ROOT), offline: offline.all().iter().map(def).collect() };
     let cluster = Cluster::solo_trusting(NodeName::new("n1").expect("a name"), trust);
     let (context, metrics) = (TaskContext::default(), Metrics::default());
-    let parts = admin::AdminParts {
+    let parts = crate::AdminParts {
         datacenter: "dc1".to_owned(),
         cluster: cluster.clone(),
         forwarder: remora_forward::Forwarder::new(&cluster, &context),
@@ -44,10 +42,10 @@ pub(super) fn harness() -> Harness {
         requests: HttpMetrics::new(&metrics),
         metrics,
         listeners: tokio::sync::watch::channel(Vec::new()).1,
-        frontends: Box::new(admin::agent::tests::Recorder::default()),
+        frontends: Box::new(crate::agent::tests::Recorder::default()),
         has_ui: true,
     };
-    Harness { pages: admin::router(parts), cluster, offline }
+    Harness { pages: crate::router(parts), cluster, offline }
 }
 
 impl Harness {

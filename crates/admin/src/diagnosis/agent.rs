@@ -3,11 +3,12 @@
 
 use std::time::SystemTime;
 
+use remora_admin_api::{AgentStatus, BoardEntry, Kind, Level, Problem};
 use remora_cluster::OTHER_CLUSTER;
 
 use super::cluster::{NAME_CONFLICT, Outage};
-use super::facts::BoardEntry;
-use super::{AgentStatus, Kind, Level, Problem, upstreams};
+use super::facts::since;
+use super::upstreams;
 
 /// Subjects that have a problem whenever the agent cannot write.
 const NEED_A_LEADER: [&str; 6] = [
@@ -61,5 +62,5 @@ fn describe(entry: &BoardEntry, now: SystemTime) -> Problem {
     let (summary, output) = entry.text.split_once('\n').unwrap_or((&entry.text, ""));
     let advice = if entry.subject == "config" { "Restart the agent." } else { "" };
     let problem = Problem::new(level, kind, name, summary.to_owned()).with_output(output);
-    Problem { advice: advice.to_owned(), since: entry.since(now), ..problem }
+    Problem { advice: advice.to_owned(), since: since(entry, now), ..problem }
 }

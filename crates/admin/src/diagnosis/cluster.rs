@@ -1,10 +1,11 @@
 //! Problems of the cluster as a whole: why writes fail, or soon will.
 
+use remora_admin_api::{AgentStatus, Kind, Level, Problem};
 use remora_cluster::OTHER_CLUSTER;
 use remora_text::shell;
 use remora_text::units::{count, human_bytes};
 
-use super::{AgentStatus, Kind, Level, Problem, list_names};
+use super::list_names;
 
 /// Usage of the quota, in percent, above which a warning is reported.
 const QUOTA_WARNING_PERCENT: u64 = 80;

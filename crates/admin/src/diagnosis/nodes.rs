@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use remora_admin_api::{AgentStatus, Kind, Level, Member, Problem};
 use remora_model::Health;
+use remora_text::shell::remora_command;
 
 use super::cluster::{self, Quorum};
-use super::facts::Member;
-use super::{AgentStatus, Catalog, Failure, Kind, Level, Problem, list_names, remora_command};
+use super::{Catalog, Failure, list_names};
 
 /// The nodes that have a problem, by their names in lower case.
 pub(super) struct Nodes(BTreeMap<String, Node>);

@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use remora_admin_api::{Kind, Level, Problem};
+use remora_text::shell::remora_command;
 use remora_text::units::count;
 
 use super::nodes::{NodeState, Nodes};
-use super::{Catalog, Failure, Kind, Level, Problem, Service, remora_command};
+use super::{Catalog, Failure, Service};
 
 /// The service under which the servers register. Its failure would only repeat that of the server.
 const SERVERS: &str = "consul";

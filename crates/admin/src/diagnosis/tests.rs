@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use remora_admin_api::{AgentStatus, Kind, Level, Problem, Report};
 use remora_model::Health;
 
 use super::*;
@@ -151,7 +152,8 @@ fn an_outage_is_the_headline() {
 fn ejections_files_certificates_and_the_quota_are_reported() {
     let row = |listen, id, state| {
         json!({ "service": "web", "listen": listen, "node": "n2", "id": id, "state": state,
-                "reason": "refused" })
+                "reason": "refused", "address": "", "weight": 1, "active": 0, "latency_ms": 0,
+                "ejections": 1 })
     };
     let overrides = json!({
         "size": 100,
@@ -190,10 +192,4 @@ fn a_report_is_bounded_and_counts_what_it_omits() {
     assert_eq!((report.problems.len(), report.omitted), (100, 901));
     assert_eq!((report.problems[0].effects.len(), report.problems[0].omitted), (20, 980));
     assert_eq!(report.problems[1].output.len(), 500);
-}
-
-#[test]
-fn a_name_in_a_command_is_one_operand() {
-    assert_eq!(remora_command(&["checks"], "a;echo hi"), "remora checks 'a;echo hi'");
-    assert_eq!(remora_command(&["checks"], "--json"), "remora checks -- --json");
 }

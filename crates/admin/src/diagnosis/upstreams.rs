@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
+use remora_admin_api::{AgentStatus, BoardEntry, Kind, Level, Problem, UpstreamInstance};
+use remora_text::shell::remora_command;
 use remora_text::units::count;
 
-use super::facts::{BoardEntry, UpstreamInstance};
+use super::facts::since;
 use super::nodes::{NodeState, Nodes};
 use super::services::Services;
-use super::{AgentStatus, Kind, Level, Problem, remora_command};
 
 /// The prefix of the board's subjects for upstreams.
 pub(super) const SUBJECT_PREFIX: &str = "proxy/";
@@ -23,7 +24,7 @@ pub(super) fn find(
     now: SystemTime,
 ) -> Vec<Problem> {
     let mut upstreams: BTreeMap<&str, Vec<&UpstreamInstance>> = BTreeMap::new();
-    for instance in &status.upstreams {
+    for instance in status.upstreams.iter().flatten() {
         upstreams.entry(&instance.service).or_default().push(instance);
     }
     let mut problems = Vec::new();
@@ -51,7 +52,7 @@ fn without_instances(
         if fails_calls || entry.level == "failed" { Level::Critical } else { Level::Warning };
     Problem {
         command: remora_command(&["upstreams"], label),
-        since: entry.since(now),
+        since: since(entry, now),
         ..Problem::new(level, Kind::Upstream, label, entry.text.clone())
     }
 }
@@ -79,8 +80,8 @@ fn attribute_to_service(
 /// else shows that, because the last instance is never ejected.
 fn with_failing_requests(label: &str, rows: &[&UpstreamInstance]) -> Option<Problem> {
     let in_rotation = || rows.iter().filter(|row| row.state == "ok");
-    let errors: u64 = in_rotation().map(|row| row.recent_errors).sum();
-    let requests: f64 = in_rotation().map(|row| row.rate * 60.0).sum();
+    let errors: u64 = in_rotation().map(|row| row.recent.recent_errors).sum();
+    let requests: f64 = in_rotation().map(|row| row.recent.rate * 60.0).sum();
     let summary = format!("most requests fail: {errors} errors in the last minute");
     (errors >= MIN_ERRORS && errors as f64 >= requests / 2.0).then(|| Problem {
         command: remora_command(&["upstreams"], label),
@@ -92,13 +93,14 @@ fn with_failing_requests(label: &str, rows: &[&UpstreamInstance]) -> Option<Prob
 fn with_ejections(label: &str, rows: &[&UpstreamInstance], nodes: &mut Nodes) -> Option<Problem> {
     // Several listeners may balance over the same instances.
     let mut instances = BTreeMap::new();
-    for row in rows.iter().filter(|row| row.state != "none") {
-        let known = instances.entry((&row.node, &row.id)).or_insert(*row);
+    for row in rows {
+        let Some(instance) = &row.instance else { continue };
+        let known = instances.entry((&instance.node, &instance.id)).or_insert(None);
         if row.state == "ejected" {
-            *known = *row;
+            *known = Some(instance);
         }
     }
-    let ejected: Vec<_> = instances.values().filter(|row| row.state == "ejected").collect();
+    let ejected: Vec<_> = instances.values().flatten().collect();
     let first = ejected.first()?;
     let level = if ejected.len() == instances.len() { Level::Critical } else { Level::Warning };
     let summary = format!("{} of {} ejected", ejected.len(), count(instances.len(), "instance"));

@@ -12,12 +12,12 @@ use remora_cluster::Cluster;
 use remora_model::{Folded, Health, limits};
 use remora_state::{CheckRow, InstanceView, State, Topic};
 
+use super::instances::checks_status;
+
 /// Minimum interval between two comparisons of the catalog, so that a burst of changes is batched.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Characters of a check's output that a change shows.
 const MAX_OUTPUT_CHARS: usize = 200;
-
-const MAINTENANCE: &str = "maintenance";
 
 /// A change of one instance or node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -142,18 +142,7 @@ fn changed_instances<'a>(before: &'a State, now: &'a State) -> BTreeMap<Folded, 
 
 /// Returns `maintenance`, or the health of an instance.
 fn status(view: InstanceView<'_>) -> &'static str {
-    status_of(view.all_checks())
-}
-
-fn status_of<'a>(checks: impl IntoIterator<Item = &'a Arc<CheckRow>>) -> &'static str {
-    let mut worst = Health::Passing;
-    for check in checks {
-        if check.def.is_maintenance() {
-            return MAINTENANCE;
-        }
-        worst = worst.max(check.status);
-    }
-    worst.as_str()
+    checks_status(view.all_checks()).as_str()
 }
 
 /// Returns the change of an instance's own checks. Those of its node are a change of the node.
@@ -162,7 +151,7 @@ fn of_instance(
     new: Option<InstanceView<'_>>,
     at: &Arc<str>,
 ) -> Option<HealthChange> {
-    let own = |view: InstanceView<'_>| status_of(view.checks);
+    let own = |view: InstanceView<'_>| checks_status(view.checks).as_str();
     let (from, to) = (old.map(own), new.map(own));
     let view = new.or(old).filter(|_| from != to)?;
     Some(HealthChange {
@@ -177,7 +166,7 @@ fn of_instance(
 }
 
 fn of_node(old: InstanceView<'_>, new: InstanceView<'_>, at: &Arc<str>) -> Option<HealthChange> {
-    let [from, to] = [old, new].map(|view| status_of(view.node_checks));
+    let [from, to] = [old, new].map(|view| checks_status(view.node_checks).as_str());
     (from != to).then(|| HealthChange {
         at: at.clone(),
         node: new.node.def.name.clone(),

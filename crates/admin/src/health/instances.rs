@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use remora_admin_api::Status;
 use remora_model::{CheckKind, Folded, Health, NodeId, Source, given_meta};
 use remora_state::{CheckRow, InstanceView, NodeRow, State};
 
-use super::listing::{Row, SortPart, Status, meta_text, number_key, text_key};
+use super::listing::{Row, SortPart, meta_text, number_key, text_key};
 
 /// The state of the agent that runs on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

@@ -5,24 +5,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use remora_admin_api::Status;
+
 const DEFAULT_ROWS: usize = 50;
 const MAX_ROWS: usize = 500;
 /// Maximum number of tags that a page offers as filters. The search finds the others.
 const MAX_TAGS: usize = 200;
-
-/// The status of a service, an instance or a node. The worst comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Status {
-    /// A node whose agent does not respond.
-    Unreachable,
-    Critical,
-    Warning,
-    Maintenance,
-    /// The agent has stopped cleanly, which is not a failure.
-    Left,
-    Passing,
-}
 
 /// The query parameters of a table.
 #[derive(Debug, Default, Deserialize)]

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use remora_access::Visibility;
+use remora_admin_api::{InstanceCounts, Status};
 use remora_cluster::ClusterStatus;
 use remora_model::{Folded, Member, NodeId, given_meta};
 use remora_state::{NodeRow, State};
 
 use super::instances::{AgentState, Check, checks_status, instance_status, instances_on};
-use super::listing::{Row, SortPart, Status, meta_text, number_key, text_key};
-use super::services::InstanceCounts;
+use super::listing::{Row, SortPart, meta_text, number_key, text_key};
 use crate::status::{cluster_port, raft_role};
 
 #[derive(Debug, Serialize)]

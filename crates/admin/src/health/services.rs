@@ -3,62 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::Serialize;
-
 use remora_access::Visibility;
+use remora_admin_api::{InstanceCounts, ServiceSummary, Status};
 use remora_model::Folded;
 use remora_state::State;
 
 use super::instances::instance_status;
-use super::listing::{Row, SortPart, Status, number_key, text_key};
-
-/// The number of instances in each status.
-#[derive(Debug, Default, Clone, Copy, Serialize)]
-pub struct InstanceCounts {
-    passing: usize,
-    warning: usize,
-    critical: usize,
-    maintenance: usize,
-}
-
-impl InstanceCounts {
-    pub fn add(&mut self, status: Status) {
-        match status {
-            Status::Passing => self.passing += 1,
-            Status::Warning => self.warning += 1,
-            Status::Critical | Status::Unreachable => self.critical += 1,
-            Status::Maintenance => self.maintenance += 1,
-            // It is kept for its agent's next start, and has not failed.
-            Status::Left => {}
-        }
-    }
-
-    pub fn total(&self) -> usize {
-        self.passing + self.warning + self.critical + self.maintenance
-    }
-
-    /// Returns the status of a service. It is critical only if no instance receives traffic.
-    fn service_status(&self) -> Status {
-        match (self.passing + self.warning, self.critical) {
-            (0, 0) => Status::Maintenance,
-            (0, _) => Status::Critical,
-            _ if self.warning + self.critical > 0 => Status::Warning,
-            _ => Status::Passing,
-        }
-    }
-}
-
-#[derive(Debug, Serialize)]
-pub struct ServiceSummary {
-    name: Arc<str>,
-    status: Status,
-    #[serde(flatten)]
-    instances: InstanceCounts,
-    nodes: usize,
-    tags: BTreeSet<Arc<str>>,
-    /// When the health of an instance last changed. None: not since the start of this agent.
-    changed: Option<Arc<str>>,
-}
+use super::listing::{Row, SortPart, number_key, text_key};
 
 /// Returns the services that have a visible instance, ordered by folded name.
 pub fn summaries(

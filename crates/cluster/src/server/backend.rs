@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use remora_access::InitialAccess;
 use remora_identity::LocalMember;
 use remora_lifecycle::TaskContext;
-use remora_model::{NodeId, Role};
+use remora_model::{NodeId, Role, ServerFault};
 use remora_net::rpc::{ConnectionPool, NotHandled};
 use remora_raft::RaftHandle;
 use remora_replica::Replica;
@@ -31,19 +31,18 @@ use super::leader::expiry_loop::LeaderTasks;
 use super::liveness::{self, PeerContacts};
 use super::propagation::is_sent_everywhere;
 use crate::peer::addresses::{PeerAddresses, has_room};
-use crate::peer::calls;
 use crate::peer::error::ProposeError;
 use crate::peer::messages::auth::Secret;
 use crate::peer::messages::denial::Denial;
-use crate::peer::messages::health::{ServerFault, ServerReport};
+use crate::peer::messages::health::ServerReport;
 use crate::peer::messages::{
     Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
-use crate::peer::raft_transport;
 use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
 use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, RaftRole};
+use crate::peer::{calls, raft_transport};
 use crate::replication::messages::UpstreamStatus;
 use crate::replication::propagation::is_sent;
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use remora_model::NodeId;
+use remora_model::{NodeId, ServerFault};
 
-use crate::peer::messages::health::{ServerFault, ServerReport};
+use crate::peer::messages::health::ServerReport;
 use crate::peer::status::LEADERLESS;
 
 /// A server that lacks an entry for this long after its commit is behind.

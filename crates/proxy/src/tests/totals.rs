@@ -15,7 +15,7 @@ async fn clients_without_an_instance_count_as_errors_of_the_upstream() {
         assert_eq!((total.recent.recent_errors, total.recent_unserved), (30, 30), "{total:?}");
         assert!(total.recent.rate > 0.0 && total.recent.p50_ms.is_none(), "{total:?}");
         let [row] = &harness.proxy.status()[..] else { panic!("one row") };
-        assert_eq!((row.state, row.outage.as_ref().unwrap().errors), ("none", 30), "{row:?}");
+        assert_eq!((&*row.state, row.errors), ("none", Some(30)), "{row:?}");
         assert_eq!(harness.metric("remora_proxy_unserved_total", service), 30.0);
     }
 }

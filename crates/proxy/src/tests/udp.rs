@@ -108,14 +108,14 @@ async fn add(harness: &Harness, id: &str, addr: SocketAddr) {
 }
 
 /// Returns the state of an instance, or none if it is not in the set.
-fn state(harness: &Harness, id: &str) -> Option<&'static str> {
+fn state(harness: &Harness, id: &str) -> Option<String> {
     let mut rows = harness.proxy.status().into_iter();
     rows.find(|row| row.instance.as_ref().is_some_and(|known| known.id == id)).map(|row| row.state)
 }
 
 async fn wait_for_state(harness: &Harness, id: &str, expected: Option<&str>) {
     let what = format!("{id} is {expected:?}");
-    eventually(&what, async || state(harness, id) == expected).await;
+    eventually(&what, async || state(harness, id).as_deref() == expected).await;
 }
 
 async fn wait_for_metric(harness: &Harness, name: &str, label: &str, expected: u32) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use remora_model::NodeId;
+use remora_model::{NodeId, ServerFault};
 
 /// A server's report on itself, sent with its answer to `Hello`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,22 +22,6 @@ pub struct ServerReport {
     /// On the leader, as in [`ClusterHealth`].
     pub paused_expiries: u64,
     pub uptime: Duration,
-}
-
-/// Why a server that responds does not count toward the failure tolerance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[serde(rename_all = "snake_case")]
-pub enum ServerFault {
-    #[error("its disk does not complete writes")]
-    DiskHung,
-    #[error("its disk is full")]
-    DiskFull,
-    #[error("it has not stored the entries that were committed")]
-    Behind,
-    #[error("it has no contact with the leader")]
-    NoLeader,
-    #[error("it runs, but does not accept connections")]
-    OneWay,
 }
 
 /// The problems of the cluster that the replicated state does not show.

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use remora_model::NodeId;
+use remora_model::{NodeId, ServerFault};
 use remora_raft::{MembershipError, Status};
 
 use super::voters::MAX_LAG;
-use crate::peer::messages::health::ServerFault;
 use crate::server::Server;
 use crate::server::health::ServerProbes;
 

@@ -43,10 +43,10 @@ async fn an_ejected_instance_is_readmitted_when_it_replies() {
     let (harness, _other) = with_ejected(config, &port).await;
     let instance = port.open();
     let (client, session) = trial(&harness, &instance).await;
-    assert_eq!(state(&harness, "one"), Some("ejected"));
+    assert_eq!(state(&harness, "one").as_deref(), Some("ejected"));
     instance.send(b"!", session);
     client.expect(b"!").await;
-    assert_eq!(state(&harness, "one"), Some("ok"));
+    assert_eq!(state(&harness, "one").as_deref(), Some("ok"));
 }
 
 #[tokio::test]
@@ -80,7 +80,7 @@ async fn the_silence_of_an_earlier_session_does_not_readmit() {
     tokio::time::advance(11 * DEADLINE).await;
     tokio::time::resume();
     active.reach(&harness, &other).await;
-    assert_eq!(state(&harness, "one"), Some("ejected"));
+    assert_eq!(state(&harness, "one").as_deref(), Some("ejected"));
 }
 
 #[tokio::test]

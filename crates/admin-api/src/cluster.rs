@@ -1,0 +1,129 @@
+//! `/admin/`: servers, settings, ACLs, restores and imports.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ServerList {
+    #[serde(flatten)]
+    pub settings: ClusterSettings,
+    pub servers: Vec<Server>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Server {
+    pub id: u64,
+    pub name: String,
+    pub address: String,
+    /// `leader`, `voter` or `standby`.
+    pub raft: Option<String>,
+    pub version: String,
+    /// True if the server currently responds. The first release does not report it.
+    pub alive: Option<bool>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ClusterSettings {
+    pub voters: u32,
+    pub standbys: u32,
+    /// Bytes.
+    pub quota: u64,
+    /// Seconds.
+    pub history: u64,
+}
+
+/// The body of a request to change the cluster's settings. Omitted fields keep their values.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SettingsRequest {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub voters: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standbys: Option<u32>,
+    /// Bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota: Option<u64>,
+    /// Seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<u64>,
+}
+
+/// The body of a leadership transfer. Every field is optional.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TransferRequest {
+    /// A server's name or id.
+    pub id: Option<serde_json::Value>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TransferResponse {
+    pub leader: Option<u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RemoveResponse {
+    pub removed: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RevokeResponse {
+    pub revoked: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct AclSettings {
+    pub enabled: bool,
+    /// The policy where no rule matches: `deny` or `allow`.
+    pub default_policy: String,
+    /// True if the initial management token has been created.
+    pub bootstrapped: bool,
+    pub tokens: usize,
+    pub policies: usize,
+    pub roles: usize,
+}
+
+/// The body of a request to enable or disable ACLs.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AclRequest {
+    pub enabled: bool,
+    #[serde(default)]
+    pub default_policy: DefaultPolicyParam,
+}
+
+#[derive(Debug, Default, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DefaultPolicyParam {
+    #[default]
+    Deny,
+    Allow,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RestoreResponse {
+    pub revision: i64,
+    pub keys: u64,
+}
+
+/// The parameters of an import of etcd's data.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct ImportParams {
+    pub force: bool,
+    pub dry_run: bool,
+    /// The data is from a file, so etcd may have gone further.
+    pub stale: bool,
+}
+
+impl Server {
+    pub fn leads(&self) -> bool {
+        self.raft.as_deref() == Some("leader")
+    }
+
+    pub fn votes(&self) -> bool {
+        self.leads() || self.raft.as_deref() == Some("voter")
+    }
+
+    pub fn is_alive(&self) -> bool {
+        self.alive != Some(false)
+    }
+}

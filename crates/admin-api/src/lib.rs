@@ -1,0 +1,26 @@
+//! The JSON of the agent's own routes: `/status`, `/admin/` and the data of templates.
+//!
+//! The handlers and the client share these types. A client may be newer than its agent, so a field
+//! that a released agent omits has a default, and an unset field of a request is not sent.
+
+mod agent;
+mod caller;
+mod cluster;
+mod join_tokens;
+mod problems;
+mod referral;
+mod services;
+mod status;
+mod template_data;
+mod upstreams;
+
+pub use agent::*;
+pub use caller::*;
+pub use cluster::*;
+pub use join_tokens::*;
+pub use problems::*;
+pub use referral::*;
+pub use services::*;
+pub use status::*;
+pub use template_data::*;
+pub use upstreams::*;

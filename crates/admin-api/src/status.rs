@@ -1,0 +1,136 @@
+//! `/status`: an agent, its readiness, and the members of its cluster.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use remora_model::ServerFault;
+use remora_state::names::ServiceNames;
+
+use crate::upstreams::{UpstreamInstance, UpstreamTotal};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentStatus {
+    pub node: String,
+    /// 0 until the agent has joined.
+    pub id: u64,
+    pub version: String,
+    pub role: String,
+    /// `leader`, `voter` or `learner`; none on an edge or relay.
+    pub raft: Option<String>,
+    pub datacenter: String,
+    pub synced: bool,
+    /// Milliseconds since this agent last had contact with the leader.
+    pub last_contact_ms: u64,
+    /// The agent that an edge or relay replicates from.
+    #[serde(rename = "upstream")]
+    pub source: Option<SocketAddr>,
+    /// True if any listener is insecure.
+    pub insecure: bool,
+    /// When this agent's peer certificate expires (RFC 3339, UTC).
+    pub certificate_ends: Option<String>,
+    /// 32 hexadecimal digits.
+    pub cluster_id: String,
+    /// Changes with a restore or a forced recovery, which can undo acknowledged writes.
+    pub history_id: String,
+    pub leader: Option<u64>,
+    pub leader_address: Option<SocketAddr>,
+    pub term: u64,
+    pub voters: Vec<u64>,
+    /// Number of unreachable agents whose nodes the leader does not fail yet.
+    pub paused_expiries: u64,
+    pub index: u64,
+    pub revision: i64,
+    pub applied: u64,
+    pub keys: usize,
+    /// Bytes of all keys, leases and sessions.
+    pub size: u64,
+    /// Bytes above which writes are rejected.
+    pub quota: u64,
+    /// False on an edge whose join token names policies.
+    pub holds_all_keys: bool,
+    /// False if the join token's policies do not allow every service and node.
+    pub holds_whole_catalog: bool,
+    /// The names of the join token's policies. A deleted policy is not listed, and allows nothing.
+    pub key_policies: Vec<String>,
+    /// The only services that the join token lets this agent register. None: any.
+    pub allowed_services: Option<ServiceNames>,
+    /// The readiness conditions, and whether each is met.
+    pub gates: BTreeMap<String, bool>,
+    /// None if the caller may not read this agent, as are the upstreams and the board.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listeners: Option<Vec<ListenerInfo>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upstreams: Option<Vec<UpstreamInstance>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upstream_totals: Option<Vec<UpstreamTotal>>,
+    /// The members that the caller may see.
+    pub members: Vec<Member>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub board: Option<Vec<BoardEntry>>,
+}
+
+impl AgentStatus {
+    /// Returns the member with this ID, unless it is hidden.
+    pub fn member(&self, id: u64) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    /// Returns the entries of the status board that report a problem.
+    pub fn board_problems(&self) -> impl Iterator<Item = &BoardEntry> {
+        self.board.iter().flatten().filter(|entry| entry.level != "ok")
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Member {
+    pub id: u64,
+    pub name: String,
+    pub role: String,
+    /// `leader`, `voter` or `standby`; none on an edge.
+    pub raft: Option<String>,
+    /// On an edge, only the host is meaningful. Released clients expect a port here.
+    pub address: String,
+    pub host: String,
+    /// The port on which it accepts other agents; none on an edge.
+    pub port: Option<u16>,
+    pub version: String,
+    /// True if the member currently responds, as seen by this agent or by its source.
+    pub alive: bool,
+    /// True if the member is an edge or relay that has stopped cleanly, which is not a problem.
+    pub left: bool,
+    /// Why a server that responds does not count toward the failure tolerance.
+    pub fault: Option<ServerFault>,
+}
+
+/// A listener, as `status` shows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ListenerInfo {
+    /// The listener's config section: `http`, `dns`, `cluster`, `upstreams[0]`.
+    pub name: String,
+    /// An address and port, with `https://` for TLS, or `unix:` and a path.
+    pub address: String,
+    /// True if other hosts can reach the listener without TLS.
+    pub insecure: bool,
+}
+
+impl ListenerInfo {
+    pub fn new(name: &str, address: String, insecure: bool) -> ListenerInfo {
+        ListenerInfo { name: name.to_owned(), address, insecure }
+    }
+}
+
+/// What a component of the agent reports about one subject.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BoardEntry {
+    pub subject: String,
+    /// `ok`, `warning` or `failed`.
+    pub level: String,
+    pub text: String,
+    pub for_s: u64,
+}

@@ -1,0 +1,129 @@
+//! `/admin/`: the routes for operators.
+
+use std::fs::File;
+
+use http::{Method, StatusCode};
+
+use remora_admin_api::{
+    AclRequest, AclSettings, ClusterSettings, DrainResponse, EjectRequest, ImportParams,
+    InstanceName, JoinTokenRequest, JoinTokenSummary, NewJoinToken, RemoveResponse,
+    RestoreResponse, RetireResponse, RevokeResponse, ServerList, SettingsRequest, TransferRequest,
+    TransferResponse,
+};
+use remora_model::TokenId;
+use remora_state::ImportSummary;
+
+use crate::stream::TRANSFER_TIMEOUT;
+use crate::{BodyStream, Client, Document, Error, Result, escape};
+
+impl Client {
+    pub async fn acl_settings(&self) -> Result<Document<AclSettings>> {
+        self.get("/admin/acl").await
+    }
+
+    pub async fn set_acl_settings(&self, request: &AclRequest) -> Result<Document<AclSettings>> {
+        self.send_json(Method::POST, "/admin/acl", request).await?.json()
+    }
+
+    pub async fn create_join_token(
+        &self,
+        request: &JoinTokenRequest,
+    ) -> Result<Document<NewJoinToken>> {
+        self.send_json(Method::POST, "/admin/join-token", request).await?.json()
+    }
+
+    pub async fn join_tokens(&self) -> Result<Document<Vec<JoinTokenSummary>>> {
+        self.get("/admin/join-tokens").await
+    }
+
+    pub async fn retire_join_token(&self, id: TokenId) -> Result<Document<RetireResponse>> {
+        self.send(Method::DELETE, &format!("/admin/join-tokens/{id}"), Vec::new()).await?.json()
+    }
+
+    pub async fn servers(&self) -> Result<Document<ServerList>> {
+        self.get("/admin/servers").await
+    }
+
+    pub async fn change_settings(
+        &self,
+        request: &SettingsRequest,
+    ) -> Result<Document<ClusterSettings>> {
+        self.send_json(Method::POST, "/admin/servers/set", request).await?.json()
+    }
+
+    /// `server` is a name or an ID. Without one, the leader chooses.
+    pub async fn transfer_leader(
+        &self,
+        server: Option<&str>,
+    ) -> Result<Document<TransferResponse>> {
+        let request = TransferRequest { id: server.map(Into::into) };
+        self.send_json(Method::POST, "/admin/servers/transfer-leader", &request).await?.json()
+    }
+
+    /// `server` is a name or an ID.
+    pub async fn remove_server(&self, server: &str) -> Result<Document<RemoveResponse>> {
+        let path = format!("/admin/servers/{}", escape(server));
+        self.send(Method::DELETE, &path, Vec::new()).await?.json()
+    }
+
+    /// `agent` is a name or an ID.
+    pub async fn revoke(&self, agent: &str) -> Result<Document<RevokeResponse>> {
+        let path = format!("/admin/revoke/{}", escape(agent));
+        self.send(Method::POST, &path, Vec::new()).await?.json()
+    }
+
+    pub async fn drain(&self) -> Result<DrainResponse> {
+        self.send(Method::POST, "/admin/agent/drain", Vec::new()).await?.json()
+    }
+
+    pub async fn eject(&self, request: &EjectRequest) -> Result {
+        self.send_json(Method::POST, "/admin/agent/eject", request).await?.check()
+    }
+
+    pub async fn readmit(&self, instance: &InstanceName) -> Result {
+        self.send_json(Method::POST, "/admin/agent/readmit", instance).await?.check()
+    }
+
+    pub async fn download_backup(&self) -> Result<BodyStream<'_>> {
+        let request = self.request(Method::GET, "/admin/snapshot").await?;
+        self.stream(request.timeout(TRANSFER_TIMEOUT)).await
+    }
+
+    /// Fails if the agent is not a server, or the caller is not an operator. The agent would reject
+    /// an upload without reading it, and its reason would be lost with the connection.
+    pub async fn check_may_restore(&self) -> Result {
+        match self.servers().await {
+            Err(error) if error.is_refusal() || error.status().is_none() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// `on_progress` gets the size of each chunk that is sent.
+    pub async fn restore(
+        &self,
+        backup: File,
+        allow_open: bool,
+        on_progress: impl Fn(usize) + Send + 'static,
+    ) -> Result<RestoreResponse> {
+        let path = if allow_open { "/admin/snapshot?allow_open" } else { "/admin/snapshot" };
+        self.upload(path, backup, on_progress).await?.json()
+    }
+
+    /// `on_progress` gets the size of each chunk that is sent.
+    pub async fn import_etcd(
+        &self,
+        data: File,
+        params: ImportParams,
+        on_progress: impl Fn(usize) + Send + 'static,
+    ) -> Result<ImportSummary> {
+        let ImportParams { force, dry_run, stale } = params;
+        // Earlier releases reject `stale` with any value.
+        let stale = if stale { "&stale" } else { "" };
+        let path = format!("/admin/import/etcd?force={force}&dry_run={dry_run}{stale}");
+        let reply = self.upload(&path, data, on_progress).await?;
+        if reply.status == StatusCode::CONFLICT {
+            return Err(Error::Conflicts(reply.decode()?));
+        }
+        reply.json()
+    }
+}

@@ -1,0 +1,74 @@
+//! Why a request has failed.
+
+use http::StatusCode;
+
+use remora_model::limits;
+use remora_state::ImportSummary;
+use remora_text::units::{count, human_bytes};
+
+use crate::TransportFailure;
+
+pub type Result<T = ()> = std::result::Result<T, Error>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// There was no complete response, so the outcome is unknown.
+    #[error("{}", .failure.explain(.agent))]
+    Transport { agent: String, failure: TransportFailure },
+    /// The status is not 2xx. `message` is the agent's own text.
+    #[error("{explanation}")]
+    Rejected { status: StatusCode, message: String, explanation: String },
+    /// The login before the request has failed, so the request was not sent.
+    #[error(transparent)]
+    Login(Box<Error>),
+    #[error(
+        "the response of {agent} exceeds {}: narrow the request",
+        human_bytes(limits::CLI_RESPONSE as u64)
+    )]
+    TooLarge { agent: String },
+    #[error(
+        "unexpected response from {agent}: it is not a Remora agent, or one of another release; \
+         check --http-addr"
+    )]
+    Unexpected { agent: String },
+    /// The agent has ended a stream with this reason.
+    #[error("{0}")]
+    Stream(String),
+    #[error(
+        "nothing was imported: {} with the cluster's data; --force overwrites",
+        count(.0.conflict_count, "conflict")
+    )]
+    Conflicts(Box<ImportSummary>),
+    #[error("a key must not be empty")]
+    EmptyKey,
+    #[error("{0:?}: a key with a part . or .. cannot be named in a URL; use the etcd API for it")]
+    KeyNotInUrl(String),
+}
+
+impl Error {
+    /// Returns the status with which the request was rejected, if it was.
+    pub fn status(&self) -> Option<StatusCode> {
+        match self {
+            Error::Rejected { status, .. } => Some(*status),
+            _ => None,
+        }
+    }
+
+    pub fn has_status(&self, status: StatusCode) -> bool {
+        self.status() == Some(status)
+    }
+
+    /// Returns the agent's own text of a rejection, or else an empty one.
+    pub fn message(&self) -> &str {
+        match self {
+            Error::Rejected { message, .. } => message,
+            _ => "",
+        }
+    }
+
+    /// Returns whether the agent is not a server, or the caller is not an operator. Waiting changes
+    /// neither.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self.status(), Some(StatusCode::MISDIRECTED_REQUEST | StatusCode::FORBIDDEN))
+    }
+}

@@ -1,0 +1,170 @@
+//! A typed client of an agent, with one method per route.
+//!
+//! It neither prints nor handles signals. Its errors state the cause and the remedy.
+
+mod acl;
+mod admin;
+mod agent;
+mod catalog;
+mod document;
+mod endpoint;
+mod error;
+mod escape;
+mod etcd;
+mod health;
+mod kv;
+pub mod registration;
+mod rejection;
+mod reply;
+mod status;
+mod stream;
+mod transport;
+mod user_login;
+mod visibility;
+
+use std::time::Duration;
+
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue, Method};
+use reqwest::{RequestBuilder, Response};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use remora_admin_api::Referral;
+use remora_model::limits;
+
+use reply::Reply;
+
+pub use acl::{NewToken, Object, ObjectKind};
+pub use agent::{Definitions, TemplateSubject};
+pub use catalog::{CatalogNode, Consistency};
+pub use document::Document;
+pub use endpoint::{Endpoint, parse_endpoint};
+pub use error::{Error, Result};
+pub use escape::{escape, fits_in_url};
+pub use etcd::{Call, WatchStream, prefix_range};
+pub use health::{Check, ServiceEntry, is_maintenance};
+pub use kv::{KeyEntry, check_key, check_prefix};
+pub use reply::Listing;
+pub use status::{Placement, Probe};
+pub use stream::BodyStream;
+pub use transport::TransportFailure;
+pub use user_login::UserLogin;
+pub use visibility::Visibility;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// TCP keepalive time, so that a stream detects that the agent's host is gone.
+const KEEPALIVE: Duration = Duration::from_secs(15);
+/// Timeout of a request. It is longer than an agent waits for a leader.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the message for a request that an edge or relay, at this address, has referred to a
+/// server.
+pub type ExplainReferral = fn(&str, &Referral) -> String;
+
+pub struct Config {
+    pub endpoint: Endpoint,
+    pub tls: rustls::ClientConfig,
+    /// The header that carries the caller's token.
+    pub authorization: Option<HeaderValue>,
+    pub user: Option<UserLogin>,
+    pub explain_referral: ExplainReferral,
+}
+
+pub struct Client {
+    endpoint: Endpoint,
+    http: reqwest::Client,
+    has_token: bool,
+    user: Option<UserLogin>,
+    explain_referral: ExplainReferral,
+}
+
+impl Client {
+    pub fn new(config: Config) -> reqwest::Result<Client> {
+        let Config { endpoint, tls, authorization, user, explain_referral } = config;
+        let has_token = authorization.is_some();
+        let headers = HeaderMap::from_iter(authorization.map(|value| (AUTHORIZATION, value)));
+        let mut builder = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .default_headers(headers)
+            .no_proxy()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .tcp_keepalive(KEEPALIVE)
+            .timeout(REQUEST_TIMEOUT);
+        if let Some(socket) = &endpoint.socket {
+            builder = builder.unix_socket(socket.clone());
+        }
+        Ok(Client { endpoint, http: builder.build()?, has_token, user, explain_referral })
+    }
+
+    pub fn has_credentials(&self) -> bool {
+        self.has_token || self.user.is_some()
+    }
+
+    /// Sends a GET request, and decodes a successful response.
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.fetch(path).await?.json()
+    }
+
+    /// Sends a GET request, and returns the response whatever its status.
+    async fn fetch(&self, path: &str) -> Result<Reply> {
+        self.send(Method::GET, path, Vec::new()).await
+    }
+
+    async fn send_json(&self, method: Method, path: &str, body: &impl Serialize) -> Result<Reply> {
+        self.exchange(self.request(method, path).await?.json(body)).await
+    }
+
+    /// Returns the response whatever its status. `path` includes the query, and is percent-encoded.
+    async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Reply> {
+        self.exchange(self.request(method, path).await?.body(body)).await
+    }
+
+    async fn exchange(&self, request: RequestBuilder) -> Result<Reply> {
+        self.read(self.start(request).await?, limits::CLI_RESPONSE).await
+    }
+
+    async fn start(&self, request: RequestBuilder) -> Result<Response> {
+        request.send().await.map_err(|error| self.failure(&error))
+    }
+
+    async fn read(&self, mut response: Response, max: usize) -> Result<Reply> {
+        let mut reply = Reply::from_head(self, &response);
+        while let Some(chunk) = response.chunk().await.map_err(|error| self.failure(&error))? {
+            reply.body.extend_from_slice(&chunk);
+            if reply.body.len() > max {
+                return Err(Error::TooLarge { agent: self.endpoint.label.clone() });
+            }
+        }
+        Ok(reply)
+    }
+
+    fn failure(&self, error: &reqwest::Error) -> Error {
+        let failure = TransportFailure::classify(error);
+        Error::Transport { agent: self.endpoint.label.clone(), failure }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use remora_net::ClientFiles;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refused_connection_is_an_error_with_advice() {
+        let address = remora_net::reserve_port().unwrap().to_string();
+        let config = Config {
+            endpoint: parse_endpoint(&address, false).unwrap(),
+            tls: ClientFiles::default().config().unwrap(),
+            authorization: None,
+            user: None,
+            explain_referral: |_, _| String::new(),
+        };
+        let error = Client::new(config).unwrap().status().await.unwrap_err();
+        assert_eq!(error.status(), None);
+        let message = error.to_string();
+        let cause = format!("cannot connect to the agent at http://{address}: connection refused");
+        assert!(message.starts_with(&cause) && message.contains("`remora dev`"), "{message}");
+    }
+}

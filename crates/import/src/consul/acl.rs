@@ -1,0 +1,278 @@
+//! Copies ACL objects and prepared queries: reads both sides, plans, writes and compares.
+
+mod extra;
+mod names;
+mod read;
+mod rights;
+mod select;
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::Value;
+
+use remora_client::Error;
+
+use super::client::Consul;
+use super::items::{Action, Item, Kind, Present};
+use super::origins::Origins;
+use super::target::{Obstacles, Target};
+use crate::report::Report;
+use crate::with_hint;
+use read::Side;
+use select::{Selection, select};
+
+pub(super) use rights::check_access;
+
+/// Number of requests for single items that are in flight.
+const CONCURRENCY: usize = 16;
+
+const CHANGED: &str = "it is new or changed in Consul, changed in Remora, or depends on a rejected \
+                       item: run `remora import consul --only-acls --force --prune`";
+const GONE: &str = "it came from Consul, where it is deleted or can no longer be copied: run \
+                    `remora import consul --only-acls --force --prune` with a token that does not \
+                    depend on it";
+const LINKED: &str = "it came from Consul, where it is deleted or can no longer be copied, and it \
+                      may deny something: `remora import consul --only-acls --force --prune` \
+                      deletes it only once no token or role links it";
+const UNKNOWN: &str = "only Remora has it, and the record of the earlier import is missing (see \
+                       --state): delete it if it was deleted in Consul. From now on, it counts as \
+                       created in Remora";
+
+/// What is copied, and from which datacenter.
+pub(super) struct Scope {
+    kinds: Vec<Kind>,
+    datacenter: String,
+}
+
+pub(super) struct Plan {
+    writes: Vec<(Item, Action)>,
+    /// What came from Consul and is gone there.
+    deletions: Vec<Item>,
+}
+
+impl Plan {
+    fn creates_method(&self, name: &str) -> bool {
+        let mut created = self.writes.iter().filter(|(_, action)| *action == Action::Create);
+        created.any(|(item, _)| item.kind == Kind::Method && item.id == name)
+    }
+}
+
+/// Why Remora has rejected items, by kind and id.
+pub(super) type Rejections = BTreeMap<(Kind, String), String>;
+
+async fn read_both(
+    consul: &Consul,
+    target: &Target<'_>,
+    scope: &Scope,
+) -> Result<(Selection, Vec<Item>)> {
+    // Remora first: a token that expires between both reads is then missing from neither.
+    let present = Side::Remora(target).read(&scope.kinds).await?;
+    let source = Side::Consul(consul).read(&scope.kinds).await?;
+    Ok((select(source, &scope.datacenter, &target.settings.datacenter), present))
+}
+
+pub(super) async fn plan(
+    consul: &Consul,
+    target: &Target<'_>,
+    scope: &Scope,
+    args: &super::Options<'_>,
+    origins: &mut Origins,
+    obstacles: &mut Obstacles,
+    report: &mut Report,
+) -> Result<Plan> {
+    let (selection, items) = read_both(consul, target, scope).await?;
+    let present = Present::new(&items);
+    let own = if scope.kinds.contains(&Kind::Token) {
+        Side::Remora(target).own_token().await?
+    } else {
+        None
+    };
+    let is_own = |id: &str| own.as_ref().is_some_and(|own| own.id == id);
+    let extra = extra::only_in_remora(&items, &selection.copied);
+    let is_unknown = !origins.has_items() && extra::shows_earlier_import(&items, &selection.copied);
+    obstacles.refusals.extend(names::refusals(&items, &selection));
+    let mut gone = Vec::new();
+    for item in extra.iter().copied().filter(|item| !is_own(&item.id)) {
+        let is_needed = || own.as_ref().is_some_and(|own| extra::supports(item, own, &items));
+        if is_unknown {
+            report.differ(item.label(), UNKNOWN);
+        } else if !origins.has(item) {
+            report.skip(item.label(), "it was created in Remora");
+        } else if args.prune && !is_needed() {
+            gone.push(item);
+        } else if args.dry_run {
+            report.skip(item.label(), GONE);
+        }
+    }
+    let (deleted, kept) = extra::split_linked(gone, &extra);
+    let deletions: Vec<Item> = deleted.into_iter().cloned().collect();
+    for item in &deletions {
+        report.note(format!("--prune deletes {}.", item.label()));
+    }
+    if args.dry_run {
+        for label in kept.iter().filter_map(|item| extra::label_with_holders(item, &items)) {
+            report.skip(label, LINKED);
+        }
+    }
+    for (item, reason) in &selection.left_out {
+        let is_kept =
+            |old: &Item| !deletions.iter().any(|it| it.kind == old.kind && it.id == old.id);
+        if item.is_anonymous() {
+            obstacles.refusals.push(format!("the anonymous token cannot be copied: {reason}"));
+        } else if item.kind == Kind::Token && present.find(item).is_some_and(is_kept) {
+            let label = item.label();
+            obstacles
+                .refusals
+                .push(format!("delete {label} in Remora: it is outdated, and {reason}"));
+        }
+        report.skip(item.label(), reason);
+    }
+    if scope.kinds.contains(&Kind::Token)
+        && !target.allows_by_default
+        && !rights::allows_anonymous_lookups(&selection.copied)
+    {
+        report.note(
+            "The anonymous token cannot read all services and nodes. Before you point DNS at \
+             Remora, put the token of Consul's DNS (`acl.tokens.default` or `acl.tokens.dns`) in \
+             `dns.token_file` or `acl.token_file`.",
+        );
+    }
+
+    let mut writes = Vec::new();
+    let mut unchanged = Vec::new();
+    for item in selection.copied {
+        origins.add(&item);
+        let action = match present.action(&item) {
+            // Whether the token of a query has changed is unknown.
+            Action::Keep(id) if args.force && !item.text("Token").is_empty() => Action::Update(id),
+            action => action,
+        };
+        match &action {
+            Action::Keep(_) => {
+                unchanged.push(item.kind);
+                continue;
+            }
+            Action::Update(id) | Action::Replace(id) if is_own(id) => {
+                let label = item.label();
+                obstacles
+                    .refusals
+                    .push(format!("{label} would change this command's token: use another"));
+            }
+            Action::Update(_) | Action::Replace(_) => obstacles.conflicts.push(item.label()),
+            Action::Create | Action::Fill => {}
+        }
+        writes.push((item, action));
+    }
+    for &kind in &scope.kinds {
+        let created = writes.iter().filter(|(_, action)| *action == Action::Create);
+        let all = created.map(|(item, _)| item).chain(&items);
+        if all.filter(|item| item.kind == kind).count() > kind.max_count() {
+            let plural = kind.words().1;
+            obstacles.refusals.push(format!("Remora holds at most {} {plural}", kind.max_count()));
+        }
+        let copied = writes.iter().filter(|(item, _)| item.kind == kind).count();
+        report.tally(kind.words().1, copied, unchanged.iter().filter(|of| **of == kind).count());
+    }
+    Ok(Plan { writes, deletions })
+}
+
+/// Writes the items, kind by kind, and deletes those that are gone.
+pub(super) async fn apply(target: &Target<'_>, plan: &Plan) -> Result<Rejections> {
+    // First, because a revoked token must not get the new rights of its policies.
+    prune(target, plan, Kind::Token).await?;
+    let mut rejections = Rejections::new();
+    for kind in Kind::ACLS.into_iter().chain([Kind::Query]) {
+        let writes = plan.writes.iter().filter(|(item, _)| item.kind == kind);
+        let writes = writes
+            .map(async |(item, action)| anyhow::Ok((item, write(target, item, action).await?)));
+        let replies: Vec<_> = stream::iter(writes).buffered(CONCURRENCY).try_collect().await?;
+        for (item, reply) in replies {
+            let Some(rejection) = reply else { continue };
+            // Tokens would be linked to an older policy or role of that name.
+            if matches!(kind, Kind::Policy | Kind::Role) {
+                return Err(with_hint(rejection.into(), &format!("stopped at {}", item.label())));
+            }
+            // A login by a method that lacks a rule could lack a policy that denies.
+            if kind == Kind::Rule && plan.creates_method(item.text("AuthMethod")) {
+                target.api.delete_object(Kind::Method, item.text("AuthMethod")).await?;
+            }
+            rejections.insert((kind, item.id.clone()), rejection.to_string());
+        }
+    }
+    // Last, because a policy may deny something to a token that was not yet updated.
+    for kind in [Kind::Query, Kind::Rule, Kind::Method, Kind::Role, Kind::Policy] {
+        prune(target, plan, kind).await?;
+    }
+    Ok(rejections)
+}
+
+/// Makes the plan's deletions of one kind, except of what a token or role still links.
+async fn prune(target: &Target<'_>, plan: &Plan, kind: Kind) -> Result<()> {
+    let gone: Vec<_> = plan.deletions.iter().filter(|item| item.kind == kind).collect();
+    // Read again: a token's update may have been rejected, or a token created since the plan.
+    let holders = if matches!(kind, Kind::Policy | Kind::Role) && !gone.is_empty() {
+        Side::Remora(target).read(&[Kind::Role, Kind::Token]).await?
+    } else {
+        Vec::new()
+    };
+    for item in gone {
+        if !holders.iter().any(|holder| holder.links(item)) {
+            target.api.delete_object(kind, &item.id).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes an item, and returns the agent's rejection if there is one.
+async fn write(target: &Target<'_>, item: &Item, action: &Action) -> Result<Option<Error>> {
+    let api = &target.api;
+    if let Action::Replace(id) = action {
+        api.delete_object(item.kind, id).await?;
+    }
+    let written = match action {
+        Action::Update(id) | Action::Keep(id) => {
+            api.update_object(item.kind, id, &item.body).await.map(drop)
+        }
+        Action::Fill => api.update_object(item.kind, &item.id, &item.body).await.map(drop),
+        Action::Create | Action::Replace(_) => {
+            let mut body = item.body.clone();
+            body.insert(item.kind.id_field().to_owned(), Value::from(item.id.as_str()));
+            api.import_object(item.kind, &body).await
+        }
+    };
+    match written {
+        Err(error) if error.status().is_none() => Err(error.into()),
+        written => Ok(written.err()),
+    }
+}
+
+/// Reads both sides again, and reports the items that differ.
+pub(super) async fn compare(
+    consul: &Consul,
+    target: &Target<'_>,
+    scope: &Scope,
+    rejections: &Rejections,
+    origins: &Origins,
+    report: &mut Report,
+) -> Result<()> {
+    let (selection, items) = read_both(consul, target, scope).await?;
+    let present = Present::new(&items);
+    for item in extra::only_in_remora(&items, &selection.copied) {
+        if origins.has(item) {
+            match extra::label_with_holders(item, &items) {
+                Some(label) => report.differ(label, LINKED),
+                None => report.differ(item.label(), GONE),
+            }
+        }
+    }
+    for item in selection.copied {
+        if !matches!(present.action(&item), Action::Keep(_)) {
+            let reason =
+                rejections.get(&(item.kind, item.id.clone())).map_or(CHANGED, String::as_str);
+            report.differ(item.label(), reason);
+        }
+    }
+    Ok(())
+}

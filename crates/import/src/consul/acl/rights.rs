@@ -1,0 +1,159 @@
+//! Checks that the import sees all of Consul, and that Remora is at least as closed as Consul.
+
+use anyhow::{Result, anyhow};
+use serde_json::Value;
+
+use remora_access::{Level, Resource, Rules, parse_rules};
+
+use super::super::client::{Consul, USE_MANAGEMENT};
+use super::super::items::{Item, Kind, text_at};
+use super::super::target::{Target, field};
+use super::Scope;
+use super::read::Side;
+use crate::report::Report;
+
+/// The resources whose lists Consul filters. Before 1.11, it does so without any sign.
+const FILTERED: [Resource; 4] =
+    [Resource::Key, Resource::Node, Resource::Service, Resource::Session];
+
+/// Returns what to copy. `agent` is Consul's `/v1/agent/self`.
+pub(in crate::consul) async fn check_access(
+    consul: &Consul,
+    target: &Target<'_>,
+    agent: &Value,
+    skip_acls: bool,
+    report: &mut Report,
+) -> Result<Scope> {
+    let datacenter = text_at(agent, "/Config/Datacenter").to_owned();
+    let ours = &target.settings.datacenter;
+    if datacenter != *ours {
+        report.note(format!(
+            "Consul's datacenter is {datacenter}, and Remora's `datacenter` is {ours}."
+        ));
+    }
+    let mut scope = Scope { kinds: vec![Kind::Query], datacenter };
+    if field(agent, "/DebugConfig/ACLsEnabled") == false {
+        check_servers_have_no_acls(consul).await?;
+        return Ok(scope);
+    }
+    // A client agent may be configured with another default policy than the servers.
+    let allows = field(agent, "/Config/Server") == true
+        && ["/DebugConfig/ACLDefaultPolicy", "/DebugConfig/ACLResolverSettings/ACLDefaultPolicy"]
+            .iter()
+            .any(|pointer| field(agent, pointer) == "allow");
+    if let Some(permission) = missing_permission(&own_rules(consul).await?, allows) {
+        let cause = format!("the token for Consul lacks {permission}, so data would be missing");
+        return Err(anyhow!("{cause}: {USE_MANAGEMENT}"));
+    }
+    if skip_acls {
+        report.skip("ACLs", "--no-acls was given");
+        return Ok(scope);
+    }
+    let default = if allows { "allow" } else { "deny" };
+    if !target.settings.has_acls || target.allows_by_default && !allows {
+        return Err(anyhow!(
+            "nothing was imported: Remora would allow what Consul's ACLs deny. Run `remora acl \
+             enable --default-policy {default}`, and set REMORA_TOKEN to the secret from `remora \
+             acl bootstrap`; or copy the data without its protection with --no-acls"
+        ));
+    }
+    if allows && !target.allows_by_default {
+        report.note("Consul's default policy is allow, and Remora's is deny: tokens may do less.");
+    }
+    if field(agent, "/DebugConfig/ACLEnableKeyListPolicy") == true {
+        report
+            .note("Remora has no `enable_key_list_policy`: a token can list the keys it may read.");
+    }
+    scope.kinds.splice(..0, Kind::ACLS);
+    Ok(scope)
+}
+
+/// Servers filter their responses also for a client agent that has ACLs disabled.
+async fn check_servers_have_no_acls(consul: &Consul) -> Result<()> {
+    let (members, _) = consul.get::<Vec<Value>>("/v1/agent/members").await?;
+    let has_acls = |member: &Value| {
+        field(member, "/Tags/role") == "consul" && field(member, "/Tags/acls") == "1"
+    };
+    if members.iter().any(has_acls) {
+        return Err(anyhow!(
+            "Consul's servers have ACLs, and this agent has not: use a server for --from"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the rules of the policies of the token that reads Consul.
+async fn own_rules(consul: &Consul) -> Result<Vec<Rules>> {
+    let token = Side::Consul(consul).own_token().await?;
+    let token = token.ok_or_else(|| anyhow!("Consul does not know the token: {USE_MANAGEMENT}"))?;
+    let items = Side::Consul(consul).read(&[Kind::Policy, Kind::Role]).await?;
+    let mut all = Vec::new();
+    for policy in token.linked(&items).into_iter().filter(|item| item.kind == Kind::Policy) {
+        let rules = parse_rules(policy.text("Rules"))?;
+        // A policy for some datacenters may not apply here: only its denials count.
+        if policy.list("Datacenters").is_empty() || FILTERED.iter().any(|of| denies(&rules, *of)) {
+            all.push(rules);
+        }
+    }
+    Ok(all)
+}
+
+/// Returns true if the anonymous token among `items` has rules to read all services and nodes.
+pub(super) fn allows_anonymous_lookups(items: &[Item]) -> bool {
+    let linked = items.iter().filter(|item| item.is_anonymous()).flat_map(|it| it.linked(items));
+    let policies: Vec<_> = linked.filter_map(|item| parse_rules(item.text("Rules")).ok()).collect();
+    [Resource::Node, Resource::Service].into_iter().all(|resource| {
+        // As in `missing_permission`, only the empty prefix matches this name.
+        let levels: Vec<_> =
+            policies.iter().filter_map(|it| level(it, resource, b"\xff")).collect();
+        !levels.is_empty() && !levels.contains(&Level::Deny)
+    })
+}
+
+fn level(rules: &Rules, resource: Resource, name: &[u8]) -> Option<Level> {
+    rules.find(resource, name).map(|(_, level)| level)
+}
+
+fn denies(rules: &Rules, resource: Resource) -> bool {
+    rules.edges(resource).any(|name| level(rules, resource, &name) == Some(Level::Deny))
+}
+
+/// Returns a permission without which Consul would filter a list or hide a secret.
+fn missing_permission(policies: &[Rules], allows_by_default: bool) -> Option<String> {
+    if !policies.iter().any(|rules| level(rules, Resource::Acl, b"") == Some(Level::Write)) {
+        return Some("acl:write".to_owned());
+    }
+    let hidden = FILTERED.into_iter().find(|&resource| {
+        // No rule has this name, which is not UTF-8, so only the empty prefix matches it.
+        let is_covered = policies.iter().any(|rules| level(rules, resource, b"\xff").is_some());
+        !(is_covered || allows_by_default) || policies.iter().any(|rules| denies(rules, resource))
+    })?;
+    Some(format!("read access to every {}", hidden.name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_must_read_everything() {
+        let read = |resource| format!("{resource}_prefix \"\" {{ policy = \"read\" }}\n");
+        let catalog = ["node", "service", "session"].map(read).concat();
+        let acl = "acl = \"write\"";
+        let keys = read("key");
+        let some_keys = "key_prefix \"a\" { policy = \"write\" }";
+        let denial = "key \"a/b\" { policy = \"deny\" }";
+        let every_key = Some("read access to every key");
+        for (texts, allows, missing) in [
+            (vec![acl, &catalog, &keys], false, None),
+            (vec![acl], true, None),
+            (vec!["acl = \"read\"", &catalog, &keys], true, Some("acl:write")),
+            (vec![acl, &catalog, some_keys], false, every_key),
+            (vec![acl, &catalog, &keys, denial], true, every_key),
+            (vec![acl, &keys], false, Some("read access to every node")),
+        ] {
+            let rules: Vec<_> = texts.iter().map(|text| parse_rules(text).unwrap()).collect();
+            assert_eq!(missing_permission(&rules, allows).as_deref(), missing, "{texts:?}");
+        }
+    }
+}

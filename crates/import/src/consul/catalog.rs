@@ -1,0 +1,178 @@
+//! Copies external nodes, and mirrors the nodes of Consul's agents.
+
+mod diff;
+mod read;
+mod rows;
+mod write;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, anyhow};
+
+use remora_state::MIRRORED;
+use remora_text::printable;
+
+use super::client::Consul;
+use super::target::{Obstacles, Target};
+use crate::report::Report;
+use diff::{Diff, Overwrite};
+use read::Nodes;
+
+pub(super) use read::{ALL_NODES, Source, read_source};
+pub(super) use write::Failure;
+
+/// The services of instances, by node (in lower case) and instance id. The empty id has the
+/// node's name as Consul writes it, which its ACL rules match.
+pub(super) type Inventory = BTreeMap<String, BTreeMap<String, String>>;
+
+fn inventory(nodes: &Nodes) -> Inventory {
+    let services = |node: &rows::Node| {
+        let imported = node.instances.iter().filter(|(_, instance)| instance.row.mark().is_some());
+        let services = imported.map(|(id, it)| (id.clone(), it.row.text("Service").to_owned()));
+        services.chain([(String::new(), node.name().to_owned())]).collect()
+    };
+    nodes.iter().map(|(name, node)| (name.clone(), services(node))).collect()
+}
+
+fn contains(inventory: &Inventory, node: &str, id: &str) -> bool {
+    inventory.get(node).is_some_and(|instances| instances.contains_key(id))
+}
+
+/// Compares the named nodes. Only what is in `removable` is removed.
+fn diff_nodes<'a>(
+    names: impl IntoIterator<Item = &'a String>,
+    source: &Nodes,
+    present: &Nodes,
+    overwrite: Overwrite,
+    removable: &Inventory,
+) -> Diff {
+    let mut diff = Diff::default();
+    for name in names {
+        diff.add(source.get(name), present.get(name), overwrite, |id| {
+            contains(removable, name, id)
+        });
+    }
+    diff
+}
+
+pub(super) struct Plan {
+    diff: Diff,
+    /// What will have been imported, and what an earlier follower has left.
+    pub(super) inventory: Inventory,
+}
+
+/// Plans the copy, which removes nothing. `mirrors` includes the nodes of Consul's agents.
+pub(super) async fn plan(
+    consul: &Consul,
+    target: &Target<'_>,
+    mirrors: bool,
+    obstacles: &mut Obstacles,
+    report: &mut Report,
+) -> Result<Plan> {
+    let source = read_source(consul, mirrors).await?;
+    for (name, node) in &source.nodes {
+        if let Err(error) = node.check_limits() {
+            obstacles.refusals.push(format!("node {name}: {error}"));
+        }
+    }
+    let present = read::read_all(target).await?;
+    let compare = |overwrite| {
+        diff_nodes(source.nodes.keys(), &source.nodes, &present, overwrite, &Inventory::new())
+    };
+    obstacles.conflicts.extend(compare(Overwrite::Mirrored).conflicts);
+    let diff = compare(Overwrite::All);
+    report.tally("nodes and instances", diff.writes.len(), diff.unchanged);
+    for (name, reason) in &source.left_out {
+        report.skip(name, *reason);
+    }
+    for name in &diff.moved {
+        report.skip(name, "a Remora agent has registered the node or the instance");
+    }
+    let mut known = inventory(&mirrored_part(present));
+    for (node, instances) in source.inventory() {
+        known.entry(node).or_default().extend(instances);
+    }
+    Ok(Plan { diff, inventory: known })
+}
+
+/// Returns the nodes that are mirrored or have mirrored instances.
+fn mirrored_part(mut nodes: Nodes) -> Nodes {
+    nodes.retain(|_, node| {
+        let mut subjects = node.instances.values().chain([&node.own]);
+        subjects.any(|subject| subject.row.mark() == Some(MIRRORED))
+    });
+    nodes
+}
+
+pub(super) async fn apply(target: &Target<'_>, plan: &Plan, report: &mut Report) -> Result<()> {
+    // What has changed in the meantime is left to the comparison.
+    for Failure { name, refusal } in write::apply(target, &plan.diff.writes).await? {
+        if let Some(refusal) = refusal {
+            report.differ(name, format!("Remora refuses it: {refusal}"));
+        }
+    }
+    Ok(())
+}
+
+/// Reads both sides again, and reports the nodes and instances that differ.
+pub(super) async fn compare(
+    consul: &Consul,
+    target: &Target<'_>,
+    report: &mut Report,
+) -> Result<()> {
+    let source = read_source(consul, false).await?;
+    let present = read::read_nodes(target, source.nodes.keys()).await?;
+    let names = source.nodes.keys();
+    let diff = diff_nodes(names, &source.nodes, &present, Overwrite::All, &Inventory::new());
+    for write in diff.writes {
+        report.differ(write.name, "it differs in Remora; --follow copies later changes");
+    }
+    Ok(())
+}
+
+impl Source {
+    pub(super) fn inventory(&self) -> Inventory {
+        inventory(&self.nodes)
+    }
+}
+
+/// Makes Remora's nodes match `source`, and removes what is `removable` and gone from there. With
+/// `previous`, a source that was copied completely, only the nodes that differ from it are compared.
+pub(super) async fn synchronize(
+    target: &Target<'_>,
+    source: &Source,
+    previous: Option<&Source>,
+    removable: &Inventory,
+) -> Result<Vec<Failure>> {
+    let mut names: BTreeSet<&String> = source.nodes.keys().chain(removable.keys()).collect();
+    if let Some(previous) = previous {
+        names.retain(|name| previous.nodes.get(*name) != source.nodes.get(*name));
+    }
+    let present = read::read_nodes(target, names.iter().copied()).await?;
+    let mut diff = diff_nodes(names, &source.nodes, &present, Overwrite::Imported, removable);
+    let mut failures = write::apply(target, &diff.writes).await?;
+    failures.extend(diff.conflicts.drain(..).map(|name| Failure {
+        name,
+        refusal: Some("a client has registered it with other content".to_owned()),
+    }));
+    failures.extend(diff.stranded.iter().map(|node| Failure {
+        name: format!("node {node}"),
+        refusal: Some(format!(
+            "it is up in Consul, but its Remora agent is down, so its services get no traffic. \
+             Start that agent, or mirror the node again: remora force-leave {node}"
+        )),
+    }));
+    Ok(failures)
+}
+
+/// Removes all mirrored nodes and instances, and returns their names. Copies of external nodes stay.
+pub async fn remove_mirror(target: &Target<'_>, dry_run: bool) -> Result<Vec<String>> {
+    let present = mirrored_part(read::read_all(target).await?);
+    let removable = inventory(&present);
+    let diff = diff_nodes(present.keys(), &Nodes::new(), &present, Overwrite::Mirrored, &removable);
+    if !dry_run && let Some(failure) = write::apply(target, &diff.writes).await?.first() {
+        let why = printable(&format!("{}: {}", failure.name, failure.reason()));
+        return Err(anyhow!("cannot remove {why}; stop the follower, and try again"));
+    }
+    Ok(diff.writes.into_iter().map(|write| write.name).collect())
+}

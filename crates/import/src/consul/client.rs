@@ -1,0 +1,172 @@
+//! Read-only client of the Consul agent that is the source of an import.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, StatusCode};
+use reqwest::Url;
+use serde::de::DeserializeOwned;
+
+use remora_client::{Endpoint, TransportFailure};
+use remora_net::ClientFiles;
+use remora_text::printable;
+
+use crate::{usage, with_hint};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a request. It covers a blocking query, and a list of all keys.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(360);
+/// Maximum number of characters of Consul's error text that are shown.
+const MAX_ERROR_TEXT: usize = 200;
+
+/// Selects a Consul agent, and authenticates to it.
+pub struct Connection {
+    pub endpoint: Endpoint,
+    pub tls: ClientFiles,
+    pub token: Option<HeaderValue>,
+    /// The host name to expect in Consul's certificate.
+    pub server_name: Option<String>,
+    /// `USER:PASSWORD`, for a proxy in front of Consul.
+    pub basic_auth: Option<String>,
+}
+
+pub struct Consul {
+    client: reqwest::Client,
+    base: String,
+    /// The address as messages show it.
+    pub(super) label: String,
+    basic_auth: Option<String>,
+}
+
+/// A response of Consul.
+pub(super) struct Response {
+    pub(super) status: StatusCode,
+    pub(super) body: Bytes,
+    /// The index for the next blocking query, or 0.
+    pub(super) index: u64,
+}
+
+/// Returns the URL with `name` as its host, and the addresses of the host that it had.
+fn with_server_name(base: &str, name: &str) -> Result<(String, Vec<SocketAddr>)> {
+    let mut url = Url::parse(base)?;
+    let addresses = url.socket_addrs(|| None).map_err(|_| anyhow!("cannot resolve {base}"))?;
+    // An IP address is never resolved, so the connection would go there instead.
+    let is_elsewhere = |ip: IpAddr| addresses.iter().all(|address| address.ip() != ip);
+    if name.parse().is_ok_and(is_elsewhere) || url.set_host(Some(name)).is_err() {
+        return Err(usage(format!("the TLS server name {name:?} is not a host name")));
+    }
+    Ok((url.as_str().trim_end_matches('/').to_owned(), addresses))
+}
+
+impl Consul {
+    pub fn new(connection: Connection) -> Result<Consul> {
+        let Connection { endpoint, tls, token, server_name, basic_auth } = connection;
+        let Endpoint { mut base, label, socket } = endpoint;
+        let token = token.map(|token| (HeaderName::from_static("x-consul-token"), token));
+        let mut builder = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls.config().map_err(usage)?)
+            .default_headers(token.into_iter().collect())
+            // A redirect would carry the token to another host.
+            .redirect(reqwest::redirect::Policy::none())
+            .no_proxy()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(REQUEST_TIMEOUT);
+        if let Some(socket) = socket {
+            builder = builder.unix_socket(socket);
+        }
+        if let Some(name) = server_name.filter(|_| base.starts_with("https:")) {
+            let (renamed, addresses) = with_server_name(&base, &name)?;
+            builder = builder.resolve_to_addrs(&name, &addresses);
+            base = renamed;
+        }
+        let client = builder.build().context("cannot set up the HTTP client")?;
+        Ok(Consul { client, base, label, basic_auth })
+    }
+
+    /// Returns the JSON of a successful response, and its index. `path` includes the query.
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<(T, u64)> {
+        let response = self.send(path).await?;
+        Ok((self.decode(path, &response)?, response.index))
+    }
+
+    /// Returns the response, whatever its status. One that ACLs have filtered is an error.
+    pub(super) async fn send(&self, path: &str) -> Result<Response> {
+        self.exchange(path, self.client.get(format!("{}{path}", self.base))).await
+    }
+
+    /// Like [`Consul::send`], for a route that takes its question as a body.
+    pub(super) async fn post(&self, path: &str, body: Vec<u8>) -> Result<Response> {
+        self.exchange(path, self.client.post(format!("{}{path}", self.base)).body(body)).await
+    }
+
+    async fn exchange(&self, path: &str, mut request: reqwest::RequestBuilder) -> Result<Response> {
+        if let Some(auth) = &self.basic_auth {
+            let (user, password) = auth.split_once(':').unwrap_or((auth, ""));
+            request = request.basic_auth(user, Some(password));
+        }
+        let response = request.send().await.map_err(|error| self.failure(&error))?;
+        let header = |name| response.headers().get(name)?.to_str().ok();
+        if header("x-consul-results-filtered-by-acls") == Some("true") {
+            return Err(anyhow!("Consul hides results of {}: {USE_MANAGEMENT}", route(path)));
+        }
+        let index = header("x-consul-index").and_then(|index| index.parse().ok()).unwrap_or(0);
+        let status = response.status();
+        let body = response.bytes().await.map_err(|error| self.failure(&error))?;
+        Ok(Response { status, body, index })
+    }
+
+    /// Decodes a successful response. Any other is an error with Consul's text.
+    pub(super) fn decode<T: DeserializeOwned>(&self, path: &str, response: &Response) -> Result<T> {
+        self.check(path, response)?;
+        serde_json::from_slice(&response.body).map_err(|_| {
+            let label = &self.label;
+            anyhow!("the response of {label} to {} is damaged or not Consul's", route(path))
+        })
+    }
+
+    /// Fails with Consul's text unless the response is successful.
+    pub(super) fn check(&self, path: &str, response: &Response) -> Result<()> {
+        let status = response.status;
+        if status.is_success() {
+            return Ok(());
+        }
+        let text = String::from_utf8_lossy(&response.body);
+        let text = printable(&text.trim().chars().take(MAX_ERROR_TEXT).collect::<String>());
+        let error =
+            anyhow!("Consul at {} responds to {} with {status}: {text}", self.label, route(path));
+        Err(if status == StatusCode::FORBIDDEN { with_hint(error, USE_MANAGEMENT) } else { error })
+    }
+
+    fn failure(&self, error: &reqwest::Error) -> anyhow::Error {
+        let why = match TransportFailure::classify(error) {
+            TransportFailure::Unresolved => "its host name does not resolve; check --from".into(),
+            TransportFailure::Connect(kind) => format!("{kind}; check --from"),
+            TransportFailure::NotTls => "this port does not use TLS; try http://".into(),
+            TransportFailure::NotHttp => "the response is not HTTP; try https://".into(),
+            TransportFailure::UnknownCa => {
+                "its certificate is signed by an unknown authority; specify --from-ca-file".into()
+            }
+            TransportFailure::AgentCertificate(why) => format!("{why}; see --from-server-name"),
+            TransportFailure::ClientCertificateRequired
+            | TransportFailure::ClientCertificateRejected => {
+                "it requires a valid client certificate; specify --from-cert-file and \
+                 --from-key-file"
+                    .into()
+            }
+            TransportFailure::Handshake => "the TLS handshake failed".into(),
+            TransportFailure::Timeout => "the request timed out".into(),
+            TransportFailure::Closed => "it closed the connection".into(),
+        };
+        anyhow!("cannot read from Consul at {}: {why}", self.label)
+    }
+}
+
+/// The remedy for a token that cannot read everything.
+pub(super) const USE_MANAGEMENT: &str =
+    "specify Consul's management token in CONSUL_HTTP_TOKEN or --from-token-file";
+
+fn route(path: &str) -> &str {
+    path.split_once('?').map_or(path, |(route, _)| route)
+}

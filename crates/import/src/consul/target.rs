@@ -1,0 +1,98 @@
+//! The Remora cluster that receives an import: its settings, and what stops an import.
+
+use anyhow::{Result, anyhow};
+use serde::Deserialize;
+use serde_json::Value;
+
+use remora_client::Client;
+use remora_text::printable;
+use remora_text::units::count;
+
+use crate::Console;
+
+/// Maximum number of names in a refusal.
+const MAX_NAMES: usize = 10;
+
+/// The settings of an agent that an import depends on. Consul and Remora report them alike.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Settings {
+    #[serde(rename = "Datacenter")]
+    pub(super) datacenter: String,
+    #[serde(rename = "ACLsEnabled")]
+    pub(super) has_acls: bool,
+    #[serde(rename = "KVMaxValueSize")]
+    pub(super) max_value: usize,
+    #[serde(rename = "TxnMaxReqLen")]
+    pub(super) max_txn: usize,
+}
+
+pub struct Target<'a> {
+    pub(super) console: &'a dyn Console,
+    pub(super) api: Client,
+    pub(super) settings: Settings,
+    pub(super) allows_by_default: bool,
+    pub(super) node_id: Value,
+}
+
+pub(super) struct Identity {
+    pub(super) cluster: String,
+    /// Changes with a restore or a forced recovery.
+    pub(super) history: String,
+}
+
+impl<'a> Target<'a> {
+    pub(super) async fn identity(&self) -> Result<Identity> {
+        let status = self.api.status().await?.value;
+        Ok(Identity { cluster: status.cluster_id, history: status.history_id })
+    }
+
+    pub async fn connect(api: Client, console: &'a dyn Console) -> Result<Target<'a>> {
+        // Consul has no such route, so this also stops an import into Consul.
+        let acl = api.acl_settings().await?;
+        let agent = api.describe_agent().await?;
+        Ok(Target {
+            settings: Settings::deserialize(field(&agent, "/DebugConfig"))?,
+            allows_by_default: acl.default_policy == "allow",
+            node_id: field(&agent, "/Config/NodeID").clone(),
+            api,
+            console,
+        })
+    }
+}
+
+/// Returns the value at a JSON pointer, or null.
+pub(super) fn field<'a>(value: &'a Value, pointer: &str) -> &'a Value {
+    value.pointer(pointer).unwrap_or(&Value::Null)
+}
+
+/// What the plans have found that stops the import before its first change.
+#[derive(Debug, Default)]
+pub(super) struct Obstacles {
+    /// The names of what Remora has with other content. `--force` overwrites these.
+    pub(super) conflicts: Vec<String>,
+    /// What no flag overrides, each with its cause and remedy.
+    pub(super) refusals: Vec<String>,
+}
+
+impl Obstacles {
+    pub(super) fn check(&self, force: bool) -> Result<()> {
+        if !self.refusals.is_empty() {
+            return Err(anyhow!("nothing was imported:{}", lines(&self.refusals)));
+        }
+        if self.conflicts.is_empty() || force {
+            return Ok(());
+        }
+        Err(anyhow!(
+            "nothing was imported: Remora has {} with other content, which --force overwrites:{}",
+            count(self.conflicts.len(), "item"),
+            lines(&self.conflicts)
+        ))
+    }
+}
+
+fn lines(items: &[String]) -> String {
+    let shown = items.iter().take(MAX_NAMES).map(|item| format!("\n  {}", printable(item)));
+    let more = items.len().saturating_sub(MAX_NAMES);
+    shown.chain((more > 0).then(|| format!("\n  and {more} more"))).collect()
+}
