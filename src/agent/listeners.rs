@@ -10,12 +10,14 @@ use remora_config::{HttpConfig, HttpListen};
 use remora_etcd::GrpcRouter;
 use remora_lifecycle::{Gate, TaskContext};
 use remora_net::http::{
-    AuditLog, Handler, HostRules, HttpListener, Limits, ServerTls, Traced, UnixSocketListener,
-    serve,
+    AuditLog, Handler, HostRules, HttpListener, Limits, Routes, ServerTls, Traced,
+    UnixSocketListener, serve,
 };
 use remora_telemetry::{Metrics, Tracer};
 
 const SETTING: &str = "http.listen";
+const ROUTES: Routes =
+    Routes(&[remora_admin::ROUTE_RULES, remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
 
 /// The bound HTTP listeners, with their shared settings.
 pub(super) struct Listeners {
@@ -102,8 +104,14 @@ impl Listeners {
                 cluster.audit_token(entry, token)
             })
         });
-        let for_edges = Traced::new(tracer.clone(), cluster.redactor(), "https", router.clone());
-        remora_forward::serve_edges(cluster, Handler::new(for_edges), audit.clone(), context);
+        let for_edges =
+            Traced::new(tracer.clone(), cluster.redactor(), ROUTES, "https", router.clone());
+        remora_forward::serve_edges(
+            cluster,
+            Handler::new(for_edges, ROUTES),
+            audit.clone(),
+            context,
+        );
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));
         }
@@ -121,10 +129,10 @@ impl Listeners {
             }
             let is_secure = matches!(socket, HttpListener::Secure(..));
             let scheme = if is_secure { "https" } else { "http" };
-            let router = Traced::new(tracer.clone(), cluster.redactor(), scheme, router);
+            let router = Traced::new(tracer.clone(), cluster.redactor(), ROUTES, scheme, router);
             let serving = serve(
                 socket,
-                Handler::new(router),
+                Handler::new(router, ROUTES),
                 rules,
                 Limits::default(),
                 audit.clone(),

@@ -23,7 +23,7 @@ use remora_forward::Forwarder;
 use remora_identity::{JoinToken, OfflineTokens};
 use remora_lifecycle::{AgentControl, Gate, TaskContext};
 use remora_model::{NodeName, Role};
-use remora_net::http::{Handler, HttpMetrics};
+use remora_net::http::{Handler, HttpMetrics, Routes};
 use remora_replica::Watch;
 use remora_state::{Command, KeyRow, Outcome, TokenDef, TokenPut, Topic};
 use remora_telemetry::{Logs, Metrics};
@@ -135,7 +135,8 @@ impl Agent {
                 router.oneshot(request).await
             }
         });
-        remora_forward::serve_edges(&cluster, Handler::new(for_edges), None, &context);
+        let routes = Routes(&[remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
+        remora_forward::serve_edges(&cluster, Handler::new(for_edges, routes), None, &context);
         Agent { router, forwarding, cluster, context }
     }
 

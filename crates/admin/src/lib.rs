@@ -40,11 +40,15 @@ use remora_admin_api::ListenerInfo;
 use remora_cluster::{Cluster, Credential};
 use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
 use remora_lifecycle::TaskContext;
-use remora_net::http::HttpMetrics;
+use remora_net::http::{HttpMetrics, RouteRules};
 use remora_telemetry::{Format, Metrics, prometheus};
 
 pub use agent::Frontends;
 pub use probes::closed_reason;
+
+/// What the HTTP server must know about these endpoints.
+pub const ROUTE_RULES: RouteRules =
+    RouteRules { probes: &["livez", "readyz", "metrics"], ..RouteRules::DEFAULT };
 
 /// The name of the listener for other agents.
 pub const CLUSTER: &str = "cluster";

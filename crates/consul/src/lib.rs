@@ -15,6 +15,7 @@ mod mesh_upstreams;
 mod operator;
 mod placement;
 mod prepared_query;
+mod route_rules;
 mod routes;
 mod service_mesh;
 mod session;
@@ -55,6 +56,7 @@ pub use definition_file::{
 };
 pub use http::decode::{DecodeError, UNKNOWN_KEY};
 pub use mesh_upstreams::DroppedUpstream;
+pub use route_rules::ROUTE_RULES;
 pub use snapshot::{BackupFileError, Unpacker, UploadError, unpack_upload};
 
 /// The settings of the Consul API.

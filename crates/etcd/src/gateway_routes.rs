@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use remora_net::http::{gateway_call, url};
+use remora_net::http::url;
 
 /// The result of parsing a request's path.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,6 +31,11 @@ pub(super) fn route_of(path: &str) -> GatewayRoute<'_> {
     let text = std::str::from_utf8(&decoded).ok();
     let below = text.and_then(gateway_call).map(str::to_owned);
     below.map_or(GatewayRoute::Unknown, |below| GatewayRoute::Below(Cow::Owned(below)))
+}
+
+/// Returns the part of a path that follows a prefix of the JSON gateway.
+pub(super) fn gateway_call(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ mod members;
 mod metrics;
 mod pages;
 mod require_leader;
+mod route_rules;
 mod rpc;
 mod server_metrics;
 mod txn;
@@ -50,6 +51,7 @@ use remora_telemetry::Metrics;
 use event::Events;
 use metrics::EtcdMetrics;
 
+pub use route_rules::ROUTE_RULES;
 pub use rpc::{GrpcRouter, Rpc};
 
 /// The etcd version whose API is served. Clients use it to detect features.

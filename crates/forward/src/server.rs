@@ -43,7 +43,8 @@ pub fn serve_edges(
             let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
             let from = format!("agent {edge} at {}", caller.addr).into();
             let (handler, stopping) = (handler.clone(), shutdown.clone());
-            let from_edge = Handler::new(service_fn(move |mut request: Request<Body>| {
+            let routes = handler.routes();
+            let service = service_fn(move |mut request: Request<Body>| {
                 request.extensions_mut().insert(FromEdge(edge));
                 if let Some(sent_at) = SentAt::parse(request.headers()) {
                     request.extensions_mut().insert(sent_at);
@@ -55,7 +56,8 @@ pub fn serve_edges(
                     }
                     response
                 })
-            }));
+            });
+            let from_edge = Handler::new(service, routes);
             // The tunnel runs on a task of the cluster. This one makes a stopping server answer the
             // requests in flight before it stops its log, as it does for its own clients.
             let (open, closed) = oneshot::channel::<()>();

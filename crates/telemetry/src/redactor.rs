@@ -4,9 +4,6 @@
 use std::sync::Arc;
 
 const REDACTED: &str = "REDACTED";
-/// Routes of Consul's legacy ACL API, whose argument is the secret of a token.
-const SECRET_ARGUMENT: [&str; 4] =
-    ["/v1/acl/info/", "/v1/acl/destroy/", "/v1/acl/clone/", "/v1/acl/rules/translate/"];
 /// A token parameter that is part of the path, because the client has not sent a plain `?`.
 const TOKEN_PARAMETER: &str = "token=";
 /// The beginning of each kind of signed token, and the number of dots in it: join tokens, JWTs
@@ -33,10 +30,11 @@ impl Redactor {
         Redactor { is_secret: Arc::new(is_secret) }
     }
 
-    /// Redacts a path that is decoded and cleaned, as it is for routing.
-    pub fn path(&self, path: &str) -> String {
+    /// Redacts a path that is decoded and cleaned, as it is for routing. Everything after one of
+    /// the lowercase `secret_prefixes` is a secret.
+    pub fn path<'a>(&self, path: &str, secret_prefixes: impl Iterator<Item = &'a str>) -> String {
         let lowercase = path.to_ascii_lowercase();
-        let markers = SECRET_ARGUMENT.into_iter().chain([TOKEN_PARAMETER]);
+        let markers = secret_prefixes.chain([TOKEN_PARAMETER]);
         let end = markers.filter_map(|marker| Some(lowercase.find(marker)? + marker.len())).min();
         match end.filter(|end| *end < path.len()).and_then(|end| path.get(..end)) {
             Some(head) => self.text(head) + REDACTED,
@@ -136,7 +134,7 @@ mod tests {
             ("/login/eyJh.eyJz.c2ln/x", "/login/REDACTED/x".to_owned()),
             ("/v3/AQAAAAAAAAAB.c2ln", "/v3/REDACTED".to_owned()),
         ] {
-            assert_eq!(redactor.path(path), expected);
+            assert_eq!(redactor.path(path, ["/v1/acl/info/"].into_iter()), expected);
         }
     }
 }

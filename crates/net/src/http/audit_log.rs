@@ -11,7 +11,6 @@ mod destination;
 mod edge_report;
 mod entry;
 mod line;
-mod request_kind;
 mod service;
 
 use std::io;
@@ -24,8 +23,8 @@ use tokio::time::timeout;
 use remora_model::limits;
 use remora_telemetry::{Metrics, Output, OutputMessage, Redactor};
 
+use crate::http::routes::RequestKind;
 use destination::Destination;
-use request_kind::RequestKind;
 
 pub(super) use edge_report::{request_report, take_report};
 pub use entry::AuditEntry;

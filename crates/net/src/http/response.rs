@@ -12,14 +12,13 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 
 use remora_model::limits;
 
 use super::conn::timeouts::ConnectionTimer;
-use super::etcd_routes::{GATEWAY_RANGE, GRPC_RANGE, gateway_call};
-use super::{GRPC_STATUS, url};
+use super::{GRPC_STATUS, Refusal};
 use budget::{Reservation, ResponseBudget, WhenFull};
 pub use memory_limit::memory_limit;
 
@@ -38,34 +37,6 @@ fn new_budget() -> ResponseBudget {
 /// Returns the size in bytes beyond which a response is not built: that of a whole budget.
 pub fn max_response_size() -> usize {
     memory_limit() / limits::RESPONSE_MEMORY_DIVISOR
-}
-
-/// How a response is refused if there is no memory for it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Refusal {
-    /// It is not: a write has been applied, and a stream has sent its head.
-    Never,
-    Status,
-    GrpcTrailers,
-}
-
-impl Refusal {
-    pub(super) fn of<Q>(request: &Request<Q>) -> Refusal {
-        let path = request.uri().path();
-        if path == GRPC_RANGE {
-            Refusal::GrpcTrailers
-        } else if request.method() == Method::GET || is_gateway_range(path) {
-            Refusal::Status
-        } else {
-            Refusal::Never
-        }
-    }
-}
-
-/// The JSON gateway is routed by its literal prefix, and decodes the rest of the path.
-fn is_gateway_range(path: &str) -> bool {
-    let call = gateway_call(path).and_then(|call| url::decode(call, false).ok());
-    call.as_deref() == Some(GATEWAY_RANGE.as_bytes())
 }
 
 /// The body of a response. Small frames pass through, and others wait in a budget.
@@ -218,27 +189,6 @@ where
         match &self.state {
             State::Open(body) => body.size_hint(),
             _ => SizeHint::default(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_range_can_be_refused_at_each_of_its_paths() {
-        for (path, expected) in [
-            ("/v3/kv/range", Refusal::Status),
-            ("/v3beta/kv/range", Refusal::Status),
-            ("/v3/kv/%72ange", Refusal::Status),
-            ("/etcdserverpb.KV/Range", Refusal::GrpcTrailers),
-            ("/v3beta/kv/put", Refusal::Never),
-            // No route has these paths.
-            ("/%763/kv/range", Refusal::Never),
-            ("/etcdserverpb.KV/%52ange", Refusal::Never),
-        ] {
-            assert!(Refusal::of(&Request::post(path).body(()).unwrap()) == expected, "{path}");
         }
     }
 }

@@ -36,7 +36,7 @@ use super::conn::work::Work;
 use super::handler::Handler;
 use super::listener::{HttpListener, IncomingConnection};
 use super::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin, TrustedLocalClient};
-use super::response::{Refusal, budgeted};
+use super::response::budgeted;
 use crate::Connection;
 use crate::tls::client_name::ClientName;
 
@@ -134,7 +134,12 @@ impl ServerContext {
 /// Performs the TLS handshake, then serves the connection.
 async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>) {
     let from = server.audit.as_ref().map(|_| incoming.client().into()).unwrap_or_default();
-    let audit = AuditedClient { log: server.audit.clone(), from, is_edge: false };
+    let audit = AuditedClient {
+        log: server.audit.clone(),
+        from,
+        is_edge: false,
+        routes: server.handler.routes(),
+    };
     let is_trusted = server.rules.trusts_local_clients && incoming.is_local();
     // Boxed, so that its memory is freed before the connection is served.
     match server.context.shutdown.or(incoming.handshake().boxed()).await {
@@ -168,7 +173,7 @@ async fn handle_connection(
             if is_trusted && !request.headers().contains_key(ORIGIN) {
                 request.extensions_mut().insert(TrustedLocalClient);
             }
-            let refusal = Refusal::of(&request);
+            let refusal = audit.routes.refusal(&request);
             let http1 = (request.version() != Version::HTTP_2).then(|| timer.clone());
             let guarded = |body| GuardedBody { body, _guard: guard };
             let answering = audit.serve(request, |request| answer(&server, &work, request));

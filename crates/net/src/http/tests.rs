@@ -62,7 +62,7 @@ async fn open(
     let rules = HostRules::new(addr, &[]);
     let serving = serve(
         wrap(listener),
-        super::Handler::new(tower::service_fn(echo)),
+        super::Handler::new(tower::service_fn(echo), super::Routes(&[])),
         rules,
         limits,
         None,

@@ -11,10 +11,8 @@ use tower::Service;
 
 use remora_telemetry::{Redactor, Span, TRACEPARENT, Tracer, excerpt};
 
-use super::{grpc_status, url};
+use super::{Routes, grpc_status};
 
-/// First path segments of health probes and metric scrapes. These are frequent, and not traced.
-const PROBES: [&str; 5] = ["livez", "readyz", "health", "metrics", "grpc.health.v1.Health"];
 /// The codes that are no fault of the client.
 const GRPC_FAULTS: [&str; 6] =
     ["UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"];
@@ -24,25 +22,32 @@ const GRPC_FAULTS: [&str; 6] =
 pub struct Traced<S> {
     tracer: Tracer,
     redactor: Redactor,
+    routes: Routes,
     /// `http` or `https`.
     scheme: &'static str,
     service: S,
 }
 
 impl<S> Traced<S> {
-    pub fn new(tracer: Tracer, redactor: Redactor, scheme: &'static str, service: S) -> Traced<S> {
-        Traced { tracer, redactor, scheme, service }
+    pub fn new(
+        tracer: Tracer,
+        redactor: Redactor,
+        routes: Routes,
+        scheme: &'static str,
+        service: S,
+    ) -> Traced<S> {
+        Traced { tracer, redactor, routes, scheme, service }
     }
 
     /// Begins the span of a request. Returns none if the request is not traced.
     fn begin<B>(&self, request: &Request<B>) -> Option<Span> {
         let path = request.uri().path();
-        if !self.tracer.is_on() || PROBES.contains(&path.split('/').nth(1).unwrap_or_default()) {
+        if !self.tracer.is_on() || self.routes.is_probe(path) {
             return None;
         }
         let parent = request.headers().get(TRACEPARENT).and_then(|value| value.to_str().ok());
         let method = known_method(request.method().as_str());
-        let path = traced_path(&excerpt(path), &self.redactor);
+        let path = self.routes.traced_path(&excerpt(path), &self.redactor);
         let span = match grpc_method(request) {
             Some(_) => {
                 let call = path.trim_start_matches('/');
@@ -121,52 +126,4 @@ pub fn known_method(method: &str) -> Option<&'static str> {
     const METHODS: [&str; 9] =
         ["GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH", "TRACE", "CONNECT"];
     METHODS.into_iter().find(|known| *known == method)
-}
-
-/// Returns a path as it is routed. Invalid escapes stay as they are.
-fn routed_path(path: &str) -> String {
-    let decoded = url::decode(path, false).unwrap_or(path.as_bytes().into());
-    // Keys are bytes, so their paths are routed as they are.
-    let clean = url::clean(&decoded).filter(|_| !path.starts_with("/v1/kv/"));
-    let clean = clean.unwrap_or_else(|| decoded.into_owned());
-    String::from_utf8_lossy(&clean).into_owned()
-}
-
-/// Returns a path as it is routed, without secrets. The query is never shown.
-fn traced_path(path: &str, redactor: &Redactor) -> String {
-    redactor.path(&routed_path(path))
-}
-
-/// Returns a path as the client has sent it, unless it has a secret. Then it returns the same as
-/// traces show.
-pub(super) fn audited_path(path: &str, redactor: &Redactor) -> String {
-    let redacted = traced_path(path, redactor);
-    let decoded = url::decode(path, false).unwrap_or(path.as_bytes().into());
-    let decoded = String::from_utf8_lossy(&decoded);
-    let has_secret = redacted != routed_path(path) || redactor.path(&decoded) != decoded;
-    if has_secret { redacted } else { path.to_owned() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_path_shows_the_secret_of_a_token() {
-        let redactor = Redactor::default();
-        for (path, expected) in [
-            ("/v1/kv/app/db", "/v1/kv/app/db"),
-            ("/v1/acl/info/secret", "/v1/acl/info/REDACTED"),
-            ("//v1/./%61cl/info/secret", "/v1/acl/info/REDACTED"),
-            ("/v1/acl/info/secret/../../tokens", "/v1/acl/tokens"),
-            ("/v1/acl/info/secret%zz", "/v1/acl/info/REDACTED"),
-            ("/v1/kv/token=/../prod/db", "/v1/kv/token=REDACTED"),
-            ("/v1/kv/a%3Ftoken%3Dsecret", "/v1/kv/a?token=REDACTED"),
-            ("/admin/join-tokens/rmr1-edge-secret", "/admin/join-tokens/REDACTED"),
-        ] {
-            assert_eq!(traced_path(path, &redactor), expected, "{path}");
-            assert_eq!(audited_path(path, &redactor), expected, "{path}");
-        }
-        assert_eq!(audited_path("/v1/kv//a%20b", &redactor), "/v1/kv//a%20b");
-    }
 }

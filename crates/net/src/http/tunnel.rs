@@ -25,7 +25,7 @@ use crate::http::audit_log::{AuditLog, AuditedClient, request_report, take_repor
 use crate::http::body::in_progress::in_progress;
 use crate::http::conn::work::Work;
 use crate::http::handler::Handler;
-use crate::http::response::{Refusal, budgeted};
+use crate::http::response::budgeted;
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
@@ -128,11 +128,11 @@ pub async fn serve_tunnel(
 ) {
     let mut http2 = server::conn::http2::Builder::new(TokioExecutor::new());
     configure!(http2).max_concurrent_streams(limits::HTTP2_STREAMS);
-    let audit = AuditedClient { log: audit, from, is_edge: true };
+    let audit = AuditedClient { log: audit, from, is_edge: true, routes: handler.routes() };
     let work = Work::default();
     let counted = work.clone();
     let answer = service_fn(move |request: Request<Incoming>| {
-        let refusal = Refusal::of(&request);
+        let refusal = audit.routes.refusal(&request);
         let answering =
             audit.serve(request, |request| in_progress(counted.call(&handler, request)));
         answering.map_ok(move |response| budgeted(response, refusal, None))

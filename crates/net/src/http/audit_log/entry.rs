@@ -13,6 +13,7 @@ use remora_model::{KeyRange, LeaseId, limits};
 
 use super::AuditLog;
 use super::line::PendingLine;
+use crate::http::routes::Routes;
 
 tokio::task_local! {
     pub(super) static CURRENT: AuditEntry;
@@ -31,6 +32,7 @@ pub(super) struct RequestHead {
     /// Without the query, which may hold a token.
     pub path: String,
     pub has_token: bool,
+    pub routes: Routes,
 }
 
 pub(super) struct Record {

@@ -13,7 +13,6 @@ use remora_telemetry::{Redactor, truncate};
 
 use super::AuditLog;
 use super::entry::{Facts, Progress, RequestHead};
-use crate::http::traced::audited_path;
 
 /// The status of a request that has ended without a response, as in nginx's log.
 const NO_RESPONSE: u16 = 499;
@@ -104,7 +103,7 @@ impl PendingLine {
             certificate: head.certificate.as_deref(),
             default_token: facts.token.is_some() && !head.has_token && facts.login.is_none(),
             method: redactor.text(&head.method),
-            path: audited_path(&head.path, redactor),
+            path: head.routes.audited_path(&head.path, redactor),
             attached_keys: redacted_keys(&attached_keys, redactor),
             status: progress.status.unwrap_or(NO_RESPONSE),
             grpc_status: progress.grpc_status,

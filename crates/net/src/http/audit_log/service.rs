@@ -19,7 +19,7 @@ use remora_telemetry::excerpt;
 use super::AuditLog;
 use super::edge_report::{REPORT, add_report, take_report};
 use super::entry::{AuditEntry, CURRENT, RequestHead};
-use super::request_kind::RequestKind;
+use crate::http::routes::{RequestKind, Routes};
 use crate::http::traced::grpc_method;
 use crate::http::{ClientName, grpc_status, token, url};
 
@@ -40,6 +40,7 @@ pub(in crate::http) struct AuditedClient {
     pub from: Arc<str>,
     /// True for an edge that forwards the requests of its clients.
     pub is_edge: bool,
+    pub routes: Routes,
 }
 
 impl AuditedClient {
@@ -61,7 +62,7 @@ impl AuditedClient {
         }
         let entry = self.begin(&request);
         let is_grpc = grpc_method(&request).is_some();
-        let kind = RequestKind::of(request.method(), request.uri().path(), is_grpc);
+        let kind = self.routes.kind(request.method(), request.uri().path(), is_grpc);
         request.extensions_mut().insert(entry.clone());
         let guard = LineGuard(entry.clone());
         let handling = CURRENT.sync_scope(entry, || handler(request));
@@ -77,6 +78,7 @@ impl AuditedClient {
             method: excerpt(request.method().as_str()).into_owned(),
             path: excerpt(request.uri().path()).into_owned(),
             has_token: token.is_some(),
+            routes: self.routes,
         };
         let entry = AuditEntry::new(self.log.clone(), head);
         if let (Some(log), Some(token)) = (&self.log, token) {

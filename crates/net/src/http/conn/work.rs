@@ -185,7 +185,7 @@ mod tests {
         ] {
             let work = Work::default();
             let start = Instant::now();
-            let handler = Handler::new(tower::service_fn(slow));
+            let handler = Handler::new(tower::service_fn(slow), crate::http::Routes(&[]));
             tokio::spawn(work.call(&handler, Request::new(body)));
             work.finish(pending()).await.unwrap();
             let error = start.elapsed().abs_diff(work_ends + limits::HTTP_STOP_GRACE);
