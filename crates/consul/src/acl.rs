@@ -29,70 +29,43 @@ use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
 use super::routes::Endpoint;
+use crate::routes::AclPath;
 
 pub use token::{HIDDEN, parse_rfc3339};
 
 /// The first feature level at which agents support auth methods.
 const AUTH_METHODS: u32 = 2;
 
-/// The endpoints below `/v1/acl/`, and that of the agent's own tokens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Path {
-    Bootstrap,
-    Tokens,
-    TokenNew,
-    TokenSelf,
-    Token,
-    Policies,
-    PolicyNew,
-    PolicyNamed,
-    Policy,
-    Roles,
-    RoleNew,
-    RoleNamed,
-    Role,
-    AuthMethods,
-    AuthMethod,
-    BindingRules,
-    BindingRule,
-    Login,
-    Logout,
-    Replication,
-    /// The legacy ACLs, which Consul replaced in version 1.4 and removed in 1.11.
-    Legacy,
-    AgentToken,
-}
-
-pub async fn answer(call: ConsulRequest<'_>, path: Path, body: Body) -> HttpResult {
+pub async fn answer(call: ConsulRequest<'_>, path: AclPath, body: Body) -> HttpResult {
     if !call.frontend.cluster.snapshot().acl().enabled() {
         return Err(disabled());
     }
     match path {
-        Path::Bootstrap => token::bootstrap(&call, body).await,
-        Path::Tokens => token::list(&call).await,
-        Path::TokenNew => token::put(&call, None, body).await,
-        Path::TokenSelf => token::read_self(&call).await,
-        Path::Token => token::one(&call, body).await,
-        Path::Policies => policy::list(&call).await,
-        Path::PolicyNew => policy::put(&call, None, body).await,
-        Path::PolicyNamed => policy::named(&call).await,
-        Path::Policy => policy::one(&call, body).await,
-        Path::Roles => role::list(&call).await,
-        Path::RoleNew => role::put(&call, None, body).await,
-        Path::RoleNamed => role::named(&call).await,
-        Path::Role => role::one(&call, body).await,
-        Path::AuthMethods => auth_method::list(&call).await,
-        Path::AuthMethod => auth_method::one(&call, body).await,
-        Path::BindingRules => binding_rule::list(&call).await,
-        Path::BindingRule => binding_rule::one(&call, body).await,
-        Path::Login => login::login(&call, body).await,
-        Path::Logout => login::logout(&call).await,
-        Path::Replication => Ok(response::json(&replication_disabled(), call.pretty())),
-        Path::Legacy => {
+        AclPath::Bootstrap => token::bootstrap(&call, body).await,
+        AclPath::Tokens => token::list(&call).await,
+        AclPath::TokenNew => token::put(&call, None, body).await,
+        AclPath::TokenSelf => token::read_self(&call).await,
+        AclPath::Token => token::one(&call, body).await,
+        AclPath::Policies => policy::list(&call).await,
+        AclPath::PolicyNew => policy::put(&call, None, body).await,
+        AclPath::PolicyNamed => policy::named(&call).await,
+        AclPath::Policy => policy::one(&call, body).await,
+        AclPath::Roles => role::list(&call).await,
+        AclPath::RoleNew => role::put(&call, None, body).await,
+        AclPath::RoleNamed => role::named(&call).await,
+        AclPath::Role => role::one(&call, body).await,
+        AclPath::AuthMethods => auth_method::list(&call).await,
+        AclPath::AuthMethod => auth_method::one(&call, body).await,
+        AclPath::BindingRules => binding_rule::list(&call).await,
+        AclPath::BindingRule => binding_rule::one(&call, body).await,
+        AclPath::Login => login::login(&call, body).await,
+        AclPath::Logout => login::logout(&call).await,
+        AclPath::Replication => Ok(response::json(&replication_disabled(), call.pretty())),
+        AclPath::Legacy => {
             let why = "This endpoint of the legacy ACL system was removed in Consul 1.11.";
             Ok(plain(StatusCode::GONE, why))
         }
-        Path::AgentToken => agent_token(&call, body).await,
+        AclPath::AgentToken => agent_token(&call, body).await,
     }
 }
 
@@ -200,7 +173,7 @@ async fn read(call: &ConsulRequest<'_>) -> Result<View, ConsulError> {
     let options = call.options()?;
     let topics = || vec![Topic::Acl];
     let view = blocking::read(call.frontend, Class::Keys, &options, topics, mark).await?;
-    if call.route.endpoint != Endpoint::Acl(Path::TokenSelf) {
+    if call.route.endpoint != Endpoint::Acl(AclPath::TokenSelf) {
         admit_again(call, &options).await?;
     }
     Ok(view)

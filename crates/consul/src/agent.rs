@@ -33,22 +33,7 @@ use super::http::error::ConsulError;
 use super::http::params::{self, Options};
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::{go_json, response};
-
-/// The endpoints of the agent itself, as opposed to those of its services and checks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AgentEndpoint {
-    HealthById,
-    HealthByName,
-    Host,
-    Version,
-    Metrics,
-    MetricsStream,
-    Monitor,
-    Join,
-    Leave,
-    ForceLeave,
-    Reload,
-}
+use crate::routes::AgentEndpoint;
 
 pub async fn answer(call: ConsulRequest<'_>, part: AgentEndpoint) -> HttpResult {
     match part {

@@ -8,6 +8,7 @@ mod blocking;
 mod catalog;
 mod coordinate;
 mod definition_file;
+mod dispatch;
 mod filter;
 mod http;
 mod kv;
@@ -164,7 +165,7 @@ struct RequestLimits {
 /// Returns the API as a router that has only a fallback: it handles every path that no other
 /// frontend claims.
 pub fn router(config: Config, handles: Handles) -> Router {
-    Router::new().fallback(http::request::answer).with_state(frontend(config, handles))
+    Router::new().fallback(dispatch::answer).with_state(frontend(config, handles))
 }
 
 /// Returns the path of each route, with its methods as in an `Allow` header.

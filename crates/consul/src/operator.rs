@@ -16,19 +16,7 @@ use super::blocking;
 use super::http::error::ConsulError;
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
-
-/// The endpoints below `/v1/operator`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operator {
-    RaftConfiguration,
-    RaftPeer,
-    TransferLeader,
-    AutopilotConfiguration,
-    AutopilotHealth,
-    AutopilotState,
-    Usage,
-    Keyring,
-}
+use crate::routes::Operator;
 
 pub async fn answer(call: ConsulRequest<'_>, operator: Operator, body: Body) -> HttpResult {
     // A query cannot wait for these endpoints. Contradictory consistency options are still

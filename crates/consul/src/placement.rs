@@ -8,11 +8,12 @@ use http::Method;
 use remora_forward::Subject;
 use remora_model::KeyRange;
 
-use super::agent::AgentEndpoint as Agent;
 use super::http::request::ConsulRequest;
-use super::operator::Operator;
+use super::routes::AgentEndpoint as Agent;
 use super::routes::Endpoint as E;
-use super::{kv, prepared_query, snapshot, template_data, watch_stream};
+use super::routes::Operator;
+use super::{kv, snapshot, template_data, watch_stream};
+use crate::routes::EXECUTE;
 
 /// Where a request is served.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,7 +45,7 @@ pub fn placement(call: &ConsulRequest<'_>) -> Placement {
         | E::Agent(Agent::ForceLeave)
         | E::Operator(Operator::Usage) => Subject::Catalog,
         E::Watch => watch_stream::subject(&call.params),
-        E::Query => match call.name().strip_suffix(prepared_query::EXECUTE) {
+        E::Query => match call.name().strip_suffix(EXECUTE) {
             Some(name) => Subject::Query(name.to_owned()),
             None => return Placement::Local,
         },

@@ -27,14 +27,11 @@ use super::http::error::ConsulError;
 use super::http::params;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, QueryMeta};
+use crate::routes::{EXECUTE, EXPLAIN};
 use json::{BodyMeta, Dns, ExecuteResponse, ExplainResponse, QueryJson};
 
 /// The number of random ids that are tried, in case some are taken.
 const ID_ATTEMPTS: usize = 8;
-
-/// The suffixes of a query's path that return its result or its definition. They are read-only.
-pub const EXECUTE: &str = "/execute";
-pub const EXPLAIN: &str = "/explain";
 
 const BY_ID: &str = "prepared query templates can only be resolved up by name, not by ID";
 const NO_UUID: &str = "failed prepared query lookup: index error: UUID must be 36 characters";

@@ -1,22 +1,26 @@
 //! The routes of the Consul API: path, methods, metrics class, permission.
 
+mod endpoints;
+
 use http::Method;
 
 use remora_access::{Level, NameSource, Resource, RoutePermission};
 use remora_model::Health;
 
-use super::acl::{self, Path as P};
-use super::agent::AgentEndpoint;
-use super::filter::schema;
-use super::operator::Operator;
-use super::prepared_query;
-use super::service_mesh::Mesh;
+use crate::filter::schema;
+use AclPath as P;
+
+pub use endpoints::{AclPath, AgentEndpoint, Mesh, Operator};
+
+/// The suffixes of a query's path that return its result or its definition. They are read-only.
+pub const EXECUTE: &str = "/execute";
+pub const EXPLAIN: &str = "/explain";
 
 /// The endpoint of a path. Its handler also gets the rest of the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Endpoint {
     /// Tokens, roles, policies.
-    Acl(acl::Path),
+    Acl(AclPath),
     Kv,
     Txn,
     SessionCreate,
@@ -152,7 +156,7 @@ const fn route(
 const fn tokens(
     path: &'static str,
     methods: Methods,
-    of: acl::Path,
+    of: AclPath,
     right: RoutePermission,
 ) -> Route {
     route(path, methods, Endpoint::Acl(of), "acl", right)
@@ -195,9 +199,7 @@ impl Route {
 
     /// Returns the allowed methods if `rest` follows the route's path.
     pub fn methods_for(&self, rest: &[u8]) -> Methods {
-        let is_read_only = [prepared_query::EXECUTE, prepared_query::EXPLAIN]
-            .iter()
-            .any(|end| rest.ends_with(end.as_bytes()));
+        let is_read_only = [EXECUTE, EXPLAIN].iter().any(|end| rest.ends_with(end.as_bytes()));
         match self.endpoint {
             Endpoint::Query if is_read_only => Methods::Get,
             _ => self.methods,
@@ -212,7 +214,7 @@ impl Route {
                 true
             }
             Endpoint::HealthService | Endpoint::Mesh(Mesh::Instances(_)) => true,
-            Endpoint::Query => rest.ends_with(prepared_query::EXECUTE.as_bytes()),
+            Endpoint::Query => rest.ends_with(EXECUTE.as_bytes()),
             _ => false,
         }
     }

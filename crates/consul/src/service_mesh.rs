@@ -4,7 +4,6 @@ use axum::body::Body;
 use http::StatusCode;
 
 use remora_access::DefaultPolicy;
-use remora_filter::Fields;
 use remora_model::{QueryId, limits};
 use remora_state::State;
 
@@ -14,6 +13,7 @@ use super::http::decode;
 use super::http::error::ConsulError;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, QueryMeta};
+use crate::routes::Mesh;
 
 const DISABLED: &str = "Connect must be enabled in order to use this endpoint";
 /// The kinds of config entries that Consul knows.
@@ -37,27 +37,6 @@ const KINDS: [&str; 18] = [
     "service-splitter",
     "tcp-route",
 ];
-
-/// The endpoints of the service mesh.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mesh {
-    /// The instances of a service in the mesh, of which there are none. A filter may use these
-    /// fields.
-    Instances(Fields),
-    /// A list that is always empty. The texts are the error for a missing name, and the response.
-    Empty(&'static str, &'static str),
-    /// An endpoint that is disabled. `true`: it is a read whose errors have an index.
-    Disabled(bool),
-    /// Config entries. None exists, and new ones are rejected.
-    Config,
-    Authorize,
-    IntentionMatch,
-    IntentionCheck,
-    /// A single intention, by its id.
-    Intention,
-    /// Links to other clusters or partitions, which do not exist.
-    CrossCluster(&'static str),
-}
 
 pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResult {
     match mesh {

@@ -36,7 +36,6 @@ use remora_model::NodeName;
 use remora_net::http::HttpMetrics;
 use remora_telemetry::{Logs, Metrics};
 
-use super::http::request;
 use super::{ConsulContext, Handles};
 
 /// A limit for reading a body. A body that ends does so much sooner.
@@ -137,7 +136,7 @@ impl Api {
                 context: TaskContext { shutdown: shutdown.clone(), ..context.clone() },
             },
         );
-        let router = Router::new().fallback(request::answer).with_state(frontend.clone());
+        let router = Router::new().fallback(crate::dispatch::answer).with_state(frontend.clone());
         Api { router, frontend, cluster, context, shutdown, metrics }
     }
 

@@ -1,4 +1,4 @@
-//! Serves a request on an edge that may have policies: locally, or by a server.
+//! A request that an edge passes on to a server.
 
 use std::time::Duration;
 
@@ -7,70 +7,21 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use tokio::time::Instant;
 
-use remora_forward::{ForwardError, Forwarder, Lifetime, SentAt};
-use remora_model::limits;
+use remora_forward::{Forwarder, Lifetime};
 use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
 use super::error::ConsulError;
-use super::params::{self, Mode, Options};
-use super::request::{ConsulRequest, HttpResult, serve_locally};
-use crate::placement::{Placement, key_ranges, placement};
-use crate::routes::Endpoint;
-use crate::{blocking, kv, prepared_query, watch_stream};
+use super::params::{self, Options};
+use super::request::ConsulRequest;
+use crate::routes::{EXECUTE, Endpoint};
+use crate::{blocking, watch_stream};
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
-pub async fn serve(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    let is_needed = match placement(&call) {
-        Placement::Local => return serve_locally(call, body).await,
-        Placement::LocalFirst => false,
-        Placement::Holder(subject) => {
-            let is_needed = call.frontend.forwarder.is_needed(&subject).await;
-            is_needed.map_err(|error| call.failed_read(error.into()))?
-        }
-    };
-    let mut request = ForwardedRequest::new(&call);
-    if !is_needed {
-        return match serve_locally(call.clone(), body).await {
-            // The policies may change while a query waits. Requests that fail so have no body.
-            Err(failure) if failure.not_held => forward(call, &request, Body::empty()).await,
-            result => result,
-        };
-    }
-    if call.route.endpoint == Endpoint::Kv && kv::is_release(&call) {
-        // A disconnect goes unnoticed while the body is unread. The server has its own limit.
-        let limit = call.frontend.config.kv_value_limit.max(limits::HTTP_BODY);
-        let value = kv::read_value(body, limit).await?;
-        SentAt::stamp(&call.frontend.cluster, &mut request.headers).await?;
-        return forward(call, &request, value.into()).await;
-    }
-    let accepts_stale = matches!(params::consistency(&call.params), Ok((Mode::Stale, _)));
-    let Some(ranges) = key_ranges(&call).filter(|_| accepts_stale) else {
-        return forward(call, &request, body).await;
-    };
-    let build = || request.build(Body::empty());
-    match request.forwarder.read_stale(build, request.lifetime(), &ranges).await {
-        Some(response) => Ok(request.finish(response)),
-        None => serve_locally(call, body).await,
-    }
-}
-
-async fn forward(call: ConsulRequest<'_>, request: &ForwardedRequest, body: Body) -> HttpResult {
-    let is_consistent_read = call.method == Method::GET
-        && matches!(params::consistency(&call.params), Ok((Mode::Consistent, _)));
-    let result = tokio::select! {
-        result = request.send(body) => result,
-        () = blocking::until_cut_off(&call.frontend.cluster), if is_consistent_read => {
-            Err(ForwardError::Unreachable.into())
-        }
-    };
-    result.map_err(|failure| call.failed_read(failure))
-}
-
 /// A client's request, with everything resolved that a server would take to mean itself.
 pub struct ForwardedRequest {
-    forwarder: Forwarder,
+    pub forwarder: Forwarder,
     method: Method,
     uri: Uri,
     pub headers: HeaderMap,
@@ -119,11 +70,11 @@ impl ForwardedRequest {
         Ok(self.finish(response?))
     }
 
-    fn lifetime(&self) -> Lifetime {
+    pub fn lifetime(&self) -> Lifetime {
         if self.is_stream || self.deadline.is_some() { Lifetime::Long } else { Lifetime::Short }
     }
 
-    fn build(&self, body: Body) -> Request<Body> {
+    pub fn build(&self, body: Body) -> Request<Body> {
         let remaining = self.deadline.map(|end| end.saturating_duration_since(Instant::now()));
         let mut request = Request::new(body);
         *request.method_mut() = self.method.clone();
@@ -134,7 +85,7 @@ impl ForwardedRequest {
         request
     }
 
-    fn finish(&self, mut response: Response<Body>) -> Response<Body> {
+    pub fn finish(&self, mut response: Response<Body>) -> Response<Body> {
         // The server has taken the default token for the client's.
         if !self.has_own_token {
             response.headers_mut().remove(FILTERED);
@@ -147,7 +98,7 @@ impl ForwardedRequest {
 fn near(call: &ConsulRequest<'_>) -> String {
     let of_query = || {
         let name = call.name();
-        let name = name.strip_suffix(prepared_query::EXECUTE)?;
+        let name = name.strip_suffix(EXECUTE)?;
         let row = call.frontend.cluster.snapshot().find_query(name)?;
         (call.route.endpoint == Endpoint::Query).then(|| row.def.target.near.clone())
     };

@@ -1,0 +1,311 @@
+//! Takes a request to its handler: routing, authentication, and forwarding on an edge.
+
+use std::borrow::Cow;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use axum::body::Body;
+use axum::extract::State;
+use futures::FutureExt as _;
+use http::header::ALLOW;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+
+use remora_forward::{ForwardError, FromEdge, NOT_FORWARDED, SentAt};
+use remora_model::limits;
+use remora_net::http::{AuditEntry, url};
+use remora_telemetry::set_route;
+
+use crate::agent::{self, maintenance, members};
+use crate::catalog::{self, health};
+use crate::http::error::{ConsulError, plain};
+use crate::http::forward::ForwardedRequest;
+use crate::http::params::{self, Mode, Params};
+use crate::http::request::{ConsulRequest, HttpResult, failed_read, moved};
+use crate::http::{auth, gzip, response};
+use crate::placement::{Placement, key_ranges, placement};
+use crate::routes::{self, AclPath, Endpoint, Found, Route};
+use crate::{
+    ConsulContext, acl, blocking, coordinate, kv, operator, prepared_query, service_mesh, session,
+    snapshot, status, template_data, txn, user_events, watch_stream,
+};
+
+/// Handles every path that no other frontend claims.
+pub fn answer(
+    State(frontend): State<Arc<ConsulContext>>,
+    request: Request<Body>,
+) -> impl Future<Output = Response<Body>> {
+    // Done before the future begins, so that the request is not kept in memory beside its parts.
+    let (parts, body) = request.into_parts();
+    async move {
+        let begun = Instant::now();
+        let raw = parts.uri.path();
+        let (route, rest) = match locate(raw, parts.uri.query(), &parts.method) {
+            Ok(located) => located,
+            Err(response) => {
+                let response = *response;
+                frontend.requests.count("unknown", response.status());
+                return response;
+            }
+        };
+        set_route(parts.method.as_str(), || route.path.to_owned());
+        let mut response = match enter(&frontend, route, &parts, rest, body).await {
+            Ok(response) => response,
+            Err(failure) => auth::explained(&frontend, failure).into_response(),
+        };
+        auth::note_default(&frontend, &mut response);
+        if gzip::is_accepted(&parts.headers) {
+            response = gzip::compressed(response).await;
+        }
+        frontend.requests.count(route.class, response.status());
+        if !may_wait(parts.uri.query()) {
+            frontend.requests.time(route.class, begun);
+        }
+        response
+    }
+}
+
+/// Returns whether a request may wait for a change: it names an index, or the hash of a service.
+fn may_wait(query: Option<&str>) -> bool {
+    let mut params = query.unwrap_or_default().split('&');
+    params.any(|param| param.starts_with("index=") || param.starts_with("hash="))
+}
+
+async fn enter(
+    frontend: &Arc<ConsulContext>,
+    route: &'static Route,
+    parts: &http::request::Parts,
+    rest: Cow<'_, [u8]>,
+    body: Body,
+) -> HttpResult {
+    if is_blocked(&frontend.config.blocked, parts.uri.path()) {
+        let text = "Endpoint is blocked by agent configuration";
+        return Err(ConsulError::new(StatusCode::FORBIDDEN, text));
+    }
+    if parts.method == Method::OPTIONS {
+        let mut response = match route.endpoint {
+            // Consul has this body for this path alone.
+            Endpoint::Query => response::json_body(Body::from("{}")),
+            _ => response::empty(StatusCode::OK),
+        };
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.methods.allow()));
+        return Ok(response);
+    }
+    let methods = route.methods_for(&rest);
+    if !methods.allows(&parts.method) {
+        let text = format!("method {} not allowed", parts.method);
+        let mut response = ConsulError::new(StatusCode::METHOD_NOT_ALLOWED, text).into_response();
+        let allow = methods.allow();
+        let allow = match route.endpoint {
+            Endpoint::Query => allow.trim_start_matches("OPTIONS,"),
+            _ => allow,
+        };
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static(allow));
+        return Ok(response);
+    }
+    let params = Params::parse(parts.uri.query()).map_err(|_| ConsulError::internal(""))?;
+    let method = &parts.method;
+    let cached = params.has("cached") && route.is_cached(&rest);
+    let request_auth = auth::authenticate(frontend, route.permission(method), &params, parts)
+        .await
+        .map_err(|failure| failed_read(route, method, failure))?;
+    let hidden = Arc::<AtomicBool>::default();
+    let call = ConsulRequest {
+        frontend,
+        method,
+        route,
+        rest,
+        uri: &parts.uri,
+        params,
+        headers: &parts.headers,
+        requester: request_auth.requester.clone(),
+        secret: request_auth.secret.clone(),
+        hidden: hidden.clone(),
+        from_edge: parts.extensions.get::<FromEdge>().map(|edge| edge.0),
+        sent_at: parts.extensions.get().copied(),
+    };
+    AuditEntry::record(|entry| call.audit_keys(entry));
+    if call.from_edge.is_some() && placement(&call) == Placement::Local {
+        return Err(ConsulError::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
+    }
+    let mut response = if frontend.cluster.may_forward() {
+        serve_on_edge(call, body).boxed().await?
+    } else {
+        serve_locally(call, body).await?
+    };
+    request_auth.note(&hidden, &mut response);
+    if cached {
+        response::add_cache_miss(response.headers_mut());
+    }
+    Ok(response)
+}
+
+/// Returns whether a path is blocked. The decoded path is compared, because routes are found by it:
+/// another encoding must not bypass the block.
+fn is_blocked(blocked: &[String], raw: &str) -> bool {
+    !blocked.is_empty()
+        && url::decode(raw, false)
+            .is_ok_and(|path| blocked.iter().any(|closed| path.starts_with(closed.as_bytes())))
+}
+
+/// Serves a request on an edge that may have policies: locally, or by a server.
+async fn serve_on_edge(call: ConsulRequest<'_>, body: Body) -> HttpResult {
+    let is_needed = match placement(&call) {
+        Placement::Local => return serve_locally(call, body).await,
+        Placement::LocalFirst => false,
+        Placement::Holder(subject) => {
+            let is_needed = call.frontend.forwarder.is_needed(&subject).await;
+            is_needed.map_err(|error| call.failed_read(error.into()))?
+        }
+    };
+    let mut request = ForwardedRequest::new(&call);
+    if !is_needed {
+        return match serve_locally(call.clone(), body).await {
+            // The policies may change while a query waits. Requests that fail so have no body.
+            Err(failure) if failure.not_held => forward(call, &request, Body::empty()).await,
+            result => result,
+        };
+    }
+    if call.route.endpoint == Endpoint::Kv && kv::is_release(&call) {
+        // A disconnect goes unnoticed while the body is unread. The server has its own limit.
+        let limit = call.frontend.config.kv_value_limit.max(limits::HTTP_BODY);
+        let value = kv::read_value(body, limit).await?;
+        SentAt::stamp(&call.frontend.cluster, &mut request.headers).await?;
+        return forward(call, &request, value.into()).await;
+    }
+    let accepts_stale = matches!(params::consistency(&call.params), Ok((Mode::Stale, _)));
+    let Some(ranges) = key_ranges(&call).filter(|_| accepts_stale) else {
+        return forward(call, &request, body).await;
+    };
+    let build = || request.build(Body::empty());
+    match request.forwarder.read_stale(build, request.lifetime(), &ranges).await {
+        Some(response) => Ok(request.finish(response)),
+        None => serve_locally(call, body).await,
+    }
+}
+
+async fn forward(call: ConsulRequest<'_>, request: &ForwardedRequest, body: Body) -> HttpResult {
+    let is_consistent_read = call.method == Method::GET
+        && matches!(params::consistency(&call.params), Ok((Mode::Consistent, _)));
+    let result = tokio::select! {
+        result = request.send(body) => result,
+        () = blocking::until_cut_off(&call.frontend.cluster), if is_consistent_read => {
+            Err(ForwardError::Unreachable.into())
+        }
+    };
+    result.map_err(|failure| call.failed_read(failure))
+}
+
+/// Authorizes a request and calls its handler. Each future has its own box, so that a waiting
+/// request does not take the memory that another endpoint's future would need.
+async fn serve_locally(call: ConsulRequest<'_>, body: Body) -> HttpResult {
+    // This endpoint returns the caller's own token, or says that it is invalid.
+    if call.route.endpoint != Endpoint::Acl(AclPath::TokenSelf) {
+        let admitted = call.admit(call.route.permission(call.method)).await;
+        admitted.map_err(|failure| call.failed_read(failure))?;
+    }
+    match call.route.endpoint {
+        Endpoint::Kv => kv::answer(call, body).boxed().await,
+        Endpoint::Acl(path) => acl::answer(call, path, body).boxed().await,
+        Endpoint::Txn => txn::answer(call, body).boxed().await,
+        Endpoint::SessionCreate => session::create(call, body).boxed().await,
+        Endpoint::SessionDestroy => session::destroy(call).boxed().await,
+        Endpoint::SessionRenew => session::renew(call).boxed().await,
+        Endpoint::SessionInfo => session::info(call).boxed().await,
+        Endpoint::SessionNode => session::node(call).boxed().await,
+        Endpoint::SessionList => session::list(call).boxed().await,
+        Endpoint::HealthService => health::service(&call).boxed().await,
+        Endpoint::HealthChecks => health::checks(&call).boxed().await,
+        Endpoint::HealthNode => health::node(&call).boxed().await,
+        Endpoint::HealthState => health::state(&call).boxed().await,
+        Endpoint::CatalogDatacenters => catalog::datacenters(&call),
+        Endpoint::CatalogNodes => catalog::nodes(&call).boxed().await,
+        Endpoint::CatalogServices => catalog::services(&call).boxed().await,
+        Endpoint::CatalogService => catalog::service(&call).boxed().await,
+        Endpoint::CatalogNode => catalog::node(&call).boxed().await,
+        Endpoint::CatalogNodeServices => catalog::node_services(&call).boxed().await,
+        Endpoint::CatalogRegister => catalog::register(call, body).boxed().await,
+        Endpoint::CatalogDeregister => catalog::deregister(call, body).boxed().await,
+        Endpoint::Mesh(mesh) => service_mesh::answer(call, mesh, body).boxed().await,
+        Endpoint::Queries => prepared_query::all(call, body).boxed().await,
+        Endpoint::Query => prepared_query::one(call, body).boxed().await,
+        Endpoint::EventFire => user_events::fire(call, body).boxed().await,
+        Endpoint::EventList => user_events::list(call).boxed().await,
+        Endpoint::Operator(operator) => operator::answer(call, operator, body).boxed().await,
+        Endpoint::CoordinateDatacenters => coordinate::datacenters(&call),
+        Endpoint::CoordinateNodes => coordinate::nodes(call).boxed().await,
+        Endpoint::CoordinateNode => coordinate::node(&call),
+        Endpoint::CoordinateUpdate => coordinate::update(call, body).boxed().await,
+        Endpoint::Snapshot => snapshot::answer(call, body).boxed().await,
+        Endpoint::Watch => watch_stream::answer(call).boxed().await,
+        Endpoint::TemplateData => template_data::answer(call).boxed().await,
+        Endpoint::StatusLeader => status::leader(&call),
+        Endpoint::StatusPeers => status::peers(&call),
+        Endpoint::Agent(part) => agent::answer(call, part).boxed().await,
+        Endpoint::AgentSelf => agent::itself(call).boxed().await,
+        Endpoint::AgentMembers => members::list(call).boxed().await,
+        Endpoint::AgentServices => agent::services(call).boxed().await,
+        Endpoint::AgentService => agent::service(call).boxed().await,
+        Endpoint::AgentRegister => agent::register(call, body).boxed().await,
+        Endpoint::AgentDeregister => agent::deregister(call).boxed().await,
+        Endpoint::AgentServiceMaintenance => maintenance::of_service(call).boxed().await,
+        Endpoint::AgentMaintenance => maintenance::of_node(call).boxed().await,
+        Endpoint::AgentChecks => agent::checks(call).boxed().await,
+        Endpoint::AgentCheckRegister => agent::register_check(call, body).boxed().await,
+        Endpoint::AgentCheckDeregister => agent::deregister_check(call).boxed().await,
+        Endpoint::AgentCheckReport(status) => agent::report(call, status).boxed().await,
+        Endpoint::AgentCheckUpdate => agent::update(call, body).boxed().await,
+    }
+}
+
+type Located<'a> = (&'static Route, Cow<'a, [u8]>);
+
+/// Returns the route of a path and what follows it, or the response if the path alone determines
+/// it.
+fn locate<'a>(
+    raw: &'a str,
+    query: Option<&str>,
+    method: &Method,
+) -> Result<Located<'a>, Box<Response<Body>>> {
+    let bad = || Box::new(plain(StatusCode::BAD_REQUEST, "400 Bad Request"));
+    let decoded = url::decode(raw, false).map_err(|_| bad())?;
+    // Keys are bytes, so their paths are neither cleaned nor rejected.
+    if raw.starts_with(routes::KV)
+        && let Some(rest) = raw.get(routes::KV.len()..)
+        && let Some(route) = routes::ROUTES.first()
+    {
+        let rest = url::decode(rest, false).map_err(|_| bad())?;
+        return Ok((route, rest));
+    }
+    if url::has_unprintable(&decoded) {
+        return Err(Box::new(response::empty(StatusCode::BAD_REQUEST)));
+    }
+    if let Some(cleaned) = url::clean(&decoded) {
+        return Err(Box::new(moved(&cleaned, query, method)));
+    }
+    match routes::find(&decoded) {
+        Found::Route(route, rest) => {
+            let from = decoded.len() - rest.len();
+            let rest = match decoded {
+                Cow::Borrowed(bytes) => Cow::Borrowed(bytes.get(from..).unwrap_or_default()),
+                Cow::Owned(bytes) => Cow::Owned(bytes.get(from..).unwrap_or_default().to_vec()),
+            };
+            Ok((route, rest))
+        }
+        Found::NeedsSlash => {
+            let mut slashed = decoded.into_owned();
+            slashed.push(b'/');
+            Err(Box::new(moved(&slashed, query, method)))
+        }
+        Found::Unknown if decoded.starts_with(b"/v1/") => Err(Box::new(plain(
+            StatusCode::NOT_FOUND,
+            "Invalid URL path: not a recognized HTTP API endpoint\n",
+        ))),
+        Found::Unknown => Err(Box::new(plain(
+            StatusCode::NOT_FOUND,
+            "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with \
+             '/v1/'\n",
+        ))),
+    }
+}
