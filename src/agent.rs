@@ -27,11 +27,11 @@ use remora_cluster::Cluster;
 use remora_config::Resolved;
 use remora_files::Files;
 use remora_forward::Forwarder;
+use remora_http::HttpMetrics;
 use remora_lifecycle::{
     AgentControl, Gate, PendingRequest, Signal, TaskContext, process, run_blocking,
 };
 use remora_model::Source;
-use remora_net::http::HttpMetrics;
 use remora_proxy::{Listen, Proxy};
 use remora_registration::{Registration, is_drained};
 use remora_telemetry::{Logs, Metrics, register_output_metrics};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::io::AsyncWriteExt;
 
-use remora_net::http::fuzzing::{escape_paths, rewrite_authorities};
+use remora_http::fuzzing::{escape_paths, rewrite_authorities};
 
 use super::{SEPARATOR, Target, piece_size, split_parts};
 

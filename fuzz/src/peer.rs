@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::{Builder, Runtime};
 
-use remora_net::rpc::fuzzing::echo_frames;
+use remora_rpc::fuzzing::echo_frames;
 use remora_state::{Command, SnapshotScope, State};
 
 use super::backup::check_reload;

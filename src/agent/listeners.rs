@@ -8,12 +8,12 @@ use remora_admin_api::ListenerInfo;
 use remora_cluster::Cluster;
 use remora_config::{HttpConfig, HttpListen};
 use remora_etcd::GrpcRouter;
-use remora_lifecycle::{Gate, TaskContext};
-use remora_net::http::{
-    AuditLog, Handler, HostRules, HttpListener, Limits, Routes, ServerTls, Traced,
-    UnixSocketListener, serve,
+use remora_http::{
+    AuditLog, Handler, HostRules, HttpListener, Limits, Routes, Traced, UnixSocketListener, serve,
 };
+use remora_lifecycle::{Gate, TaskContext};
 use remora_telemetry::{Metrics, Tracer};
+use remora_tls::ServerTls;
 
 const SETTING: &str = "http.listen";
 const ROUTES: Routes =

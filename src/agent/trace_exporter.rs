@@ -27,8 +27,8 @@ use prometheus_client::metrics::counter::Counter;
 
 use remora_config::TracesConfig;
 use remora_lifecycle::run_blocking;
-use remora_net::ClientFiles;
 use remora_telemetry::{Metrics, Tracer};
+use remora_tls::ClientFiles;
 
 use collector::Collector;
 use settings::Settings;

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use remora_client::{Client, Config, UserLogin, parse_endpoint};
 use remora_model::{bare, decode_text, without_line_end};
-use remora_net::ClientFiles;
+use remora_tls::ClientFiles;
 
 use super::{CliError, Result, referral, translated_arguments};
 

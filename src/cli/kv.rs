@@ -10,8 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use remora_client::{Client, Consistency, Listing};
+use remora_http::url::clean;
 use remora_model::limits;
-use remora_net::http::url::clean;
 use remora_text::printable;
 use remora_text::units::count;
 

@@ -7,8 +7,8 @@ use tokio::runtime::Handle;
 
 use remora_cluster::{Cluster, Config};
 use remora_forward::Forwarder;
+use remora_http::HttpMetrics;
 use remora_lifecycle::{AgentControl, TaskContext};
-use remora_net::http::HttpMetrics;
 use remora_registration::Registration;
 use remora_telemetry::{Logs, Metrics};
 

@@ -12,7 +12,7 @@ use http::{HeaderValue, Response};
 
 use remora_access::{ANONYMOUS, Caller, Denied, Level, RequiredPermission, Resource};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential, OwnToken};
-use remora_net::http::TrustedLocalClient;
+use remora_http::TrustedLocalClient;
 
 use super::cluster::{ApiError, respond};
 use super::credentials::TokenParam;

@@ -4,7 +4,7 @@ use http::HeaderMap;
 use serde::Deserialize;
 
 use remora_cluster::{Cluster, Credential, OwnToken};
-use remora_net::http::token;
+use remora_http::token;
 
 /// The parameter `?token=`, as Consul's clients send it. It takes precedence over headers.
 #[derive(Deserialize)]

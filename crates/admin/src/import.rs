@@ -12,8 +12,8 @@ use http::{HeaderValue, Request, Response, StatusCode};
 
 use remora_admin_api::ImportParams;
 use remora_cluster::{AuthenticatedCaller, ImportError, ImportOptions};
+use remora_http::{BodyError, pieces};
 use remora_model::limits;
-use remora_net::http::{BodyError, pieces};
 use remora_state::{CommandRejected, ImportRejected, ImportSummary};
 
 use super::snapshot::{Limiter, admit, text_response};

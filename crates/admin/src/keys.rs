@@ -22,9 +22,9 @@ use tokio::time::timeout;
 
 use remora_access::{Authorizer, Caller, Denied, RequiredPermission};
 use remora_forward::Lifetime;
+use remora_http::url;
 use remora_lifecycle::run_blocking;
 use remora_model::{KeyRange, Revision};
-use remora_net::http::url;
 use remora_state::{Key, KeyRow, Topic};
 
 use super::credentials::TokenParam;

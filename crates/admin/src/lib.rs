@@ -39,8 +39,8 @@ use remora_access::Caller;
 use remora_admin_api::ListenerInfo;
 use remora_cluster::{Cluster, Credential};
 use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
+use remora_http::{HttpMetrics, RouteRules};
 use remora_lifecycle::TaskContext;
-use remora_net::http::{HttpMetrics, RouteRules};
 use remora_telemetry::{Format, Metrics, prometheus};
 
 pub use agent::Frontends;

@@ -12,8 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use remora_admin_api::RestoreResponse;
 use remora_cluster::{AuthenticatedCaller, Backup, RestoreError, RestoreOptions, Restored};
 use remora_consul::{UploadError, unpack_upload};
+use remora_http::{BodyError, pieces};
 use remora_model::limits;
-use remora_net::http::{BodyError, pieces};
 
 use super::{AdminParts, TEXT, build_response, json};
 

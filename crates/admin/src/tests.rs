@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use tower::ServiceExt as _;
 
 use remora_cluster::Cluster;
+use remora_http::HttpMetrics;
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_model::{LeaseId, NodeName, lock_key};
-use remora_net::http::HttpMetrics;
 use remora_state::{Command, Put};
 use remora_telemetry::Metrics;
 

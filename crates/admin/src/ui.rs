@@ -20,7 +20,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
-use remora_net::http::HttpMetrics;
+use remora_http::HttpMetrics;
 
 /// The content security policy: no resources of other origins, no inline code, and no framing.
 const SECURITY_POLICY: HeaderValue = HeaderValue::from_static(

@@ -211,7 +211,7 @@ fn check_url(
     if ca.contains("PRIVATE KEY") {
         return Err(ConfigError::Url { field: ca_field, why: "it contains a private key" });
     }
-    if !ca.is_empty() && remora_net::client_tls(remora_net::Trust::Only(ca)).is_err() {
+    if !ca.is_empty() && remora_tls::client_tls(remora_tls::Trust::Only(ca)).is_err() {
         return Err(ConfigError::Authority { field: ca_field });
     }
     let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);

@@ -7,9 +7,9 @@ use serde_json::Value;
 use tokio::time::timeout;
 use url::Url;
 
+use remora_http::fetch_document;
+use remora_kubernetes::ApiServer;
 use remora_model::limits;
-use remora_net::http::fetch_document;
-use remora_net::kubernetes::ApiServer;
 
 use super::config::Config;
 use super::key::Key;

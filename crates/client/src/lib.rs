@@ -147,7 +147,7 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use remora_net::ClientFiles;
+    use remora_tls::ClientFiles;
 
     use super::*;
 

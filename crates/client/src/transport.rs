@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
-use remora_net::{is_not_http, is_not_tls, tls_error_text};
+use remora_http::client::is_not_http;
+use remora_tls::{is_not_tls, tls_error_text};
 
 /// Why a request got no response.
 #[derive(Debug, PartialEq, Eq)]

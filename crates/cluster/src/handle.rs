@@ -25,8 +25,8 @@ use futures::FutureExt;
 use tokio::time::timeout;
 
 use remora_model::{LeaseId, NodeId, NodeName, Revision, SessionId, limits};
-use remora_net::rpc::ConnectionPool;
 use remora_replica::{Replica, Watch};
+use remora_rpc::ConnectionPool;
 use remora_state::{Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
 use remora_telemetry::Metrics;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use remora_net::http::TlsFiles;
+use remora_tls::TlsFiles;
 
 use super::app::AppSpec;
 use super::traces::TracesConfig;

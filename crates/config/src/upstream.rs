@@ -6,9 +6,8 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use remora_model::limits;
-use remora_net::ClientFiles;
-use remora_proxy::Policy;
-use remora_proxy::{EVERY_SERVICE, HashOn, InstanceTls, Protocol};
+use remora_proxy::{EVERY_SERVICE, HashOn, InstanceTls, Policy, Protocol};
+use remora_tls::ClientFiles;
 
 use super::error::{ConfigError, check_exposure};
 use super::value_types::{HttpListen, Period, Span, given};

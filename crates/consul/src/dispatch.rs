@@ -13,8 +13,8 @@ use http::header::ALLOW;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 
 use remora_forward::{ForwardError, FromEdge, NOT_FORWARDED, SentAt};
+use remora_http::{AuditEntry, url};
 use remora_model::limits;
-use remora_net::http::{AuditEntry, url};
 use remora_telemetry::set_route;
 
 use crate::agent::{self, maintenance, members};

@@ -8,8 +8,8 @@ use http::{Method, Response, StatusCode};
 
 use remora_access::RequiredPermission;
 use remora_cluster::Consistency;
+use remora_http::url;
 use remora_model::{KeyRange, Revision, SessionId};
-use remora_net::http::url;
 use remora_state::{Command, Key, KvCommand, Outcome, RELEASE_ACQUISITION_LEVEL, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};

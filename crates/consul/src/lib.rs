@@ -40,9 +40,9 @@ use tokio::sync::Semaphore;
 
 use remora_cluster::Cluster;
 use remora_forward::Forwarder;
+use remora_http::HttpMetrics;
 use remora_lifecycle::{AgentControl, Shutdown, TaskContext};
 use remora_model::limits;
-use remora_net::http::HttpMetrics;
 use remora_registration::Registration;
 use remora_telemetry::{Logs, Metrics};
 

@@ -1,6 +1,6 @@
 //! Classifies Consul's routes for the audit log and for traces. Pure.
 
-use remora_net::http::{RequestKind, RouteRules};
+use remora_http::{RequestKind, RouteRules};
 
 use crate::routes::KV;
 
@@ -33,7 +33,7 @@ fn kind(path: &str) -> Option<RequestKind> {
 mod tests {
     use http::Method;
 
-    use remora_net::http::Routes;
+    use remora_http::Routes;
     use remora_telemetry::Redactor;
 
     use super::*;

@@ -12,8 +12,8 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Method, Response, StatusCode};
 
 use remora_cluster::{Consistency, ExportError, RestoreError, RestoreOptions};
+use remora_http::pieces;
 use remora_model::limits;
-use remora_net::http::pieces;
 use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex};

@@ -31,9 +31,9 @@ use tokio::time::timeout;
 use tower::ServiceExt as _;
 
 use remora_cluster::Cluster;
+use remora_http::HttpMetrics;
 use remora_lifecycle::{AgentControl, Gate, Shutdown, TaskContext};
 use remora_model::NodeName;
-use remora_net::http::HttpMetrics;
 use remora_telemetry::{Logs, Metrics};
 
 use super::{ConsulContext, Handles};

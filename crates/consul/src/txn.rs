@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use remora_access::Denied;
 use remora_cluster::{AuditOps, Consistency};
-use remora_net::http::AuditEntry;
+use remora_http::AuditEntry;
 use remora_state::{
     Command, CommandRejected, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State,
 };

@@ -7,8 +7,9 @@ use http::{Extensions, HeaderMap};
 use remora_access::{Authorizer, Call, CallPermission, Denied, RequiredPermission};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
 use remora_forward::{FromEdge, SentAt};
-use remora_net::http::{AuditEntry, ClientName};
+use remora_http::AuditEntry;
 use remora_state::State;
+use remora_tls::ClientName;
 
 use super::EtcdContext;
 use super::error::{Code, EtcdError};

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use remora_access::{Denied, UserError};
 use remora_cluster::{ExportError, LoginError, ProposeError, ReadError};
-use remora_net::http::{AuditEntry, BodyError};
+use remora_http::{AuditEntry, BodyError};
 use remora_state::{CommandRejected, RangeError};
 
 /// gRPC status codes, as far as etcd uses them here.
@@ -371,7 +371,7 @@ impl From<RangeError> for EtcdError {
 mod tests {
     use std::time::Duration;
 
-    use remora_net::http::collect;
+    use remora_http::collect;
 
     use super::*;
 

@@ -20,12 +20,11 @@ use tonic::Status;
 
 use remora_access::{Call, Caller};
 use remora_cluster::{Credential, ReadError};
+use remora_etcd_proto::RangeRequest;
 use remora_forward::{
     ForwardError, FromEdge, Lifetime, NOT_FORWARDED, SentAt, ServerStopping, Subject,
 };
-use remora_net::http::AuditEntry;
-
-use remora_etcd_proto::RangeRequest;
+use remora_http::AuditEntry;
 
 use super::auth_interceptor::default_token;
 use super::error::{Code, EtcdError};

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use remora_access::Call;
 use remora_cluster::Credential;
-use remora_net::http::encode_body;
+use remora_http::encode_body;
 use remora_telemetry::set_route;
 
 use super::auth_interceptor::{CallContext, credential_of_gateway};

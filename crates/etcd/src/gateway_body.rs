@@ -11,8 +11,8 @@ use prost::Message;
 use serde::de::DeserializeOwned;
 
 use remora_access::Call;
+use remora_http::collect;
 use remora_model::{check_json_size, limits};
-use remora_net::http::collect;
 
 use super::error::{EtcdError, Transport};
 use super::json::{self, ObjectScanner};

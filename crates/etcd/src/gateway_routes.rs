@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use remora_net::http::url;
+use remora_http::url;
 
 /// The result of parsing a request's path.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,16 +6,15 @@ use prost::Message as _;
 
 use remora_access::RequiredPermission;
 use remora_cluster::{AuditOps, Consistency};
-use remora_model::{KeyRange, LeaseId, Revision};
-use remora_net::http::max_response_size;
-use remora_state::{
-    Command, CommandRejected, DeleteRange, Key, KeyRow, Outcome, Put, RangeError, RangeQuery,
-    RangeResult, SortBy, State, Txn, TxnAnswer, TxnOp,
-};
-
 use remora_etcd_proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+};
+use remora_http::max_response_size;
+use remora_model::{KeyRange, LeaseId, Revision};
+use remora_state::{
+    Command, CommandRejected, DeleteRange, Key, KeyRow, Outcome, Put, RangeError, RangeQuery,
+    RangeResult, SortBy, State, Txn, TxnAnswer, TxnOp,
 };
 
 use super::auth_interceptor::CallContext;

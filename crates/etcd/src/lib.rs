@@ -43,9 +43,9 @@ use axum::routing::any;
 
 use remora_cluster::Cluster;
 use remora_forward::Forwarder;
+use remora_http::HttpMetrics;
 use remora_lifecycle::TaskContext;
 use remora_model::limits;
-use remora_net::http::HttpMetrics;
 use remora_telemetry::Metrics;
 
 use event::Events;

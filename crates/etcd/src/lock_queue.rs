@@ -23,14 +23,13 @@ use tokio::time::{Instant, sleep_until};
 
 use remora_access::RequiredPermission;
 use remora_cluster::{Consistency, KeepAlive, TtlStatus};
+use remora_etcd_proto::LeaseGrantRequest;
+use remora_http::AuditEntry;
 use remora_model::{KeyRange, LeaseId, Revision, lease_of_lock_key, limits, lock_key};
-use remora_net::http::AuditEntry;
 use remora_state::{
     Command, Compare, DeleteRange, Key, KeyRow, Outcome, Put, Relation, State, Target, Topic, Txn,
     TxnOp,
 };
-
-use remora_etcd_proto::LeaseGrantRequest;
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, EtcdError};

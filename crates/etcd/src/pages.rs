@@ -87,9 +87,9 @@ mod tests {
 
     use remora_cluster::Cluster;
     use remora_etcd_proto::PutRequest;
+    use remora_http::HttpMetrics;
     use remora_lifecycle::TaskContext;
     use remora_model::NodeName;
-    use remora_net::http::HttpMetrics;
     use remora_telemetry::Metrics;
 
     use super::super::{Config, EtcdContext, EtcdMetrics, kv};

@@ -1,6 +1,6 @@
 //! Classifies etcd's routes for the audit log, the response budget and tracing. Pure.
 
-use remora_net::http::{Refusal, RequestKind, RouteRules, url};
+use remora_http::{Refusal, RequestKind, RouteRules, url};
 
 use crate::gateway_routes::gateway_call;
 
@@ -84,7 +84,7 @@ fn refusal(path: &str) -> Option<Refusal> {
 mod tests {
     use http::{Method, Request};
 
-    use remora_net::http::Routes;
+    use remora_http::Routes;
 
     use super::*;
 

@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 use remora_cluster::Cluster;
+use remora_http::HttpMetrics;
 use remora_lifecycle::TaskContext;
 use remora_model::NodeName;
-use remora_net::http::HttpMetrics;
 use remora_telemetry::Metrics;
 
 use super::GrpcRouter;

@@ -19,7 +19,8 @@ use futures::future::{BoxFuture, pending};
 use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt as _};
 use prost::Message as _;
 use rand::RngExt as _;
-use tokio::sync::mpsc::{self, error::TrySendError};
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use remora_access::RequiredPermission;
@@ -27,21 +28,20 @@ use remora_cluster::Cluster;
 use remora_etcd_proto::event::Event;
 use remora_etcd_proto::watch_request::RequestUnion;
 use remora_etcd_proto::{WatchCreateRequest, WatchRequest, WatchResponse};
+use remora_http::AuditEntry;
 use remora_lifecycle::Backoff;
 use remora_lifecycle::rng::Rng;
 use remora_model::{KeyRange, Revision};
-use remora_net::http::AuditEntry;
 use remora_replica::Watch;
 use remora_state::{CommandRejected, EventsQuery, HistoryPage, State, Topic};
-
-use quota::{WatchPermit, WatchQuota};
-use watcher::{Next, WatchRejected, Watcher};
 
 use super::auth_interceptor::CallContext;
 use super::error::EtcdError;
 use super::history;
 use super::kv::{header, header_at};
 use super::metrics::GaugeGuard;
+use quota::{WatchPermit, WatchQuota};
+use watcher::{Next, WatchRejected, Watcher};
 
 pub(super) use far_start::FarStartLog;
 pub(super) use watcher::range_of;

@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 use tower::service_fn;
 
 use remora_cluster::Cluster;
+use remora_http::{AuditLog, Handler, serve_tunnel};
 use remora_lifecycle::TaskContext;
 use remora_model::NodeId;
-use remora_net::http::{AuditLog, Handler, serve_tunnel};
 
 use crate::SentAt;
 

@@ -11,9 +11,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use remora_cluster::{Cluster, ServerConnection};
+use remora_http::TunnelSender;
 use remora_lifecycle::{Backoff, TaskContext};
 use remora_model::limits;
-use remora_net::http::TunnelSender;
 
 use super::{ForwardError, Lifetime};
 

@@ -2,9 +2,9 @@
 
 use tokio::time::Instant;
 
+use remora_http::client::{Downgrade, fetch, method};
 use remora_model::{Health, HttpTarget};
 use remora_net::dial::Dialer;
-use remora_net::http::client::{Downgrade, fetch, method};
 
 /// Runs an HTTP check. The status has to arrive by `until`. The output has what arrived of the body
 /// by then, up to the last `keep` bytes.

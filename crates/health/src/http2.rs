@@ -5,10 +5,10 @@ use h2::client::{self, SendRequest};
 use h2::{Ping, RecvStream};
 use http::{HeaderMap, Request, header};
 
+use remora_http::client::while_driven;
 use remora_model::{Health, TlsTarget};
 use remora_net::Connection;
 use remora_net::dial::{Dialer, normalize_address};
-use remora_net::http::client::while_driven;
 
 const ALPN: &[&[u8]] = &[b"h2"];
 /// Most bytes of a response that are kept. One of `grpc.health.v1` has a few bytes.

@@ -6,7 +6,7 @@ use rcgen::{CertificateParams, DistinguishedName};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-use remora_net::validity;
+use remora_tls::validity;
 
 use super::IdentityError;
 use super::key::{Key, digest_of};

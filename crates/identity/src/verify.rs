@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
 use remora_model::{Digest, limits};
-use remora_net::validity;
+use remora_tls::validity;
 
 use super::key::digest_of;
 use super::spiffe::Holder;

@@ -20,9 +20,9 @@ use remora_admin_api::ImportParams;
 use remora_client::{Client, UserLogin};
 use remora_etcd_proto::AuthUserListRequest;
 use remora_lifecycle::disk::in_memory;
-use remora_net::ClientFiles;
 use remora_state::{ImportCounts, ImportSummary};
 use remora_text::units::count;
+use remora_tls::ClientFiles;
 
 use super::report::Report;
 use crate::{Console, with_hint};

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use remora_text::errors::os_error_text;
 
 /// How long an address is tried alone before the next one is tried, too.
-pub(super) const HEAD_START: Duration = Duration::from_millis(250);
+pub(crate) const HEAD_START: Duration = Duration::from_millis(250);
 
 /// No address could be connected to. Contains the error of the first address.
 #[derive(Debug, thiserror::Error)]

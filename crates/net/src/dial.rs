@@ -15,13 +15,12 @@ use tokio_rustls::client::TlsStream;
 
 use remora_model::TlsTarget;
 use remora_text::errors::os_error_text;
+use remora_tls::{Trust, client_tls, tls_error_text};
 
-use crate::{
-    ConnectError, Connection, ResolveError, Trust, client_tls, connect, resolve, tls_error_text,
-};
+use crate::{ConnectError, Connection, ResolveError, connect, resolve};
 
 pub use address::normalize_address;
-pub(crate) use address::with_default_host;
+pub use address::with_default_host;
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +74,7 @@ impl Dialer {
     }
 
     /// Returns a dialer that verifies with the authorities in a PEM text instead.
-    pub(crate) fn with_authorities(authorities: &str) -> Result<Dialer, rustls::Error> {
+    pub fn with_authorities(authorities: &str) -> Result<Dialer, rustls::Error> {
         let verifying = Arc::new(OnceLock::from(Ok(client_tls(Trust::Only(authorities))?)));
         Ok(Dialer { verifying, ..Dialer::new()? })
     }

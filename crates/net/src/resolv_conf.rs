@@ -9,8 +9,8 @@ use hickory_proto::rr::Name;
 use parking_lot::Mutex;
 use resolv_conf::{Config, ScopedIp};
 
-use super::interfaces::is_own;
-use super::name_servers::{NameServers, QueryTimeouts};
+use crate::interfaces::is_own;
+use crate::name_servers::{NameServers, QueryTimeouts};
 
 const FILE: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
@@ -136,7 +136,7 @@ fn interface(name: &str) -> u32 {
 }
 
 /// Parses a name to which no domain is appended. Returns none if it is invalid.
-pub(super) fn absolute(name: &str) -> Option<Name> {
+pub(crate) fn absolute(name: &str) -> Option<Name> {
     // DNS has an ASCII encoding for names in other scripts.
     let parsed = if name.is_ascii() { Name::from_ascii(name) } else { Name::from_utf8(name) };
     let mut parsed = parsed.ok()?;

@@ -14,9 +14,9 @@ use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use tokio::time::timeout;
 
-use super::connect::HEAD_START;
-use super::name_servers::AskError;
-use super::resolv_conf::{HostDns, Settings, absolute};
+use crate::connect::HEAD_START;
+use crate::name_servers::AskError;
+use crate::resolv_conf::{HostDns, Settings, absolute};
 
 /// The resolver of this machine. Like libc, it keeps its servers for the whole process.
 static HOST: LazyLock<Resolver> = LazyLock::new(|| Resolver {
@@ -34,7 +34,7 @@ pub struct ResolveError {
 
 /// Why a host has no address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum LookupError {
+pub(crate) enum LookupError {
     #[error("no such host")]
     NoSuchHost,
     #[error(transparent)]
@@ -56,13 +56,13 @@ pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, ResolveError> {
 }
 
 /// The sources of addresses.
-pub(super) struct Resolver {
+pub(crate) struct Resolver {
     pub hosts: PathBuf,
     pub dns: HostDns,
 }
 
 impl Resolver {
-    pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, LookupError> {
+    pub(crate) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, LookupError> {
         if is_localhost(host) {
             return Ok(loopback());
         }
@@ -123,7 +123,7 @@ fn in_hosts_file(file: &Path, host: &str) -> Vec<IpAddr> {
 
 /// Returns the names to look up for a host, in order: the name as it is, and the name below each
 /// domain of `search`.
-pub(super) fn candidates(host: &str, settings: &Settings) -> Vec<Name> {
+pub(crate) fn candidates(host: &str, settings: &Settings) -> Vec<Name> {
     let Some(name) = absolute(host) else { return Vec::new() };
     if host.ends_with('.') {
         return vec![name];

@@ -1,6 +1,4 @@
-//! Name resolution and certificates against servers on loopback.
+//! Name resolution against servers on loopback.
 
-mod certificates;
-mod chains;
 mod name_server;
 mod resolver;

@@ -9,7 +9,8 @@ use socket2::SockRef;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsStream;
 
-use remora_net::http::{ServerTls, UnixSocketListener};
+use remora_http::UnixSocketListener;
+use remora_tls::ServerTls;
 
 use super::config::{Listen, Protocol, UpstreamConfig};
 use super::connect::{ClientAddr, KEEPALIVE};

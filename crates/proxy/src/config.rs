@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use remora_model::limits;
-use remora_net::ClientFiles;
+use remora_tls::ClientFiles;
 
 use crate::balance::Policy;
 

@@ -15,8 +15,9 @@ use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::{AlertDescription, Error as TlsError};
 
 use remora_model::{Endpoint, limits};
-use remora_net::{HandshakeError, TlsConnector, connect, resolve};
+use remora_net::{connect, resolve};
 use remora_text::errors::os_error_text;
+use remora_tls::{HandshakeError, TlsConnector};
 
 use super::endpoint::address;
 use super::stream::Stream;

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use remora_net::{BindError, PemError, UnixBindError};
+use remora_net::{BindError, UnixBindError};
+use remora_tls::PemError;
 
 /// Why the upstreams of a config cannot be started.
 #[derive(Debug, thiserror::Error)]

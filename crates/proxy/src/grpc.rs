@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use h2::Reason;
 
-use remora_net::http::{GRPC_CODES, GRPC_STATUS};
+use remora_http::{GRPC_CODES, GRPC_STATUS};
 
 use super::failure::Failure;
 use super::head;

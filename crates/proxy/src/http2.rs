@@ -20,8 +20,9 @@ use http::request::Parts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use remora_http::EscapePaths;
 use remora_model::limits;
-use remora_net::http::{EscapePaths, Rewind};
+use remora_net::Rewind;
 
 use super::failure::Failure;
 use super::forward::{Caller, End, forward, reject};

@@ -52,7 +52,7 @@ pub(super) enum Break {
 
 impl From<io::Error> for Break {
     fn from(error: io::Error) -> Break {
-        Break::Failed(remora_net::tls_error_text(&error).unwrap_or_else(|| error.to_string()))
+        Break::Failed(remora_tls::tls_error_text(&error).unwrap_or_else(|| error.to_string()))
     }
 }
 

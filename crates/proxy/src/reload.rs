@@ -10,10 +10,11 @@ use tokio::time::{Instant, sleep};
 
 use remora_admin_api::{UpstreamInstance, UpstreamTotal};
 use remora_cluster::Cluster;
+use remora_http::UnixSocketListener;
 use remora_lifecycle::{Shutdown, TaskContext};
-use remora_net::http::{ServerTls, UnixSocketListener};
-use remora_net::{SocketStore, TlsConnector};
+use remora_net::SocketStore;
 use remora_telemetry::{Metrics, Tracer};
+use remora_tls::{ServerTls, TlsConnector};
 
 use super::accept::ListeningSocket;
 use super::config::{Config, Listen, UpstreamConfig};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use remora_cluster::Cluster;
 use remora_lifecycle::{Shutdown, TaskContext};
-use remora_net::TlsConnector;
+use remora_tls::TlsConnector;
 
 use super::config::{self, Listen};
 use super::connect::Connector;

@@ -3,7 +3,7 @@
 
 use opentelemetry::trace::SpanKind;
 
-use remora_net::http::known_method;
+use remora_http::known_method;
 use remora_telemetry::{Span, TRACEPARENT, Tracer};
 
 /// Begins the span of a request, and puts it into the request's head.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::run_blocking;
 use remora_model::NodeId;
-use remora_net::rpc::RpcChannel;
+use remora_rpc::RpcChannel;
 
 use super::config::LogSizes;
 use super::error::TakeSnapshotError;

@@ -11,8 +11,9 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message as _;
 use tokio::runtime::Handle;
 
-use remora_net::{is_not_http, tls_error_text};
+use remora_http::client::is_not_http;
 use remora_text::errors::without_errno;
+use remora_tls::tls_error_text;
 
 use super::settings::Settings;
 

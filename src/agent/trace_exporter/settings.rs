@@ -10,7 +10,7 @@ use opentelemetry_sdk::trace::Sampler;
 
 use remora_config::{TRACES_PATH, TracesConfig, parse_collector_url};
 use remora_model::limits;
-use remora_net::ClientFiles;
+use remora_tls::ClientFiles;
 
 use super::variables::{Variable, Variables, percent_decode};
 

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use remora_admin_api::ImportParams;
 use remora_import::Console;
 use remora_import::etcd::{self, Connection, Login};
-use remora_net::ClientFiles;
+use remora_tls::ClientFiles;
 
 use super::ImportArgs;
 use crate::cli::{CliError, Result};

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use remora_identity::{JoinToken, OfflineTokens};
-use remora_net::kubernetes::ApiServer;
+use remora_kubernetes::ApiServer;
 use remora_text::printable;
 
 use crate::cli::{CliError, Result, output};

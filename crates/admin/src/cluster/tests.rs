@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 use remora_cluster::Cluster;
+use remora_http::HttpMetrics;
 use remora_identity::{JoinToken, OfflineTokens};
 use remora_lifecycle::TaskContext;
 use remora_model::{Digest, NodeName, Role, TokenId, limits};
-use remora_net::http::HttpMetrics;
 use remora_state::{Admission, Command, Outcome, TokenDef, TokenPut, Trust};
 use remora_telemetry::Metrics;
 

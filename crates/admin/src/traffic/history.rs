@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::Serialize;
 
 use remora_dns::QueryTotals;
-use remora_net::http::RequestTotals;
+use remora_http::RequestTotals;
 use remora_proxy::Traffic;
 
 /// The intervals that are kept.

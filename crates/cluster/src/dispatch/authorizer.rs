@@ -7,8 +7,8 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 
 use remora_model::{NodeId, Role, TokenId};
-use remora_net::rpc::{NotHandled, PeerCaller, RpcChannel};
 use remora_replica::Replica;
+use remora_rpc::{NotHandled, PeerCaller, RpcChannel};
 use remora_state::Outcome;
 use remora_telemetry::Tracer;
 

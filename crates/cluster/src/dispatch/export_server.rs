@@ -9,15 +9,14 @@ use tokio::time::timeout;
 
 use remora_access::{Caller, RequiredPermission};
 use remora_model::limits;
-use remora_net::rpc::{RpcChannel, StreamSender, Streamer};
+use remora_rpc::{RpcChannel, StreamSender, Streamer};
 use remora_state::{CommandRejected, State};
 
 use super::handler::{MemberRole, PeerService};
 use crate::edge::Edge;
 use crate::peer::error::ReadError;
 use crate::peer::export::{ExportError, ExportKind, Frame, Request, ScanLimiter};
-use crate::peer::messages;
-use crate::peer::retry;
+use crate::peer::{messages, retry};
 use crate::server::Server;
 
 /// Exports the state to agents that replicate from this one.

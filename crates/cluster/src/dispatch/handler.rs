@@ -11,8 +11,8 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use remora_lifecycle::Shutdown;
 use remora_model::NodeId;
-use remora_net::rpc::{BareService, CloseHandler, Handler, NotHandled, RpcChannel, Service};
 use remora_replica::Replica;
+use remora_rpc::{BareService, CloseHandler, Handler, NotHandled, RpcChannel, Service};
 use remora_state::Command;
 use remora_telemetry::Tracer;
 

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 use remora_access::Caller;
 use remora_lifecycle::{Backoff, Level, Repeats, Shutdown, TaskContext, rng};
 use remora_model::{Member, NodeId, Role, limits};
-use remora_net::rpc::{ConnectionPool, RpcChannel, StreamReceiver};
 use remora_replica::Replica;
+use remora_rpc::{ConnectionPool, RpcChannel, StreamReceiver};
 use remora_state::{Admission, Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
 
 use super::history;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt as _};
 
 use remora_model::limits;
-use remora_net::rpc::{RpcChannel, StreamReceiver};
+use remora_rpc::{RpcChannel, StreamReceiver};
 use remora_state::KeyHash;
 
 use super::Edge;

@@ -10,8 +10,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::Backoff;
-use remora_net::rpc::ConnectionPool;
 use remora_replica::Replica;
+use remora_rpc::ConnectionPool;
 use remora_state::{HeldKeys, KEY_DIFF_LEVEL, KeyDiff, KnownKeys, Topic};
 
 use super::Edge;

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use remora_access::Caller;
 use remora_lifecycle::Backoff;
 use remora_model::{AclId, limits};
-use remora_net::rpc::CallError;
+use remora_rpc::CallError;
 
 use super::Edge;
 use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};

@@ -12,8 +12,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, split};
 use tokio::time::timeout;
 
 use remora_model::{Role, limits};
-use remora_net::rpc::{ConnectionPool, PeerCaller, RpcChannel};
 use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
+use remora_rpc::{ConnectionPool, PeerCaller, RpcChannel};
 
 use super::relay::Relay;
 

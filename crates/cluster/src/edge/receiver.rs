@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Backoff, Gate, Level, TaskContext, rng};
 use remora_model::{Member, Role};
-use remora_net::rpc::{ConnectionPool, PeerRejected, RpcChannel, StreamReceiver};
 use remora_replica::Writer;
+use remora_rpc::{ConnectionPool, PeerRejected, RpcChannel, StreamReceiver};
 
 use super::Edge;
 use super::followed_keys::{KeyFollower, KeyUpdate};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
-use remora_net::rpc::ConnectionPool;
 use remora_replica::Replica;
+use remora_rpc::ConnectionPool;
 use remora_state::Admission;
 
 use super::Edge;

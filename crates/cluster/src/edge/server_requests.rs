@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use remora_net::rpc::{BareConnection, ConnectionPool, RpcChannel};
+use remora_rpc::{BareConnection, ConnectionPool, RpcChannel};
 use remora_state::HeldKeys;
 
 use super::Edge;

@@ -2,8 +2,8 @@
 //! cluster, so no route has to record them itself.
 
 use remora_access::Caller;
+use remora_http::AuditEntry;
 use remora_model::KeyRange;
-use remora_net::http::AuditEntry;
 use remora_state::{CatalogOp, Command, ConsulTxnOp, KeyOp, KvCommand, Txn, TxnOp};
 use remora_telemetry::Redactor;
 

@@ -7,8 +7,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use zeroize::Zeroizing;
 
 use remora_access::{Caller, PasswordHash};
+use remora_http::AuditEntry;
 use remora_model::{AclId, Revision, limits};
-use remora_net::http::AuditEntry;
 use remora_state::{Command, CommandRejected, Outcome};
 
 use super::{Cluster, Consistency};

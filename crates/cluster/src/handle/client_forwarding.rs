@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 
 use remora_lifecycle::Shutdown;
 use remora_net::Connection;
-use remora_net::rpc::{BareService, RpcChannel};
+use remora_rpc::{BareService, RpcChannel};
 
 use super::Cluster;
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use remora_net::rpc::{ConnectionPool, RpcChannel};
+use remora_rpc::{ConnectionPool, RpcChannel};
 use remora_text::errors::os_error_text;
 
 use super::Cluster;

@@ -7,8 +7,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::sleep;
 
 use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, rng};
-use remora_net::rpc::{ConnectionPool, PeerTls};
 use remora_replica::Replica;
+use remora_rpc::{ConnectionPool, PeerTls};
 use remora_state::Topic;
 use remora_telemetry::Metrics;
 

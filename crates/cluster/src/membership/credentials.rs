@@ -16,10 +16,10 @@ use remora_identity::{
 };
 use remora_lifecycle::rng;
 use remora_model::{Digest, NodeId, Role};
-use remora_net::rpc::{
+use remora_replica::Replica;
+use remora_rpc::{
     LocalCertificate, Peer, PeerAuthenticator, PeerRejected, RpcChannel, VerifiedPeer,
 };
-use remora_replica::Replica;
 use remora_state::{State, TokenDef};
 
 use super::identity_store::IdentityStore;

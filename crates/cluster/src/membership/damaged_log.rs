@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
-use remora_net::rpc::ConnectionPool;
 use remora_raft::OpenError;
+use remora_rpc::ConnectionPool;
 
 use crate::peer::calls;
 use crate::peer::messages::Forwarding;

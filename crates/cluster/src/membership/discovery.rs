@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use remora_net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
+use remora_rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_text::errors::reason;
 
 use super::bootstrap_expect::Discovered;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use remora_identity::{CertificateRejected, Trust, verify_chain};
 use remora_lifecycle::{Level, StatusBoard};
-use remora_net::rpc::PeerAuthenticator as _;
+use remora_rpc::PeerAuthenticator as _;
 
 use super::credentials::AgentCredentials;
 

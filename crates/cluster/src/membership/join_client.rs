@@ -8,8 +8,8 @@ use rand::seq::SliceRandom;
 use remora_identity::{CertificateAuthority, IdentityError, LocalMember, prove};
 use remora_lifecycle::rng;
 use remora_model::{Role, limits};
-use remora_net::rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_replica::Replica;
+use remora_rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_state::Admission;
 
 use super::credentials::{AgentCredentials, Membership};

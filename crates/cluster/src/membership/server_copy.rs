@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use remora_identity::LocalMember;
 use remora_lifecycle::StatusBoard;
 use remora_model::NodeName;
-use remora_net::rpc::ConnectionPool;
+use remora_rpc::ConnectionPool;
 use remora_state::Command;
 use remora_state::names::NameCommand;
 

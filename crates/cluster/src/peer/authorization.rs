@@ -4,7 +4,7 @@ use std::fmt;
 
 use remora_access::Caller;
 use remora_model::{Folded, NodeId, Role, Source};
-use remora_net::rpc::{NotHandled, Peer, RpcChannel};
+use remora_rpc::{NotHandled, Peer, RpcChannel};
 use remora_state::names::NameCommand;
 use remora_state::{CatalogOp, Command, ConsulTxnOp, NodeDef, RowOp, State};
 

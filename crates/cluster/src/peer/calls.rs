@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 
 use remora_model::{AclId, KeyRange, NodeId, TokenId};
-use remora_net::rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
+use remora_rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_state::{Command, Effect, HistoryPage, HistoryQuery, KeyDiff, KnownKeys};
 
 use super::messages::admin::{AdminRequest, AdminResponse};

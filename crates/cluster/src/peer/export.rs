@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use remora_access::Caller;
+use remora_http::written;
 use remora_lifecycle::run_blocking;
 use remora_model::{Revision, limits};
-use remora_net::http::written;
 use remora_state::{CommandRejected, KeyHash, State};
 
 use super::error::ReadError;

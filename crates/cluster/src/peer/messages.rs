@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use remora_model::{AclId, KeyRange, LeaseId, NodeId, Revision, SessionId, TokenId};
-use remora_net::rpc::NotHandled;
+use remora_rpc::NotHandled;
 use remora_state::{
     Command, Effect, HeldKeys, HistoryPage, HistoryQuery, KeyDiff, KnownKeys, Outcome,
 };

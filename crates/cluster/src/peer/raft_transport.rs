@@ -8,8 +8,8 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 
 use remora_model::NodeId;
-use remora_net::rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
 use remora_raft::Transport;
+use remora_rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
 
 use super::addresses::PeerAddresses;
 

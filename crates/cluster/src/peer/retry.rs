@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use remora_lifecycle::Backoff;
 use remora_model::{Revision, limits};
-use remora_net::rpc::CallError;
 use remora_replica::Replica;
+use remora_rpc::CallError;
 use remora_state::{Command, Effect, Outcome, State};
 
 use super::calls::RequestError;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use opentelemetry::trace::SpanKind;
 
-use remora_net::rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
+use remora_rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
 use remora_telemetry::{Span, Tracer};
 
 use super::messages::{self, PeerResponse};

@@ -11,8 +11,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
 use remora_model::{Applied, NodeId};
-use remora_net::rpc::{PeerCaller, StreamSender, Streamer};
 use remora_replica::Replica;
+use remora_rpc::{PeerCaller, StreamSender, Streamer};
 
 use super::heartbeat_interval;
 use super::messages::{ReplicationFrame, ReplicationRequest, UpstreamStatus};

@@ -168,7 +168,7 @@ mod tests {
     use tokio::io::{DuplexStream, duplex};
 
     use remora_model::{NodeName, limits};
-    use remora_net::rpc::{PeerCaller, StreamSender};
+    use remora_rpc::{PeerCaller, StreamSender};
     use remora_state::{Changes, Command, KvCommand};
 
     use super::*;

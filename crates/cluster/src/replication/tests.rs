@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 use tokio::time::{Instant, timeout};
 
 use remora_model::{AclId, Applied, ClusterTime, Member, NodeId, NodeName, Role};
-use remora_net::rpc::{Peer, PeerCaller, StreamSender};
 use remora_replica::{Checksum, Writer};
+use remora_rpc::{Peer, PeerCaller, StreamSender};
 use remora_state::{
     Admission, Change, Changes, ClusterBootstrap, Command, Identity, KvCommand, LEVEL, Outcome,
     Proposal, Settings, SnapshotScope,

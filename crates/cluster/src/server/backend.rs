@@ -16,9 +16,9 @@ use remora_access::InitialAccess;
 use remora_identity::LocalMember;
 use remora_lifecycle::TaskContext;
 use remora_model::{NodeId, Role, ServerFault};
-use remora_net::rpc::{ConnectionPool, NotHandled};
 use remora_raft::RaftHandle;
 use remora_replica::Replica;
+use remora_rpc::{ConnectionPool, NotHandled};
 use remora_state::{Command, CommandRejected};
 use remora_telemetry::Metrics;
 

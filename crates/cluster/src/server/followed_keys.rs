@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use remora_model::{KeyRange, NodeId};
-use remora_net::rpc::NotHandled;
 use remora_replica::{Replica, Watch};
+use remora_rpc::NotHandled;
 use remora_state::{KeyDiff, KnownKeys, Topic};
 
 use crate::peer::messages::FollowedKeys;

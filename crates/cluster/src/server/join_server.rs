@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use remora_identity::{CertificateAuthority, IdentityError, requested_spki, verify_proof};
 use remora_lifecycle::Repeats;
 use remora_model::{NodeId, Role, TokenId};
-use remora_net::rpc::{Peer, PeerCaller};
+use remora_rpc::{Peer, PeerCaller};
 use remora_state::names::NameCommand;
 use remora_state::{Admission, Command, CommandRejected, Outcome, State};
 
@@ -20,12 +20,11 @@ use super::join_limit::JoinRateLimiter;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::hello;
 use crate::membership::name_claim::acquire;
-use crate::peer::calls;
 use crate::peer::error::{ProposeError, ReadError};
 use crate::peer::messages::PeerResponse;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::{JoinRefusal, JoinRequest, JoinResponse, nonce_hash};
-use crate::peer::retry;
+use crate::peer::{calls, retry};
 
 /// A server that does not answer for this long is gone, and another server may take its name.
 const SILENCE: Duration = Duration::from_secs(2);

@@ -10,7 +10,7 @@ use remora_model::{
     AclId, Applied, CheckDef, CheckKind, ClusterTime, Digest, Folded, Health, KeyRange, LeaseId,
     NodeId, NodeName, Role, Source, TokenId,
 };
-use remora_net::rpc::{NotHandled, Peer, RpcChannel};
+use remora_rpc::{NotHandled, Peer, RpcChannel};
 use remora_state::{
     Admission, Alarm, AlarmKind, CatalogOp, ClusterBootstrap, Command, ConsulTxnOp, DeleteRange,
     HistoryQuery, KvCommand, NodeDef, Outcome, Proposal, Put, RowOp, Settings, SnapshotScope,

@@ -11,7 +11,7 @@ use remora_identity::{JoinToken, Key, Lifetimes, OfflineTokens, prove};
 use remora_lifecycle::{Shutdown, TaskContext, Tasks};
 use remora_model::{NodeId, NodeName, Role};
 use remora_net::Tcp;
-use remora_net::rpc::{
+use remora_rpc::{
     ConnectionPool, LocalCertificate, Peer, PeerAuthenticator, PeerRejected, PeerTls, RpcChannel,
     VerifiedPeer,
 };

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use remora_lifecycle::TaskContext;
 use remora_model::{LeaseId, NodeId, limits};
-use remora_net::rpc::CallError;
+use remora_rpc::CallError;
 use remora_state::{Command, Effect, Outcome, SnapshotScope};
 
 use crate::peer::calls;

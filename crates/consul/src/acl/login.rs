@@ -5,8 +5,8 @@ use http::StatusCode;
 
 use remora_access::{AclCommand, AuthMethodCommand, Denied};
 use remora_cluster::{JwtLogin, JwtLoginError};
+use remora_http::AuditEntry;
 use remora_model::limits;
-use remora_net::http::AuditEntry;
 use remora_state::Command;
 
 use super::json::TokenJson;

@@ -13,8 +13,8 @@ use remora_access::{
     RoutePermission,
 };
 use remora_cluster::{AuditOps, AuthenticatedCaller, Credential};
+use remora_http::{AuditEntry, token};
 use remora_model::{CheckDef, Folded, Health, KeyRange, ServiceDef, Source};
-use remora_net::http::{AuditEntry, token};
 use remora_registration::RegistrationError;
 use remora_state::{CatalogOp, CheckKey, CheckRow, InstanceRow, SessionRow, State};
 

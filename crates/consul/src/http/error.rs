@@ -8,7 +8,7 @@ use http::{HeaderValue, Response, StatusCode};
 use remora_access::{AclError, Denied};
 use remora_cluster::{ProposeError, ReadError};
 use remora_forward::ForwardError;
-use remora_net::http::{AuditEntry, BodyError};
+use remora_http::{AuditEntry, BodyError};
 use remora_registration::RegistrationError;
 use remora_state::{CommandRejected, NotHeld};
 

@@ -12,10 +12,10 @@ use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
 use super::error::ConsulError;
-use super::params::{self, Options};
+use super::params::Options;
 use super::request::ConsulRequest;
 use crate::routes::{EXECUTE, Endpoint};
-use crate::{blocking, watch_stream};
+use crate::watch_stream;
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 

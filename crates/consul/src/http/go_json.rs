@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter, Serializer};
 
 use remora_go::json::Escaping;
-use remora_net::http::{BodyWriter, encode_body_within, max_response_size};
+use remora_http::{BodyWriter, encode_body_within, max_response_size};
 
 use super::error::ConsulError;
 

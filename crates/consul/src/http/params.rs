@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use remora_go::{duration, strconv};
+use remora_http::url::{self, BadEscape};
 use remora_model::limits;
-use remora_net::http::url::{self, BadEscape};
 
 use super::error::ConsulError;
 

@@ -12,8 +12,8 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use remora_access::RequiredPermission;
 use remora_cluster::AuthenticatedCaller;
 use remora_forward::SentAt;
+use remora_http::{BodyError, collect, url};
 use remora_model::{NodeId, limits};
-use remora_net::http::{BodyError, collect, url};
 use remora_state::{Command, Outcome};
 
 use super::error::ConsulError;

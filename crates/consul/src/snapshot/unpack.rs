@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flate2::write::GzDecoder;
 use futures::{Stream, StreamExt as _, stream};
 
-use remora_net::http::BodyError;
+use remora_http::BodyError;
 use remora_state::BackupError;
 
 use super::format::{BackupFileError, Format, HEAD_LEN};

@@ -14,8 +14,8 @@ use http_body::Frame;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
+use remora_http::collect;
 use remora_model::limits;
-use remora_net::http::collect;
 
 use super::services::Messages;
 use crate::error::{Code, EtcdError, Transport};

@@ -21,8 +21,8 @@ use tower::{BoxError, Service};
 use remora_access::Call;
 use remora_etcd_proto::RangeRequest;
 use remora_forward::FromEdge;
+use remora_http::collect;
 use remora_model::limits;
-use remora_net::http::collect;
 
 use super::request_body::{RequestMessages, decode};
 use super::services::encoded;
@@ -281,9 +281,9 @@ mod tests {
     use tower::ServiceExt as _;
 
     use remora_cluster::Cluster;
+    use remora_http::HttpMetrics;
     use remora_lifecycle::TaskContext;
     use remora_model::NodeName;
-    use remora_net::http::HttpMetrics;
     use remora_telemetry::Metrics;
 
     use super::*;

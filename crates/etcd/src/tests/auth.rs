@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tower::ServiceExt as _;
 
 use remora_access::{Call, CallPermission};
-use remora_net::http::ClientName;
+use remora_tls::ClientName;
 
 use super::api;
 use crate::GrpcRouter;

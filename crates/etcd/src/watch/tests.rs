@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream::StreamExt as _;
-use futures::{FutureExt as _, stream};
+use futures::FutureExt as _;
+use futures::stream::{self, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -14,9 +14,9 @@ use remora_etcd_proto::watch_request::RequestUnion;
 use remora_etcd_proto::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use remora_http::HttpMetrics;
 use remora_lifecycle::{Shutdown, TaskContext};
 use remora_model::{KeyRange, LeaseId, NodeName};
-use remora_net::http::HttpMetrics;
 use remora_state::{Command, DeleteRange, HistoryEvent, KeyEvent, KeyRow, Put, Txn, TxnOp};
 use remora_telemetry::Metrics;
 

@@ -3,7 +3,7 @@
 use rcgen::{CertificateParams, IsCa, Issuer, SanType, date_time_ymd};
 
 use remora_model::{Digest, NodeId, Role};
-use remora_net::validity;
+use remora_tls::validity;
 
 use super::{day, member, seconds, short, slices};
 use crate::{

@@ -10,8 +10,8 @@ use reqwest::Url;
 use serde::de::DeserializeOwned;
 
 use remora_client::{Endpoint, TransportFailure};
-use remora_net::ClientFiles;
 use remora_text::printable;
+use remora_tls::ClientFiles;
 
 use crate::{usage, with_hint};
 

@@ -11,8 +11,8 @@ use prost::Message;
 
 use remora_client::Call;
 use remora_model::limits;
-use remora_net::{ClientFiles, is_not_tls, tls_error_text};
 use remora_text::printable;
+use remora_tls::{ClientFiles, is_not_tls, tls_error_text};
 
 use crate::usage;
 

@@ -33,7 +33,7 @@ pub fn normalize_address(address: &str) -> Result<String, DialError> {
 }
 
 /// Returns the URL with the default host, if it has only a port.
-pub(crate) fn with_default_host(url: &str) -> Cow<'_, str> {
+pub fn with_default_host(url: &str) -> Cow<'_, str> {
     let Some((scheme, rest)) = url.split_once("://") else { return url.into() };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let (user, host) = rest.split_at(authority.rfind('@').map_or(0, |at| at + 1));

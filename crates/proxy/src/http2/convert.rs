@@ -6,7 +6,7 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, request, response};
 use httparse::Header;
 
-use remora_net::http::is_placeholder_authority;
+use remora_http::is_placeholder_authority;
 
 use crate::failure::Failure;
 use crate::grpc;

@@ -102,7 +102,7 @@ async fn an_http2_client_waits_for_a_busy_http1_instance() {
 #[tokio::test]
 async fn a_tls_handshake_waits_for_a_busy_instance() {
     let (app, mut connections) = App::manual("one").await;
-    let files = remora_net::ClientFiles { skip_verify: true, ..Default::default() };
+    let files = remora_tls::ClientFiles { skip_verify: true, ..Default::default() };
     let tls = Some(InstanceTls { files, server_name: None });
     let harness = Harness::with(UpstreamConfig { tls, ..http_config() }, &[&app]).await;
     let mut client = Client::connect(Http1, harness.addr).await;

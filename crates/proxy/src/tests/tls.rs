@@ -7,8 +7,7 @@ use std::path::PathBuf;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tokio_rustls::client::TlsStream;
 
-use remora_net::http::{ServerTls, TlsFiles};
-use remora_net::{ClientFiles, HandshakeError, TlsConnector};
+use remora_tls::{ClientFiles, HandshakeError, ServerTls, TlsConnector, TlsFiles};
 
 use super::*;
 

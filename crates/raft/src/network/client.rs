@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::{Stream, StreamExt, future, pin_mut, stream};
+use futures::future::{self, BoxFuture};
+use futures::{Stream, StreamExt, pin_mut, stream};
 use openraft::base::BoxStream;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use remora_lifecycle::run_blocking;
 use remora_model::NodeId;
-use remora_net::rpc::{CallError, RpcChannel};
+use remora_rpc::{CallError, RpcChannel};
 use remora_telemetry::{Labels, Metrics, latencies};
 
 use super::codec::PlainVote;

@@ -17,8 +17,8 @@ use tokio::time::timeout;
 
 use remora_lifecycle::disk::{Disk as _, RealDisk};
 use remora_model::{LeaseId, LogMark, NodeId, NodeName, Role};
-use remora_net::rpc::{CallError, RpcChannel};
 use remora_replica::Replica;
+use remora_rpc::{CallError, RpcChannel};
 use remora_state::{Admission, ClusterBootstrap, Command, Put, Settings, SnapshotScope};
 use remora_telemetry::Metrics;
 

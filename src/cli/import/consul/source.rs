@@ -7,7 +7,7 @@ use http::HeaderValue;
 
 use remora_client::parse_endpoint;
 use remora_import::consul::{Connection, Consul};
-use remora_net::ClientFiles;
+use remora_tls::ClientFiles;
 
 use crate::cli::connection::{env_var, is_true, read_token_file};
 use crate::cli::{CliError, Result};

@@ -1,0 +1,368 @@
+//! An HTTP/1 client for single requests. It behaves as Go's does, because Consul's health checks
+//! use that one: in its headers, its redirects and its error texts.
+
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::io::{self, Write as _};
+use std::ops::ControlFlow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use flate2::write::GzDecoder;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::time::{Instant, timeout_at};
+use url::Url;
+
+use remora_lifecycle::process::Tail;
+use remora_model::HttpTarget;
+use remora_net::dial::{DialError, Dialer, with_default_host};
+use remora_text::errors::{find_cause, os_error_text};
+
+use crate::url::decode;
+
+/// Most redirects to follow, as in Go's clients, and so in Consul's.
+const REDIRECTS: usize = 10;
+
+/// A request got no response. The text has the format of Go's clients.
+#[derive(Debug, thiserror::Error)]
+#[error("{method} {url:?}: {cause}")]
+pub struct FetchError {
+    method: String,
+    /// The URL with its password masked.
+    url: String,
+    cause: Box<RequestError>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("unsupported protocol scheme {0:?}")]
+    Scheme(String),
+    #[error(transparent)]
+    Url(#[from] url::ParseError),
+    #[error("invalid method {0:?}")]
+    Method(String),
+    #[error("{0:?} is not a valid header name")]
+    HeaderName(String),
+    #[error("header {name} cannot have the value {value:?}")]
+    HeaderValue { name: HeaderName, value: String },
+    #[error(transparent)]
+    Credentials(#[from] header::InvalidHeaderValue),
+    #[error(transparent)]
+    Malformed(#[from] http::Error),
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    #[error("no response within the timeout")]
+    Timeout,
+    #[error("{}", describe_http_error(.0))]
+    Http(#[from] hyper::Error),
+    #[error("it redirects to a URL without TLS")]
+    Downgrade,
+    #[error("stopped after {} redirects", REDIRECTS)]
+    TooManyRedirects,
+}
+
+/// The handling of a redirect from `https` to `http`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Downgrade {
+    Allowed,
+    Refused,
+}
+
+/// Sends a request, and returns the status and the body. The status has to arrive by `until`. The
+/// body is what arrived by then, up to the last `keep` bytes.
+pub async fn fetch(
+    dialer: &Dialer,
+    target: &HttpTarget,
+    keep: usize,
+    until: Instant,
+    downgrade: Downgrade,
+) -> Result<(StatusCode, String), FetchError> {
+    follow_redirects(dialer, target, keep, until, downgrade).await.map_err(|cause| FetchError {
+        method: capitalize_method(target),
+        url: target.shown_url().into_owned(),
+        cause: Box::new(cause),
+    })
+}
+
+async fn follow_redirects(
+    dialer: &Dialer,
+    target: &HttpTarget,
+    keep: usize,
+    until: Instant,
+    downgrade: Downgrade,
+) -> Result<(StatusCode, String), RequestError> {
+    let mut current = ClientRequest::of(target)?;
+    for _ in 0..=REDIRECTS {
+        // Each request has a connection of its own: connecting is part of a health check.
+        let with = (current.url.scheme() == "https").then_some(&target.tls);
+        let io = timeout_at(until, dialer.open(&current.address(), with, &[])).await;
+        let io = io.map_err(|_| RequestError::Timeout)??;
+        let (mut client, connection) = http1::Builder::new()
+            // Header names are capitalized as in Go's clients: an app may look for `X-Token` and
+            // not for `x-token`.
+            .title_case_headers(true)
+            .handshake(TokioIo::new(io))
+            .await?;
+        let request = current.request()?;
+        let exchange = async {
+            let answer = timeout_at(until, client.send_request(request)).await;
+            let answer = answer.map_err(|_| RequestError::Timeout)??;
+            if target.redirects
+                && let Some(next) = current.redirected(&answer)
+            {
+                if downgrade == Downgrade::Refused && with.is_some() && next.url.scheme() != "https"
+                {
+                    return Err(RequestError::Downgrade);
+                }
+                return Ok::<_, RequestError>(ControlFlow::Continue(next));
+            }
+            Ok(ControlFlow::Break((answer.status(), text(answer, keep, until).await)))
+        };
+        match while_driven(connection, exchange).await? {
+            ControlFlow::Break(answer) => return Ok(answer),
+            ControlFlow::Continue(next) => current = next,
+        }
+    }
+    Err(RequestError::TooManyRedirects)
+}
+
+/// Drives an HTTP connection while `exchange` runs on it.
+pub async fn while_driven<T>(connection: impl Future, exchange: impl Future<Output = T>) -> T {
+    tokio::pin!(exchange);
+    tokio::select! {
+        biased;
+        done = &mut exchange => done,
+        // The exchange fails, too, when the connection ends, and has the better error.
+        _ = connection => exchange.await,
+    }
+}
+
+/// Returns the end of the body. The status counts even if the body breaks off or never ends.
+async fn text(answer: Response<Incoming>, keep: usize, until: Instant) -> String {
+    let coding = answer.headers().get(header::CONTENT_ENCODING);
+    let mut tail = BodyTail::new(keep, coding.is_some_and(|coding| coding == "gzip"));
+    let mut body = answer.into_body();
+    while let Ok(Some(Ok(frame))) = timeout_at(until, body.frame()).await {
+        tail.push(frame.data_ref().map_or(&[], |data| data));
+    }
+    tail.into_text()
+}
+
+/// A request. A redirect turns it into another one.
+#[derive(Clone)]
+struct ClientRequest {
+    method: Method,
+    url: Url,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+impl ClientRequest {
+    fn of(target: &HttpTarget) -> Result<ClientRequest, RequestError> {
+        let scheme = target.url.split_once("://").map_or("", |(scheme, _)| scheme);
+        if !["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known)) {
+            return Err(RequestError::Scheme(scheme.to_owned()));
+        }
+        let url = Url::parse(&with_default_host(&target.url))?;
+        let method = Method::from_bytes(method(target).as_bytes());
+        let method = method.map_err(|_| RequestError::Method(target.method.clone()))?;
+        let mut headers = headers(&target.headers)?;
+        if !url.username().is_empty() && !headers.contains_key(header::AUTHORIZATION) {
+            let pair = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+            let pair = decode(&pair, false).unwrap_or(pair.as_bytes().into());
+            let shown = HeaderValue::from_str(&format!("Basic {}", BASE64.encode(pair)));
+            headers.insert(header::AUTHORIZATION, shown?);
+        }
+        if target.body.is_empty() && matches!(method, Method::POST | Method::PUT | Method::PATCH) {
+            headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
+        Ok(ClientRequest { method, url, headers, body: Bytes::from(target.body.clone()) })
+    }
+
+    /// Returns `host:port`, to which the request is sent.
+    fn address(&self) -> String {
+        let port = self.url.port_or_known_default().unwrap_or_default();
+        format!("{}:{port}", self.url.host_str().unwrap_or_default())
+    }
+
+    fn request(&self) -> Result<Request<Full<Bytes>>, RequestError> {
+        let ClientRequest { method, url, headers, body } = self;
+        let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let host = url.host_str().unwrap_or_default();
+        let host = url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
+        let mut request = Request::builder().method(method).uri(format!("{}{query}", url.path()));
+        if !headers.contains_key(header::HOST) {
+            request = request.header(header::HOST, host);
+        }
+        let mut request = request.body(Full::new(body.clone()))?;
+        request.headers_mut().extend(headers.clone());
+        Ok(request)
+    }
+
+    /// Returns the request that follows a redirect, as Go's clients do; none if the response isn't
+    /// to be followed.
+    fn redirected(&self, answer: &Response<Incoming>) -> Option<ClientRequest> {
+        let status = answer.status().as_u16();
+        let keeps_method = match status {
+            301..=303 => matches!(self.method, Method::GET | Method::HEAD),
+            307 | 308 => true,
+            _ => return None,
+        };
+        let to = answer.headers().get(header::LOCATION)?.to_str().ok()?;
+        let mut next = self.clone();
+        next.url = self.url.join(to).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
+        if next.address() != self.address() {
+            // These headers were meant for the first host.
+            for name in [header::HOST, header::AUTHORIZATION, header::COOKIE] {
+                next.headers.remove(name);
+            }
+        }
+        if !keeps_method {
+            (next.method, next.body) = (Method::GET, Bytes::new());
+            next.headers.remove(header::CONTENT_TYPE);
+            next.headers.remove(header::CONTENT_LENGTH);
+        }
+        Some(next)
+    }
+}
+
+/// The end of a body, compressed or not.
+enum BodyTail {
+    Plain(Tail),
+    Gzip(Box<GzDecoder<Tail>>),
+}
+
+impl BodyTail {
+    fn new(keep: usize, gzip: bool) -> BodyTail {
+        let tail = Tail::new(keep);
+        if gzip { BodyTail::Gzip(Box::new(GzDecoder::new(tail))) } else { BodyTail::Plain(tail) }
+    }
+
+    fn push(&mut self, chunk: &[u8]) {
+        match self {
+            BodyTail::Plain(tail) => tail.push(chunk),
+            // Invalid gzip data ends the output. What was decoded before is kept.
+            BodyTail::Gzip(decoder) => {
+                let _ = decoder.write_all(chunk);
+            }
+        }
+    }
+
+    fn into_text(self) -> String {
+        match self {
+            BodyTail::Plain(tail) => tail.into_text(),
+            BodyTail::Gzip(mut decoder) => {
+                let _ = decoder.try_finish();
+                std::mem::replace(decoder.get_mut(), Tail::new(0)).into_text()
+            }
+        }
+    }
+}
+
+/// Returns the method of a target in upper case. The default is GET.
+pub fn method(target: &HttpTarget) -> String {
+    if target.method.is_empty() { "GET".to_owned() } else { target.method.to_uppercase() }
+}
+
+/// Returns the method as Go's clients write it in errors: `Get`.
+fn capitalize_method(target: &HttpTarget) -> String {
+    let method = method(target).to_lowercase();
+    let mut chars = method.chars();
+    let first = chars.next().map(|c| c.to_ascii_uppercase());
+    first.into_iter().chain(chars).collect()
+}
+
+/// Returns Consul's own headers, unless the target sets them.
+fn headers(wanted: &BTreeMap<String, Vec<String>>) -> Result<HeaderMap, RequestError> {
+    let mut headers = HeaderMap::new();
+    headers.insert(header::USER_AGENT, HeaderValue::from_static("Consul Health Check"));
+    headers.insert(header::ACCEPT, HeaderValue::from_static("text/plain, text/*, */*"));
+    headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    for (name, values) in wanted {
+        let name: HeaderName = name.parse().map_err(|_| RequestError::HeaderName(name.clone()))?;
+        headers.remove(&name);
+        for value in values {
+            let value = HeaderValue::from_str(value).map_err(|_| RequestError::HeaderValue {
+                name: name.clone(),
+                value: value.clone(),
+            })?;
+            headers.append(name.clone(), value);
+        }
+    }
+    Ok(headers)
+}
+
+/// Returns the reason why there was no response.
+fn describe_http_error(error: &hyper::Error) -> String {
+    let io = error.source().and_then(|source| source.downcast_ref::<io::Error>());
+    match io {
+        Some(io) => os_error_text(io),
+        None if error.is_incomplete_message() => "EOF".to_owned(),
+        None if error.is_parse() => "malformed HTTP response".to_owned(),
+        None => error.to_string(),
+    }
+}
+
+/// Returns whether a request failed because the response is not HTTP, such as a TLS alert.
+pub fn is_not_http(error: &(dyn std::error::Error + 'static)) -> bool {
+    find_cause(error).is_some_and(hyper::Error::is_parse)
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+
+    use super::*;
+
+    fn tail_of(sent: &[u8], gzip: bool, keep: usize) -> String {
+        let mut tail = BodyTail::new(keep, gzip);
+        sent.chunks(7).for_each(|chunk| tail.push(chunk));
+        tail.into_text()
+    }
+
+    #[tokio::test]
+    async fn an_invalid_request_is_reported_in_gos_format() {
+        let get = || HttpTarget::get("http://u:secret@127.0.0.1:1/");
+        let with_header = |name: &str, value: &str| HttpTarget {
+            headers: [(name.to_owned(), vec![value.to_owned()])].into(),
+            ..get()
+        };
+        let cases = [
+            (HttpTarget::get("ftp://127.0.0.1/"), "Get", r#"unsupported protocol scheme "ftp""#),
+            (HttpTarget::get("http://127.0.0.1:x/"), "Get", "invalid port number"),
+            (HttpTarget { method: "a B".to_owned(), ..get() }, "A b", r#"invalid method "a B""#),
+            (with_header("a b", "c"), "Get", r#""a b" is not a valid header name"#),
+            (with_header("A", "\n"), "Get", r#"header a cannot have the value "\n""#),
+        ];
+        let dialer = Dialer::new().unwrap();
+        for (target, method, cause) in cases {
+            let fetched = fetch(&dialer, &target, 1, Instant::now(), Downgrade::Allowed).await;
+            let text = fetched.unwrap_err().to_string();
+            assert_eq!(text, format!("{method} {:?}: {cause}", target.shown_url()));
+            assert!(!text.contains("secret"), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_tail_of_a_plain_or_gzip_body_is_kept() {
+        let text = "all is well, ".repeat(1000) + "but for the disk";
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(text.as_bytes()).unwrap();
+        let sent = encoder.finish().unwrap();
+        assert!(sent.len() < text.len() / 10);
+        assert_eq!(tail_of(&sent, true, 8), "the disk");
+        assert_eq!(tail_of(&sent, true, 1 << 20), text);
+        assert_eq!(tail_of(text.as_bytes(), false, 8), "the disk");
+        // A wrong header costs only the output.
+        assert_eq!(tail_of(b"no gzip at all, whatever the header says", true, 8), "");
+        let torn = tail_of(&sent[..sent.len() - 9], true, 1 << 20);
+        assert!(text.starts_with(&torn), "{torn}");
+    }
+}

@@ -1,0 +1,195 @@
+//! Decides how long a stopping agent keeps a connection open.
+//!
+//! It waits for its own work: a handler that has its request, and has not responded yet. Everything
+//! else lasts as long as the client wants: a stream, an upload, a response that is not read, a
+//! GOAWAY that is not acknowledged. All of that shares one short grace period, so no handler has to
+//! watch for the shutdown except to end its stream with a better error.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use http::{Request, Response};
+use http_body::{Frame, SizeHint};
+use tokio::time::{Instant, sleep};
+
+use remora_model::limits;
+
+use crate::handler::Handler;
+
+/// The count is polled during a shutdown, so that requests wake no task at other times.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Counts the handlers of one connection that are running and do not wait for their client.
+#[derive(Clone, Default)]
+pub struct Work(Arc<AtomicUsize>);
+
+impl Work {
+    /// Calls the handler, and counts it until it responds.
+    pub fn call<B>(
+        &self,
+        handler: &Handler,
+        request: Request<B>,
+    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + Send + use<B>
+    where
+        B: http_body::Body<Data = Bytes> + Unpin + Send + 'static,
+        B::Error: Into<axum::BoxError>,
+    {
+        let share = Arc::new(Share { work: self.clone(), is_counted: AtomicBool::new(false) });
+        share.set_counted(true);
+        let request =
+            request.map(|body| Body::new(TrackedBody { body, share: Arc::downgrade(&share) }));
+        handler.call(request).map(move |response| {
+            drop(share);
+            response
+        })
+    }
+
+    /// Runs a connection whose graceful shutdown has begun. Gives up once it has had no work for
+    /// `limits::HTTP_STOP_GRACE`. The caller then drops it, which leaves open responses without
+    /// their last chunk or trailers, so that clients see them fail.
+    pub async fn finish(
+        &self,
+        connection: impl Future<Output = hyper::Result<()>>,
+    ) -> hyper::Result<()> {
+        tokio::select! {
+            biased;
+            ended = connection => ended,
+            () = self.until_idle() => Ok(()),
+        }
+    }
+
+    async fn until_idle(&self) {
+        let mut idle_since = Instant::now();
+        while idle_since.elapsed() < limits::HTTP_STOP_GRACE {
+            sleep(POLL_INTERVAL).await;
+            if self.0.load(Ordering::Relaxed) > 0 {
+                idle_since = Instant::now();
+            }
+        }
+    }
+}
+
+/// One handler's part of the count. The handler's future owns it; a body may outlive that.
+struct Share {
+    work: Work,
+    is_counted: AtomicBool,
+}
+
+impl Share {
+    fn set_counted(&self, is_counted: bool) {
+        if self.is_counted.swap(is_counted, Ordering::Relaxed) == is_counted {
+            return;
+        }
+        if is_counted {
+            self.work.0.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.work.0.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.set_counted(false);
+    }
+}
+
+/// A request body. From the first wait for it until its end, its handler is not counted.
+struct TrackedBody<B> {
+    body: B,
+    share: Weak<Share>,
+}
+
+impl<B> TrackedBody<B> {
+    fn set_counted(&self, is_counted: bool) {
+        if let Some(share) = self.share.upgrade() {
+            share.set_counted(is_counted);
+        }
+    }
+}
+
+impl<B: http_body::Body + Unpin> http_body::Body for TrackedBody<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        let tracked = self.get_mut();
+        let frame = Pin::new(&mut tracked.body).poll_frame(cx);
+        match &frame {
+            Poll::Pending => tracked.set_counted(false),
+            Poll::Ready(Some(Ok(_))) if !tracked.body.is_end_stream() => {}
+            Poll::Ready(_) => tracked.set_counted(true),
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl<B> Drop for TrackedBody<B> {
+    fn drop(&mut self) {
+        self.set_counted(true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use futures::{StreamExt as _, stream};
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    const WORK: Duration = Duration::from_secs(2);
+
+    /// Reads the body, and then works for a while.
+    async fn slow(request: Request<Body>) -> Result<Response<Body>, Infallible> {
+        request.into_body().collect().await.unwrap();
+        sleep(WORK).await;
+        Ok(Response::new(Body::empty()))
+    }
+
+    /// Returns a body whose chunks arrive with a delay each.
+    fn delayed(chunks: usize) -> Body {
+        Body::from_stream(stream::iter(0..chunks).then(|_| async {
+            sleep(POLL_INTERVAL * 2).await;
+            Ok::<_, Infallible>(Bytes::from_static(b"x"))
+        }))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shutdown_waits_for_handlers_but_not_for_clients() {
+        let stalled = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
+        for (name, body, work_ends) in [
+            ("no body", Body::empty(), WORK),
+            ("a late body", delayed(1), POLL_INTERVAL * 2 + WORK),
+            ("an endless body", delayed(usize::MAX), Duration::ZERO),
+            ("a stalled body", stalled, Duration::ZERO),
+        ] {
+            let work = Work::default();
+            let start = Instant::now();
+            let handler = Handler::new(tower::service_fn(slow), crate::Routes(&[]));
+            tokio::spawn(work.call(&handler, Request::new(body)));
+            work.finish(pending()).await.unwrap();
+            let error = start.elapsed().abs_diff(work_ends + limits::HTTP_STOP_GRACE);
+            assert!(error <= POLL_INTERVAL * 2, "{name}: {:?}", start.elapsed());
+        }
+    }
+}

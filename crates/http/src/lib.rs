@@ -1,0 +1,45 @@
+//! The HTTP/1 and HTTP/2 server: accept loop, TLS, limits, graceful shutdown. Also a small client.
+
+mod audit_log;
+mod blocking_body;
+mod body;
+pub mod client;
+mod conn;
+mod document;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod grpc_status;
+mod handler;
+mod listener;
+mod metrics;
+mod origin_check;
+mod response;
+mod routes;
+mod server;
+mod target;
+mod token;
+mod traced;
+mod tunnel;
+pub mod url;
+
+#[cfg(test)]
+mod tests;
+
+pub use audit_log::{AuditEntry, AuditLog};
+pub use blocking_body::written;
+pub use body::{BodyError, collect, pieces};
+pub use conn::h2_authority::is_placeholder as is_placeholder_authority;
+pub use conn::h2_path::EscapePaths;
+pub use document::{ACCEPT_JSON, DocumentError, fetch_document};
+pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
+pub use handler::Handler;
+pub use listener::{HttpListener, UnixSocketListener};
+pub use metrics::{HttpMetrics, RequestTotals};
+pub use origin_check::{HostRules, OriginVerdict, TrustedLocalClient};
+pub use response::encoder::{BodyWriter, encode_body, encode_body_within};
+pub use response::{max_response_size, memory_limit};
+pub use routes::{Refusal, RequestKind, RouteRules, Routes};
+pub use server::{Limits, serve};
+pub use token::token;
+pub use traced::{Traced, known_method};
+pub use tunnel::{TunnelSender, serve_tunnel};

@@ -1,0 +1,109 @@
+//! HTTP listeners: TCP, TLS and Unix sockets.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+
+use remora_net::{Connection, is_loopback};
+use remora_tls::{AcceptError, ClientName, ServerTls};
+
+/// A listener of one of three kinds: plain TCP, TLS or a unix socket.
+pub enum HttpListener {
+    Plain(TcpListener),
+    Secure(TcpListener, ServerTls),
+    Unix(UnixSocketListener),
+}
+
+/// A listening unix socket. Its file is removed when this is dropped.
+pub struct UnixSocketListener {
+    listener: UnixListener,
+    path: PathBuf,
+}
+
+impl UnixSocketListener {
+    pub fn new(listener: UnixListener, path: PathBuf) -> UnixSocketListener {
+        UnixSocketListener { listener, path }
+    }
+
+    pub async fn accept(&self) -> io::Result<UnixStream> {
+        Ok(self.listener.accept().await?.0)
+    }
+}
+
+impl Drop for UnixSocketListener {
+    fn drop(&mut self) {
+        // If this fails, the next agent removes the file.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+/// An accepted connection, before any TLS handshake.
+pub(crate) enum IncomingConnection {
+    Plain(TcpStream),
+    Secure(TcpStream, ServerTls),
+    Unix(UnixStream),
+}
+
+impl HttpListener {
+    pub(crate) async fn accept(&self) -> io::Result<IncomingConnection> {
+        let tcp = match self {
+            HttpListener::Plain(listener) | HttpListener::Secure(listener, _) => {
+                listener.accept().await?.0
+            }
+            HttpListener::Unix(socket) => {
+                return Ok(IncomingConnection::Unix(socket.accept().await?));
+            }
+        };
+        set_options(&tcp);
+        Ok(match self {
+            HttpListener::Secure(_, tls) => IncomingConnection::Secure(tcp, tls.clone()),
+            _ => IncomingConnection::Plain(tcp),
+        })
+    }
+}
+
+impl IncomingConnection {
+    /// Returns the client's address, or `unix`.
+    pub(crate) fn client(&self) -> String {
+        match self {
+            IncomingConnection::Plain(tcp) | IncomingConnection::Secure(tcp, _) => {
+                tcp.peer_addr().map_or_else(|error| error.to_string(), |addr| addr.to_string())
+            }
+            IncomingConnection::Unix(_) => "unix".to_owned(),
+        }
+    }
+
+    /// Returns whether the client runs on this host. Both ends count, because a service mesh passes
+    /// on remote connections from a loopback address to the pod's.
+    pub(crate) fn is_local(&self) -> bool {
+        match self {
+            IncomingConnection::Plain(tcp) | IncomingConnection::Secure(tcp, _) => {
+                tcp.peer_addr().is_ok_and(is_loopback) && tcp.local_addr().is_ok_and(is_loopback)
+            }
+            IncomingConnection::Unix(_) => true,
+        }
+    }
+
+    /// Performs the TLS handshake, if there is one. Returns the connection for HTTP, and the
+    /// client's name if its certificate has one.
+    pub(crate) async fn handshake(self) -> Result<(Connection, Option<ClientName>), AcceptError> {
+        Ok(match self {
+            IncomingConnection::Plain(stream) => (Box::new(stream), None),
+            IncomingConnection::Unix(stream) => (Box::new(stream), None),
+            IncomingConnection::Secure(stream, tls) => {
+                let (stream, name) = tls.accept(stream).await?;
+                (Box::new(stream), name)
+            }
+        })
+    }
+}
+
+fn set_options(stream: &TcpStream) {
+    // Responses are small and complete. If this fails the peer is gone, which the first read
+    // reports.
+    let _ = stream.set_nodelay(true);
+    let keepalive = socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
+    let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
+}

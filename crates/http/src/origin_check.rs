@@ -1,0 +1,144 @@
+//! Checks `Host` and `Origin` against requests from web pages.
+
+use std::net::{IpAddr, SocketAddr};
+
+use remora_net::is_loopback;
+
+/// The host names that a listener accepts.
+#[derive(Debug, Clone, Default)]
+pub struct HostRules {
+    /// Only this host reaches the listener, so a foreign name in `Host` is a sign of DNS rebinding.
+    pub loopback: bool,
+    /// Names that are accepted besides IP addresses and `localhost`, without port and in any case.
+    pub names: Vec<String>,
+    /// True if requests of local programs get the extension [`TrustedLocalClient`].
+    pub trusts_local_clients: bool,
+}
+
+/// Marks a request of a program on this host, on a listener that trusts those. It came over
+/// loopback or a unix socket, and has no `Origin`, which browsers send with every write.
+#[derive(Debug, Clone, Copy)]
+pub struct TrustedLocalClient;
+
+/// The result of checking a request's `Host` and `Origin`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OriginVerdict {
+    Allowed,
+    /// HTTP/1.1 without a `Host` (RFC 9112, section 3.2).
+    NoHost,
+    /// Sent to a name that the listener does not accept (RFC 9110, section 15.5.20).
+    Misdirected,
+    /// A write from a web page of another origin.
+    ForeignOrigin,
+}
+
+/// The parts of a request that are checked.
+#[derive(Debug, Clone, Copy)]
+pub struct OriginCheck<'a> {
+    pub host: Option<&'a str>,
+    pub origin: Option<&'a str>,
+    /// The protocol requires a host.
+    pub host_needed: bool,
+    pub writes: bool,
+}
+
+impl HostRules {
+    pub fn new(listener: SocketAddr, names: &[String]) -> HostRules {
+        HostRules {
+            loopback: is_loopback(listener),
+            names: names.iter().map(|name| without_trailing_dot(name).to_owned()).collect(),
+            trusts_local_clients: false,
+        }
+    }
+
+    pub fn verdict(&self, asked: OriginCheck<'_>) -> OriginVerdict {
+        match asked.host {
+            None if asked.host_needed => return OriginVerdict::NoHost,
+            Some(host) if self.loopback && !self.is_ours(host) => {
+                return OriginVerdict::Misdirected;
+            }
+            _ => {}
+        }
+        match asked.origin {
+            Some(origin) if asked.writes && !may_write(origin, asked.host) => {
+                OriginVerdict::ForeignOrigin
+            }
+            _ => OriginVerdict::Allowed,
+        }
+    }
+
+    fn is_ours(&self, host: &str) -> bool {
+        let name = without_trailing_dot(without_port(host));
+        let bare = name.trim_start_matches('[').trim_end_matches(']');
+        name.eq_ignore_ascii_case("localhost")
+            || bare.parse::<IpAddr>().is_ok()
+            || self.names.iter().any(|known| known.eq_ignore_ascii_case(name))
+    }
+}
+
+/// Returns whether a web page may write: only to the host that it came from.
+fn may_write(origin: &str, host: Option<&str>) -> bool {
+    let own = origin.split_once("://").map(|(_, authority)| authority);
+    own.zip(host).is_some_and(|(own, host)| own.eq_ignore_ascii_case(host))
+}
+
+/// Removes the trailing dot of a DNS name, which some clients send.
+fn without_trailing_dot(name: &str) -> &str {
+    name.strip_suffix('.').unwrap_or(name)
+}
+
+/// Returns the host of `host:port`, with the brackets of an IPv6 address.
+fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => {
+            // An IPv6 address without brackets has no port.
+            if name.contains(':') && !name.ends_with(']') { host } else { name }
+        }
+        _ => host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rules() -> HostRules {
+        HostRules::new(([127, 0, 0, 1], 8500).into(), &["Remora.internal".to_owned()])
+    }
+
+    fn asked<'a>(host: Option<&'a str>, origin: Option<&'a str>, writes: bool) -> OriginCheck<'a> {
+        OriginCheck { host, origin, host_needed: true, writes }
+    }
+
+    #[test]
+    fn a_loopback_listener_answers_to_addresses_and_its_own_names_only() {
+        let ours = ["127.0.0.1:8500", "localhost", "LOCALHOST:1", "[::1]:8500", "10.0.0.9"];
+        for host in ours.into_iter().chain(["::1", "remora.internal:8500", "remora.internal.:8500"])
+        {
+            let verdict = rules().verdict(asked(Some(host), None, false));
+            assert_eq!(verdict, OriginVerdict::Allowed, "{host}");
+        }
+        for host in ["evil.example", "localhost.evil.example", "127.0.0.1.evil.example:80", ""] {
+            let verdict = rules().verdict(asked(Some(host), None, false));
+            assert_eq!(verdict, OriginVerdict::Misdirected, "{host}");
+        }
+        assert_eq!(rules().verdict(asked(None, None, false)), OriginVerdict::NoHost);
+    }
+
+    #[test]
+    fn a_wider_listener_answers_to_any_name() {
+        let wide = HostRules::new(([0, 0, 0, 0], 8500).into(), &[]);
+        assert_eq!(wide.verdict(asked(Some("web.example"), None, false)), OriginVerdict::Allowed);
+    }
+
+    #[test]
+    fn only_own_pages_may_write() {
+        let host = Some("127.0.0.1:8500");
+        let verdict = |origin, writes| rules().verdict(asked(host, Some(origin), writes));
+        assert_eq!(verdict("http://127.0.0.1:8500", true), OriginVerdict::Allowed);
+        for origin in ["http://evil.example", "null", "http://127.0.0.1:9999", ""] {
+            assert_eq!(verdict(origin, true), OriginVerdict::ForeignOrigin, "{origin}");
+            assert_eq!(verdict(origin, false), OriginVerdict::Allowed, "{origin}");
+        }
+    }
+}

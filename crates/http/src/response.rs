@@ -1,0 +1,194 @@
+//! Sends the responses of all listeners and tunnels within one memory budget.
+
+mod budget;
+pub(crate) mod encoder;
+mod memory_limit;
+
+use std::pin::Pin;
+use std::sync::LazyLock;
+use std::task::{Context, Poll, Waker, ready};
+use std::{io, mem};
+
+use bytes::Bytes;
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http_body::{Body, Frame, SizeHint};
+
+use remora_model::limits;
+
+use crate::conn::timeouts::ConnectionTimer;
+use crate::{GRPC_STATUS, Refusal};
+use budget::{Reservation, ResponseBudget, WhenFull};
+
+pub use memory_limit::memory_limit;
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+const REFUSAL: &str = "too many large responses are being sent by this agent: try again";
+
+/// Medium frames have a budget of their own, so that a few huge ones cannot keep them out.
+static MEDIUM: LazyLock<ResponseBudget> = LazyLock::new(new_budget);
+static LARGE: LazyLock<ResponseBudget> = LazyLock::new(new_budget);
+
+fn new_budget() -> ResponseBudget {
+    ResponseBudget::new(max_response_size())
+}
+
+/// Returns the size in bytes beyond which a response is not built: that of a whole budget.
+pub fn max_response_size() -> usize {
+    memory_limit() / limits::RESPONSE_MEMORY_DIVISOR
+}
+
+/// The body of a response. Small frames pass through, and others wait in a budget.
+pub(crate) struct BudgetedBody<B> {
+    state: State<B>,
+    is_grpc_read: bool,
+    /// Set if each frame becomes one chunk of HTTP/1. Some clients of etcd's gateway parse each chunk
+    /// as a message, so a frame is never split.
+    chunked: Option<ConnectionTimer>,
+}
+
+enum State<B> {
+    Open(B),
+    /// The budget has the body, until its frame is sent.
+    Held(Reservation<'static>),
+    /// The text of the refusal is not sent yet.
+    Refused,
+    Broken,
+    Ended,
+}
+
+/// Puts a response under the budget. A read for which there is no memory gets 429. `http1` is the
+/// response's connection, if it has that version.
+pub(crate) fn budgeted<B>(
+    response: Response<B>,
+    refusal: Refusal,
+    http1: Option<ConnectionTimer>,
+) -> Response<BudgetedBody<B>>
+where
+    B: Body<Data = Bytes> + Unpin + Send + 'static,
+{
+    let (mut head, body) = response.into_parts();
+    let len = body.size_hint().exact();
+    let chunked = http1.filter(|_| len.is_none());
+    let state = match len {
+        Some(len) if refusal == Refusal::Status && len > limits::RESPONSE_SMALL as u64 => {
+            head.headers.insert(CONTENT_LENGTH, HeaderValue::from(len));
+            hold_first_frame(body)
+        }
+        _ => State::Open(body),
+    };
+    if matches!(state, State::Refused) {
+        head.status = StatusCode::TOO_MANY_REQUESTS;
+        head.headers.remove(CONTENT_ENCODING);
+        head.headers.insert(CONTENT_LENGTH, HeaderValue::from(REFUSAL.len()));
+        head.headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        head.headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+    let is_grpc_read = refusal == Refusal::GrpcTrailers;
+    Response::from_parts(head, BudgetedBody { state, is_grpc_read, chunked })
+}
+
+/// Asks for room before the head is sent. Only a body that a server is still sending is pending.
+fn hold_first_frame<B>(mut body: B) -> State<B>
+where
+    B: Body<Data = Bytes> + Unpin + Send + 'static,
+{
+    let mut context = Context::from_waker(Waker::noop());
+    let Poll::Ready(frame) = Pin::new(&mut body).poll_frame(&mut context) else {
+        return State::Open(body);
+    };
+    match frame.and_then(|frame| frame.ok()?.into_data().ok()) {
+        Some(data) => hold(data, body, WhenFull::Refuse),
+        None => State::Broken,
+    }
+}
+
+fn hold<B: Send + 'static>(data: Bytes, body: B, when_full: WhenFull) -> State<B> {
+    budget_of(&data).reserve(data, Box::new(body), when_full).map_or(State::Refused, State::Held)
+}
+
+fn budget_of(data: &Bytes) -> &'static ResponseBudget {
+    if data.len() > limits::RESPONSE_MEDIUM { &LARGE } else { &MEDIUM }
+}
+
+fn resource_exhausted() -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    trailers.insert(GRPC_STATUS, HeaderValue::from_static("8"));
+    trailers.insert("grpc-message", HeaderValue::from_static(REFUSAL));
+    trailers
+}
+
+impl<B> Body for BudgetedBody<B>
+where
+    B: Body<Data = Bytes> + Unpin + Send + 'static,
+    B::Error: Into<BoxError>,
+{
+    type Data = Bytes;
+    type Error = io::Error;
+
+    /// An error closes an HTTP/1 connection. With HTTP/2, it resets this stream only.
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let BudgetedBody { state, is_grpc_read, chunked } = self.get_mut();
+        let frame = loop {
+            match state {
+                State::Open(body) => {
+                    let Some(frame) = ready!(Pin::new(body).poll_frame(cx)) else {
+                        return Poll::Ready(None);
+                    };
+                    let data = match frame.map_err(io::Error::other)?.into_data() {
+                        Ok(data) if data.len() > limits::RESPONSE_SMALL => data,
+                        Ok(data) => break Frame::data(data),
+                        Err(trailers) => break trailers,
+                    };
+                    if let Some(connection) = chunked {
+                        break Frame::data(budget_of(&data).lend(data, connection.clone()));
+                    }
+                    let when_full = if *is_grpc_read { WhenFull::Refuse } else { WhenFull::Evict };
+                    if let State::Open(body) = mem::replace(state, State::Broken) {
+                        *state = hold(data, body, when_full);
+                    }
+                }
+                State::Held(reservation) => {
+                    let Some((chunk, source)) = reservation.next_chunk() else {
+                        *state = State::Broken;
+                        continue;
+                    };
+                    if let Some(source) = source {
+                        *state = source.downcast::<B>().map_or(State::Broken, |b| State::Open(*b));
+                    }
+                    break Frame::data(chunk);
+                }
+                State::Refused => {
+                    *state = State::Ended;
+                    if *is_grpc_read {
+                        break Frame::trailers(resource_exhausted());
+                    }
+                    break Frame::data(Bytes::from_static(REFUSAL.as_bytes()));
+                }
+                State::Broken => {
+                    return Poll::Ready(Some(Err(io::Error::other("the response was cut off"))));
+                }
+                State::Ended => return Poll::Ready(None),
+            }
+        };
+        Poll::Ready(Some(Ok(frame)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.state {
+            State::Open(body) => body.is_end_stream(),
+            state => matches!(state, State::Ended),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.state {
+            State::Open(body) => body.size_hint(),
+            _ => SizeHint::default(),
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Owns the large frames of all responses until they are sent, and limits their memory.
+//!
+//! Connections only get copies of small chunks. An eviction therefore frees the memory at once,
+//! although the connection of a stalled client never polls its response. A connection that needs a
+//! frame in one piece borrows it, and is closed by the eviction.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use remora_model::limits;
+
+use crate::conn::timeouts::ConnectionTimer;
+
+/// The body that produced a frame. It may refer to the frame's memory, so both are evicted.
+pub(super) type Source = Box<dyn Any + Send>;
+
+/// The treatment of a frame that does not fit even without those of slow clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WhenFull {
+    Refuse,
+    Evict,
+}
+
+pub(super) struct ResponseBudget {
+    max: usize,
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    next_id: u64,
+    bytes: usize,
+    frames: BTreeMap<u64, HeldFrame>,
+    /// The number of frames with each address and length. Equal queries share their memory.
+    allocations: BTreeMap<(usize, usize), usize>,
+}
+
+struct HeldFrame {
+    data: Bytes,
+    sent: usize,
+    /// From this time on, the client counts as slow.
+    due: Instant,
+    source: Source,
+}
+
+/// The [`Source`] of a borrowed frame.
+struct Borrower(ConnectionTimer);
+
+/// A borrowed frame, which counts until the connection drops it.
+struct Loan {
+    data: Bytes,
+    _reservation: Option<Reservation<'static>>,
+}
+
+impl AsRef<[u8]> for Loan {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+/// One frame in the budget, which is released when this is dropped.
+pub(super) struct Reservation<'a> {
+    budget: &'a ResponseBudget,
+    id: u64,
+}
+
+fn allocation(data: &Bytes) -> (usize, usize) {
+    (data.as_ptr().addr(), data.len())
+}
+
+/// Returns when a client that has taken another chunk counts as slow. Taking a chunk now and then
+/// is not enough, and a fast start earns no credit.
+fn next_due(due: Instant, now: Instant) -> Instant {
+    let earned = limits::RESPONSE_CHUNK as f64 / limits::RESPONSE_RATE as f64;
+    (due + Duration::from_secs_f64(earned)).min(now + limits::RESPONSE_LAG)
+}
+
+impl ResponseBudget {
+    pub(super) fn new(max: usize) -> ResponseBudget {
+        ResponseBudget { max, table: Mutex::default() }
+    }
+
+    /// Takes a frame, and evicts those of the slowest clients until it fits. Returns `None` if it
+    /// is refused.
+    pub(super) fn reserve(
+        &self,
+        data: Bytes,
+        source: Source,
+        when_full: WhenFull,
+    ) -> Option<Reservation<'_>> {
+        let now = Instant::now();
+        let mut evicted = Vec::new();
+        let mut table = self.lock();
+        if !table.fits(&data, self.max) {
+            for (due, id) in table.slowest_first() {
+                if table.fits(&data, self.max) || (due > now && when_full == WhenFull::Refuse) {
+                    break;
+                }
+                evicted.extend(table.remove(id));
+            }
+        }
+        let frame = HeldFrame { data, sent: 0, due: now + limits::RESPONSE_LAG, source };
+        let id = table.fits(&frame.data, self.max).then(|| table.insert(frame));
+        // Bodies run code when they are dropped, which must not happen under the lock.
+        drop(table);
+        for Borrower(connection) in evicted.iter().filter_map(|frame| frame.source.downcast_ref()) {
+            connection.evict();
+        }
+        if !evicted.is_empty() {
+            let (closed, max) = (evicted.len(), self.max);
+            tracing::warn!(closed, max, "unsent responses exceed their memory: closed the slowest");
+        }
+        id.map(|id| Reservation { budget: self, id })
+    }
+
+    /// Counts a frame for as long as a connection holds the result. The progress of its client is
+    /// unknown, so that counts as slow after [`limits::RESPONSE_LAG`].
+    pub(super) fn lend(&'static self, data: Bytes, connection: ConnectionTimer) -> Bytes {
+        let reservation =
+            self.reserve(data.clone(), Box::new(Borrower(connection)), WhenFull::Evict);
+        Bytes::from_owner(Loan { data, _reservation: reservation })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock()
+    }
+}
+
+impl Table {
+    /// A frame of any size fits while there is no other.
+    fn fits(&self, data: &Bytes, max: usize) -> bool {
+        self.frames.is_empty()
+            || self.bytes + data.len() <= max
+            || self.allocations.contains_key(&allocation(data))
+    }
+
+    fn slowest_first(&self) -> Vec<(Instant, u64)> {
+        let mut order: Vec<_> = self.frames.iter().map(|(id, frame)| (frame.due, *id)).collect();
+        order.sort_unstable();
+        order
+    }
+
+    fn insert(&mut self, frame: HeldFrame) -> u64 {
+        let count = self.allocations.entry(allocation(&frame.data)).or_default();
+        if *count == 0 {
+            self.bytes += frame.data.len();
+        }
+        *count += 1;
+        self.next_id += 1;
+        self.frames.insert(self.next_id, frame);
+        self.next_id
+    }
+
+    fn remove(&mut self, id: u64) -> Option<HeldFrame> {
+        let frame = self.frames.remove(&id)?;
+        let key = allocation(&frame.data);
+        match self.allocations.get_mut(&key) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => {
+                self.allocations.remove(&key);
+                self.bytes -= frame.data.len();
+            }
+        }
+        Some(frame)
+    }
+}
+
+impl Reservation<'_> {
+    /// Returns the next chunk, and with the last one the source. `None`: the frame was evicted.
+    pub(super) fn next_chunk(&self) -> Option<(Bytes, Option<Source>)> {
+        let now = Instant::now();
+        let mut table = self.budget.lock();
+        let frame = table.frames.get_mut(&self.id)?;
+        let end = frame.data.len().min(frame.sent + limits::RESPONSE_CHUNK);
+        let chunk = frame.data.slice(frame.sent..end);
+        frame.sent = end;
+        frame.due = next_due(frame.due, now);
+        let finished = if end == frame.data.len() { table.remove(self.id) } else { None };
+        drop(table);
+        Some((Bytes::copy_from_slice(&chunk), finished.map(|frame| frame.source)))
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let frame = self.budget.lock().remove(self.id);
+        drop(frame);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::LazyLock;
+
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::conn::timeouts::TimedStream;
+
+    const MIB: usize = 1024 * 1024;
+
+    fn read(budget: &ResponseBudget, len: usize) -> Option<Reservation<'_>> {
+        budget.reserve(vec![0; len].into(), Box::new(()), WhenFull::Refuse)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_clients_make_room_and_fast_ones_do_not() {
+        let budget = ResponseBudget::new(8 * MIB);
+        let fast = read(&budget, 4 * MIB).unwrap();
+        let trickling = read(&budget, 4 * MIB).unwrap();
+        assert!(read(&budget, MIB).is_none());
+        advance(limits::RESPONSE_LAG * 5 / 4).await;
+        (0..100).for_each(|_| assert!(fast.next_chunk().is_some()));
+        assert!(trickling.next_chunk().is_some());
+        let newcomer = read(&budget, 4 * MIB).unwrap();
+        assert!(trickling.next_chunk().is_none());
+        assert!(read(&budget, MIB).is_none());
+        let write = budget.reserve(vec![0; MIB].into(), Box::new(()), WhenFull::Evict).unwrap();
+        assert_eq!(budget.lock().bytes, 5 * MIB);
+        drop((fast, trickling, newcomer, write));
+        assert_eq!(budget.lock().bytes, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_borrowed_frame_counts_until_it_is_sent_or_its_connection_is_closed() {
+        static BUDGET: LazyLock<ResponseBudget> = LazyLock::new(|| ResponseBudget::new(MIB));
+        let timer = ConnectionTimer::new(Instant::now());
+        drop(BUDGET.lend(vec![0; MIB].into(), timer.clone()));
+        assert_eq!(BUDGET.lock().bytes, 0);
+
+        let (_stalled_client, socket) = tokio::io::duplex(64);
+        let mut stream = TimedStream::new(Box::new(socket), timer.clone());
+        let frame = BUDGET.lend(vec![0; MIB].into(), timer);
+        let connection = tokio::spawn(async move { stream.write_all(&frame).await });
+        assert!(read(&BUDGET, MIB).is_none());
+        tokio::time::sleep(limits::RESPONSE_LAG).await;
+        assert!(!connection.is_finished());
+        assert!(read(&BUDGET, MIB).is_some());
+        let closed = tokio::time::timeout(limits::RESPONSE_LAG, connection).await;
+        assert!(closed.unwrap().unwrap().is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_allocation_of_any_size_fits_and_is_freed_by_eviction() {
+        let budget = ResponseBudget::new(MIB);
+        let data = Bytes::from(vec![0; 2 * MIB]);
+        let share = || budget.reserve(data.clone(), Box::new(data.clone()), WhenFull::Refuse);
+        let shares = [share().unwrap(), share().unwrap()];
+        assert_eq!(budget.lock().bytes, 2 * MIB);
+        let _unsent = shares[0].next_chunk().unwrap();
+        advance(limits::RESPONSE_LAG).await;
+        assert!(read(&budget, MIB).is_some());
+        assert!(data.is_unique());
+    }
+}

@@ -1,0 +1,394 @@
+//! The accept loop of an HTTP listener, and its graceful shutdown.
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use futures::future::{BoxFuture, Either, ready};
+use futures::{FutureExt as _, TryFutureExt as _};
+use http::header::{CONNECTION, CONTENT_TYPE, EXPECT, HOST, ORIGIN};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
+use hyper::body::Incoming;
+use hyper::ext::ReasonPhrase;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::graceful::GracefulConnection;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
+use remora_net::{Connection, Rewind};
+use remora_tls::ClientName;
+
+use crate::audit_log::{AuditEntry, AuditLog, AuditedClient};
+use crate::body::in_progress::in_progress;
+use crate::conn::detect_version::{DetectedVersion, detect_version};
+use crate::conn::drain_body::{drain_body, drainable, not_drainable};
+use crate::conn::h2_authority::is_placeholder;
+use crate::conn::inline_executor::{InlineConnection, InlineExecutor};
+use crate::conn::timeouts::{
+    ConnectionTimeouts, ConnectionTimer, GuardedBody, TimedStream, Verdict,
+};
+use crate::conn::work::Work;
+use crate::handler::Handler;
+use crate::listener::{HttpListener, IncomingConnection};
+use crate::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin, TrustedLocalClient};
+use crate::response::budgeted;
+
+/// How long to wait after a failed `accept`: most likely, the process is out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Limits and timeouts of an HTTP listener.
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// Open connections; more wait in the kernel's queue.
+    pub connections: usize,
+    /// How long a client may take to send a request's headers; enforced within twice this time.
+    pub header_timeout: Duration,
+    /// How long a connection is kept without a request.
+    pub idle_timeout: Duration,
+    /// Bytes of a request's line and headers.
+    pub header_bytes: usize,
+    /// How long requests in flight may take once the agent stops.
+    pub drain: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Limits {
+            connections: limits::CONNECTIONS,
+            header_timeout: limits::HTTP_HEADER_TIMEOUT,
+            idle_timeout: limits::HTTP_IDLE,
+            header_bytes: limits::HTTP_HEADERS,
+            drain: limits::HTTP_DRAIN,
+        }
+    }
+}
+
+/// Serves requests until the agent stops, then waits for those in flight.
+pub fn serve(
+    listener: HttpListener,
+    handler: Handler,
+    rules: HostRules,
+    limits: Limits,
+    audit: Option<AuditLog>,
+    context: TaskContext,
+) -> BoxFuture<'static, ()> {
+    let http1 = http1(&limits);
+    // Boxed, because the code of a future is compiled where it is polled.
+    accept(listener, Arc::new(ServerContext { handler, http1, rules, limits, audit, context }))
+        .boxed()
+}
+
+async fn accept(listener: HttpListener, server: Arc<ServerContext>) {
+    let (context, limits) = (&server.context, &server.limits);
+    let mut connections: JoinSet<()> = JoinSet::new();
+    loop {
+        let has_room = connections.len() < limits.connections;
+        let incoming = tokio::select! {
+            biased;
+            () = context.shutdown.begun() => break,
+            Some(ended) = connections.join_next() => {
+                log_panic(ended);
+                continue;
+            }
+            accepted = listener.accept(), if has_room => match accepted {
+                Ok(incoming) => incoming,
+                Err(error) => {
+                    pause_after_error(&error).await;
+                    continue;
+                }
+            },
+        };
+        connections.spawn(receive(incoming, server.clone()));
+    }
+    drop(listener);
+    let all = async { while connections.join_next().await.is_some() {} };
+    if tokio::time::timeout(limits.drain, all).await.is_err() {
+        tracing::warn!(left = connections.len(), "HTTP requests still in flight were aborted");
+    }
+    connections.shutdown().await;
+}
+
+/// State shared by all connections of a listener.
+struct ServerContext {
+    handler: Handler,
+    http1: http1::Builder,
+    rules: HostRules,
+    limits: Limits,
+    audit: Option<AuditLog>,
+    context: TaskContext,
+}
+
+impl ServerContext {
+    fn timeouts(&self) -> ConnectionTimeouts {
+        ConnectionTimeouts { head: self.limits.header_timeout, idle: self.limits.idle_timeout }
+    }
+}
+
+/// Performs the TLS handshake, then serves the connection.
+async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>) {
+    let from = server.audit.as_ref().map(|_| incoming.client().into()).unwrap_or_default();
+    let audit = AuditedClient {
+        log: server.audit.clone(),
+        from,
+        is_edge: false,
+        routes: server.handler.routes(),
+    };
+    let is_trusted = server.rules.trusts_local_clients && incoming.is_local();
+    // Boxed, so that its memory is freed before the connection is served.
+    match server.context.shutdown.or(incoming.handshake().boxed()).await {
+        Some(Ok((stream, name))) => {
+            handle_connection(stream, name, is_trusted, audit, server).await;
+        }
+        Some(Err(error)) => tracing::debug!(%error, "HTTP connection rejected"),
+        None => {}
+    }
+}
+
+/// Serves one connection to its end.
+async fn handle_connection(
+    stream: Connection,
+    name: Option<ClientName>,
+    is_trusted: bool,
+    audit: AuditedClient,
+    server: Arc<ServerContext>,
+) {
+    let timer = ConnectionTimer::new(Instant::now());
+    let stream = TimedStream::new(stream, timer.clone());
+    let Some((version, stream)) = detect_in_time(stream, &timer, &server).await else { return };
+    let work = Work::default();
+    let answer = {
+        let (timer, work, server) = (timer.clone(), work.clone(), server.clone());
+        service_fn(move |mut request: Request<Incoming>| {
+            let guard = timer.request();
+            if let Some(name) = &name {
+                request.extensions_mut().insert(name.clone());
+            }
+            if is_trusted && !request.headers().contains_key(ORIGIN) {
+                request.extensions_mut().insert(TrustedLocalClient);
+            }
+            let refusal = audit.routes.refusal(&request);
+            let http1 = (request.version() != Version::HTTP_2).then(|| timer.clone());
+            let guarded = |body| GuardedBody { body, _guard: guard };
+            let answering = audit.serve(request, |request| answer(&server, &work, request));
+            answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal, http1))
+        })
+    };
+    let stream = TokioIo::new(stream);
+    let ended = match version {
+        DetectedVersion::Http1 => {
+            let connection = pin!(server.http1.serve_connection(stream, answer));
+            run_connection(InlineConnection::new(connection, None), &timer, &work, &server).await
+        }
+        // Boxed: it is twice as large as the one for HTTP/1.
+        DetectedVersion::Http2 => {
+            timer.multiplex();
+            let executor = InlineExecutor::default();
+            let http2 = http2(&server.limits, executor.clone());
+            let mut connection = Box::pin(http2.serve_connection(stream, answer));
+            run_connection(
+                InlineConnection::new(connection.as_mut(), Some(executor)),
+                &timer,
+                &work,
+                &server,
+            )
+            .await
+        }
+    };
+    // Clients cause resets, timeouts and invalid data, so operators need no warning.
+    if let Err(error) = ended {
+        tracing::debug!(%error, "an HTTP connection closed early");
+    }
+}
+
+/// Detects the HTTP version. Returns none if the client sends nothing in time, or the agent stops.
+async fn detect_in_time(
+    stream: TimedStream,
+    timer: &ConnectionTimer,
+    server: &ServerContext,
+) -> Option<(DetectedVersion, Rewind<TimedStream>)> {
+    let overdue = async {
+        while let Verdict::Wait(until) = timer.check(Instant::now(), server.timeouts()) {
+            tokio::time::sleep_until(until).await;
+        }
+    };
+    tokio::select! {
+        detected = detect_version(stream) => {
+            detected.inspect_err(|error| tracing::debug!(%error, "an HTTP connection broke")).ok()
+        }
+        () = server.context.shutdown.begun() => None,
+        () = overdue => None,
+    }
+}
+
+/// Runs a connection until it ends, has been idle for too long, or the agent stops.
+async fn run_connection<C>(
+    mut both: InlineConnection<Pin<&mut C>>,
+    timer: &ConnectionTimer,
+    work: &Work,
+    server: &ServerContext,
+) -> hyper::Result<()>
+where
+    C: GracefulConnection<Error = hyper::Error>,
+{
+    let timeouts = server.timeouts();
+    let mut look = Instant::now();
+    loop {
+        tokio::select! {
+            ended = &mut both => return ended,
+            () = server.context.shutdown.begun() => break,
+            () = tokio::time::sleep_until(look) => {}
+        }
+        match timer.check(Instant::now(), timeouts) {
+            Verdict::Wait(until) => look = until,
+            Verdict::HalfSent => return Ok(()),
+            Verdict::Idle => {
+                both.connection.as_mut().graceful_shutdown();
+                // A connection that the client does not close in this time is cut off.
+                tokio::select! {
+                    ended = &mut both => return ended,
+                    () = tokio::time::sleep(timeouts.head) => return Ok(()),
+                    () = server.context.shutdown.begun() => break,
+                }
+            }
+        }
+    }
+    both.connection.as_mut().graceful_shutdown();
+    work.finish(&mut both).await
+}
+
+fn http1(limits: &Limits) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        // hyper's timeout for headers also runs between requests; `ConnectionTimer` tells the two
+        // apart.
+        .header_read_timeout(None)
+        .max_buf_size(limits.header_bytes)
+        // The size of the buffer is only approximate.
+        .max_header_size(limits.header_bytes)
+        // Otherwise hyper copies each frame into a buffer that never shrinks, outside the budget.
+        .writev(true)
+        // Some clients expect `X-Consul-Index` with Consul's capitalization.
+        .title_case_headers(true);
+    builder
+}
+
+fn http2(limits: &Limits, executor: InlineExecutor) -> http2::Builder<InlineExecutor> {
+    let mut builder = http2::Builder::new(executor);
+    builder
+        .timer(TokioTimer::new())
+        .max_header_list_size(u32::try_from(limits.header_bytes).unwrap_or(u32::MAX))
+        .max_frame_size(limits::HTTP2_FRAME as u32)
+        // No pings: a client that is suspended for a while is not gone, and TCP detects dead hosts.
+        .max_concurrent_streams(limits::HTTP2_STREAMS);
+    builder
+}
+
+/// Handles a failed `accept`. Ignores errors of the peer, and waits after errors of this machine.
+async fn pause_after_error(error: &io::Error) {
+    use io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
+    if matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted) {
+        return;
+    }
+    tracing::warn!(%error, "cannot accept an HTTP connection");
+    tokio::time::sleep(ACCEPT_PAUSE).await;
+}
+
+fn log_panic(ended: Result<(), tokio::task::JoinError>) {
+    if let Err(error) = ended
+        && error.is_panic()
+    {
+        tracing::error!(%error, "HTTP handler panicked");
+    }
+}
+
+/// Responds once the whole request has arrived, even if the handler does not read it. A client that
+/// sent `Expect` gets the response at once. This is no `async fn`, which would keep the request in
+/// memory beside the future that handles it.
+fn answer(
+    server: &ServerContext,
+    work: &Work,
+    request: Request<Incoming>,
+) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
+    let verdict = origin(&server.rules, &request);
+    let (head, body) = request.into_parts();
+    let expects_continue = head.headers.contains_key(EXPECT);
+    let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
+    let answering = match rejection(verdict) {
+        None => {
+            let request = Request::from_parts(head, body);
+            Either::Left(in_progress(work.call(&server.handler, request)))
+        }
+        Some(refused) => {
+            drop(body);
+            Either::Right(ready(Ok(refused)))
+        }
+    };
+    answering.then(|answered| match rest.back() {
+        None => Either::Left(ready(answered)),
+        // Rare, so its memory is allocated only if it is needed.
+        Some(left) => Either::Right(drain_body(left).map(|()| answered).boxed()),
+    })
+}
+
+/// Returns the response to a rejected request; none if the request is allowed.
+fn rejection(verdict: Origin) -> Option<Response<Body>> {
+    let (status, text) = match verdict {
+        Origin::Allowed => return None,
+        Origin::NoHost => return Some(missing_host()),
+        Origin::Misdirected => (
+            StatusCode::MISDIRECTED_REQUEST,
+            "this listener answers to IP addresses, localhost and the names in http.hosts only: use \
+             an IP address, or add the name to the agent's config, as in \
+             http.hosts: [consul, host.docker.internal]",
+        ),
+        Origin::ForeignOrigin => {
+            (StatusCode::FORBIDDEN, "writes from pages of another origin are refused")
+        }
+    };
+    AuditEntry::record(AuditEntry::deny);
+    let mut response = Response::new(Body::from(text));
+    *response.status_mut() = status;
+    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
+    response.headers_mut().insert(CONTENT_TYPE, plain);
+    Some(response)
+}
+
+/// Responds as Go's servers do, which then close the connection.
+fn missing_host() -> Response<Body> {
+    let text = "400 Bad Request: missing required Host header";
+    let mut response = Response::new(Body::from(text));
+    *response.status_mut() = StatusCode::BAD_REQUEST;
+    let reason = ReasonPhrase::from_static(b"Bad Request: missing required Host header");
+    response.extensions_mut().insert(reason);
+    let headers = response.headers_mut();
+    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
+    headers.insert(CONTENT_TYPE, plain);
+    headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    response
+}
+
+fn origin(rules: &HostRules, request: &Request<Incoming>) -> Origin {
+    let header = |name| text(request.headers(), name);
+    let authority = request.uri().authority().map(|authority| authority.as_str());
+    // No web page can have sent a replaced authority, so it is not checked.
+    let authority = authority.filter(|authority| !is_placeholder(authority));
+    rules.verdict(OriginCheck {
+        host: authority.or_else(|| header(HOST)),
+        origin: header(ORIGIN),
+        host_needed: request.version() == Version::HTTP_11,
+        writes: !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
+    })
+}
+
+/// Returns the header's text. A value that is not text becomes empty, which matches no rule.
+fn text(headers: &HeaderMap, name: http::HeaderName) -> Option<&str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}

@@ -1,0 +1,79 @@
+//! Registry of open connections, so that those of removed members can be closed.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio_util::sync::CancellationToken;
+
+use crate::{Peer, PeerRejected};
+
+/// The open connections, each with its peer. Clones share the registry.
+#[derive(Clone, Default)]
+pub struct ConnectionRegistry {
+    rows: Arc<Mutex<Rows>>,
+}
+
+#[derive(Default)]
+struct Rows {
+    next: u64,
+    open: BTreeMap<u64, (Peer, CancellationToken)>,
+}
+
+/// The registry's entry of a connection, removed when this is dropped.
+pub struct ConnectionGuard {
+    registry: ConnectionRegistry,
+    row: u64,
+    cut: CancellationToken,
+}
+
+impl ConnectionRegistry {
+    fn lock(&self) -> MutexGuard<'_, Rows> {
+        self.rows.lock()
+    }
+
+    /// Registers a connection. Without a peer it cannot be revoked, because it belongs to no
+    /// member.
+    pub fn register(&self, peer: Option<Peer>) -> ConnectionGuard {
+        let cut = CancellationToken::new();
+        let mut rows = self.lock();
+        rows.next += 1;
+        let row = rows.next;
+        if let Some(peer) = peer {
+            rows.open.insert(row, (peer, cut.clone()));
+        }
+        drop(rows);
+        ConnectionGuard { registry: self.clone(), row, cut }
+    }
+
+    /// Closes the connections of all peers that the given check rejects.
+    pub fn recheck(&self, check_peer: impl Fn(Peer) -> Result<(), PeerRejected>) {
+        let open: Vec<(Peer, CancellationToken)> = self.lock().open.values().cloned().collect();
+        for (peer, cut) in open {
+            if let Err(why) = check_peer(peer) {
+                let why = why.to_string();
+                tracing::info!(id = %peer.id, role = peer.role.as_str(), why, "peer disconnected");
+                cut.cancel();
+            }
+        }
+    }
+}
+
+impl ConnectionGuard {
+    /// Waits until the peer is no longer accepted.
+    pub async fn revoked(&self) -> io::Error {
+        self.cut.cancelled().await;
+        revoked()
+    }
+}
+
+fn revoked() -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, "the peer is no longer a member of the cluster")
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.registry.lock().open.remove(&self.row);
+    }
+}

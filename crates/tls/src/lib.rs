@@ -1,0 +1,23 @@
+//! TLS for the clients and servers of the HTTP APIs: keys, certificates and their verification.
+
+mod certificate;
+mod client;
+mod client_files;
+mod client_name;
+mod connector;
+mod error_text;
+mod pem;
+mod server;
+mod verify;
+
+#[cfg(test)]
+mod tests;
+
+pub use certificate::{expiry_warning, validity};
+pub use client::{Trust, client_tls};
+pub use client_files::ClientFiles;
+pub use client_name::ClientName;
+pub use connector::{HandshakeError, TlsConnector};
+pub use error_text::{is_not_tls, tls_error_text};
+pub use pem::PemError;
+pub use server::{AcceptError, ServerTls, TlsFiles};

@@ -1,0 +1,4 @@
+//! Certificates against servers on loopback.
+
+mod certificates;
+mod chains;
