@@ -17,8 +17,8 @@ use remora_client::{Document, NewToken};
 use remora_cluster::AclReset;
 use remora_text::units::count;
 
-use super::output::{self, CommonArgs};
-use super::{CliError, Result};
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -2,7 +2,7 @@
 
 use remora_text::shell;
 
-use super::connection::ApiArgs;
+use crate::cli::connection::ApiArgs;
 
 /// The flags that select an agent, quoted, each after a space.
 #[derive(Default)]

@@ -15,8 +15,8 @@ use remora_model::NodeName;
 use remora_net::BindError;
 use remora_telemetry::{LogConfig, LogFormat, init_logging};
 
-use super::{CliError, Exit, Result, data_dir_owner};
 use crate::agent::{self, ConfigSource, StartError};
+use crate::cli::{CliError, Exit, Result, data_dir_owner};
 use variables::Variables;
 
 #[derive(clap::Args)]

@@ -8,7 +8,7 @@ use anyhow::Error;
 use remora_config::{Advertise, ConfigError, File, Flags, Resolved};
 use remora_net::RouteError;
 
-use super::{CliError, Result};
+use crate::cli::{CliError, Result};
 
 /// Stands in for the address of a machine without a default route (RFC 5737). Nothing uses it.
 const PLACEHOLDER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);

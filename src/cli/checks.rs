@@ -10,9 +10,9 @@ use remora_client::{Check, Client, Document, Listing, Visibility, is_maintenance
 use remora_model::Health;
 use remora_text::printable;
 
-use super::output::CommonArgs;
-use super::verdict::{CheckArgs, Verdict};
-use super::{Result, visibility};
+use crate::cli::output::CommonArgs;
+use crate::cli::verdict::{CheckArgs, Verdict};
+use crate::cli::{Result, visibility};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::Command;
 use clap_complete::Shell;
 
-use super::{Result, help, output};
+use crate::cli::{Result, help, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -11,9 +11,9 @@ use remora_consul::Definition;
 use remora_text::printable;
 use remora_text::units::count;
 
-use super::local_catalog::{self, Location};
-use super::output::CommonArgs;
-use super::{CliError, Result, hint_if_denied, register};
+use crate::cli::local_catalog::{self, Location};
+use crate::cli::output::CommonArgs;
+use crate::cli::{CliError, Result, hint_if_denied, register};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use remora_config::{File, Flags, HttpListen, Listen};
 use remora_telemetry::Output;
 
-use super::Result;
-use super::agent::{LogArgs, add_flag_hint};
 use crate::agent::{self, Agent, ConfigSource, Signals};
+use crate::cli::Result;
+use crate::cli::agent::{LogArgs, add_flag_hint};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

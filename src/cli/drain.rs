@@ -2,8 +2,8 @@
 
 use remora_text::units::count;
 
-use super::output::{self, CommonArgs};
-use super::{Result, local_catalog};
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{Result, local_catalog};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

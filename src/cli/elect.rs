@@ -1,7 +1,7 @@
 //! `remora elect`: runs a command while this process is the elected leader.
 
-use super::Result;
-use super::lease_lock::{self, HoldArgs, LockRequest};
+use crate::cli::Result;
+use crate::cli::lease_lock::{self, HoldArgs, LockRequest};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

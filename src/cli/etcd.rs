@@ -22,8 +22,8 @@ use remora_model::limits::PASSWORD;
 use remora_model::without_line_end;
 use remora_telemetry::{LogConfig, init_logging};
 
-use super::{CliError, Exit, Result, agent, output};
 use crate::agent::ConfigSource;
+use crate::cli::{CliError, Exit, Result, agent, output};
 use cluster::Start;
 use settings::{Settings, Variables};
 use translate::{Host, Translation};

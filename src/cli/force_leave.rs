@@ -10,10 +10,10 @@ use remora_text::printable;
 use remora_text::shell::remora_command;
 use remora_text::units::count;
 
-use super::advice::AgentFlags;
-use super::connection::ApiArgs;
-use super::local_catalog::if_complete;
-use super::{Result, output};
+use crate::cli::advice::AgentFlags;
+use crate::cli::connection::ApiArgs;
+use crate::cli::local_catalog::if_complete;
+use crate::cli::{Result, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -10,10 +10,10 @@ use tokio::time::{sleep, timeout};
 use remora_client::Client;
 use remora_etcd_proto::RangeRequest;
 
-use super::Result;
-use super::lease::{Lease, Uptime};
-use super::lease_lock::{LockRequest, MARGIN};
-use super::lock_attempt::queue_key;
+use crate::cli::Result;
+use crate::cli::lease::{Lease, Uptime};
+use crate::cli::lease_lock::{LockRequest, MARGIN};
+use crate::cli::lock_attempt::queue_key;
 
 /// A held lock. Another process can get it only after both leases are lost.
 pub(super) struct HeldLock<'a> {

@@ -12,10 +12,10 @@ use remora_import::{Console, OnProgress, Report, Tally};
 use remora_lifecycle::Signal;
 use remora_text::units::{Unit, count};
 
-use super::Result;
-use super::output::{self, CommonArgs};
-use super::progress::Progress;
-use super::signals::{Signals, interrupted};
+use crate::cli::Result;
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::progress::Progress;
+use crate::cli::signals::{Signals, interrupted};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
 
-use super::Result;
+use crate::cli::Result;
 
 /// Reads a file of at most `most` bytes. `-` is standard input.
 pub(super) fn read_file(file: &Path, max_bytes: usize) -> Result<Vec<u8>> {

@@ -9,8 +9,8 @@ use remora_identity::{JoinToken, OfflineTokens};
 use remora_model::{Folded, Role, TokenId};
 use remora_text::units::human_duration;
 
-use super::output::{self, CommonArgs};
-use super::{CliError, Result};
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -21,7 +21,7 @@ pub(super) struct Args {
     #[arg(long, default_value = "edge", value_parser = ["edge", "relay", "server"])]
     role: String,
     /// How long the token is valid, such as 24h [default: 24h for servers, no expiry for others]
-    #[arg(long, value_name = "TIME", value_parser = super::flags::duration_text, conflicts_with = "offline")]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::duration_text, conflicts_with = "offline")]
     ttl: Option<String>,
     /// How many agents can join with the token [default: 1 for servers, any number for others]
     #[arg(long, value_name = "N", conflicts_with = "offline")]

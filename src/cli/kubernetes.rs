@@ -2,7 +2,7 @@
 
 mod secrets;
 
-use super::Result;
+use crate::cli::Result;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

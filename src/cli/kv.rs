@@ -15,9 +15,9 @@ use remora_model::limits;
 use remora_text::printable;
 use remora_text::units::count;
 
-use super::input::read_value;
-use super::output::{self, CommonArgs, OutputArgs};
-use super::{CliError, Result, visibility};
+use crate::cli::input::read_value;
+use crate::cli::output::{self, CommonArgs, OutputArgs};
+use crate::cli::{CliError, Result, visibility};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -9,8 +9,8 @@ use tokio::time::{sleep, timeout};
 use remora_client::Client;
 use remora_etcd_proto::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest};
 
-use super::lease_lock::MARGIN;
-use super::{CliError, Result};
+use crate::cli::lease_lock::MARGIN;
+use crate::cli::{CliError, Result};
 
 /// Delay between attempts to reach the agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -15,12 +15,12 @@ use remora_client::fits_in_url;
 use remora_lifecycle::Signal;
 use remora_lifecycle::process::{Scope, Stop, Tree};
 
-use super::connection::ApiArgs;
-use super::held_lock::HeldLock;
-use super::lock_attempt::LockAttempt;
-use super::lock_watchdog::Watchdog;
-use super::signals::{Signals, interrupted};
-use super::{CliError, Exit, Result, exit_result, handler};
+use crate::cli::connection::ApiArgs;
+use crate::cli::held_lock::HeldLock;
+use crate::cli::lock_attempt::LockAttempt;
+use crate::cli::lock_watchdog::Watchdog;
+use crate::cli::signals::{Signals, interrupted};
+use crate::cli::{CliError, Exit, Result, exit_result, handler};
 
 /// Minimum TTL of a lease at the servers.
 const MIN_TTL: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ pub(super) struct HoldArgs {
     #[arg(long = "try")]
     at_once: bool,
     /// Give up after this time
-    #[arg(long, value_name = "TIME", value_parser = super::flags::duration, conflicts_with = "at_once")]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::duration, conflicts_with = "at_once")]
     timeout: Option<Duration>,
     /// Exit code after giving up
     #[arg(long, value_name = "CODE", default_value_t = 1)]
@@ -46,7 +46,7 @@ pub(super) struct HoldArgs {
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = parse_ttl)]
     ttl: Duration,
     /// Time between SIGTERM and SIGKILL for the command and its children, when the lock is lost
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = super::flags::duration)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = crate::cli::flags::duration)]
     pub(super) grace: Duration,
     #[command(flatten)]
     api: ApiArgs,
@@ -56,7 +56,7 @@ pub(super) struct HoldArgs {
 }
 
 fn parse_ttl(text: &str) -> std::result::Result<Duration, String> {
-    let ttl = super::flags::duration(text).map_err(|error| error.to_string())?;
+    let ttl = crate::cli::flags::duration(text).map_err(|error| error.to_string())?;
     let max = remora_model::limits::LEASE_TTL_MAX;
     if ttl > max {
         return Err(format!("it is more than {}s", max.as_secs()));

@@ -2,8 +2,8 @@
 
 use remora_text::units::count;
 
-use super::connection::ApiArgs;
-use super::{Result, local_catalog, output};
+use crate::cli::connection::ApiArgs;
+use crate::cli::{Result, local_catalog, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

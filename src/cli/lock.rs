@@ -1,7 +1,7 @@
 //! `remora lock`: runs a command while holding a lock or a slot of a semaphore.
 
-use super::Result;
-use super::lease_lock::{self, HoldArgs, LockRequest};
+use crate::cli::Result;
+use crate::cli::lease_lock::{self, HoldArgs, LockRequest};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

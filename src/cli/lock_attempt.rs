@@ -14,10 +14,10 @@ use remora_identity::Sha256;
 use remora_model::{LeaseId, lease_of_lock_key, lock_key};
 use remora_text::printable;
 
-use super::held_lock::{HeldLock, has_key};
-use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke, revoke_shared};
-use super::lease_lock::LockRequest;
-use super::{CliError, Result};
+use crate::cli::held_lock::{HeldLock, has_key};
+use crate::cli::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke, revoke_shared};
+use crate::cli::lease_lock::LockRequest;
+use crate::cli::{CliError, Result};
 
 /// Timeout for revoking the leases, which expire anyway.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(5);

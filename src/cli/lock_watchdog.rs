@@ -16,10 +16,10 @@ use tokio::time::timeout;
 
 use remora_lifecycle::process::{self, Tree};
 
-use super::Result;
-use super::connection::ApiArgs;
-use super::held_lock::HeldLock;
-use super::lease::{Uptime, revoke, revoke_shared};
+use crate::cli::Result;
+use crate::cli::connection::ApiArgs;
+use crate::cli::held_lock::HeldLock;
+use crate::cli::lease::{Uptime, revoke, revoke_shared};
 
 /// Timeout for revoking the leases, which expire anyway.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,9 +7,9 @@ use remora_client::{Document, ServiceEntry};
 use remora_model::Health;
 use remora_text::shell::remora_command;
 
-use super::advice::AgentFlags;
-use super::output::{self, CommonArgs};
-use super::{Result, visibility};
+use crate::cli::advice::AgentFlags;
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{Result, visibility};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

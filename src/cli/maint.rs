@@ -9,10 +9,10 @@ use remora_client::{Check, Client, Consistency, is_maintenance};
 use remora_model::CheckDef;
 use remora_text::printable;
 
-use super::advice::AgentFlags;
-use super::local_catalog::{self, Location};
-use super::output::{self, CommonArgs};
-use super::{CliError, Result};
+use crate::cli::advice::AgentFlags;
+use crate::cli::local_catalog::{self, Location};
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

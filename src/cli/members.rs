@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use remora_admin_api::Member;
 
-use super::output::{self, CommonArgs};
-use super::{Result, visibility};
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{Result, visibility};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

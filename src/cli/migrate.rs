@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::{CliError, Result};
+use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -4,8 +4,8 @@ use std::io::{self, Write as _};
 
 use anyhow::anyhow;
 
-use super::Result;
-use super::output::CommonArgs;
+use crate::cli::Result;
+use crate::cli::output::CommonArgs;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use remora_text::printable;
 
-use super::Result;
-use super::connection::ApiArgs;
+use crate::cli::Result;
+use crate::cli::connection::ApiArgs;
 
 /// The flag that selects the output format.
 #[derive(clap::Args, Clone, Copy)]

@@ -10,10 +10,10 @@ use remora_client::{Client, Consistency, Visibility};
 use remora_text::printable;
 use remora_text::units::{count, human_duration};
 
-use super::Result;
-use super::advice::AgentFlags;
-use super::terminal::{clip, rows_of};
-use super::verdict::Verdict;
+use crate::cli::Result;
+use crate::cli::advice::AgentFlags;
+use crate::cli::terminal::{clip, rows_of};
+use crate::cli::verdict::Verdict;
 
 /// Aligns a line with the text after a problem's level.
 const INDENT: &str = "          ";

@@ -7,8 +7,8 @@ use tokio::time::sleep;
 
 use remora_client::Probe;
 
-use super::Result;
-use super::connection::ApiArgs;
+use crate::cli::Result;
+use crate::cli::connection::ApiArgs;
 
 /// Interval between polls of an agent that is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -21,7 +21,7 @@ pub(super) struct Args {
         value_name = "TIME",
         num_args = 0..=1,
         default_missing_value = "60s",
-        value_parser = super::flags::duration
+        value_parser = crate::cli::flags::duration
     )]
     wait: Option<Duration>,
     #[command(flatten)]

@@ -8,7 +8,7 @@ use anyhow::{Context as _, anyhow};
 use remora_cluster::ForceRecovery;
 use remora_text::units::count;
 
-use super::{CliError, Result, data_dir_owner, output};
+use crate::cli::{CliError, Result, data_dir_owner, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

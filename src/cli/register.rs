@@ -10,9 +10,9 @@ use remora_model::limits;
 use remora_text::units::count;
 use remora_text::{printable, shell};
 
-use super::input::read_file;
-use super::output::{self, CommonArgs};
-use super::{CliError, Result, local_catalog};
+use crate::cli::input::read_file;
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{CliError, Result, local_catalog};
 use service_flags::ServiceFlags;
 
 #[derive(clap::Args)]

@@ -19,8 +19,8 @@ use remora_files::{LocalHost, environment};
 use remora_render::{Delimiters, Engine, Host, Outcome, Rendering, Syntax, Template};
 use remora_state::State;
 
-use super::connection::ApiArgs;
-use super::{CliError, Exit, Result, output};
+use crate::cli::connection::ApiArgs;
+use crate::cli::{CliError, Exit, Result, output};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

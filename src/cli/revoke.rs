@@ -2,8 +2,8 @@
 
 use remora_text::printable;
 
-use super::Result;
-use super::output::CommonArgs;
+use crate::cli::Result;
+use crate::cli::output::CommonArgs;
 
 #[derive(clap::Args)]
 pub(super) struct Args {

@@ -4,14 +4,14 @@ use remora_config::{Argv, ChangeAction, EnvNames, Flags, RunSection, Span, StepS
 use remora_lifecycle::Signal;
 use remora_text::units::UnitError;
 
-use super::{Exit, Result};
+use crate::cli::{Exit, Result};
 
 #[derive(clap::Args)]
 // The agent's flattened `Args` already form a clap group of this name.
 #[group(skip)]
 pub(super) struct Args {
     #[command(flatten)]
-    agent: super::agent::Args,
+    agent: crate::cli::agent::Args,
     #[command(flatten)]
     start: StartArgs,
     #[command(flatten)]
@@ -91,7 +91,7 @@ struct EndArgs {
 }
 
 fn parse_span(text: &str) -> std::result::Result<Span, UnitError> {
-    super::flags::duration(text).map(Span)
+    crate::cli::flags::duration(text).map(Span)
 }
 
 pub(super) fn run(args: Args) -> Result<Exit> {

@@ -9,8 +9,8 @@ use remora_admin_api::{ClusterSettings, Server, SettingsRequest};
 use remora_text::printable;
 use remora_text::units::{count, human_bytes, human_duration};
 
-use super::Result;
-use super::output::{self, CommonArgs};
+use crate::cli::Result;
+use crate::cli::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -59,10 +59,10 @@ struct SettingsArgs {
     #[arg(long, value_name = "N")]
     standbys: Option<u32>,
     /// Bytes that keys and leases may take before writes are rejected
-    #[arg(long, value_name = "SIZE", value_parser = super::flags::size)]
+    #[arg(long, value_name = "SIZE", value_parser = crate::cli::flags::size)]
     quota: Option<u64>,
     /// How long the history of keys is kept, such as 90s or 1h
-    #[arg(long, value_name = "TIME", value_parser = super::flags::seconds)]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::seconds)]
     history: Option<u64>,
 }
 

@@ -7,8 +7,8 @@ use anyhow::anyhow;
 use remora_admin_api::{InstanceCounts, ServiceSummary};
 use remora_client::{Client, Consistency, Document, ServiceEntry};
 
-use super::output::{self, CommonArgs, OutputArgs};
-use super::{Result, visibility};
+use crate::cli::output::{self, CommonArgs, OutputArgs};
+use crate::cli::{Result, visibility};
 
 #[derive(clap::Args)]
 pub(super) struct Args {

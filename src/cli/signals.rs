@@ -5,7 +5,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use remora_lifecycle::{Signal, process};
 
-use super::{CliError, Exit};
+use crate::cli::{CliError, Exit};
 
 /// Listeners for SIGINT, SIGTERM and SIGHUP.
 pub(super) struct Signals {

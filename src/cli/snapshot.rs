@@ -25,14 +25,14 @@ use remora_lifecycle::disk::in_memory;
 use remora_state::{BackupHead, BackupReader, ImportSummary};
 use remora_text::units::{Unit, count};
 
-use super::advice::AgentFlags;
-use super::connection::ApiArgs;
-use super::output::{self, OutputArgs};
-use super::polling::retry;
-use super::progress::Progress;
-use super::signals::{Signals, interrupted};
-use super::target::{Target, is_stdio};
-use super::{CliError, Result};
+use crate::cli::advice::AgentFlags;
+use crate::cli::connection::ApiArgs;
+use crate::cli::output::{self, OutputArgs};
+use crate::cli::polling::retry;
+use crate::cli::progress::Progress;
+use crate::cli::signals::{Signals, interrupted};
+use crate::cli::target::{Target, is_stdio};
+use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -78,7 +78,7 @@ struct RestoreArgs {
     #[arg(long)]
     if_empty: bool,
     /// Wait until the cluster has a quorum, but no longer than this
-    #[arg(long, value_name = "TIME", value_parser = super::flags::duration)]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::duration)]
     wait: Option<Duration>,
     /// Add N to the revision of etcd's snapshot, by default 1000000000 or more. Use 0 only if
     /// etcd took no write after the snapshot: its watchers can then continue

@@ -8,12 +8,12 @@ use std::time::SystemTime;
 
 use remora_admin_api::Report;
 
-use super::Result;
-use super::advice::AgentFlags;
-use super::output::{self, CommonArgs};
-use super::problems::{self, Printer};
-use super::terminal::{self, Size, rows_of};
-use super::verdict::{CheckArgs, Verdict};
+use crate::cli::Result;
+use crate::cli::advice::AgentFlags;
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::problems::{self, Printer};
+use crate::cli::terminal::{self, Size, rows_of};
+use crate::cli::verdict::{CheckArgs, Verdict};
 
 /// Rows of the screen that are left for the command line and the next prompt.
 const PROMPT_ROWS: usize = 2;

@@ -11,7 +11,7 @@ use anyhow::{Context as _, anyhow};
 
 use remora_lifecycle::disk::in_memory;
 
-use super::{CliError, Result};
+use crate::cli::{CliError, Result};
 
 /// Maximum number of symlinks that are followed, as in the kernel.
 const MAX_SYMLINKS: usize = 40;

@@ -16,12 +16,12 @@ use remora_admin_api::{AgentStatus, Report, ServiceSummary};
 use remora_client::Client;
 use remora_text::errors::error_message;
 
-use super::Result;
-use super::advice::AgentFlags;
-use super::output::CommonArgs;
-use super::problems::{self, Printer};
-use super::signals::Signals;
-use super::terminal::{self, Key, Screen};
+use crate::cli::Result;
+use crate::cli::advice::AgentFlags;
+use crate::cli::output::CommonArgs;
+use crate::cli::problems::{self, Printer};
+use crate::cli::signals::Signals;
+use crate::cli::terminal::{self, Key, Screen};
 use layout::Viewport;
 use page::View;
 use traffic::{Counts, UpstreamTraffic};
@@ -32,7 +32,7 @@ const MAX_UNMARKED_DELAY: Duration = Duration::from_secs(2);
 #[derive(clap::Args)]
 pub(super) struct Args {
     /// Refresh interval, over which rates are measured
-    #[arg(long, value_name = "TIME", value_parser = super::flags::duration, default_value = "1s")]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::duration, default_value = "1s")]
     interval: Duration,
     #[command(flatten)]
     common: CommonArgs,

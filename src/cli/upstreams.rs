@@ -6,8 +6,8 @@ use remora_admin_api::{EjectRequest, InstanceDetails, InstanceName, UpstreamInst
 use remora_text::printable;
 use remora_text::units::count;
 
-use super::output::{self, CommonArgs};
-use super::{Result, visibility};
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{Result, visibility};
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -17,7 +17,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "ID", requires = "service", conflicts_with = "readmit")]
     eject: Option<String>,
     /// Duration of the ejection, up to 24h [default: 10m]
-    #[arg(long = "for", value_name = "TIME", value_parser = super::flags::duration_text, requires = "eject")]
+    #[arg(long = "for", value_name = "TIME", value_parser = crate::cli::flags::duration_text, requires = "eject")]
     period: Option<String>,
     /// Readmit an ejected instance of the service: send it requests again
     #[arg(long, value_name = "ID", requires = "service")]

@@ -4,7 +4,7 @@ use anyhow::anyhow;
 
 use remora_admin_api::Level;
 
-use super::{CliError, Exit, Result};
+use crate::cli::{CliError, Exit, Result};
 
 const WARNING: u8 = 1;
 const CRITICAL: u8 = 2;

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use super::Result;
-use super::output::{self, OutputArgs};
+use crate::cli::Result;
+use crate::cli::output::{self, OutputArgs};
 
 #[derive(Serialize)]
 struct Build {

@@ -6,7 +6,7 @@ use http::StatusCode;
 use remora_admin_api::Permission;
 use remora_client::{Client, Consistency, Document, Listing, ServiceEntry, Visibility};
 
-use super::Result;
+use crate::cli::Result;
 
 pub(super) type Instances = Listing<Vec<Document<ServiceEntry>>>;
 

@@ -11,8 +11,8 @@ use remora_lifecycle::Backoff;
 use remora_model::Health;
 use remora_text::printable;
 
-use super::output::{self, CommonArgs};
-use super::{Result, handler, visibility};
+use crate::cli::output::{self, CommonArgs};
+use crate::cli::{Result, handler, visibility};
 
 /// Minimum and maximum backoff before reconnecting to the agent.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));

@@ -20,6 +20,20 @@ const CLUSTER_PARTS: [&str; 9] = [
     "startup",
 ];
 
+/// The parts of `crates/proxy`, lowest first.
+const PROXY_PARTS: [&str; 10] = [
+    "balance",
+    "config",
+    "message",
+    "policy",
+    "transport",
+    "upstream",
+    "exchange",
+    "router",
+    "listener",
+    "manager",
+];
+
 const FRONTENDS: [&str; 5] = ["consul", "dns", "etcd", "files", "proxy"];
 
 /// The first files of the pure crates and modules, below `crates/`.
@@ -93,6 +107,13 @@ fn parts_of_the_cluster_use_only_lower_ones() {
             _ => {}
         }
         assert_uses_only("crates/cluster/src", part, &lower);
+    }
+}
+
+#[test]
+fn parts_of_the_proxy_use_only_lower_ones() {
+    for (position, part) in PROXY_PARTS.into_iter().enumerate() {
+        assert_uses_only("crates/proxy/src", part, &PROXY_PARTS[..position]);
     }
 }
 

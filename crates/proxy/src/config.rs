@@ -133,13 +133,13 @@ impl UpstreamConfig {
     }
 
     /// Returns whether both upstreams connect to the same instances.
-    pub(super) fn has_same_instances(&self, other: &UpstreamConfig) -> bool {
+    pub(crate) fn has_same_instances(&self, other: &UpstreamConfig) -> bool {
         let of = |one: &UpstreamConfig| (one.service.clone(), one.tag.clone(), one.protocol);
         of(self) == of(other)
     }
 
     /// Returns whether each request names its service.
-    pub(super) fn is_for_every_service(&self) -> bool {
+    pub(crate) fn is_for_every_service(&self) -> bool {
         self.service == EVERY_SERVICE
     }
 

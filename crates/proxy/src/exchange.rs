@@ -1,6 +1,12 @@
 //! Moves the messages of one attempt in both directions at the same time.
 
+pub(crate) mod convert;
+pub(crate) mod endpoint_peer;
+pub(crate) mod http1;
+pub(crate) mod http2;
 mod timers;
+pub(crate) mod transfer;
+pub(crate) mod tunnel;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -10,16 +16,15 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
-use super::grpc;
-use super::head::{Request, Response, ResponseContext, Version};
-use super::idle_timeout::Timer;
-use super::instance::Instance;
-use super::message::{Break, Client, Frame, Peer};
-use super::policy::{Fault, Outcome, Stage};
-use super::pool::Pool;
-use super::queue::PickedInstance;
-use super::transfer::{RequestBody, Transfer, TransferError};
-use super::upstream::Upstream;
+use crate::message::head::{Request, Response, ResponseContext, Version};
+use crate::message::{Break, Client, Frame, Peer, grpc};
+use crate::policy::{Fault, Outcome, Stage};
+use crate::transport::idle_timeout::Timer;
+use crate::upstream::Upstream;
+use crate::upstream::pool::Pool;
+use crate::upstream::queue::PickedInstance;
+use endpoint_peer::EndpointPeer;
+use transfer::{RequestBody, Transfer, TransferError};
 
 /// Delay before a client's half-close is passed on to the instance. Many servers treat a half-close
 /// as a disconnect. But busybox' wget and `nc -N`, for example, only mean that the request is
@@ -29,7 +34,7 @@ const HALF_CLOSE_DELAY: Duration = Duration::from_secs(1);
 const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// The state of a request that outlasts its attempts.
-pub(super) struct Exchange<'x, C> {
+pub(crate) struct Exchange<'x, C> {
     pub upstream: &'x Arc<Upstream>,
     pub request: &'x Request,
     pub client: &'x mut C,
@@ -52,9 +57,9 @@ enum HalfClose {
 }
 
 /// One attempt to forward a request. It is large, so it is passed around in a box.
-pub(super) struct Attempt {
+pub(crate) struct Attempt {
     pub picked: PickedInstance,
-    pub instance: Instance,
+    pub instance: EndpointPeer,
     /// The client's own pool, if the connection must not be shared.
     private_pool: Option<Arc<Pool>>,
     /// The connection was open before this attempt.
@@ -98,7 +103,7 @@ enum Phase {
 }
 
 /// Why an attempt cannot continue.
-pub(super) enum Stop {
+pub(crate) enum Stop {
     Client(Break),
     Instance(Break),
     /// A time limit of the proxy.
@@ -106,9 +111,9 @@ pub(super) enum Stop {
 }
 
 impl Attempt {
-    pub(super) fn new(
+    pub(crate) fn new(
         picked: PickedInstance,
-        (instance, is_reused): (Instance, bool),
+        (instance, is_reused): (EndpointPeer, bool),
         private_pool: Option<Arc<Pool>>,
         request: &Request,
     ) -> Attempt {
@@ -133,15 +138,15 @@ impl Attempt {
         self.upload_state == UploadState::Complete
     }
 
-    pub(super) fn pool(&self) -> &Pool {
+    pub(crate) fn pool(&self) -> &Pool {
         self.private_pool.as_deref().unwrap_or(&self.picked.target.pool)
     }
 
     /// Keeps an HTTP/1 instance counted as busy after its client has cancelled, until it responds or
     /// closes. Most servers finish the request anyway.
-    pub(super) fn await_instance(self, max_time: Duration) {
+    pub(crate) fn await_instance(self, max_time: Duration) {
         let is_uploaded = self.is_uploaded();
-        let Attempt { picked, instance: Instance::Http1(mut peer), .. } = self else { return };
+        let Attempt { picked, instance: EndpointPeer::Http1(mut peer), .. } = self else { return };
         if is_uploaded {
             tokio::spawn(timeout(max_time, async move {
                 poll_fn(|cx| peer.poll_shutdown(cx)).await;
@@ -152,13 +157,13 @@ impl Attempt {
     }
 
     /// Returns the HTTP/1 connection to its pool after a complete response, if it is clean.
-    pub(super) fn recycle(self, now: Instant, idle_timeout: Option<Duration>) {
+    pub(crate) fn recycle(self, now: Instant, idle_timeout: Option<Duration>) {
         // An instance may take a body that it has not read for another request. No other client
         // must get the response to that.
         let is_clean =
             self.is_uploaded() && (!self.may_have_unread_body || self.private_pool.is_some());
         let Attempt { picked, instance, private_pool, .. } = self;
-        if let Instance::Http1(peer) = instance
+        if let EndpointPeer::Http1(peer) = instance
             && is_clean
             && peer.socket.input.is_empty()
         {
@@ -169,7 +174,7 @@ impl Attempt {
 }
 
 impl<'x, C: Client> Exchange<'x, C> {
-    pub(super) fn new(
+    pub(crate) fn new(
         upstream: &'x Arc<Upstream>,
         request: &'x Request,
         client: &'x mut C,
@@ -188,31 +193,31 @@ impl<'x, C: Client> Exchange<'x, C> {
     }
 
     /// Returns whether the client has closed its sending side, and has probably hung up.
-    pub(super) fn has_client_closed(&self) -> bool {
+    pub(crate) fn has_client_closed(&self) -> bool {
         self.half_close != HalfClose::No
     }
 
     /// Returns whether the instance has seen the client close. What it does then is no fault.
-    pub(super) fn has_passed_close(&self) -> bool {
+    pub(crate) fn has_passed_close(&self) -> bool {
         self.half_close == HalfClose::Passed
     }
 
     /// Returns for how long the attempt has waited for its instance. An upload is the client's time.
-    pub(super) fn waited(&self, attempt: &Attempt) -> Duration {
+    pub(crate) fn waited(&self, attempt: &Attempt) -> Duration {
         if self.waits_for_client(attempt) {
             return Duration::ZERO;
         }
         self.progressed.max(attempt.begun).elapsed()
     }
 
-    pub(super) fn has_client_stalled(&self, attempt: &Attempt) -> bool {
+    pub(crate) fn has_client_stalled(&self, attempt: &Attempt) -> bool {
         let current = self.waits_for_client(attempt).then(|| self.progressed.elapsed());
         self.client_delay + current.unwrap_or_default() >= STALL_TIME
     }
 
     /// Returns the outcome that counts. One session's errors in a row count once, so that its user
     /// cannot move the other sessions of the instance.
-    pub(super) fn discount(&self, attempt: &Attempt, outcome: Outcome) -> Outcome {
+    pub(crate) fn discount(&self, attempt: &Attempt, outcome: Outcome) -> Outcome {
         let key = &self.request.key;
         let target = &attempt.picked.target;
         if outcome == Outcome::Bad
@@ -226,7 +231,7 @@ impl<'x, C: Client> Exchange<'x, C> {
     }
 
     /// Classifies a break on the instance's side.
-    pub(super) fn fault(&self, attempt: &Attempt, cause: &Break) -> Fault {
+    pub(crate) fn fault(&self, attempt: &Attempt, cause: &Break) -> Fault {
         if self.has_passed_close() {
             return Fault::Cancelled;
         }
@@ -242,7 +247,7 @@ impl<'x, C: Client> Exchange<'x, C> {
 
     /// Sends the request until the final response begins. Passes interim responses to the client.
     /// May be called again after `Fault::TryTimeout`.
-    pub(super) async fn response(&mut self, attempt: &mut Attempt) -> Result<Response, Stop> {
+    pub(crate) async fn response(&mut self, attempt: &mut Attempt) -> Result<Response, Stop> {
         self.run(attempt, |this, attempt, cx| {
             loop {
                 ready!(this.client.poll_flush(cx)).map_err(Stop::Client)?;
@@ -282,7 +287,7 @@ impl<'x, C: Client> Exchange<'x, C> {
     }
 
     /// Sends the final response to the client. Returns the gRPC status in its trailers, if any.
-    pub(super) async fn deliver(
+    pub(crate) async fn deliver(
         &mut self,
         attempt: &mut Attempt,
         response: Response,
@@ -314,7 +319,7 @@ impl<'x, C: Client> Exchange<'x, C> {
     }
 
     /// Sends the rest of the request after an early response, for as long as the instance takes it.
-    pub(super) async fn finish_upload(&mut self, attempt: &mut Attempt) -> Result<(), Stop> {
+    pub(crate) async fn finish_upload(&mut self, attempt: &mut Attempt) -> Result<(), Stop> {
         if attempt.is_uploaded() {
             return Ok(());
         }

@@ -4,10 +4,10 @@ use std::net::Ipv4Addr;
 
 use bytes::BytesMut;
 
-use super::body::{Body, Framing};
-use super::config::HashOn;
-use super::head::{self, Hop, Request, ResponseContext};
-use super::message::Frame;
+use crate::config::HashOn;
+use crate::message::Frame;
+use crate::message::body::{Body, Framing};
+use crate::message::head::{self, Hop, Request, ResponseContext};
 
 /// How the proxy finds the end of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,63 +5,42 @@
 //! healthy, the set is empty, and clients get a 503 or a reset. Using instances that are known to
 //! be dead would not help, and would hide the reason.
 //!
-//! Every HTTP request takes the same path (`forward`), whatever versions its client and its
-//! instance use: `http1` and `http2` only translate between the wire and `message`. TCP, `CONNECT`
-//! and upgraded connections are a `tunnel`. `policy` has the rules that all of them and `udp` share.
+//! The modules are ordered, and each uses only those before it:
+//!
+//! | module | job |
+//! |---|---|
+//! | `balance`, `config` | load balancing and passive health (pure); the settings |
+//! | `message` | heads and bodies in one form for both versions of HTTP; local responses |
+//! | `policy` | which failures count against an endpoint, and which are retried (pure) |
+//! | `transport` | sockets, dialing, idle timeouts |
+//! | `upstream` | the endpoints of a service: discovery, picking, outlier detection, pools |
+//! | `exchange` | one attempt: moves a request and its response, or the bytes of a tunnel |
+//! | `router` | one request or connection: attempts until one succeeds, then reports |
+//! | `listener` | accepts clients, and parses HTTP/1, HTTP/2 and UDP |
+//! | `manager` | starts and stops listeners and upstreams when the config changes |
+//!
+//! A request enters at `listener` and goes down the table. An *instance* is a row of the catalog,
+//! and an *endpoint* is the address at which the proxy reaches it.
 
-mod accept;
-mod attempts;
 mod balance;
-mod body;
 mod config;
-mod connect;
-mod departure;
-mod endpoint;
-mod endpoint_watch;
-mod error;
 mod exchange;
-mod failure;
-mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-mod grpc;
-mod hash_key;
-mod head;
-mod http1;
-mod http2;
-mod idle_timeout;
-mod instance;
-mod instance_series;
 mod listener;
-mod manual_ejection;
+mod manager;
 mod message;
-mod metrics;
-mod observation;
 mod policy;
-mod pool;
-mod queue;
-mod reload;
-mod services;
-mod socket;
-mod starter;
-mod status;
-mod stream;
-mod tcp;
+mod router;
 #[cfg(test)]
 mod tests;
-mod traced;
-mod traffic;
-mod transfer;
-mod tunnel;
-mod udp;
+mod transport;
 mod upstream;
 
 pub use balance::Policy;
 pub use config::{
     Config, EVERY_SERVICE, HashOn, InstanceTls, Listen, Protocol, Timeouts, UpstreamConfig,
 };
-pub use error::Error;
-pub use manual_ejection::EjectionError;
-pub use reload::{BoundUpstreams, ListenerResources, Proxy, bind, start};
-pub use services::DnsZone;
-pub use traffic::Traffic;
+pub use listener::services::DnsZone;
+pub use manager::{BoundUpstreams, EjectionError, Error, ListenerResources, Proxy, bind, start};
+pub use upstream::traffic::Traffic;

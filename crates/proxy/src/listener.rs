@@ -1,5 +1,11 @@
 //! Accepts connections of an upstream, up to its limit.
 
+pub(crate) mod accept;
+mod http1;
+mod http2;
+pub(crate) mod services;
+pub(crate) mod udp;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +21,12 @@ use remora_lifecycle::{Shutdown, TaskContext};
 use remora_model::limits;
 use remora_telemetry::Tracer;
 
-use super::accept::{Accepted, ListeningSocket};
-use super::config::{Protocol, UpstreamConfig};
-use super::services::ServiceUpstreams;
-use super::socket::Socket;
-use super::upstream::Upstream;
-use super::{http1, http2, tcp};
+use crate::config::{Protocol, UpstreamConfig};
+use crate::router::tcp;
+use crate::transport::socket::Socket;
+use crate::upstream::Upstream;
+use accept::{Accepted, ListeningSocket};
+use services::ServiceUpstreams;
 
 /// The pause after an error of accept, which is nearly always a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -39,7 +45,7 @@ const TOO_MANY_BODY: &str = "remora: too many connections, try later\n";
 
 /// A listener and its current upstream. A reload may replace the upstream.
 #[derive(Clone)]
-pub(super) struct Listener {
+pub(crate) struct Listener {
     pub upstream: Arc<ArcSwap<Upstream>>,
     /// The upstreams of all services, if each request names its own.
     pub services: Arc<ServiceUpstreams>,
@@ -51,7 +57,7 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    pub(super) fn new(
+    pub(crate) fn new(
         upstream: Arc<Upstream>,
         services: ServiceUpstreams,
         closing: Shutdown,
@@ -63,7 +69,7 @@ impl Listener {
     }
 
     /// Runs until the listener is closed and its last client has disconnected.
-    pub(super) async fn run(self, socket: ListeningSocket, context: TaskContext) {
+    pub(crate) async fn run(self, socket: ListeningSocket, context: TaskContext) {
         let mut clients = JoinSet::new();
         loop {
             tokio::select! {

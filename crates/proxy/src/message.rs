@@ -1,18 +1,24 @@
 //! The parts of an HTTP message in any version, and the interface of the two ends that exchange
 //! them. Heads and trailers are kept in the syntax of HTTP/1.1.
 
-use std::fmt;
-use std::io;
+pub(crate) mod body;
+pub(crate) mod failure;
+pub(crate) mod grpc;
+pub(crate) mod hash_key;
+pub(crate) mod head;
+pub(crate) mod repeatable;
+
 use std::task::{Context, Poll};
+use std::{fmt, io};
 
 use bytes::Bytes;
 use h2::Reason;
 
-use super::head::Response;
+use head::Response;
 
 /// A piece of a body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Frame {
+pub(crate) enum Frame {
     Data(Bytes),
     /// The data that ends the message. It may be empty.
     Last(Bytes),
@@ -21,11 +27,11 @@ pub(super) enum Frame {
 }
 
 impl Frame {
-    pub(super) fn is_end(&self) -> bool {
+    pub(crate) fn is_end(&self) -> bool {
         !matches!(self, Frame::Data(_))
     }
 
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let (Frame::Data(bytes) | Frame::Last(bytes) | Frame::Trailers(bytes)) = self;
         bytes.len()
     }
@@ -33,7 +39,7 @@ impl Frame {
 
 /// Why a client or an instance cannot continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Break {
+pub(crate) enum Break {
     /// It has closed its sending side in an orderly way.
     Closed,
     /// The connection was reset, or has failed in another way.
@@ -81,7 +87,7 @@ impl fmt::Display for Break {
 }
 
 /// The client or the instance of one request. It sends one body and receives another.
-pub(super) trait Peer {
+pub(crate) trait Peer {
     /// Reads the next frame of the peer's body. Must not be called after the last one.
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, Break>>;
 
@@ -103,7 +109,7 @@ pub(super) trait Peer {
 }
 
 /// A peer that gets responses.
-pub(super) trait Client: Peer {
+pub(crate) trait Client: Peer {
     /// Queues the head of an interim or a final response.
     fn push_head(&mut self, response: Response) -> Result<(), Break>;
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use h2::Reason;
 
-use super::config::UpstreamConfig;
-use super::message::Break;
+use crate::config::UpstreamConfig;
+use crate::message::Break;
+use crate::message::repeatable::Repeatable;
 
 /// A request that cannot be repeated takes no connection that has been idle for longer. It could
 /// cross the instance's closing of that connection, and servers wait at least twice as long.
@@ -17,7 +18,7 @@ const SAFE_IDLE_TIME: Duration = Duration::from_millis(900);
 
 /// What a request or a connection shows about the health of its instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Good,
     Bad,
     /// The response has begun, and its end decides. An ejected instance has passed its trial.
@@ -27,7 +28,7 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
-    pub(super) fn of_status(status: u16) -> Outcome {
+    pub(crate) fn of_status(status: u16) -> Outcome {
         match status {
             // A client's own rate limit, and a method or a version that only this client uses.
             429 | 501 | 505 => Outcome::Neutral,
@@ -36,7 +37,7 @@ impl Outcome {
         }
     }
 
-    pub(super) fn of_grpc_status(status: &str) -> Outcome {
+    pub(crate) fn of_grpc_status(status: &str) -> Outcome {
         match status {
             "UNAVAILABLE" => Outcome::Bad,
             "RESOURCE_EXHAUSTED" => Outcome::Neutral,
@@ -45,32 +46,9 @@ impl Outcome {
     }
 }
 
-/// The idempotency of a request, which decides whether it may be sent twice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Repeatable {
-    #[default]
-    No,
-    /// Sending the request twice has the same effect as sending it once (RFC 9110, section 9.2.2).
-    Idempotent,
-    /// The request has no effect at all.
-    Safe,
-}
-
-impl Repeatable {
-    /// Classifies a request by its method. A request with a body is never repeatable.
-    pub(super) fn of(method: &[u8], has_body: bool) -> Repeatable {
-        match method {
-            _ if has_body => Repeatable::No,
-            b"GET" | b"HEAD" | b"OPTIONS" | b"TRACE" => Repeatable::Safe,
-            b"PUT" | b"DELETE" => Repeatable::Idempotent,
-            _ => Repeatable::No,
-        }
-    }
-}
-
 /// Why an attempt has ended without a complete response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// The connection could not carry the request, and the instance has not processed it.
     Unprocessed,
     /// The instance has refused the request without processing it.
@@ -99,7 +77,7 @@ pub(super) enum Fault {
 
 /// How far an attempt had come when its connection or stream broke.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Stage {
+pub(crate) struct Stage {
     /// At least one byte of the request was sent.
     pub is_sent: bool,
     /// At least one byte of a response has arrived.
@@ -112,7 +90,7 @@ pub(super) struct Stage {
 
 /// Where a failed request may be sent again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Retry {
+pub(crate) enum Retry {
     Never,
     /// Over another connection, so that a sticky session stays where it is.
     SameInstance,
@@ -124,7 +102,7 @@ pub(super) enum Retry {
 
 impl Fault {
     /// Classifies a break on the instance's side.
-    pub(super) fn of_break(cause: &Break, stage: Stage) -> Fault {
+    pub(crate) fn of_break(cause: &Break, stage: Stage) -> Fault {
         let is_failure = |code| matches!(code, Reason::INTERNAL_ERROR | Reason::NO_ERROR);
         match *cause {
             Break::GoAway | Break::Http2Only if !stage.has_response => Fault::Unprocessed,
@@ -140,7 +118,7 @@ impl Fault {
         }
     }
 
-    pub(super) fn outcome(self) -> Outcome {
+    pub(crate) fn outcome(self) -> Outcome {
         match self {
             Fault::Dropped
             | Fault::BrokenResponse
@@ -159,7 +137,7 @@ impl Fault {
 
     /// Decides about a retry. `has_client_closed`: the client has closed its sending side, and has
     /// probably hung up.
-    pub(super) fn retry(self, repeatable: Repeatable, has_client_closed: bool) -> Retry {
+    pub(crate) fn retry(self, repeatable: Repeatable, has_client_closed: bool) -> Retry {
         match self {
             Fault::Unprocessed => Retry::SameInstance,
             Fault::Refused => Retry::AnyInstance,
@@ -182,7 +160,7 @@ impl Fault {
     }
 
     /// Returns a text for users.
-    pub(super) fn description(self) -> &'static str {
+    pub(crate) fn description(self) -> &'static str {
         match self {
             Fault::Unprocessed | Fault::Refused => "it refused the request",
             Fault::Stale | Fault::Dropped | Fault::Cancelled => "it closed the connection",
@@ -199,13 +177,13 @@ impl Fault {
 
 /// Returns the longest time for which a connection may have been idle if this request is to use it.
 /// None: any time, because the request is sent again if the connection turns out to be closed.
-pub(super) fn max_idle_time(repeatable: Repeatable, retries: usize) -> Option<Duration> {
+pub(crate) fn max_idle_time(repeatable: Repeatable, retries: usize) -> Option<Duration> {
     (repeatable == Repeatable::No || retries == 0).then_some(SAFE_IDLE_TIME)
 }
 
 /// What the catalog says about an instance that has open connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Standing {
+pub(crate) enum Standing {
     #[default]
     Healthy,
     /// One of its checks fails.
@@ -218,7 +196,7 @@ pub(super) enum Standing {
 
 impl Standing {
     /// Returns the time after which the instance's open connections are closed; none for never.
-    pub(super) fn drain_time(self, config: &UpstreamConfig) -> Option<Duration> {
+    pub(crate) fn drain_time(self, config: &UpstreamConfig) -> Option<Duration> {
         match self {
             Standing::Healthy => None,
             Standing::Failing | Standing::AgentLost => {

@@ -46,6 +46,7 @@ use remora_state::{CatalogOp, Command, NodeDef, Outcome};
 use remora_telemetry::Metrics;
 
 use super::*;
+use crate::transport::connect;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const MINUTE: Duration = Duration::from_secs(60);

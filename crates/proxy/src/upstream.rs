@@ -1,5 +1,19 @@
 //! A running upstream: its set of instances.
 
+pub(crate) mod departure;
+pub(crate) mod discovery;
+pub(crate) mod endpoint;
+pub(crate) mod http2;
+mod instance_series;
+pub(crate) mod metrics;
+mod outlier_detection;
+pub(crate) mod pool;
+pub(crate) mod queue;
+pub(crate) mod route;
+pub(crate) mod starter;
+pub(crate) mod traffic;
+pub(crate) mod versions;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,16 +25,16 @@ use tokio::time::sleep;
 use remora_lifecycle::Shutdown;
 use remora_model::Endpoint;
 
-use super::config;
-use super::connect::{Alpn, ClientAddr, ConnectError, ConnectErrorKind, Connector};
-use super::departure::DepartedTargets;
-use super::endpoint::{EndpointKey, EndpointTarget, WeightedTarget};
-use super::failure::Failure;
-use super::metrics::UpstreamMetrics;
-use super::policy::Repeatable;
-use super::queue::Queue;
-use super::stream::Stream;
 use crate::balance::{Distance, LocalitySet, RetryBudget, most_ejected};
+use crate::config;
+use crate::message::failure::Failure;
+use crate::message::repeatable::Repeatable;
+use crate::transport::connect::{Alpn, ClientAddr, ConnectError, ConnectErrorKind, Connector};
+use crate::transport::stream::Stream;
+use departure::DepartedTargets;
+use endpoint::{EndpointKey, EndpointTarget, WeightedTarget};
+use metrics::UpstreamMetrics;
+use queue::Queue;
 
 /// Interval at which a client that connects during the agent's start checks for an instance.
 const STARTUP_POLL: Duration = Duration::from_millis(20);
@@ -29,7 +43,7 @@ const STARTUP_POLL: Duration = Duration::from_millis(20);
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
 
 /// A running upstream: the set of its instances, and the state of the load balancer.
-pub(super) struct Upstream {
+pub(crate) struct Upstream {
     pub config: config::UpstreamConfig,
     pub label: String,
     /// The listener's name in `Via`.
@@ -60,7 +74,7 @@ struct InstanceSet {
 
 /// The healthy instances of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Instances {
+pub(crate) struct Instances {
     pub endpoints: Vec<(Distance, Endpoint)>,
     /// The number of instances at each distance, the unhealthy ones too.
     pub registered: [usize; 3],
@@ -70,14 +84,14 @@ pub(super) struct Instances {
 
 /// The properties of a request that influence which instance is picked.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Preference {
+pub(crate) struct Preference {
     /// The hash key for `ring_hash`.
     pub key: Option<u64>,
     pub repeatable: Repeatable,
 }
 
 impl Upstream {
-    pub(super) fn new(
+    pub(crate) fn new(
         config: config::UpstreamConfig,
         via: String,
         meter: UpstreamMetrics,
@@ -103,7 +117,7 @@ impl Upstream {
 
     /// Continues with the clock and the instances of the upstream that this one replaces, so that
     /// a reload ends no ejection and no slow start. The next [`Upstream::replace`] keeps them.
-    pub(super) fn inherit(&mut self, predecessor: &Upstream) {
+    pub(crate) fn inherit(&mut self, predecessor: &Upstream) {
         self.epoch = predecessor.epoch;
         self.meter.inherit(&predecessor.meter);
         let successors = predecessor.targets().into_iter().map(|target| {
@@ -118,13 +132,13 @@ impl Upstream {
     }
 
     /// Returns the time since this upstream was created, the clock of all load values.
-    pub(super) fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.epoch.elapsed()
     }
 
     /// Waits until there has been an instance, but no longer than the timeout of a connection. A
     /// client that comes while the agent starts then gets a response instead of an error.
-    pub(super) async fn settled(&self) {
+    pub(crate) async fn settled(&self) {
         if self.set.settled.load(Ordering::Relaxed) {
             return;
         }
@@ -138,19 +152,19 @@ impl Upstream {
     }
 
     /// Returns the number of healthy instances.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.set.current.load().as_ref().map_or(0, |set| set.len())
     }
 
     /// Returns the healthy instances.
-    pub(super) fn targets(&self) -> Vec<Arc<EndpointTarget>> {
+    pub(crate) fn targets(&self) -> Vec<Arc<EndpointTarget>> {
         let set = self.set.current.load();
         let members = set.iter().flat_map(|set| set.members());
         members.map(|choice| choice.target.clone()).collect()
     }
 
     /// Returns the set to pick from, or why there is none.
-    pub(super) fn set(&self) -> Result<Guard<Option<Arc<LocalitySet<WeightedTarget>>>>, Failure> {
+    pub(crate) fn set(&self) -> Result<Guard<Option<Arc<LocalitySet<WeightedTarget>>>>, Failure> {
         let set = self.set.current.load();
         match set.as_deref().map(LocalitySet::is_empty) {
             None => Err(Failure::NotSynced),
@@ -161,7 +175,7 @@ impl Upstream {
     }
 
     /// Connects to an instance. A failure counts against it.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         &self,
         target: &EndpointTarget,
         client: &ClientAddr,
@@ -184,7 +198,7 @@ impl Upstream {
 
     /// Ejects an instance for a while because its requests fail, unless too many instances are
     /// ejected already.
-    pub(super) fn eject(&self, target: &EndpointTarget, reason: &str) {
+    pub(crate) fn eject(&self, target: &EndpointTarget, reason: &str) {
         let set = self.set.current.load();
         let Some(set) = set.as_ref() else { return };
         let others = set.members().map(|choice| &*choice.target);
@@ -206,7 +220,7 @@ impl Upstream {
     /// Replaces the instances. Those that stay keep their load values and idle connections. Those
     /// that are removed lose their idle connections; see [`Upstream::review_departures`] for the
     /// others.
-    pub(super) fn replace(self: &Arc<Self>, instances: &Instances) {
+    pub(crate) fn replace(self: &Arc<Self>, instances: &Instances) {
         let old = self.targets();
         let mut known: HashMap<EndpointKey<'_>, &Arc<EndpointTarget>> =
             old.iter().map(|target| (EndpointKey::of(&target.endpoint), target)).collect();
@@ -242,7 +256,7 @@ impl Upstream {
     }
 
     /// Closes connections that have been idle for too long.
-    pub(super) fn prune(&self) {
+    pub(crate) fn prune(&self) {
         for target in self.targets() {
             target.pool.prune(self.config.timeouts.pool_idle);
         }

@@ -1,11 +1,15 @@
 //! Accepts the module names of earlier releases in log filters.
 
-/// Prefixes of targets in earlier releases, each with the prefixes that its code has now. The
+/// Prefixes of targets in earlier releases, each with the prefixes that its code got next. The
 /// first match counts, so a module precedes its parent. Modules that log nothing need no row.
-const RENAMED: &[(&str, &[&str])] = &[
+type Renames = &'static [(&'static str, &'static [&'static str])];
+
+/// Modules of the root package that became crates.
+const FROM_ROOT: Renames = &[
     ("remora::admin", &["remora_admin"]),
     ("remora::agent::config", &["remora_config"]),
     ("remora::auth_method", &["remora_auth_method"]),
+    ("remora::cli::etcd", &["remora::cli::commands::etcd"]),
     ("remora::cluster::auth::acl_bootstrap", &["remora_cluster::handle::acl_bootstrap"]),
     ("remora::cluster::auth", &["remora_cluster::handle::acl_bootstrap"]),
     ("remora::cluster::backup::export", &["remora_cluster::dispatch::export"]),
@@ -51,7 +55,7 @@ const RENAMED: &[(&str, &[&str])] = &[
     ("remora::dns", &["remora_dns"]),
     ("remora::etcd", &["remora_etcd"]),
     ("remora::files", &["remora_files"]),
-    ("remora::forward", &["remora_forward", "remora_net::http::tunnel"]),
+    ("remora::forward", &["remora_forward", "remora_http::tunnel"]),
     ("remora::health", &["remora_health"]),
     ("remora::identity", &["remora_identity"]),
     ("remora::lifecycle", &["remora_lifecycle"]),
@@ -65,21 +69,38 @@ const RENAMED: &[(&str, &[&str])] = &[
     ("remora::web", &["remora_admin"]),
 ];
 
+/// Modules that have moved since they became part of a crate.
+const FROM_CRATES: Renames = &[
+    ("remora_net::http", &["remora_http"]),
+    ("remora_net::rpc", &["remora_rpc"]),
+    ("remora_net::tls", &["remora_tls"]),
+    ("remora_net::verify", &["remora_tls::verify"]),
+    ("remora_net::", &["remora_net::"]),
+    ("remora_net", &["remora_net", "remora_http", "remora_rpc", "remora_tls"]),
+    ("remora_proxy::endpoint_watch", &["remora_proxy::upstream::discovery"]),
+    ("remora_proxy::forward", &["remora_proxy::router"]),
+    ("remora_proxy::http2", &["remora_proxy::listener::http2"]),
+    ("remora_proxy::manual_ejection", &["remora_proxy::manager::manual_ejection"]),
+    ("remora_proxy::observation", &["remora_proxy::upstream::outlier_detection"]),
+    ("remora_proxy::tcp", &["remora_proxy::router::tcp"]),
+    ("remora_proxy::tunnel", &["remora_proxy::exchange::tunnel"]),
+    ("remora_proxy::udp", &["remora_proxy::listener::udp"]),
+];
+
 /// Replaces old targets in a filter: `remora::raft=debug` becomes `remora_raft=debug`.
 pub fn upgrade_filter(filter: &str) -> String {
-    let directives: Vec<String> = filter.split(',').map(upgrade_directive).collect();
-    directives.join(",")
+    rename(&rename(filter, FROM_ROOT), FROM_CRATES)
 }
 
-fn upgrade_directive(directive: &str) -> String {
-    for (old, current) in RENAMED {
-        if let Some(rest) = directive.trim_start().strip_prefix(old) {
-            let directives: Vec<String> =
-                current.iter().map(|new| format!("{new}{rest}")).collect();
-            return directives.join(",");
-        }
-    }
-    directive.to_owned()
+fn rename(filter: &str, renames: Renames) -> String {
+    let rename_directive = |directive: &str| {
+        let renamed = renames.iter().find_map(|(old, current)| {
+            let rest = directive.trim_start().strip_prefix(old)?;
+            Some(current.iter().map(|new| format!("{new}{rest}")).collect())
+        });
+        renamed.unwrap_or_else(|| vec![directive.to_owned()])
+    };
+    filter.split(',').flat_map(rename_directive).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -90,7 +111,10 @@ mod tests {
     fn old_targets_are_replaced() {
         let cases = [
             ("info,remora::raft=debug", "info,remora_raft=debug"),
-            ("remora::net::tls=trace,remora::dns", "remora_net::tls=trace,remora_dns"),
+            ("remora::net::tls=trace,remora::dns", "remora_tls=trace,remora_dns"),
+            ("remora_net=off", "remora_net=off,remora_http=off,remora_rpc=off,remora_tls=off"),
+            ("remora_net::socket_store=off", "remora_net::socket_store=off"),
+            ("remora::proxy::udp::queue=debug", "remora_proxy::listener::udp::queue=debug"),
             (
                 "remora::cluster::leader::voters=debug",
                 "remora_cluster::server::leader::voters=debug",

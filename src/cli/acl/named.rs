@@ -2,9 +2,9 @@
 
 use remora_client::{Client, Object};
 
-use super::entries::{Kind, Name};
-use super::links::add_text;
 use crate::cli::Result;
+use crate::cli::acl::entries::{Kind, Name};
+use crate::cli::acl::links::add_text;
 use crate::cli::output::CommonArgs;
 
 /// The flags with which `create` and `update` set the fields of one kind of entry.

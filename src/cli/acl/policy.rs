@@ -5,9 +5,9 @@ use anyhow::anyhow;
 use remora_client::{Client, Object, ObjectKind};
 use remora_model::{decode_text, limits};
 
-use super::entries::Kind;
-use super::links::add_text;
-use super::named::Fields;
+use crate::cli::acl::entries::Kind;
+use crate::cli::acl::links::add_text;
+use crate::cli::acl::named::Fields;
 use crate::cli::input::read_value;
 use crate::cli::output::CommonArgs;
 use crate::cli::{CliError, Result};

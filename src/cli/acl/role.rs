@@ -2,10 +2,10 @@
 
 use remora_client::{Client, Object, ObjectKind};
 
-use super::entries::Kind;
-use super::links::{LinkArgs, add_text};
-use super::named::Fields;
 use crate::cli::Result;
+use crate::cli::acl::entries::Kind;
+use crate::cli::acl::links::{LinkArgs, add_text};
+use crate::cli::acl::named::Fields;
 use crate::cli::output::CommonArgs;
 
 #[derive(clap::Args)]

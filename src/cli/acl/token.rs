@@ -2,9 +2,9 @@
 
 use remora_client::{Client, Object, ObjectKind};
 
-use super::entries::{self, Kind, Name};
-use super::links::{LinkArgs, add_list, add_text, named};
 use crate::cli::Result;
+use crate::cli::acl::entries::{self, Kind, Name};
+use crate::cli::acl::links::{LinkArgs, add_list, add_text, named};
 use crate::cli::output::CommonArgs;
 
 const TOKEN: Kind = Kind {

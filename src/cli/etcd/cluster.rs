@@ -6,9 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use anyhow::{Context as _, Result, bail};
 use serde_json::{Value, json};
 
-use super::listeners::{host_of, listen_address, split_url};
-use super::settings::Settings;
-use super::translate::Host;
+use crate::cli::etcd::listeners::{host_of, listen_address, split_url};
+use crate::cli::etcd::settings::Settings;
+use crate::cli::etcd::translate::Host;
 
 const PEER_PORT: u16 = 2380;
 /// A smaller initial cluster keeps Remora's default, so that added members vote.

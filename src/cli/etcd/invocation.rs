@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::{environment, flags, settings};
+use crate::cli::etcd::{environment, flags, settings};
 
 /// The `CMD` of the image, which runs if a container is configured by variables alone.
 const IMAGE_COMMAND: [&str; 3] = ["agent", "-c", IMAGE_CONFIG];

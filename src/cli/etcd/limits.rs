@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use remora_go::duration;
 use remora_model::limits;
 
-use super::settings::Settings;
+use crate::cli::etcd::settings::Settings;
 
 /// How long Remora's login tokens are valid, which is etcd's default too.
 const TOKEN_TTL: Duration = Duration::from_secs(300);

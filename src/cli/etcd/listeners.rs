@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use remora_config::{HttpListen, Listen};
 
-use super::settings::Settings;
+use crate::cli::etcd::settings::Settings;
 
 const TLS_FLAGS: [&str; 8] = [
     "cert-file",

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde_json::Value;
 
-use super::PRIVATE_ADDRESS;
-use super::flags::{self, Flag};
+use crate::cli::etcd::PRIVATE_ADDRESS;
+use crate::cli::etcd::flags::{self, Flag};
 
 pub(super) type Variables = BTreeMap<String, String>;
 

@@ -2,8 +2,8 @@ use std::result::Result;
 
 use serde_json::{Value, json};
 
-use super::flags::Handling;
 use super::*;
+use crate::cli::etcd::flags::Handling;
 
 /// The flags of etcd 3.4, 3.5 and 3.6.
 const KNOWN_FLAGS: &str = include_str!("known_flags.txt");

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use remora_config::ConfigError;
 use remora_telemetry::LogFormat;
 
-use super::cluster::{self, Start};
-use super::flags::{self, Handling};
-use super::settings::Settings;
-use super::{limits, listeners};
+use crate::cli::etcd::cluster::{self, Start};
+use crate::cli::etcd::flags::{self, Handling};
+use crate::cli::etcd::settings::Settings;
+use crate::cli::etcd::{limits, listeners};
 
 const BITNAMI_DATA: &str = "/bitnami/etcd/data";
 /// The keys of the config whose values come from a flag without being validated first.

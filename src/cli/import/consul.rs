@@ -10,8 +10,8 @@ use remora_import::Console;
 use remora_import::consul::{self, Options, Target};
 use remora_text::printable;
 
-use super::ImportArgs;
 use crate::cli::Result;
+use crate::cli::import::ImportArgs;
 use source::SourceArgs;
 
 #[derive(clap::Args)]

@@ -11,7 +11,7 @@ use remora_import::Console;
 use remora_import::etcd::{self, Connection, Login};
 use remora_tls::ClientFiles;
 
-use super::ImportArgs;
+use crate::cli::import::ImportArgs;
 use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]

@@ -10,7 +10,7 @@ use remora_etcd_proto::{Compare, DeleteRangeRequest, RangeRequest, RequestOp, Tx
 use remora_text::printable;
 use remora_text::units::count;
 
-use super::{describe_conflict, other_prefix, resolve_key};
+use crate::cli::kv::{describe_conflict, other_prefix, resolve_key};
 use crate::cli::output::{self, CommonArgs};
 use crate::cli::{CliError, Result, hint_if_denied};
 

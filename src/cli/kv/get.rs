@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use remora_client::{Consistency, KeyEntry};
 use remora_text::printable;
 
-use super::{check_listing, print_names};
 use crate::cli::Result;
+use crate::cli::kv::{check_listing, print_names};
 use crate::cli::output::{self, CommonArgs};
 
 #[derive(clap::Args)]

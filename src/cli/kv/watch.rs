@@ -17,7 +17,7 @@ use remora_etcd_proto::{KeyValue, RangeRequest, WatchCreateRequest};
 use remora_lifecycle::Backoff;
 use remora_text::printable;
 
-use super::format_value;
+use crate::cli::kv::format_value;
 use crate::cli::output::{self, CommonArgs};
 use crate::cli::{CliError, Result, handler};
 use key_revisions::{KeyRevisions, list, value};

@@ -14,8 +14,8 @@ use remora_model::limits::RENDER_ROUNDS;
 use remora_render::{Dependency, OWN_DATACENTER, OWN_NODE, Outcome, Template};
 use remora_state::{NotHeld, State};
 
-use super::partial_state::{PartialState, key_range};
-use super::render_once;
+use crate::cli::render::partial_state::{PartialState, key_range};
+use crate::cli::render::render_once;
 use crate::cli::{CliError, Result, runtime};
 
 const MAX_CONCURRENT_READS: usize = 16;
@@ -211,8 +211,8 @@ mod tests {
     use remora_admin_api::TemplateKey;
     use remora_render::{Engine, Syntax};
 
-    use super::super::partial_state::state_of_keys;
     use super::*;
+    use crate::cli::render::partial_state::state_of_keys;
 
     #[test]
     fn a_filtered_list_is_a_warning_or_if_it_is_empty_an_error() {

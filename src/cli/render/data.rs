@@ -12,11 +12,11 @@ use remora_admin_api::TemplateKey;
 use remora_model::{limits, read_text};
 use remora_state::State;
 
-use super::json_syntax;
-use super::partial_state::state_of_keys;
-use super::yaml_tree::{self, Entry, Node};
 use crate::cli::input::read_file;
 use crate::cli::kv::export_import::{self, Pair};
+use crate::cli::render::json_syntax;
+use crate::cli::render::partial_state::state_of_keys;
+use crate::cli::render::yaml_tree::{self, Entry, Node};
 use crate::cli::{CliError, Result};
 
 /// The approximate memory of a key or a folder, apart from its name and value.

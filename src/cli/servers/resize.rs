@@ -9,9 +9,9 @@ use remora_client::{Client, Probe};
 use remora_model::limits;
 use remora_text::errors::error_message;
 
-use super::resize_plan::{Goal, Step, next_step};
 use crate::cli::connection::ApiArgs;
 use crate::cli::polling::retry;
+use crate::cli::servers::resize_plan::{Goal, Step, next_step};
 use crate::cli::{CliError, Result, output};
 
 #[derive(clap::Args)]

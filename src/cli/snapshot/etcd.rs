@@ -11,7 +11,7 @@ use remora_model::limits;
 use remora_state::ImportSummary;
 use remora_text::units::{count, human_bytes};
 
-use super::{Source, Upload};
+use crate::cli::snapshot::{Source, Upload};
 use crate::cli::{Result, output};
 
 /// More writes than etcd is likely to have taken after a snapshot: a week at 1,500 per second.

@@ -7,11 +7,11 @@ use serde::Serialize;
 use remora_admin_api::{Member, ServiceSummary, Status};
 use remora_text::printable;
 
-use super::Poll;
-use super::layout::{Claim, Section};
-use super::traffic::UpstreamTraffic;
 use crate::cli::problems::{self, Printer};
 use crate::cli::terminal::clip;
+use crate::cli::top::Poll;
+use crate::cli::top::layout::{Claim, Section};
+use crate::cli::top::traffic::UpstreamTraffic;
 use crate::cli::{members, output, services};
 
 /// The data of one refresh. The fields are those of `--json`.

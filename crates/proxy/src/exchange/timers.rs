@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::endpoint_peer::EndpointPeer;
 use super::{Attempt, Exchange, HALF_CLOSE_DELAY, HalfClose, Phase, Stop};
-use crate::instance::Instance;
 use crate::message::{Break, Client, Peer as _};
 use crate::policy::{Fault, Outcome};
 
@@ -44,7 +44,7 @@ impl<C: Client> Exchange<'_, C> {
             return Poll::Ready(Err(Stop::Expired(fault)));
         }
         let watch = attempt.closing.is_none().then(|| (attempt.begun + WATCH_DELAY, Event::Watch));
-        let is_http2 = matches!(attempt.instance, Instance::Http2(_));
+        let is_http2 = matches!(attempt.instance, EndpointPeer::Http2(_));
         let half_close = match self.half_close {
             // HTTP/2 has no half-close, so the stream is cancelled. Not while the response flows: the
             // next write shows whether the client is gone.

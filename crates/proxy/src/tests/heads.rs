@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use remora_model::limits;
 
-use crate::body::{Body, Framing};
-use crate::failure::Failure;
-use crate::head::{Hop, Request, Response, ResponseContext, Version, request, response};
 use crate::message::Break;
+use crate::message::body::{Body, Framing};
+use crate::message::failure::Failure;
+use crate::message::head::{Hop, Request, Response, ResponseContext, Version, request, response};
 
 fn read(head: &str) -> Result<Request, Failure> {
     let hop = Hop {

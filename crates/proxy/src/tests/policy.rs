@@ -3,12 +3,13 @@
 use h2::Reason;
 
 use crate::message::Break;
+use crate::message::repeatable::Repeatable;
 use crate::policy::Fault::{
-    BrokenResponse, Cancelled, Drained, Dropped, Idle, Refused, Stale, Stopping, Timeout,
+    self, BrokenResponse, Cancelled, Drained, Dropped, Idle, Refused, Stale, Stopping, Timeout,
     TryTimeout, Unavailable, Unprocessed,
 };
 use crate::policy::Retry::{AnyInstance, Never, OtherInstance, SameInstance};
-use crate::policy::{Fault, Outcome, Repeatable, Stage};
+use crate::policy::{Outcome, Stage};
 
 #[test]
 fn a_break_is_classified_by_its_cause_and_its_stage() {

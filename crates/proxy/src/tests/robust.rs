@@ -8,10 +8,10 @@ use remora_state::{SnapshotScope, State};
 
 use super::*;
 use crate::balance::{Distance, Policy};
-use crate::connect::Alpn;
-use crate::endpoint_watch::healthy_instances;
-use crate::queue::Choice;
-use crate::upstream::Instances;
+use crate::transport::connect::Alpn;
+use crate::upstream::discovery::healthy_instances;
+use crate::upstream::queue::Choice;
+use crate::upstream::{Instances, endpoint, metrics};
 
 #[tokio::test]
 async fn garbage_is_400() {

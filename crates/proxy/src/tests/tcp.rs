@@ -4,7 +4,8 @@ use remora_model::Endpoint;
 
 use super::*;
 use crate::balance::Policy;
-use crate::connect::Alpn;
+use crate::transport::connect::Alpn;
+use crate::transport::stream;
 
 /// An app that sends its name, then echoes what it received once its peer has closed.
 async fn echo(name: &'static str) -> App {

@@ -1,0 +1,218 @@
+//! The client or the instance of a request over HTTP/2: one stream.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use h2::client::ResponseFuture;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+
+use super::convert;
+use crate::message::failure::Failure;
+use crate::message::head::{Request, Response, ResponseContext};
+use crate::message::{Break, Client, Frame, Peer};
+use crate::upstream::Upstream;
+use crate::upstream::http2::Lease;
+
+const UNSENDABLE: Break = Break::Malformed("HTTP/2 cannot carry its header fields");
+
+pub(crate) struct Http2Peer {
+    sending: Sending,
+    receiving: Receiving,
+    /// The frame that waits for the peer's flow-control window.
+    queued: Option<Frame>,
+    /// Counts the stream to an instance until it has ended.
+    _lease: Option<Lease>,
+}
+
+enum Sending {
+    /// A client has not got its final response yet.
+    Head(SendResponse<Bytes>),
+    Body(SendStream<Bytes>),
+    /// The connection to the instance had ended before the stream was opened.
+    Unopened,
+}
+
+enum Receiving {
+    /// An instance has not sent its final response yet.
+    Head(ResponseFuture),
+    Body(RecvStream),
+    Failed(Break),
+}
+
+impl Http2Peer {
+    pub(crate) fn of_client(body: RecvStream, responder: SendResponse<Bytes>) -> Http2Peer {
+        let sending = Sending::Head(responder);
+        Http2Peer { sending, receiving: Receiving::Body(body), queued: None, _lease: None }
+    }
+
+    /// Opens a stream with the head of the request.
+    pub(crate) fn of_instance(
+        mut lease: Lease,
+        request: &Request,
+        upstream: &Upstream,
+    ) -> Result<Http2Peer, Failure> {
+        let head = convert::to_request(request, upstream)?;
+        let (sending, receiving) = match lease.send(head, !request.has_body, request.client.is_grpc)
+        {
+            Ok((response, body)) => (Sending::Body(body), Receiving::Head(response)),
+            Err(error) => (Sending::Unopened, Receiving::Failed(Break::Failed(error.to_string()))),
+        };
+        Ok(Http2Peer { sending, receiving, queued: None, _lease: Some(lease) })
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        !matches!(self.sending, Sending::Unopened)
+    }
+
+    /// Returns whether frames of the peer's body are still to be read.
+    pub(crate) fn has_frames(&self) -> bool {
+        matches!(&self.receiving, Receiving::Body(body) if !body.is_end_stream())
+    }
+
+    pub(crate) fn reset(&mut self, code: Reason) {
+        match &mut self.sending {
+            Sending::Head(responder) => responder.send_reset(code),
+            Sending::Body(stream) => stream.send_reset(code),
+            Sending::Unopened => {}
+        }
+    }
+
+    /// Waits until the peer's window has room for all that was sent, or the stream has ended.
+    pub(crate) fn poll_window(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Sending::Body(stream) = &mut self.sending else { return Poll::Ready(()) };
+        stream.reserve_capacity(1);
+        while stream.capacity() == 0 && matches!(ready!(stream.poll_capacity(cx)), Some(Ok(_))) {}
+        Poll::Ready(())
+    }
+
+    /// Reads the head of an instance's next response, which may be an interim one.
+    pub(crate) fn poll_response(
+        &mut self,
+        cx: &mut Context<'_>,
+        context: ResponseContext<'_>,
+    ) -> Poll<Result<Response, Break>> {
+        let Receiving::Head(response) = &mut self.receiving else {
+            return Poll::Ready(Err(self.failure()));
+        };
+        if let Some(interim) = ready!(response.poll_informational(cx)) {
+            let (head, ()) = interim?.into_parts();
+            if head.status == http::StatusCode::SWITCHING_PROTOCOLS {
+                return Poll::Ready(Err(Break::Malformed("HTTP/2 has no status 101")));
+            }
+            return Poll::Ready(convert::from_response(&head, false, context));
+        }
+        let (head, body) = ready!(Pin::new(response).poll(cx))?.into_parts();
+        self.receiving = Receiving::Body(body);
+        Poll::Ready(convert::from_response(&head, self.has_frames(), context))
+    }
+
+    fn failure(&self) -> Break {
+        match &self.receiving {
+            Receiving::Failed(cause) => cause.clone(),
+            Receiving::Head(_) | Receiving::Body(_) => Break::StreamReset(Reason::STREAM_CLOSED),
+        }
+    }
+
+    /// Returns why the stream takes no more frames.
+    fn refusal(&mut self, cx: &mut Context<'_>) -> Break {
+        match self.poll_closed(cx) {
+            Poll::Ready(cause) => cause,
+            Poll::Pending => self.failure(),
+        }
+    }
+}
+
+impl Peer for Http2Peer {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, Break>> {
+        let Receiving::Body(body) = &mut self.receiving else {
+            return Poll::Ready(Err(self.failure()));
+        };
+        let frame = match ready!(body.poll_data(cx)).transpose()? {
+            Some(data) => {
+                // The peer may send as much again: the reader takes one piece at a time.
+                let _ = body.flow_control().release_capacity(data.len());
+                if body.is_end_stream() { Frame::Last(data) } else { Frame::Data(data) }
+            }
+            None => match ready!(body.poll_trailers(cx))? {
+                Some(trailers) => Frame::Trailers(convert::from_trailers(&trailers)?),
+                None => Frame::Last(Bytes::new()),
+            },
+        };
+        Poll::Ready(Ok(frame))
+    }
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Break>> {
+        self.poll_flush(cx)
+    }
+
+    fn push(&mut self, frame: Frame) -> Result<(), Break> {
+        // Peers count empty frames as abuse.
+        if frame.is_end() || frame.size() > 0 {
+            self.queued = Some(frame);
+        }
+        Ok(())
+    }
+
+    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Break>> {
+        let Some(frame) = self.queued.take() else { return Poll::Ready(Ok(())) };
+        let Sending::Body(stream) = &mut self.sending else {
+            return Poll::Ready(Err(self.failure()));
+        };
+        if !matches!(frame, Frame::Trailers(_)) && frame.size() > 0 && !has_capacity(stream, cx) {
+            self.queued = Some(frame);
+            return self.poll_closed(cx).map(Err);
+        }
+        let sent = match frame {
+            Frame::Data(data) => stream.send_data(data, false),
+            Frame::Last(data) => stream.send_data(data, true),
+            Frame::Trailers(lines) => {
+                stream.send_trailers(convert::to_headers(&lines).ok_or(UNSENDABLE)?)
+            }
+        };
+        Poll::Ready(sent.map_err(|_| self.refusal(cx)))
+    }
+
+    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Break> {
+        let reset = match &mut self.sending {
+            Sending::Head(responder) => responder.poll_reset(cx),
+            Sending::Body(stream) => stream.poll_reset(cx),
+            Sending::Unopened => return Poll::Ready(self.failure()),
+        };
+        reset.map(|reset| reset.map_or_else(Break::from, Break::StreamReset))
+    }
+
+    fn poll_shutdown(&mut self, _: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
+}
+
+impl Client for Http2Peer {
+    fn push_head(&mut self, response: Response) -> Result<(), Break> {
+        let is_final = response.is_final();
+        let is_end = !response.has_body;
+        let head = convert::to_response(response).ok_or(UNSENDABLE)?;
+        let Sending::Head(responder) = &mut self.sending else { return Err(self.failure()) };
+        if is_final {
+            self.sending = Sending::Body(responder.send_response(head, is_end)?);
+        } else {
+            responder.send_informational(head)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the peer takes more data. If not, the task is woken when that changes.
+///
+/// This reserves one byte only: a stream that waits must not keep the window of the connection
+/// from others. `send_data` reserves the rest.
+fn has_capacity(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>) -> bool {
+    stream.reserve_capacity(1);
+    while stream.capacity() == 0 {
+        if !matches!(stream.poll_capacity(cx), Poll::Ready(Some(Ok(_)))) {
+            return false;
+        }
+    }
+    true
+}

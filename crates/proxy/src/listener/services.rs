@@ -1,0 +1,257 @@
+//! The upstreams of a wildcard listener, which serves every service. Each upstream starts with the
+//! first request that names its service.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use remora_model::dns_name::{self, NameTarget};
+use remora_model::limits;
+
+use crate::config::{self, Listen};
+use crate::message::failure::Failure;
+use crate::upstream::Upstream;
+use crate::upstream::starter::{Started, Starter};
+
+/// An upstream that no request has used for this long is stopped.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The domains and the datacenter for which this agent's DNS answers.
+#[derive(Debug, Clone)]
+pub struct DnsZone {
+    /// In lower case, with a leading dot and without a trailing one.
+    suffixes: Vec<String>,
+    datacenter: String,
+}
+
+impl DnsZone {
+    pub fn new(domains: &[String], datacenter: &str) -> DnsZone {
+        let suffix =
+            |domain: &String| format!(".{}", domain.trim_end_matches('.').to_ascii_lowercase());
+        DnsZone {
+            suffixes: domains.iter().map(suffix).collect(),
+            datacenter: datacenter.to_owned(),
+        }
+    }
+
+    /// Returns the meaning of a name in lower case. The domain may be omitted after `.service`.
+    fn target(&self, name: &str) -> NameTarget {
+        let prefixes = self.suffixes.iter().filter_map(|suffix| name.strip_suffix(suffix.as_str()));
+        // Of nested domains the innermost counts.
+        let prefix = prefixes.min_by_key(|prefix| prefix.len());
+        let Some(prefix) = prefix.or_else(|| name.ends_with(".service").then_some(name)) else {
+            return NameTarget::Unknown;
+        };
+        let labels: Vec<&str> = prefix.split('.').collect();
+        dns_name::target(&labels, &self.datacenter)
+    }
+}
+
+impl Default for DnsZone {
+    fn default() -> DnsZone {
+        DnsZone::new(&["remora".to_owned(), "consul".to_owned()], "dc1")
+    }
+}
+
+/// The upstreams that a wildcard listener has started on demand.
+pub(crate) struct ServiceUpstreams {
+    starter: Starter,
+    listen: Listen,
+    zone: DnsZone,
+    /// By service and tag, in lower case.
+    running: Mutex<HashMap<ServiceName, Running>>,
+}
+
+/// A service as a request names it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct ServiceName {
+    service: String,
+    tag: Option<String>,
+}
+
+struct Running {
+    started: Started,
+    /// The upstream of the listener, which has the settings.
+    settings: Arc<Upstream>,
+    used: Instant,
+}
+
+impl ServiceUpstreams {
+    pub(crate) fn new(starter: Starter, listen: Listen, zone: DnsZone) -> ServiceUpstreams {
+        ServiceUpstreams { starter, listen, zone, running: Mutex::default() }
+    }
+
+    /// Returns the upstream of the service that a host name stands for. `settings`: the listener's
+    /// current upstream.
+    pub(crate) fn find(
+        &self,
+        host: &str,
+        settings: &Arc<Upstream>,
+    ) -> Result<Arc<Upstream>, Failure> {
+        let name = ServiceName::parse(host, &self.zone);
+        let mut running = self.running.lock();
+        if let Some(known) = running.get_mut(&name)
+            && Arc::ptr_eq(&known.settings, settings)
+        {
+            known.used = Instant::now();
+            return Ok(known.started.upstream.clone());
+        }
+        if !self.starter.cluster.cluster_status().synced {
+            return Err(Failure::NotSynced);
+        }
+        let state = self.starter.cluster.snapshot();
+        if !state.holds_service(&name.service) && !name.may_be_foreign() {
+            return Err(Failure::NotHeld);
+        }
+        let has_tag = |tag: &String| {
+            state.instances(&name.service).any(|view| view.instance.def.has_tag(tag))
+        };
+        let exists = state.holds_service(&name.service) && state.has_service(&name.service);
+        let predecessor = running.get(&name).map(|one| one.started.upstream.clone());
+        // A service that has lost its instances is in an outage, also after a reload.
+        if predecessor.is_none() && !(exists && name.tag.iter().all(has_tag)) {
+            return Err(Failure::UnknownService(host.to_owned()));
+        }
+        running.retain(|other, one| {
+            let stays = one.used.elapsed() < IDLE_TIMEOUT && *other != name;
+            if !stays {
+                self.starter.stop(&one.started);
+            }
+            stays
+        });
+        if running.len() >= limits::PROXY_SERVICES {
+            return Err(Failure::Busy);
+        }
+        let config = config::UpstreamConfig {
+            service: name.service.clone(),
+            tag: name.tag.clone(),
+            ..settings.config.clone()
+        };
+        let (tls, cutoff) = (settings.connector.tls.clone(), settings.cutoff.child());
+        let started = self.starter.start(config, tls, &self.listen, cutoff, predecessor.as_deref());
+        let upstream = started.upstream.clone();
+        let entry = Running { started, settings: settings.clone(), used: Instant::now() };
+        running.insert(name, entry);
+        Ok(upstream)
+    }
+
+    /// Returns the upstreams that run now.
+    pub(crate) fn upstreams(&self) -> Vec<Arc<Upstream>> {
+        let running = self.running.lock();
+        running.values().map(|one| one.started.upstream.clone()).collect()
+    }
+}
+
+impl Drop for ServiceUpstreams {
+    fn drop(&mut self) {
+        let running = self.running.get_mut();
+        running.values().for_each(|one| self.starter.stop(&one.started));
+    }
+}
+
+impl ServiceName {
+    /// Parses a name for which this agent's DNS has the addresses of a service, or
+    /// `[TAG.]NAME.service`. Any other host is a bare name as a whole, because the name of a
+    /// service may contain dots. A port is ignored: the catalog has it.
+    fn parse(host: &str, zone: &DnsZone) -> ServiceName {
+        let host = host.to_ascii_lowercase();
+        let name = match host.rsplit_once(':') {
+            Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+            _ => &host,
+        };
+        let name = name.strip_suffix('.').unwrap_or(name);
+        match zone.target(name) {
+            NameTarget::Service { name: service, tag, srv_only: false } => {
+                ServiceName { service, tag }
+            }
+            _ => ServiceName { service: name.to_owned(), tag: None },
+        }
+    }
+
+    /// Returns whether this looks like another domain's host or an IP address. An agent with
+    /// policies must not report those as services that it may not read.
+    fn may_be_foreign(&self) -> bool {
+        self.service.contains(['.', ':'])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(service: &str, tag: Option<&str>) -> ServiceName {
+        ServiceName { service: service.to_owned(), tag: tag.map(str::to_owned) }
+    }
+
+    #[test]
+    fn a_service_is_named_as_in_dns_or_alone() {
+        for (host, service, tag) in [
+            ("web", "web", None),
+            ("Web:8080", "web", None),
+            ("web.service", "web", None),
+            ("v2.web.service", "web", Some("v2")),
+            ("web.service.remora", "web", None),
+            ("WEB.Service.Remora.:80", "web", None),
+            ("web.service.dc1.consul", "web", None),
+            ("web.service.dc1.dc.consul", "web", None),
+            ("v2.web.service.consul", "web", Some("v2")),
+            ("v1.2.web.service.consul", "web", Some("v1.2")),
+            ("_web._v2.service.consul", "web", Some("v2")),
+            ("service.service.consul", "service", None),
+            ("service", "service", None),
+            ("consul", "consul", None),
+            ("", "", None),
+        ] {
+            let parsed = ServiceName::parse(host, &DnsZone::default());
+            assert_eq!(parsed, name(service, tag), "{host}");
+            assert!(!parsed.may_be_foreign(), "{host}");
+        }
+    }
+
+    #[test]
+    fn no_part_of_another_host_names_a_service() {
+        for host in [
+            "example.com",
+            "web.service.example.com",
+            "web.service.gov.uk",
+            "web.service.com",
+            "web.service.dc1",
+            "web.service.dc2.consul",
+            "web.service.dc2.dc.consul",
+            "web.service.dc1.dc1.consul",
+            "web.service.consul.example.com",
+            "web.service.notconsul",
+            "web.service.consul..",
+            "web.consul",
+            "web.node.consul",
+            "web.service.node.consul",
+            "web.query.consul",
+            "_web._tcp.consul",
+            "10.0.0.1",
+            "[::1]",
+        ] {
+            let parsed = ServiceName::parse(&format!("{host}:80"), &DnsZone::default());
+            assert_eq!(parsed, name(host.strip_suffix('.').unwrap_or(host), None), "{host}");
+            assert!(parsed.may_be_foreign(), "{host}");
+        }
+    }
+
+    #[test]
+    fn the_configured_domains_and_datacenter_count() {
+        let zone = DnsZone::new(&["example".to_owned(), "Corp.Example.".to_owned()], "East");
+        for (host, is_service) in [
+            ("web.service.example", true),
+            ("web.service.corp.example", true),
+            ("web.service.east.corp.example", true),
+            ("web.service", true),
+            ("web.service.dc1.corp.example", false),
+            ("web.service.other.example", false),
+            ("web.service.consul", false),
+            ("web.service.remora", false),
+        ] {
+            assert_eq!(ServiceName::parse(host, &zone) == name("web", None), is_service, "{host}");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The status of upstreams and their instances, for operators.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use remora_admin_api::{InstanceDetails, Recent, UpstreamInstance, UpstreamTotal};
+
+use super::Proxy;
+use crate::balance::RecentSummary;
+use crate::config::Listen;
+use crate::listener::Listener;
+use crate::upstream::Upstream;
+use crate::upstream::traffic::Traffic;
+
+fn recent(summary: RecentSummary) -> Recent {
+    let RecentSummary { rate, failed, unserved: _, p50, p99 } = summary;
+    Recent {
+        rate: tenths(rate),
+        recent_errors: failed,
+        p50_ms: p50.map(millis),
+        p99_ms: p99.map(millis),
+    }
+}
+
+fn millis(time: Duration) -> f64 {
+    tenths(time.as_secs_f64() * 1000.0)
+}
+
+fn tenths(value: f64) -> f64 {
+    (value * 10.0).round() / 10.0
+}
+
+/// Returns the upstreams of a listener: of one service, or of those that requests have named.
+pub(crate) fn upstreams(listener: &Listener) -> Vec<Arc<Upstream>> {
+    let own = listener.upstream.load_full();
+    if !own.config.is_for_every_service() {
+        return vec![own];
+    }
+    let mut all = listener.services.upstreams();
+    // Requests that fail before their service has an upstream count for the listener's own.
+    if own.meter.summary(own.now()).unserved > 0 {
+        all.push(own);
+    }
+    all
+}
+
+pub(crate) fn total(listen: &Listen, upstream: &Upstream) -> UpstreamTotal {
+    let targets = upstream.targets();
+    let summary = upstream.meter.summary(upstream.now());
+    UpstreamTotal {
+        service: upstream.label.clone(),
+        listen: listen.to_string(),
+        active: targets.iter().map(|target| target.load.outstanding()).sum(),
+        recent_unserved: summary.unserved,
+        recent: recent(summary),
+    }
+}
+
+pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamInstance> {
+    let now = upstream.now();
+    let summary = upstream.meter.summary(now);
+    let empty = UpstreamInstance {
+        service: upstream.label.clone(),
+        listen: listen.to_string(),
+        state: "none".to_owned(),
+        recent_unserved: summary.unserved,
+        errors: Some(upstream.meter.unserved_total()),
+        recent: recent(summary),
+        instance: None,
+    };
+    let targets = upstream.targets();
+    if targets.is_empty() {
+        return vec![empty];
+    }
+    let rows = targets.into_iter().map(|target| {
+        let until = target.health.ejected_until(now);
+        let is_ejected = target.health.is_ejected() || until.is_some();
+        let state = if is_ejected { "ejected" } else { "ok" };
+        let observed = InstanceDetails {
+            node: target.endpoint.node.to_string(),
+            id: target.endpoint.id.to_string(),
+            address: target.address(),
+            weight: target.endpoint.weight,
+            active: target.load.outstanding(),
+            latency_ms: millis(target.load.latency(now)),
+            ejections: target.meter.series.ejections(),
+            reason: target.reason(),
+            ejected_until: until.map(|until| date(until.saturating_sub(now))),
+        };
+        UpstreamInstance {
+            state: state.to_owned(),
+            errors: Some(target.meter.series.errors()),
+            recent: recent(target.meter.recent.summary(now)),
+            instance: Some(observed),
+            ..empty.clone()
+        }
+    });
+    rows.collect()
+}
+
+/// Returns the timestamp at the end of this period, with a precision of seconds.
+fn date(period: Duration) -> String {
+    humantime::format_rfc3339_seconds(SystemTime::now() + period).to_string()
+}
+
+impl Proxy {
+    /// Returns the service, the listener and the traffic of each upstream that has had any since
+    /// the previous call. It resets the counts, so there can be only one caller.
+    pub fn take_traffic(&self) -> Vec<(String, String, Traffic)> {
+        let active = self.upstreams().into_iter().filter_map(|(listen, upstream)| {
+            let traffic = upstream.meter.take_traffic();
+            let has_traffic = traffic != Traffic::default();
+            has_traffic.then(|| (upstream.label.clone(), listen.to_string(), traffic))
+        });
+        active.collect()
+    }
+}

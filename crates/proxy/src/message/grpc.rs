@@ -1,0 +1,100 @@
+//! gRPC: its status codes, and the failures of the proxy in their terms.
+
+use std::fmt::Write as _;
+
+use h2::Reason;
+
+use remora_http::{GRPC_CODES, GRPC_STATUS};
+
+use super::failure::Failure;
+use super::head;
+
+const CANCELLED: usize = 1;
+const DEADLINE_EXCEEDED: usize = 4;
+const PERMISSION_DENIED: usize = 7;
+const RESOURCE_EXHAUSTED: usize = 8;
+const UNIMPLEMENTED: usize = 12;
+const INTERNAL: usize = 13;
+pub(crate) const UNAVAILABLE: usize = 14;
+
+/// Returns whether a `Content-Type` is that of gRPC. gRPC-Web is ordinary HTTP.
+pub(crate) fn is_content_type(value: &[u8]) -> bool {
+    matches!(value.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
+}
+
+pub(crate) fn name(code: usize) -> &'static str {
+    GRPC_CODES.get(code).copied().unwrap_or("UNKNOWN")
+}
+
+/// Returns the name of the status in a head or in trailers, if they have one.
+pub(crate) fn status(lines: &[u8]) -> Option<&'static str> {
+    let is_status = |name: &[u8]| name.eq_ignore_ascii_case(GRPC_STATUS.as_bytes());
+    let (_, code) = head::lines(lines).find(|(name, _)| is_status(name))?;
+    Some(name(str::from_utf8(code).ok()?.parse().ok()?))
+}
+
+pub(crate) fn code_of_failure(failure: &Failure) -> usize {
+    match failure {
+        Failure::Slow { .. } | Failure::ClientIdle => DEADLINE_EXCEEDED,
+        Failure::Malformed(_) | Failure::TooLarge | Failure::Loop | Failure::LastHop(_) => INTERNAL,
+        Failure::Unsupported(_) => UNIMPLEMENTED,
+        // Clients retry this status. An unknown service may not be registered yet.
+        Failure::NotSynced
+        | Failure::NotHeld
+        | Failure::NoInstance
+        | Failure::Busy
+        | Failure::UnknownService(_)
+        | Failure::Unreachable(_)
+        | Failure::NoResponse(_) => UNAVAILABLE,
+    }
+}
+
+/// Returns the status that a client derives from a reset, by gRPC's specification for HTTP/2.
+pub(crate) fn code_of_reset(code: Reason) -> usize {
+    match code {
+        Reason::CANCEL => CANCELLED,
+        Reason::REFUSED_STREAM => UNAVAILABLE,
+        Reason::ENHANCE_YOUR_CALM => RESOURCE_EXHAUSTED,
+        Reason::INADEQUATE_SECURITY => PERMISSION_DENIED,
+        _ => INTERNAL,
+    }
+}
+
+/// Returns the fields that end a call with this status.
+pub(crate) fn status_fields(code: usize, text: &str) -> [(&'static str, String); 2] {
+    let mut message = String::new();
+    for byte in text.trim_end().bytes() {
+        if matches!(byte, b' '..=b'~') && byte != b'%' {
+            message.push(char::from(byte));
+        } else {
+            // Writing into a string cannot fail.
+            let _ = write!(message, "%{byte:02X}");
+        }
+    }
+    [(GRPC_STATUS, code.to_string()), ("grpc-message", message)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_is_percent_encoded() {
+        let [status, message] = status_fields(UNAVAILABLE, "no instance: 100 % ä\n");
+        assert_eq!(status, ("grpc-status", "14".to_owned()));
+        assert_eq!(message, ("grpc-message", "no instance: 100 %25 %C3%A4".to_owned()));
+    }
+
+    #[test]
+    fn grpc_web_is_not_grpc() {
+        for (kind, is_grpc) in [
+            ("application/grpc", true),
+            ("application/grpc+proto", true),
+            ("application/grpc;charset=utf-8", true),
+            ("application/grpc-web+proto", false),
+            ("application/json", false),
+        ] {
+            assert_eq!(is_content_type(kind.as_bytes()), is_grpc, "{kind}");
+        }
+    }
+}

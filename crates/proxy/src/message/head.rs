@@ -1,0 +1,68 @@
+//! The header rules of a proxy (RFC 9110, section 7.6), for every version of HTTP. Hop-by-hop
+//! fields are removed, and forwarding fields are added. Everything else is forwarded unchanged: the
+//! target, and the case and order of the fields.
+//!
+//! The result is always a head of HTTP/1.1. `http2::convert` translates it where that is needed.
+//!
+//! A rule that each protocol implements separately goes missing in one of them. With one syntax for
+//! heads, and bodies as frames between two peers, one path serves all pairs of versions. HTTP/2
+//! pays for a conversion.
+
+mod fields;
+mod request;
+mod response;
+
+pub(crate) use fields::{end_to_end_trailers, lines, write};
+pub(crate) use request::{Destination, Hop, Request, RequestLine, destination, request};
+pub(crate) use response::{Response, ResponseContext, StatusLine, response};
+
+/// The version of HTTP that a client or an instance uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Version {
+    Http10,
+    Http11,
+    Http2,
+}
+
+impl Version {
+    /// Parses the version in the first line of an HTTP/1 message. A higher minor version counts as
+    /// the highest known one (RFC 9110, section 6.2).
+    fn parse(word: &[u8]) -> Option<Version> {
+        match word.strip_prefix(b"HTTP/1.")? {
+            b"0" => Some(Version::Http10),
+            [b'1'..=b'9'] => Some(Version::Http11),
+            _ => None,
+        }
+    }
+
+    /// Adds the `Via` field for a message that arrived in this version.
+    fn write_via(self, head: &mut Vec<u8>, via: &str) {
+        head.extend_from_slice(match self {
+            Version::Http10 => b"Via: 1.0 ",
+            Version::Http11 => b"Via: 1.1 ",
+            Version::Http2 => b"Via: 2.0 ",
+        });
+        head.extend_from_slice(via.as_bytes());
+        head.extend_from_slice(b"\r\n");
+    }
+}
+
+/// What a client's request says about the form of the response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Recipient {
+    pub version: Version,
+    /// The client wants only the head of the response.
+    pub is_head: bool,
+    pub is_grpc: bool,
+    /// The client may send another request on its HTTP/1 connection.
+    pub keep_alive: bool,
+}
+
+/// Returns the first line without its line break, and the offset of the next one. Skips empty lines
+/// before it (RFC 9112, section 2.2).
+pub(crate) fn first_line(input: &[u8]) -> Option<(&[u8], usize)> {
+    let rest = input.trim_ascii_start();
+    let end = rest.iter().position(|byte| *byte == b'\n')?;
+    let line = rest.get(..end)?;
+    Some((line.strip_suffix(b"\r").unwrap_or(line), input.len() - rest.len() + end + 1))
+}

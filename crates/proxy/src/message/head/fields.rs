@@ -1,0 +1,297 @@
+//! The header fields that a proxy interprets.
+
+use std::time::Duration;
+
+use httparse::{EMPTY_HEADER, Error, Header, Status};
+
+use crate::message::grpc;
+
+/// Most heads have fewer fields than this. Others need an allocation.
+const INLINE_FIELDS: usize = 24;
+
+/// The role of a header field for a proxy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Field {
+    Any,
+    Host,
+    Length,
+    Codings,
+    Connection,
+    Upgrade,
+    KeepAlive,
+    Te,
+    /// Another field that is always hop-by-hop.
+    HopByHop,
+    Trailer,
+    Date,
+    ContentType,
+    Authorization,
+    Expect,
+    MaxForwards,
+    Via,
+    ForwardedFor,
+    ForwardedProto,
+}
+
+impl Field {
+    pub(super) fn is_hop_by_hop(self) -> bool {
+        use Field::{Codings, Connection, HopByHop, KeepAlive, Te, Upgrade};
+        matches!(self, Codings | Connection | Upgrade | KeepAlive | Te | HopByHop)
+    }
+}
+
+/// Identifies a field by its name. The length rules out nearly all names, so few are compared.
+pub(super) fn field(name: &str) -> Field {
+    match name.len() {
+        2 if is(name, b"te") => Field::Te,
+        3 if is(name, b"via") => Field::Via,
+        4 if is(name, b"host") => Field::Host,
+        4 if is(name, b"date") => Field::Date,
+        6 if is(name, b"expect") => Field::Expect,
+        7 if is(name, b"upgrade") => Field::Upgrade,
+        7 if is(name, b"trailer") => Field::Trailer,
+        10 if is(name, b"connection") => Field::Connection,
+        10 if is(name, b"keep-alive") => Field::KeepAlive,
+        12 if is(name, b"content-type") => Field::ContentType,
+        12 if is(name, b"max-forwards") => Field::MaxForwards,
+        13 if is(name, b"authorization") => Field::Authorization,
+        14 if is(name, b"content-length") => Field::Length,
+        15 if is(name, b"x-forwarded-for") => Field::ForwardedFor,
+        16 if is(name, b"proxy-connection") => Field::HopByHop,
+        17 if is(name, b"transfer-encoding") => Field::Codings,
+        17 if is(name, b"x-forwarded-proto") => Field::ForwardedProto,
+        18 if is(name, b"proxy-authenticate") => Field::HopByHop,
+        19 if is(name, b"proxy-authorization") => Field::HopByHop,
+        _ => Field::Any,
+    }
+}
+
+/// Compares without case. With a constant length, the compiler compares all bytes at once.
+fn is<const N: usize>(name: &str, lower_case: &[u8; N]) -> bool {
+    let Ok(mut name) = <[u8; N]>::try_from(name.as_bytes()) else { return false };
+    name.make_ascii_lowercase();
+    name == *lower_case
+}
+
+/// A summary of the header fields that the proxy acts on.
+#[derive(Debug, Default)]
+pub(super) struct Summary<'h> {
+    pub hosts: usize,
+    pub host: Option<&'h [u8]>,
+    pub length: Option<u64>,
+    pub codings: Codings,
+    pub close: bool,
+    pub keep_alive: bool,
+    /// The `timeout` in `Keep-Alive`: the sender closes a connection that is idle for this long.
+    pub idle_timeout: Option<Duration>,
+    /// The protocol in `Upgrade`.
+    pub protocol: Option<&'h [u8]>,
+    upgrades: bool,
+    pub expects: bool,
+    /// `TE` lists `trailers`.
+    pub accepts_trailers: bool,
+    pub announces_trailers: bool,
+    pub has_date: bool,
+    pub is_grpc: bool,
+    /// `Authorization` has a scheme that authenticates the connection (RFC 4559, section 6).
+    pub authenticates_connection: bool,
+    /// `Connection` names other fields, which are hop-by-hop too.
+    names: bool,
+}
+
+/// The content of `Transfer-Encoding`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Codings {
+    pub any: bool,
+    /// The last coding is `chunked`.
+    pub chunked: bool,
+    /// A coding changes the content, as `gzip` does.
+    pub other: bool,
+}
+
+impl<'h> Summary<'h> {
+    pub(super) fn of(fields: &[Header<'h>]) -> Result<Summary<'h>, &'static str> {
+        let mut summary = Summary::default();
+        let mut chunked = 0;
+        for one in fields {
+            match field(one.name) {
+                Field::Host => {
+                    summary.hosts += 1;
+                    summary.host = Some(one.value);
+                }
+                Field::Length => {
+                    let length = length(one.value).ok_or("its Content-Length is not a number")?;
+                    if summary.length.replace(length).is_some_and(|other| other != length) {
+                        return Err("it has two Content-Lengths");
+                    }
+                }
+                Field::Codings => {
+                    summary.codings.any = true;
+                    for coding in one.value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
+                        // The field is forwarded unchanged, and not every recipient skips these.
+                        if coding.is_empty() {
+                            return Err("its Transfer-Encoding has an empty coding");
+                        }
+                        summary.codings.chunked = coding.eq_ignore_ascii_case(b"chunked");
+                        chunked += usize::from(summary.codings.chunked);
+                        summary.codings.other |=
+                            !summary.codings.chunked && !coding.eq_ignore_ascii_case(b"identity");
+                    }
+                }
+                Field::Connection => {
+                    for option in tokens(one.value) {
+                        let is = |known: &[u8]| option.eq_ignore_ascii_case(known);
+                        match () {
+                            () if is(b"close") => summary.close = true,
+                            () if is(b"keep-alive") => summary.keep_alive = true,
+                            () if is(b"upgrade") => summary.upgrades = true,
+                            () => summary.names = true,
+                        }
+                    }
+                }
+                Field::KeepAlive => {
+                    summary.idle_timeout = idle_timeout(one.value).or(summary.idle_timeout);
+                }
+                Field::Upgrade => summary.protocol = Some(one.value),
+                Field::Expect => {
+                    summary.expects = one.value.eq_ignore_ascii_case(b"100-continue");
+                }
+                Field::Te => summary.accepts_trailers |= count_word(one.value, "trailers") > 0,
+                Field::Trailer => summary.announces_trailers = true,
+                Field::Date => summary.has_date = true,
+                Field::ContentType => summary.is_grpc = grpc::is_content_type(one.value),
+                Field::Authorization => {
+                    let scheme =
+                        one.value.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+                    summary.authenticates_connection |= scheme.eq_ignore_ascii_case(b"NTLM")
+                        || scheme.eq_ignore_ascii_case(b"Negotiate");
+                }
+                _ => {}
+            }
+        }
+        if chunked > 1 {
+            return Err("its Transfer-Encoding has chunked twice");
+        }
+        Ok(summary)
+    }
+
+    /// Returns the protocol that a client wants to switch to. HTTP/2 is ignored: the client offers
+    /// it only to its direct peer, and the settings that it needs are not forwarded.
+    pub(super) fn wanted_protocol(&self) -> Option<&'h [u8]> {
+        let other = |protocol: &&[u8]| !protocol.eq_ignore_ascii_case(b"h2c");
+        self.protocol.filter(|_| self.upgrades).filter(other)
+    }
+
+    /// Returns whether `Connection` declares the field as hop-by-hop.
+    pub(super) fn is_named(&self, fields: &[Header<'_>], name: &str) -> bool {
+        let options = fields.iter().filter(|one| field(one.name) == Field::Connection);
+        self.names && options.into_iter().any(|one| count_word(one.value, name) > 0)
+    }
+}
+
+fn length(value: &[u8]) -> Option<u64> {
+    // `parse` alone would accept a sign.
+    let digits = value.iter().all(u8::is_ascii_digit);
+    str::from_utf8(value).ok().filter(|_| digits)?.parse().ok()
+}
+
+/// Parses `timeout=5, max=100` (RFC 2068, section 19.7.1.1).
+fn idle_timeout(value: &[u8]) -> Option<Duration> {
+    tokens(value).find_map(|parameter| {
+        let (name, seconds) = str::from_utf8(parameter).ok()?.split_once('=')?;
+        let seconds = seconds.trim().trim_matches('"').parse().ok()?;
+        name.trim().eq_ignore_ascii_case("timeout").then(|| Duration::from_secs(seconds))
+    })
+}
+
+/// Returns the parts of a comma-separated list.
+fn tokens(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii).filter(|token| !token.is_empty())
+}
+
+/// Returns how often a list contains a word, alone or after others, such as a name in `Via`.
+pub(super) fn count_word(value: &[u8], word: &str) -> usize {
+    let words = value.split(|byte| matches!(byte, b',' | b' ' | b'\t'));
+    words.filter(|one| one.eq_ignore_ascii_case(word.as_bytes())).count()
+}
+
+/// Returns whether a byte may be part of a method (RFC 9110, section 5.6.2).
+pub(super) fn is_token(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
+}
+
+pub(crate) fn write(head: &mut Vec<u8>, name: &str, value: &[u8]) {
+    for part in [name.as_bytes(), b": ", value, b"\r\n"] {
+        head.extend_from_slice(part);
+    }
+}
+
+/// Parses the header fields. Once they are complete, calls `read` with their length in bytes and
+/// the fields.
+pub(super) fn fields<T>(
+    block: &[u8],
+    read: impl FnOnce(usize, &[Header<'_>]) -> T,
+) -> Result<Option<T>, &'static str> {
+    let (mut few, mut many) = ([EMPTY_HEADER; INLINE_FIELDS], Vec::new());
+    let mut parsed = httparse::parse_headers(block, &mut few);
+    if parsed == Err(Error::TooManyHeaders) {
+        many.resize(block.iter().filter(|byte| **byte == b'\n').count(), EMPTY_HEADER);
+        parsed = httparse::parse_headers(block, &mut many);
+    }
+    match parsed {
+        Ok(Status::Complete((len, fields))) => Ok(Some(read(len, fields))),
+        Ok(Status::Partial) => Ok(None),
+        Err(Error::HeaderName) => Err("the name of a header has an invalid character"),
+        Err(Error::HeaderValue) => Err("the value of a header has an invalid character"),
+        Err(_) => Err("a line of its head is malformed"),
+    }
+}
+
+/// Returns the names and values in lines that [`write`] has written.
+pub(crate) fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    block.split(|byte| *byte == b'\n').filter_map(|line| {
+        let (name, value) = line.split_at(line.iter().position(|byte| *byte == b':')?);
+        Some((name, value.get(1..)?.trim_ascii()))
+    })
+}
+
+/// Returns the lines of a trailer section that may be forwarded; none if it is malformed.
+pub(crate) fn end_to_end_trailers(block: &[u8]) -> Option<Vec<u8>> {
+    let forward = |_, fields: &[Header<'_>]| {
+        let mut lines = Vec::new();
+        for one in fields {
+            let kind = field(one.name);
+            if !kind.is_hop_by_hop() && !matches!(kind, Field::Length | Field::Host) {
+                write(&mut lines, one.name, one.value);
+            }
+        }
+        lines
+    };
+    fields(block, forward).ok()?
+}
+
+/// Removes spaces before colons and joins folded lines, as a proxy does in a response (RFC 9112,
+/// sections 5.1 and 5.2). Returns the length of the original too; none if that is incomplete.
+pub(super) fn repair(block: &[u8]) -> Option<(usize, Vec<u8>)> {
+    let mut repaired = Vec::new();
+    let mut len = 0;
+    for line in block.split_inclusive(|byte| *byte == b'\n') {
+        len += line.len();
+        match line {
+            b"\n" | b"\r\n" => return Some((len, [repaired.as_slice(), b"\r\n"].concat())),
+            [b' ' | b'\t', ..] => {
+                repaired.truncate(repaired.trim_ascii_end().len());
+                repaired.push(b' ');
+                repaired.extend_from_slice(line.trim_ascii());
+            }
+            _ => {
+                let colon = line.iter().position(|byte| *byte == b':').unwrap_or(line.len());
+                let (name, value) = line.split_at(colon);
+                repaired.extend_from_slice(name.trim_ascii_end());
+                repaired.extend_from_slice(value.trim_ascii_end());
+            }
+        }
+        repaired.extend_from_slice(b"\r\n");
+    }
+    None
+}

@@ -1,0 +1,50 @@
+//! Connects clients of a TCP upstream, and those that send `CONNECT`, to an instance.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::retry_state::Attempts;
+use crate::exchange::tunnel::Tunnel;
+use crate::message::failure::Failure;
+use crate::message::hash_key;
+use crate::message::repeatable::Repeatable;
+use crate::transport::connect::{Alpn, ClientAddr};
+use crate::transport::socket::Socket;
+use crate::transport::stream::Stream;
+use crate::upstream::{Preference, Upstream};
+
+/// Serves one client. If no instance can be reached, the client gets a reset instead of an orderly
+/// close, which it could take for an empty response.
+pub(crate) async fn serve(upstream: &Arc<Upstream>, client: Stream, addr: &ClientAddr) {
+    let key = hash_key::source(addr.client.ip(), &upstream.via);
+    match Box::pin(connect(upstream, addr, key)).await {
+        Ok(tunnel) => tunnel.run(Socket::new(client)).await,
+        Err(failure) => {
+            tracing::warn!(service = %upstream.label, %failure, "TCP connection not forwarded");
+            upstream.record_failure(&failure);
+            client.reset_at_end();
+        }
+    }
+}
+
+/// Connects to one of the instances. The time that this takes is the instance's latency.
+pub(crate) async fn connect(
+    upstream: &Arc<Upstream>,
+    addr: &ClientAddr,
+    key: u64,
+) -> Result<Tunnel, Failure> {
+    let preference = Preference { key: Some(key), repeatable: Repeatable::Safe };
+    let mut attempts = Attempts::new(upstream, preference);
+    loop {
+        let picked = attempts.next().await?;
+        let begun = Instant::now();
+        match upstream.connect(&picked.target, addr, Alpn::None).await {
+            Ok(stream) => {
+                upstream.record_connection(&picked.target, begun.elapsed());
+                return Ok(Tunnel::unproven(upstream.clone(), picked, Socket::new(stream)));
+            }
+            Err(error) => attempts.give_up(&picked.target, error.reason),
+        }
+    }
+}

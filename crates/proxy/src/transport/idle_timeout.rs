@@ -1,0 +1,116 @@
+//! Closes connections that are idle for too long.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// The time of the last byte of a connection, in either direction.
+pub(crate) struct IdleTimeout {
+    epoch: Instant,
+    /// Milliseconds since `epoch`.
+    touched: AtomicU64,
+}
+
+impl IdleTimeout {
+    pub(crate) fn new() -> IdleTimeout {
+        IdleTimeout { epoch: Instant::now(), touched: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn touch(&self) {
+        let now = u64::try_from(self.epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.touched.store(now, Ordering::Relaxed);
+    }
+
+    pub(crate) fn touched(&self) -> Instant {
+        self.epoch + Duration::from_millis(self.touched.load(Ordering::Relaxed))
+    }
+}
+
+/// The timer for all timeouts of a connection. Deadlines move with every byte and are seldom
+/// reached, so the timer is only reset if it fired too early or would fire too late.
+pub(crate) struct Timer(Pin<Box<Sleep>>);
+
+impl Timer {
+    pub(crate) fn new() -> Timer {
+        Timer(Box::pin(sleep_until(Instant::now())))
+    }
+
+    /// Returns once `end` has passed. `end` may move meanwhile.
+    pub(crate) async fn past(&mut self, end: impl Fn() -> Instant) {
+        poll_fn(|cx| self.poll_past(cx, end())).await;
+    }
+
+    pub(crate) fn poll_past(&mut self, cx: &mut Context<'_>, end: Instant) -> Poll<()> {
+        if self.0.deadline() > end {
+            self.0.as_mut().reset(end);
+        }
+        loop {
+            ready!(self.0.as_mut().poll(cx));
+            if self.0.deadline() >= end {
+                return Poll::Ready(());
+            }
+            self.0.as_mut().reset(end);
+        }
+    }
+}
+
+/// A stream that records the time of every read and write.
+pub(crate) struct ActivityStream<'a, T> {
+    pub stream: T,
+    pub activity: &'a IdleTimeout,
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for ActivityStream<'_, T> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let ActivityStream { stream, activity } = self.get_mut();
+        ready!(Pin::new(stream).poll_read(cx, buf))?;
+        activity.touch();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for ActivityStream<'_, T> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let ActivityStream { stream, activity } = self.get_mut();
+        let count = ready!(Pin::new(stream).poll_write(cx, buf))?;
+        activity.touch();
+        Poll::Ready(Ok(count))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let ActivityStream { stream, activity } = self.get_mut();
+        let count = ready!(Pin::new(stream).poll_write_vectored(cx, bufs))?;
+        activity.touch();
+        Poll::Ready(Ok(count))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
+    }
+}

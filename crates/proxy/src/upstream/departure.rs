@@ -1,0 +1,146 @@
+//! Instances that have left the set but still have open connections, and when those are closed.
+
+use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use remora_model::{CheckKind, Endpoint, Folded, Health};
+use remora_state::{InstanceKey, State};
+
+use super::Upstream;
+use super::endpoint::{EndpointKey, EndpointTarget};
+use crate::balance::PeakEwma;
+use crate::config::UpstreamConfig;
+use crate::policy::{Fault, Standing};
+
+/// Whether a target has left the set, and when its open connections are closed.
+#[derive(Default)]
+pub(crate) struct Departure {
+    has_begun: AtomicBool,
+    deadline: watch::Sender<Option<Instant>>,
+}
+
+impl Departure {
+    pub(crate) fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::Relaxed)
+    }
+
+    /// Returns once the deadline has passed. It may be set or withdrawn meanwhile.
+    async fn expired(&self) {
+        let mut deadline = self.deadline.subscribe();
+        loop {
+            let current = *deadline.borrow_and_update();
+            let passed = async {
+                match current {
+                    Some(current) => sleep_until(current).await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                Ok(()) = deadline.changed() => {}
+                () = passed => return,
+            }
+        }
+    }
+}
+
+/// The targets that have left an upstream's set. Only their open connections keep them alive.
+/// Each has its standing, and the time since when.
+#[derive(Default)]
+pub(crate) struct DepartedTargets(Mutex<Vec<(Weak<EndpointTarget>, Standing, Instant)>>);
+
+impl DepartedTargets {
+    pub(crate) fn add(&self, target: &Arc<EndpointTarget>) {
+        target.departure.has_begun.store(true, Ordering::Relaxed);
+        self.0.lock().push((Arc::downgrade(target), Standing::Healthy, Instant::now()));
+    }
+
+    /// Returns the load of an instance that comes back, so that its open requests still count.
+    pub(crate) fn load_of(&self, endpoint: &Endpoint) -> Option<Arc<PeakEwma>> {
+        let departed = self.0.lock();
+        let mut targets = departed.iter().filter_map(|(target, ..)| target.upgrade());
+        let key = EndpointKey::of(endpoint);
+        Some(targets.find(|target| EndpointKey::of(&target.endpoint) == key)?.load.clone())
+    }
+}
+
+impl Upstream {
+    /// Sets or withdraws the deadlines of the departed targets. `standing` gets an instance, its
+    /// last standing, and for how long it has had that.
+    pub(crate) fn review_departures(
+        &self,
+        standing: impl Fn(&Endpoint, (Standing, Duration)) -> Standing,
+    ) {
+        self.departed.0.lock().retain_mut(|(target, last, since)| {
+            let Some(target) = target.upgrade() else { return false };
+            let before =
+                std::mem::replace(last, standing(&target.endpoint, (*last, since.elapsed())));
+            target.departure.has_begun.store(*last != Standing::Healthy, Ordering::Relaxed);
+            if *last != before {
+                *since = Instant::now();
+                let deadline = last.drain_time(&self.config).map(|time| Instant::now() + time);
+                target.departure.deadline.send_modify(|current| {
+                    *current = deadline.map(|new| current.map_or(new, |old| old.min(new)));
+                });
+            }
+            true
+        });
+    }
+
+    /// Returns when a request or a connection to this target has to end, and why. `begun`: its
+    /// start.
+    pub(crate) async fn closing(&self, target: &EndpointTarget, begun: Instant) -> Fault {
+        // Clients are refused while a stopping agent waits for its last calls. So it does not wait
+        // for one that has outlasted the whole drain time, such as a connection of a database pool.
+        let outlasted_drain = async {
+            self.stopping.begun().await;
+            if begun.elapsed() < self.config.timeouts.drain {
+                pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = self.cutoff.or(outlasted_drain) => Fault::Stopping,
+            () = target.departure.expired() => Fault::Drained,
+        }
+    }
+}
+
+/// Returns what the catalog says about an instance of the upstream. `before`: what it said last,
+/// and `duration` for how long.
+pub(crate) fn standing(
+    state: &State,
+    config: &UpstreamConfig,
+    endpoint: &Endpoint,
+    (before, duration): (Standing, Duration),
+) -> Standing {
+    let key = InstanceKey::new(&Folded::new(&endpoint.node), &endpoint.id);
+    let Some(view) = state.instance_view(&key) else {
+        // The cluster removes the node of a lost agent after a grace time. A much earlier removal is
+        // an operator's.
+        let has_expired = before == Standing::AgentLost
+            && state.node(&endpoint.node).is_none()
+            && duration >= state.identity().settings.node_grace / 2;
+        return if has_expired { Standing::AgentLost } else { Standing::Left };
+    };
+    let def = &view.instance.def;
+    let is_member = Folded::new(&def.name) == Folded::new(&config.service)
+        && config.tag.as_ref().is_none_or(|tag| def.has_tag(tag))
+        && view.endpoint().is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
+    let failing = || view.all_checks().filter(|check| check.status == Health::Critical);
+    if !is_member || failing().any(|check| check.def.is_maintenance()) {
+        Standing::Left
+    } else if failing().any(|check| check.def.kind == CheckKind::Presence) {
+        Standing::AgentLost
+    } else if view.health() == Health::Critical {
+        Standing::Failing
+    } else {
+        Standing::Healthy
+    }
+}

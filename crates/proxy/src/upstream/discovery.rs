@@ -1,0 +1,222 @@
+//! Keeps an upstream's endpoint set in line with the catalog.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+
+use remora_cluster::Cluster;
+use remora_lifecycle::{Level, Shutdown, StatusBoard, TaskContext};
+use remora_model::{Endpoint, Folded, Health, Locality};
+use remora_replica::Watch;
+use remora_state::{State, Topic};
+
+use super::departure::standing;
+use super::starter::Starter;
+use super::{Instances, Upstream};
+use crate::balance::Distance;
+use crate::config;
+use crate::message::failure::Failure;
+
+/// Interval at which the watch polls for the agent's sync.
+const SYNC_POLL: Duration = Duration::from_millis(100);
+/// Each this many instances add a millisecond to the time between two rebuilds of a set.
+const INSTANCES_PER_MILLISECOND: usize = 100;
+const MAX_REBUILD_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Spaces the rebuilds of a large set, each of which visits every instance. A burst of changes then
+/// shares a few. A single change does not wait, and neither does any change of a small set.
+struct RebuildPace {
+    next: Instant,
+}
+
+impl RebuildPace {
+    async fn wait(&mut self, instances: usize) {
+        if Instant::now() < self.next {
+            sleep_until(self.next).await;
+        }
+        let pause = Duration::from_millis((instances / INSTANCES_PER_MILLISECOND) as u64);
+        self.next = Instant::now() + pause.min(MAX_REBUILD_INTERVAL);
+    }
+}
+
+/// The task that updates an upstream's endpoint set and prunes its idle connections.
+pub(crate) struct EndpointWatch {
+    upstream: Arc<Upstream>,
+    cluster: Cluster,
+    context: TaskContext,
+    /// Begins when the agent stops.
+    leaving: Shutdown,
+    /// Begins when new requests and connections use another upstream.
+    replaced: Shutdown,
+    watch: Watch,
+    last: Option<Instances>,
+}
+
+impl EndpointWatch {
+    /// Creates the watch. The endpoint set is up to date when this returns.
+    pub(crate) fn new(
+        upstream: Arc<Upstream>,
+        starter: &Starter,
+        replaced: Shutdown,
+    ) -> EndpointWatch {
+        let (cluster, context) = (starter.cluster.clone(), starter.context.clone());
+        let leaving = starter.leaving.clone();
+        let watch = cluster.watch([Topic::Service(Folded::new(&upstream.config.service))]);
+        let mut endpoint_watch =
+            EndpointWatch { upstream, cluster, context, leaving, replaced, watch, last: None };
+        endpoint_watch.refresh();
+        endpoint_watch
+    }
+
+    /// Runs until the shutdown, or until the upstream is replaced and its last connection has
+    /// ended. Until then, open connections must still be closed when their instance leaves. A
+    /// change only wakes the task, which then reads the current state.
+    pub(crate) async fn run(mut self) {
+        let period = self.upstream.config.timeouts.pool_idle / 2;
+        let mut prune = interval(period.max(Duration::from_millis(1)));
+        prune.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pace = RebuildPace { next: Instant::now() };
+        loop {
+            let synced = self.refresh();
+            tokio::select! {
+                () = self.context.shutdown.begun() => return,
+                () = self.watch.changed() => pace.wait(self.upstream.len()).await,
+                () = sleep(SYNC_POLL), if !synced => {}
+                _ = prune.tick() => {
+                    self.upstream.prune();
+                    // Only this task still holds the upstream.
+                    if self.replaced.has_begun() && Arc::strong_count(&self.upstream) == 1 {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Updates the endpoint set from the state. Returns false while the agent has not synced.
+    fn refresh(&mut self) -> bool {
+        let synced = self.cluster.cluster_status().synced;
+        let state = self.cluster.snapshot();
+        let own = state.node(self.cluster.name().as_str());
+        let own = own.and_then(|node| Locality::of(&node.def.meta));
+        let mut current = healthy_instances(synced, &state, &self.upstream.config, own);
+        if let Some(instances) = &mut current
+            && self.leaving.has_begun()
+        {
+            self.keep_own(instances);
+        }
+        if let Some(instances) = current
+            && self.last.as_ref() != Some(&instances)
+        {
+            self.upstream.replace(&instances);
+            if !self.replaced.has_begun() {
+                report(&self.upstream, &instances, &self.context.status_board);
+            }
+            self.last = Some(instances);
+        }
+        if synced {
+            let config = &self.upstream.config;
+            self.upstream.review_departures(|gone, before| standing(&state, config, gone, before));
+        }
+        synced
+    }
+
+    /// Keeps the instances of this agent's own node. A stopping agent removes its node from the
+    /// catalog, but the apps on it still run and have to find each other.
+    fn keep_own(&self, instances: &mut Instances) {
+        let own = |(_, endpoint): &(Distance, Endpoint)| {
+            endpoint.node.eq_ignore_ascii_case(self.cluster.name().as_str())
+        };
+        instances.endpoints.retain(|endpoint| !own(endpoint));
+        let before = self.last.iter().flat_map(|last| &last.endpoints);
+        instances.endpoints.extend(before.filter(|endpoint| own(endpoint)).cloned());
+    }
+}
+
+/// Returns the instances to balance over. Returns none if the agent has not synced; the last set
+/// then stays, so that losing the cluster never empties a set. `own`: where this agent runs.
+pub(crate) fn healthy_instances(
+    synced: bool,
+    state: &State,
+    upstream: &config::UpstreamConfig,
+    own: Option<Locality<'_>>,
+) -> Option<Instances> {
+    if !synced {
+        return None;
+    }
+    let is_denied = !state.holds_service(&upstream.service);
+    let mut instances = Instances { is_denied, ..Instances::default() };
+    for view in state.instances(&upstream.service) {
+        if upstream.tag.as_ref().is_some_and(|tag| !view.instance.def.has_tag(tag)) {
+            continue;
+        }
+        let distance = distance(own, view.locality());
+        if let Some(count) = instances.registered.get_mut(distance as usize) {
+            *count += 1;
+        }
+        if view.health() != Health::Critical
+            && let Some(endpoint) = view.endpoint()
+        {
+            instances.endpoints.push((distance, endpoint));
+        }
+    }
+    Some(instances)
+}
+
+/// Returns the distance between this agent and an instance. An unknown locality counts as near.
+/// Otherwise the first instance with a locality would get all traffic of its zone.
+fn distance(own: Option<Locality<'_>>, other: Option<Locality<'_>>) -> Distance {
+    let (Some(own), Some(other)) = (own, other) else { return Distance::Near };
+    match () {
+        () if own == other => Distance::Near,
+        () if own.region == other.region => Distance::Region,
+        () => Distance::Far,
+    }
+}
+
+/// Returns the key of an upstream on the status board.
+pub(crate) fn subject(label: &str) -> String {
+    format!("proxy/{label}")
+}
+
+fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard) {
+    let service = &upstream.label;
+    let subject = subject(service);
+    let count = instances.endpoints.len();
+    if instances.is_denied {
+        tracing::error!(%service, "{}", Failure::NotHeld);
+        status_board.set(&subject, Level::Failed, format!("{} {service}", Failure::NotHeld));
+    } else if count == 0 {
+        tracing::warn!(%service, "upstream has no healthy instance");
+        status_board.set(&subject, Level::Warning, format!("no healthy instance of {service}"));
+    } else {
+        tracing::info!(%service, count, "upstream's instances have changed");
+        status_board.set(&subject, Level::Ok, format!("balances over {count} instances"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the rebuilds in one second, if a change comes a millisecond after each.
+    async fn rebuilds(instances: usize) -> usize {
+        let begun = Instant::now();
+        let mut pace = RebuildPace { next: begun };
+        let mut rebuilds = 0;
+        while begun.elapsed() < Duration::from_secs(1) {
+            pace.wait(instances).await;
+            rebuilds += 1;
+            sleep(Duration::from_millis(1)).await;
+        }
+        rebuilds
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_of_changes_shares_the_rebuilds_of_a_large_set() {
+        assert!(rebuilds(99).await >= 500);
+        assert!((10..=11).contains(&rebuilds(10_000).await));
+        assert!((5..=6).contains(&rebuilds(1_000_000).await));
+    }
+}

@@ -1,0 +1,101 @@
+//! Passive health checking: records what requests and connections show about their instances.
+
+use std::time::Duration;
+
+use super::Upstream;
+use super::endpoint::EndpointTarget;
+use super::versions::Versions;
+use crate::message::failure::Failure;
+use crate::policy::Outcome;
+
+impl Upstream {
+    /// Records that a response has begun after this time.
+    pub(crate) fn record_response(
+        &self,
+        target: &EndpointTarget,
+        latency: Duration,
+        outcome: Outcome,
+    ) {
+        let now = self.now();
+        target.meter.responded(now, latency);
+        match outcome {
+            Outcome::Good | Outcome::Open => target.load.observe(now, latency),
+            Outcome::Bad => target.load.observe_error(now, latency),
+            // A quick refusal must not attract traffic.
+            Outcome::Neutral => {}
+        }
+        self.record_outcome(target, outcome);
+    }
+
+    /// Records that a request has had no response for this time. If only responses
+    /// counted, an instance whose clients give up would look faster and faster.
+    pub(crate) fn record_no_response(
+        &self,
+        target: &EndpointTarget,
+        waited: Duration,
+        outcome: Outcome,
+    ) {
+        let now = self.now();
+        if outcome == Outcome::Bad {
+            target.load.observe_failure(now);
+            target.meter.recent.untimed(now);
+        }
+        if waited > target.load.latency(now) {
+            target.load.observe(now, waited);
+        }
+        self.record_outcome(target, outcome);
+    }
+
+    /// Records that the connection for a tunnel was made after this time.
+    pub(crate) fn record_connection(&self, target: &EndpointTarget, latency: Duration) {
+        let now = self.now();
+        target.load.observe(now, latency);
+        target.meter.recent.responded(now, latency);
+    }
+
+    /// Records how the beginning of a tunnel went.
+    pub(crate) fn record_tunnel(&self, target: &EndpointTarget, outcome: Outcome) {
+        if outcome == Outcome::Bad {
+            target.load.observe_error(self.now(), Duration::ZERO);
+        }
+        self.record_outcome(target, outcome);
+    }
+
+    /// Records a result. Ejects an instance after too many errors in a row, and readmits one that
+    /// works again.
+    pub(crate) fn record_outcome(&self, target: &EndpointTarget, outcome: Outcome) {
+        match outcome {
+            Outcome::Neutral => {}
+            Outcome::Open if !target.health.is_ejected() => {}
+            Outcome::Good | Outcome::Open => {
+                if target.health.record_success(self.now()) {
+                    let (service, instance) = (&self.label, target.address());
+                    tracing::info!(%service, %instance, "ejected instance works again");
+                }
+            }
+            Outcome::Bad => {
+                target.meter.failed(self.now());
+                if target.health.record_error() {
+                    self.eject(target, "errors in a row");
+                }
+            }
+        }
+    }
+
+    /// Records that an instance could not be connected to. One attempt is enough to eject it.
+    pub(crate) fn record_unreachable(&self, target: &EndpointTarget, reason: &str) {
+        // Another program may listen on the port next.
+        *target.versions.lock() = Versions::Unknown;
+        target.load.observe_failure(self.now());
+        target.meter.recent.untimed(self.now());
+        target.meter.failed(self.now());
+        self.eject(target, reason);
+    }
+
+    /// Records that the proxy has turned a client away.
+    pub(crate) fn record_failure(&self, failure: &Failure) {
+        if failure.is_unserved() {
+            self.meter.unserved(self.now());
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The requests of an upstream as a whole, whichever instance got them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::balance::{RecentRequests, RecentSummary};
+
+/// The traffic of an upstream between two calls of [`Proxy::take_traffic`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Attempts at an instance, and clients that got none. Connections over TCP, sessions over UDP.
+    pub requests: u64,
+    pub errors: u64,
+    /// The requests that have a latency.
+    pub responses: u64,
+    /// The sum of these latencies.
+    pub latency: Duration,
+}
+
+/// Counts each request both for the last minute and for the next [`Traffic`].
+#[derive(Debug, Default)]
+pub(crate) struct UpstreamRequests {
+    recent: RecentRequests,
+    responses: AtomicU64,
+    latency_micros: AtomicU64,
+    untimed: AtomicU64,
+    errors: AtomicU64,
+}
+
+impl UpstreamRequests {
+    pub(crate) fn responded(&self, now: Duration, latency: Duration) {
+        self.recent.responded(now, latency);
+        self.responses.fetch_add(1, Ordering::Relaxed);
+        let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+        self.latency_micros.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    pub(crate) fn untimed(&self, now: Duration) {
+        self.recent.untimed(now);
+        self.untimed.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn failed(&self, now: Duration) {
+        self.recent.failed(now);
+        self.errors.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn unserved(&self, now: Duration) {
+        self.recent.unserved(now);
+        self.untimed.fetch_add(1, Ordering::Relaxed);
+        self.errors.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn summary(&self, now: Duration) -> RecentSummary {
+        self.recent.summary(now)
+    }
+
+    pub(crate) fn take(&self) -> Traffic {
+        let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
+        let responses = take(&self.responses);
+        Traffic {
+            requests: responses + take(&self.untimed),
+            errors: take(&self.errors),
+            responses,
+            latency: Duration::from_micros(take(&self.latency_micros)),
+        }
+    }
+}
