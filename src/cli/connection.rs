@@ -11,7 +11,7 @@ use remora_client::{Client, Config, UserLogin, parse_endpoint};
 use remora_model::{bare, decode_text, without_line_end};
 use remora_tls::ClientFiles;
 
-use crate::cli::{CliError, Result, referral, translated_arguments};
+use super::{CliError, Result, referral, translated_arguments};
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
 

@@ -11,7 +11,7 @@ use anyhow::anyhow;
 use remora_lifecycle::Signal;
 use remora_lifecycle::process::{self, Command, Scope, Stop, TerminalAccess, Tree};
 
-use crate::cli::{CliError, Exit, Result, exit_result};
+use super::{CliError, Exit, Result, exit_result};
 
 /// How the command is stopped if a signal ends the watch first.
 const STOP: Stop = Stop { signal: Signal::TERM, scope: Scope::Tree, grace: Duration::from_secs(8) };

@@ -2,8 +2,8 @@
 
 use clap::{Command, CommandFactory as _};
 
-use crate::cli::Cli;
-use crate::cli::examples::{EXAMPLES, FIRST_STEPS};
+use super::Cli;
+use super::examples::{EXAMPLES, FIRST_STEPS};
 
 /// The headings of `remora --help`, with their commands. clap has headings only for flags.
 const GROUPS: [(&str, &[&str]); 8] = [

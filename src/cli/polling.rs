@@ -8,8 +8,8 @@ use remora_client::Client;
 use remora_text::errors::error_message;
 use remora_text::printable;
 
-use crate::cli::connection::ApiArgs;
-use crate::cli::{Exit, Result};
+use super::connection::ApiArgs;
+use super::{Exit, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

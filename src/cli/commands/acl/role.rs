@@ -1,0 +1,39 @@
+//! `remora acl role`: manages roles, which are named sets of policies and identities.
+
+use remora_client::{Client, Object, ObjectKind};
+
+use super::entries::Kind;
+use super::links::{LinkArgs, add_text};
+use super::named::Fields;
+use crate::cli::Result;
+use crate::cli::console::output::CommonArgs;
+
+#[derive(clap::Args)]
+pub(super) struct RoleArgs {
+    /// Description of the role
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    #[command(flatten)]
+    links: LinkArgs,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+impl Fields for RoleArgs {
+    const KIND: Kind =
+        Kind { object: ObjectKind::Role, columns: &["Name", "ID", "Policies", "Description"] };
+    const READ_HELP: &'static str = "Show a role";
+    const UPDATE_HELP: &'static str = "Change a role; a list that is given replaces the old one";
+
+    fn common(&self) -> &CommonArgs {
+        &self.common
+    }
+
+    async fn prepare(&self) -> Result<(Client, Object)> {
+        let api = self.common.api.open()?;
+        let mut entry = Object::new();
+        add_text(&mut entry, "Description", self.description.as_ref());
+        self.links.add_to(&mut entry, &api).await?;
+        Ok((api, entry))
+    }
+}

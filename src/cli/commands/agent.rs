@@ -1,0 +1,226 @@
+//! `remora agent`: reads the config and runs the agent until shutdown.
+
+mod entries;
+mod variables;
+
+use std::io;
+use std::path::PathBuf;
+
+use remora_cluster::ClusterError;
+use remora_config::{
+    Advertise, ConfigError, Flags, HttpListen, Listen, Origin, Resolved, RoleSetting,
+};
+use remora_lifecycle::process;
+use remora_model::NodeName;
+use remora_net::BindError;
+use remora_telemetry::{LogConfig, LogFormat, init_logging};
+
+use crate::agent::{self, ConfigSource, StartError};
+use crate::cli::{CliError, Exit, Result, data_dir_owner};
+use variables::Variables;
+
+#[derive(clap::Args)]
+pub(in crate::cli) struct Args {
+    /// Config file (YAML); without one every setting has its default [env: REMORA_CONFIG_YAML, the
+    /// config itself]
+    #[arg(short, long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Name of this node [default: the name at the last start, else the host's name] [env:
+    /// REMORA_NODE]
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// Name of the datacenter [default: dc1] [env: REMORA_DATACENTER]
+    #[arg(long, value_name = "NAME")]
+    datacenter: Option<String>,
+    /// Directory of the Raft log and snapshots; without one the agent is an edge and stores nothing
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Server to join through; may be repeated [env: REMORA_JOIN]
+    #[arg(long, value_name = "HOST:PORT")]
+    join: Vec<String>,
+    /// File with the join token, `-` for standard input [env: REMORA_JOIN_TOKEN, the token itself]
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Role of the agent: auto, server, edge or relay
+    #[arg(long, value_name = "ROLE")]
+    role: Option<String>,
+    /// Address to listen on for other agents
+    #[arg(long, value_name = "ADDR:PORT")]
+    bind: Option<String>,
+    /// Address at which other agents reach this one: an IP address, address:port or an interface
+    #[arg(long, value_name = "ADDR")]
+    advertise: Option<String>,
+    /// Listener of the HTTP API, in place of `http.listen`: address:port, https://address:port or
+    /// unix:/path; may be repeated
+    #[arg(long, value_name = "ADDR:PORT")]
+    http: Vec<String>,
+    /// Listener of DNS, in place of `dns.listen`, for example 127.0.0.1:53; may be repeated
+    #[arg(long, value_name = "ADDR:PORT")]
+    dns: Vec<String>,
+    /// Register a service that is healthy once it accepts connections or, with a path, responds
+    /// there: web:8080, web:8080/healthz; may be repeated [env: REMORA_SERVICES]
+    #[arg(long, value_name = "NAME:PORT[/PATH]")]
+    service: Vec<String>,
+    /// Balance a port of 127.0.0.1 over the instances of a service, by tcp, http or udp: db:5432,
+    /// api:9000/http; may be repeated [env: REMORA_UPSTREAMS]
+    #[arg(long, value_name = "SERVICE:PORT[/PROTOCOL]")]
+    upstream: Vec<String>,
+    /// Write a file from a template, and keep it up to date; a shell command runs after each
+    /// change; may be repeated [env: REMORA_TEMPLATES]
+    #[arg(long, value_name = "SOURCE:FILE[:COMMAND]")]
+    template: Vec<String>,
+    /// Run as the agent of one pod: allow `remora drain` over loopback without a token, leave the
+    /// cluster after it, and reload when the config's files change [env: REMORA_SIDECAR]
+    #[arg(long)]
+    sidecar: bool,
+    #[command(flatten)]
+    log: LogArgs,
+}
+
+/// The logging flags.
+#[derive(clap::Args)]
+pub(super) struct LogArgs {
+    /// Log filter, for example `warn` or `info,remora_raft=debug`
+    #[arg(long, value_name = "FILTER", env = "REMORA_LOG", default_value = "info")]
+    log: String,
+    /// Write the log as JSON lines
+    #[arg(long)]
+    log_json: bool,
+}
+
+impl LogArgs {
+    pub(super) fn init(&self) -> Result {
+        let format = if self.log_json { LogFormat::Json } else { LogFormat::Text };
+        let config = LogConfig { format, filter: self.log.clone() };
+        init_logging(&config).map_err(|error| CliError::usage(anyhow::Error::msg(error)))
+    }
+}
+
+pub(super) fn run(args: Args) -> Result<Exit> {
+    args.run(Flags::default())
+}
+
+/// Runs the agent until shutdown.
+pub(super) fn run_resolved(resolved: Resolved, source: ConfigSource) -> Result<Exit> {
+    let data_dir = resolved.cluster.data_dir.clone();
+    let code = agent::block_on(async move { agent::run(resolved, &source).await });
+    let hint = || data_dir.as_deref().and_then(data_dir_owner::access_hint);
+    code.map(Exit::Command).map_err(|error| agent_failure(error).with_hint(hint()))
+}
+
+/// Maps an error of the agent to an exit code: that of a shell if a command cannot be started, 2 if
+/// the error is permanent, else 1.
+fn agent_failure(error: anyhow::Error) -> CliError {
+    if let Some(code) = error.downcast_ref().map(StartError::exit_code) {
+        return CliError { exit: Exit::Command(code), error };
+    }
+    let has_permanent_cause = |cause: &(dyn std::error::Error + 'static)| {
+        cause.downcast_ref::<ClusterError>().is_some_and(ClusterError::is_permanent)
+    };
+    if error.chain().any(has_permanent_cause) {
+        CliError::usage(error)
+    } else {
+        CliError::from(add_flag_hint(error))
+    }
+}
+
+/// Maps a config error to an exit code. Code 2 tells a supervisor that a restart is useless, so a
+/// transient error gets 1.
+pub(super) fn config_failure(error: ConfigError) -> CliError {
+    if error.is_transient() { CliError::from(error) } else { CliError::usage(error) }
+}
+
+/// Extends an "address in use" error with the flag that sets the listener's address.
+pub(super) fn add_flag_hint(error: anyhow::Error) -> anyhow::Error {
+    let of_cluster = || match error.downcast_ref() {
+        Some(ClusterError::Bind(bind)) => Some(bind),
+        _ => None,
+    };
+    let of_dns = || match error.downcast_ref() {
+        Some(remora_dns::Error::Bind(bind)) => Some(bind),
+        _ => None,
+    };
+    let bind = error.downcast_ref::<BindError>().or_else(of_cluster).or_else(of_dns);
+    let flag = match bind {
+        Some(bind) if bind.source.kind() == io::ErrorKind::AddrInUse => match &*bind.setting {
+            "http.listen" => "--http",
+            "dns.listen" => "--dns",
+            "cluster.bind" => "--bind",
+            _ => return error,
+        },
+        _ => return error,
+    };
+    anyhow::anyhow!("{error}; choose another address with {flag} ADDR:PORT")
+}
+
+impl Args {
+    /// Runs the agent with these flags and `more`, and the app if one is configured.
+    pub(super) fn run(self, more: Flags) -> Result<Exit> {
+        let (resolved, source) = self.load(more)?;
+        run_resolved(resolved, source)
+    }
+
+    /// Initializes logging and reads the config.
+    fn load(self, more: Flags) -> Result<(Resolved, ConfigSource)> {
+        self.log.init()?;
+        let usage = |error: String| CliError::usage(anyhow::Error::msg(error));
+        let variables = Variables::of_this_process().map_err(usage)?;
+        process::withhold_variables(variables::OF_THIS_AGENT);
+        let flags = self.flags(&variables, more).map_err(usage)?;
+        let origin = match (self.config, variables.text(variables::CONFIG_YAML)) {
+            (Some(path), _) => Origin::File(path),
+            (None, Some(text)) => Origin::Text { name: variables::CONFIG_YAML, text: text.into() },
+            (None, None) => Origin::Text { name: "flags", text: String::new() },
+        };
+        let (source, file) = ConfigSource::load(origin, flags.clone()).map_err(config_failure)?;
+        let resolved = remora_config::resolve(file, &flags).map_err(config_failure)?;
+        Ok((resolved, source))
+    }
+
+    /// Parses the flags. A variable stands in for a flag that is not given.
+    fn flags(&self, variables: &Variables, more: Flags) -> std::result::Result<Flags, String> {
+        let named = |flag: &str, error: String| format!("{flag}: {error}");
+        let role = match self.role.as_deref() {
+            None => None,
+            Some("auto") => Some(RoleSetting::Auto),
+            Some("server") => Some(RoleSetting::Server),
+            Some("edge") => Some(RoleSetting::Edge),
+            Some("relay") => Some(RoleSetting::Relay),
+            Some(other) => {
+                return Err(format!("--role: {other:?} is none of auto, server, edge and relay"));
+            }
+        };
+        let node = variables.value("--node", self.node.as_deref(), variables::NODE);
+        let node = node.map(|(source, name)| {
+            NodeName::new(name).map_err(|error| named(source, error.to_string()))
+        });
+        let datacenter =
+            variables.value("--datacenter", self.datacenter.as_deref(), variables::DATACENTER);
+        let services = variables.list("--service", &self.service, variables::SERVICES);
+        let upstreams = variables.list("--upstream", &self.upstream, variables::UPSTREAMS);
+        let templates = variables.list("--template", &self.template, variables::TEMPLATES);
+        let bind = self.bind.as_deref().map(str::parse::<Listen>).transpose();
+        let advertise = self.advertise.as_deref().map(str::parse::<Advertise>).transpose();
+        let http = self.http.iter().map(|addr| addr.parse::<HttpListen>());
+        let http: std::result::Result<Vec<HttpListen>, _> = http.collect();
+        let dns = self.dns.iter().map(|addr| addr.parse::<Listen>());
+        let dns: std::result::Result<Vec<Listen>, _> = dns.collect();
+        Ok(Flags {
+            http: http.map_err(|error| named("--http", error))?,
+            dns: dns.map_err(|error| named("--dns", error.to_string()))?,
+            node: node.transpose()?,
+            datacenter: datacenter.map(|(_, name)| name.to_owned()),
+            services: services.parse(entries::service)?,
+            upstreams: upstreams.parse(entries::upstream)?,
+            templates: templates.parse(entries::template)?,
+            sidecar: self.sidecar || variables.is_true(variables::SIDECAR)?,
+            data_dir: self.data_dir.clone(),
+            join: variables.list("--join", &self.join, variables::JOIN).texts,
+            token_file: self.token_file.clone(),
+            role,
+            bind: bind.map_err(|error| named("--bind", error))?,
+            advertise: advertise.map_err(|error| named("--advertise", error))?,
+            ..more
+        })
+    }
+}

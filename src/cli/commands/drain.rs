@@ -1,0 +1,26 @@
+//! `remora drain`: takes the agent's instances out of service, as the preStop hook of a sidecar.
+
+use remora_text::units::count;
+
+use crate::cli::console::output::{self, CommonArgs};
+use crate::cli::{Result, local_catalog};
+
+#[derive(clap::Args)]
+pub(in crate::cli) struct Args {
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+pub(super) async fn run(args: &Args) -> Result {
+    let api = args.common.api.open()?;
+    let drained = api.drain().await?;
+    if args.common.output.json {
+        return output::print_json(&drained);
+    }
+    // An unreachable server is no failure of this hook: the catalog has the change.
+    let agents = if drained.confirmed { "all agents have" } else { "not every agent has" };
+    let instances = local_catalog::instances(&api)
+        .await
+        .map_or_else(|| "the agent".to_owned(), |instances| count(instances.len(), "instance"));
+    output::print(&format!("drained {instances}: {agents} confirmed it"))
+}

@@ -1,0 +1,173 @@
+//! `remora join-token`: creates, lists and retires join tokens.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+
+use remora_admin_api::{JoinTokenRequest, JoinTokenSummary};
+use remora_identity::{JoinToken, OfflineTokens};
+use remora_model::{Folded, Role, TokenId};
+use remora_text::units::human_duration;
+
+use crate::cli::console::output::{self, CommonArgs};
+use crate::cli::{CliError, Result};
+
+#[derive(clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(in crate::cli) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// Role of the agents that can join with the token
+    #[arg(long, default_value = "edge", value_parser = ["edge", "relay", "server"])]
+    role: String,
+    /// How long the token is valid, such as 24h [default: 24h for servers, no expiry for others]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::duration_text, conflicts_with = "offline")]
+    ttl: Option<String>,
+    /// How many agents can join with the token [default: 1 for servers, any number for others]
+    #[arg(long, value_name = "N", conflicts_with = "offline")]
+    uses: Option<u64>,
+    /// ACL policy of the edges or relays that join with the token: they replicate only the keys and
+    /// services that their policies let them read; may be repeated
+    #[arg(long = "policy", value_name = "NAME", conflicts_with = "offline")]
+    policies: Vec<String>,
+    /// Service that the edges which join with the token may register; may be repeated [default: any
+    /// service]
+    #[arg(long = "service", value_name = "NAME", conflicts_with = "offline")]
+    services: Vec<String>,
+    /// Create the first tokens before there is a cluster: one for servers and one for edges, with
+    /// --role relay also one for relays
+    #[arg(long)]
+    offline: bool,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// List the tokens without their secrets
+    List {
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Retire a token: no agent can join with it any more
+    Retire {
+        /// ID of the token: its fourth part
+        id: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+pub(super) async fn run(args: &Args) -> Result {
+    match &args.command {
+        Some(Command::List { common }) => list(common).await,
+        Some(Command::Retire { id, common }) => retire(common, id).await,
+        None if args.offline => offline(args),
+        None => create(args).await,
+    }
+}
+
+async fn create(args: &Args) -> Result {
+    let request = JoinTokenRequest {
+        role: match args.role.as_str() {
+            "server" => Role::Server,
+            "relay" => Role::Relay,
+            _ => Role::Edge,
+        },
+        ttl: args.ttl.clone(),
+        uses: args.uses,
+        policies: Some(args.policies.clone()).filter(|names| !names.is_empty()),
+        services: Some(args.services.clone()).filter(|names| !names.is_empty()),
+    };
+    let created = args.common.api.open()?.create_join_token(&request).await?;
+    args.common.output.print(&created, &created.token)
+}
+
+fn offline(args: &Args) -> Result {
+    let OfflineTokens { server, edge, relay } = OfflineTokens::generate()?;
+    let selected: Vec<&JoinToken> =
+        if args.role == "relay" { vec![&server, &edge, &relay] } else { vec![&server, &edge] };
+    if args.common.output.json {
+        let token = |token: &JoinToken| (token.role().as_str(), token.reveal().to_string());
+        let tokens: std::collections::BTreeMap<_, _> = selected.into_iter().map(token).collect();
+        return output::print_json(&tokens);
+    }
+    selected.into_iter().try_for_each(|token| output::print(&token.reveal()))
+}
+
+async fn list(common: &CommonArgs) -> Result {
+    let tokens = common.api.open()?.join_tokens().await?;
+    let titles = ["ID", "ROLE", "EXPIRES", "USES LEFT", "CREATED", "POLICIES", "SERVICES"];
+    common.output.print(&tokens, &output::table(titles, tokens.iter().map(row).collect()))
+}
+
+fn row(row: &JoinTokenSummary) -> [String; 7] {
+    let expires = match row.expires_in_s {
+        None => "never".to_owned(),
+        Some(0) => "expired".to_owned(),
+        Some(s) => format!("in {}", human_duration(Duration::from_secs(s))),
+    };
+    let uses = row.uses_left.map_or("any".to_owned(), |left| left.to_string());
+    let made = match (row.founding, row.offline) {
+        (true, _) => "offline, bootstrapped the cluster",
+        (false, true) => "offline",
+        (false, false) => "online",
+    };
+    let services = match &row.services {
+        None => "(any)".to_owned(),
+        Some(names) if names.is_empty() => "(none)".to_owned(),
+        Some(names) => names.iter().map(Folded::as_str).collect::<Vec<_>>().join(" "),
+    };
+    let role = row.role.as_str().to_owned();
+    [row.id.clone(), role, expires, uses, made.to_owned(), row.policies.join(" "), services]
+}
+
+async fn retire(common: &CommonArgs, text: &str) -> Result {
+    // A whole token is reduced to its id, so that its secret is never sent.
+    let id = TokenId::parse(text.trim())
+        .or_else(|| JoinToken::parse(text).ok().map(|token| token.id()))
+        .ok_or_else(|| {
+            CliError::usage(anyhow!("a token's id has 16 hex digits: the fourth part of the token"))
+        })?;
+    let response = common.api.open()?.retire_join_token(id).await?;
+    if common.output.json {
+        return output::print_json(&response);
+    }
+    output::print(&format!(
+        "retired join token {id}; agents that have joined with it stay members"
+    ))?;
+    if response.founding_key_ended {
+        output::print(
+            "the bootstrap key is retired: no agent can join with an offline token any more",
+        )?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_shows_expiry_and_remaining_uses() {
+        let listed = |json: &str| row(&serde_json::from_str(json).expect("a row")).join("|");
+        assert_eq!(
+            listed(
+                r#"{"id": "0123456789abcdef", "role": "edge", "expires_in_s": null,
+                    "uses_left": null, "offline": true, "founding": false}"#
+            ),
+            "0123456789abcdef|edge|never|any|offline||(any)"
+        );
+        assert_eq!(
+            listed(
+                r#"{"id": "1", "role": "server", "expires_in_s": 3660, "uses_left": 2,
+                    "offline": true, "founding": true}"#
+            ),
+            "1|server|in 1h 1m|2|offline, bootstrapped the cluster||(any)"
+        );
+        let over = r#"{"id": "1", "role": "relay", "expires_in_s": 0, "uses_left": 0,
+                       "offline": false, "founding": false, "policies": ["web", "db"],
+                       "services": ["api", "web"]}"#;
+        assert_eq!(listed(over), "1|relay|expired|0|online|web db|api web");
+    }
+}

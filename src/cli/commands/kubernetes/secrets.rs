@@ -1,0 +1,188 @@
+//! `remora kubernetes secrets`: generates the credentials of a cluster, and stores them as Secrets.
+//!
+//! Helm cannot derive a join token, and Argo CD cannot look Secrets up, so a hook Job runs this
+//! command. No release owns the Secrets, which therefore survive upgrades and a reinstallation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use http::StatusCode;
+use rand::distr::{Alphanumeric, SampleString as _};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use remora_identity::{JoinToken, OfflineTokens};
+use remora_kubernetes::ApiServer;
+use remora_text::printable;
+
+use crate::cli::console::output;
+use crate::cli::{CliError, Result};
+
+const TOKEN_KEY: &str = "token";
+const PASSWORD_KEY: &str = "password";
+/// In letters and digits, which no shell, URL or YAML file has to quote.
+const PASSWORD_LENGTH: usize = 32;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(clap::Args)]
+pub(super) struct Args {
+    /// Secret for the servers' join token (key: token)
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    server: String,
+    /// Secret for the edges' join token, which is derived from the servers' (key: token)
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    edge: String,
+    /// Secret for the first management token (key: token)
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    management: Option<String>,
+    /// Secret for the password of etcd's user root (key: password)
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    root_password: Option<String>,
+    /// Label of the created Secrets; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    labels: Vec<(String, String)>,
+}
+
+/// Accepts only what can be one segment of a path. The API server checks the rest.
+fn parse_name(text: &str) -> std::result::Result<String, &'static str> {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    if text.starts_with(is_plain) && text.chars().all(|c| is_plain(c) || matches!(c, '-' | '.')) {
+        return Ok(text.to_owned());
+    }
+    Err("the name of a Secret has lower-case letters, digits, '-' and '.'")
+}
+
+fn parse_label(text: &str) -> std::result::Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+pub(super) async fn run(args: &Args) -> Result {
+    check_distinct(args)?;
+    let api_server = ApiServer::of_this_pod()?;
+    let path = format!("/api/v1/namespaces/{}/secrets", api_server.namespace().await?);
+    let secrets = Secrets { api_server, path, labels: args.labels.iter().cloned().collect() };
+    // Read first: a concurrent run creates it after the servers' Secret.
+    let has_edge = secrets.get(&args.edge).await?.is_some();
+    let server = secrets.ensure(&args.server, TOKEN_KEY, || {
+        if has_edge {
+            return Err(anyhow!(
+                "the Secret {} exists, but {} does not, and a new server token would not match it: \
+                 restore the one, or delete the other",
+                args.edge,
+                args.server
+            ));
+        }
+        Ok(OfflineTokens::generate()?.server.reveal().to_string())
+    });
+    let server = server.await?;
+    let edge = || {
+        let cannot = || format!("cannot derive {} from the Secret {}", args.edge, args.server);
+        derive_edge_token(&server).with_context(cannot)
+    };
+    secrets.ensure(&args.edge, TOKEN_KEY, edge).await?;
+    if let Some(name) = &args.management {
+        secrets.ensure(name, TOKEN_KEY, || Ok(Uuid::new_v4().to_string())).await?;
+    }
+    if let Some(name) = &args.root_password {
+        let password = || Ok(Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_LENGTH));
+        secrets.ensure(name, PASSWORD_KEY, password).await?;
+    }
+    Ok(())
+}
+
+/// One Secret for two purposes would give sidecars the servers' token, or lack a key.
+fn check_distinct(args: &Args) -> Result {
+    let names = [&args.server, &args.edge].into_iter();
+    let mut names = names.chain(&args.management).chain(&args.root_password);
+    let mut seen = BTreeSet::new();
+    match names.find(|name| !seen.insert(*name)) {
+        Some(name) => Err(CliError::usage(anyhow!("the Secret {name} is specified twice"))),
+        None => Ok(()),
+    }
+}
+
+fn derive_edge_token(server: &Secret) -> anyhow::Result<String> {
+    let encoded = server.data.get(TOKEN_KEY).context("it has no key `token`")?;
+    let token = JoinToken::parse(&String::from_utf8_lossy(&BASE64.decode(encoded)?))?;
+    let tokens = token.offline_tokens()?;
+    let tokens = tokens.context("it has no server token of `remora join-token --offline`")?;
+    Ok(tokens.edge.reveal().to_string())
+}
+
+#[derive(Deserialize)]
+struct Secret {
+    /// The values are in Base64.
+    #[serde(default)]
+    data: BTreeMap<String, String>,
+}
+
+/// The Secrets of this pod's namespace.
+struct Secrets {
+    api_server: ApiServer,
+    path: String,
+    labels: BTreeMap<String, String>,
+}
+
+impl Secrets {
+    /// Returns a Secret, which is created with a generated value if it does not exist.
+    async fn ensure(
+        &self,
+        name: &str,
+        key: &str,
+        generate: impl FnOnce() -> anyhow::Result<String>,
+    ) -> Result<Secret> {
+        let mut existing = self.get(name).await?;
+        if existing.is_none() {
+            let data = BTreeMap::from([(key.to_owned(), BASE64.encode(generate()?))]);
+            if self.create(name, &data).await? {
+                output::print(&format!("secret/{name} created"))?;
+                return Ok(Secret { data });
+            }
+            existing = self.get(name).await?;
+        }
+        let secret = existing.ok_or_else(|| anyhow!("the Secret {name} has just been deleted"))?;
+        output::print(&format!("secret/{name} exists"))?;
+        Ok(secret)
+    }
+
+    async fn get(&self, name: &str) -> Result<Option<Secret>> {
+        let path = format!("{}/{name}", self.path);
+        match self.api_server.get(&path, REQUEST_TIMEOUT).await? {
+            // The parser's error could quote a value.
+            (StatusCode::OK, body) => match serde_json::from_str(&body) {
+                Ok(secret) => Ok(Some(secret)),
+                Err(_) => Err(anyhow!("cannot parse the Secret {name}").into()),
+            },
+            (StatusCode::NOT_FOUND, _) => Ok(None),
+            (status, body) => Err(rejection("get", name, status, &body)),
+        }
+    }
+
+    /// Returns false if another client has created the Secret first.
+    async fn create(&self, name: &str, data: &BTreeMap<String, String>) -> Result<bool> {
+        let secret = json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "type": "Opaque",
+            "metadata": { "name": name, "labels": self.labels },
+            "data": data,
+        });
+        match self.api_server.post(&self.path, secret.to_string(), REQUEST_TIMEOUT).await? {
+            (status, _) if status.is_success() => Ok(true),
+            (StatusCode::CONFLICT, _) => Ok(false),
+            (status, body) => Err(rejection("create", name, status, &body)),
+        }
+    }
+}
+
+fn rejection(verb: &str, name: &str, status: StatusCode, body: &str) -> CliError {
+    let body: Value = serde_json::from_str(body).unwrap_or_default();
+    let message = body.get("message").and_then(Value::as_str);
+    let message = message.map(|text| format!(": {}", printable(text))).unwrap_or_default();
+    anyhow!("cannot {verb} the Secret {name}: the API server answers {status}{message}").into()
+}

@@ -1,0 +1,57 @@
+//! `remora ready`: reports through its exit code whether the agent is ready.
+
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use tokio::time::sleep;
+
+use remora_client::Probe;
+
+use crate::cli::Result;
+use crate::cli::connection::ApiArgs;
+
+/// Interval between polls of an agent that is not ready.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(clap::Args)]
+pub(in crate::cli) struct Args {
+    /// Wait until the agent is ready, but no longer than this
+    #[arg(
+        long,
+        value_name = "TIME",
+        num_args = 0..=1,
+        default_missing_value = "60s",
+        value_parser = crate::cli::flags::duration
+    )]
+    wait: Option<Duration>,
+    #[command(flatten)]
+    api: ApiArgs,
+}
+
+pub(super) async fn run(args: &Args) -> Result {
+    let started = Instant::now();
+    loop {
+        let Err(error) = check(args).await else { return Ok(()) };
+        if args.wait.is_none_or(|wait| started.elapsed() >= wait) {
+            return Err(error);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Polls the agent once.
+async fn check(args: &Args) -> Result {
+    let api = args.api.open()?;
+    // The agent can serve its app even while the cluster has no leader. A server passes the first
+    // probe before it has registered.
+    for probe in [Probe::WithoutLeader, Probe::Registered] {
+        if let Err(error) = api.probe(probe).await {
+            if error.status().is_none() {
+                return Err(error.into());
+            }
+            let failed = error.message().lines().filter_map(|line| line.strip_prefix("[-]"));
+            return Err(anyhow!("not ready: {}", failed.collect::<Vec<_>>().join("; ")).into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,84 @@
+//! `remora recover`: makes a surviving server the only server, after the quorum was lost.
+
+use std::io::{self, BufRead as _, Write as _};
+use std::path::PathBuf;
+
+use anyhow::{Context as _, anyhow};
+
+use remora_cluster::ForceRecovery;
+use remora_text::units::count;
+
+use crate::cli::console::output;
+use crate::cli::{CliError, Result, data_dir_owner};
+
+#[derive(clap::Args)]
+pub(in crate::cli) struct Args {
+    /// Data directory of the stopped survivor with the highest term, then the highest entry
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn run(args: &Args) -> Result {
+    let survivor = ForceRecovery::open(&args.data_dir).map_err(|error| {
+        CliError::from(error).with_hint(data_dir_owner::access_hint(&args.data_dir))
+    })?;
+    output::print(&recovery_warning(&survivor))?;
+    if !args.yes && !confirmed(survivor.name.as_str())? {
+        return Err(CliError::usage(anyhow!("nothing was changed")));
+    }
+    let name = survivor.name.clone();
+    let recovered = survivor.recover().await;
+    // A recovery that has failed may have written files, too.
+    let returned = data_dir_owner::return_files(&args.data_dir);
+    recovered?;
+    returned.with_context(|| {
+        let dir = args.data_dir.display();
+        format!("the recovery is done, but the agent's user does not own all files in {dir}")
+    })?;
+    output::print(&format!(
+        "{name} is the only server now. Start its agent. Then move the others' data directories \
+         aside, and start each with a new token from `remora join-token --role server`."
+    ))
+}
+
+fn recovery_warning(survivor: &ForceRecovery) -> String {
+    let state = survivor.state();
+    let others: Vec<String> = state
+        .servers()
+        .filter(|member| member.id != survivor.id())
+        .map(|member| format!("  {} (id {}, {})", member.name, member.id, member.peer_addr))
+        .collect();
+    let others = if others.is_empty() { "  none".to_owned() } else { others.join("\n") };
+    let applied = state.applied();
+    let (name, id, cluster) = (&survivor.name, survivor.id(), state.identity().cluster);
+    let keys = count(state.key_count(), "key");
+    let uncertain = count(survivor.uncertain_entries(), "entry");
+    let voters = count(survivor.voters().len(), "voter");
+    format!(
+        "This directory belongs to server {name} (id {id}) of cluster {cluster:032x}.\n\
+         It has everything up to entry {index} of term {term}: revision {revision}, {keys}.\n\
+         It keeps {uncertain} that may never have been committed.\n\
+         The cluster had {voters} as far as this server knows.\n\n\
+         If several servers remain, compare this output on all of them first. Recover the one with \
+         the highest term; among equal terms, the one with the highest entry. A longer log of a \
+         lower term can lack acknowledged writes.\n\n\
+         Recovering makes {name} the only server. What the others acknowledged and {name} does \
+         not have is LOST. These servers are removed, with everything on their nodes:\n{others}\n\n\
+         They must never be started with their old data again: two of them might continue as the old \
+         cluster beside this one. Recover only where a majority of the servers will not come back.",
+        index = applied.index,
+        term = applied.term,
+        revision = state.revision(),
+    )
+}
+
+fn confirmed(name: &str) -> Result<bool> {
+    print!("Type the name of the server ({name}) to continue: ");
+    io::stdout().flush()?;
+    let mut line = String::new();
+    io::stdin().lock().read_line(&mut line)?;
+    Ok(line.trim() == name)
+}

@@ -1,0 +1,144 @@
+//! `remora servers`: lists and removes servers, changes cluster settings, transfers leadership.
+
+mod resize;
+mod resize_plan;
+
+use std::time::Duration;
+
+use remora_admin_api::{ClusterSettings, Server, SettingsRequest};
+use remora_text::printable;
+use remora_text::units::{count, human_bytes, human_duration};
+
+use crate::cli::Result;
+use crate::cli::console::output::{self, CommonArgs};
+
+#[derive(clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(in crate::cli) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Set the number of voters and standbys, the quota and the history
+    Set {
+        #[command(flatten)]
+        settings: SettingsArgs,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Transfer leadership to another server
+    TransferLeader {
+        /// Name or ID of the server [default: the voter with the most complete log]
+        server: Option<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Move the votes to the servers of a StatefulSet whose replicas change
+    Resize(resize::Args),
+    /// Remove a server from the cluster permanently
+    Remove {
+        /// Name or ID of the server
+        server: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+/// The cluster settings to change. An omitted setting keeps its value.
+#[derive(clap::Args)]
+#[group(required = true, multiple = true)]
+struct SettingsArgs {
+    /// Number of servers that vote
+    #[arg(long, value_name = "N")]
+    voters: Option<u32>,
+    /// Number of standby servers, which don't vote
+    #[arg(long, value_name = "N")]
+    standbys: Option<u32>,
+    /// Bytes that keys and leases may take before writes are rejected
+    #[arg(long, value_name = "SIZE", value_parser = crate::cli::flags::size)]
+    quota: Option<u64>,
+    /// How long the history of keys is kept, such as 90s or 1h
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::seconds)]
+    history: Option<u64>,
+}
+
+pub(super) async fn run(args: &Args) -> Result {
+    match &args.command {
+        None => list(&args.common).await,
+        Some(Command::Set { settings, common }) => set(common, settings).await,
+        Some(Command::TransferLeader { server, common }) => {
+            transfer(common, server.as_deref()).await
+        }
+        Some(Command::Resize(args)) => resize::run(args).await,
+        Some(Command::Remove { server, common }) => remove(common, server).await,
+    }
+}
+
+async fn list(common: &CommonArgs) -> Result {
+    let list = common.api.open()?.servers().await?;
+    let titles = ["SERVER", "ID", "ADDRESS", "ROLE", "VERSION", "STATUS"];
+    let table = output::table(titles, list.servers.iter().map(row).collect());
+    common.output.print(&list, &format!("{table}\n{}", describe(&list.settings)))
+}
+
+fn row(server: &Server) -> [String; 6] {
+    let Server { id, name, address, raft, version, alive } = server;
+    let role = raft.clone().unwrap_or_default();
+    let status = alive.map(super::members::status).unwrap_or_default().to_owned();
+    [name.clone(), id.to_string(), address.clone(), role, version.clone(), status]
+}
+
+async fn set(common: &CommonArgs, args: &SettingsArgs) -> Result {
+    let SettingsArgs { voters, standbys, quota, history } = *args;
+    let request = SettingsRequest { voters, standbys, quota, history };
+    let settings = common.api.open()?.change_settings(&request).await?;
+    common.output.print(&settings, &describe(&settings))
+}
+
+async fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
+    let api = common.api.open()?;
+    let response = api.transfer_leader(server).await?;
+    if common.output.json {
+        return output::print_json(&response);
+    }
+    let Some(id) = response.leader else {
+        return output::print("leadership was transferred");
+    };
+    // The transfer has succeeded, so a failed lookup only costs the name.
+    let list = api.servers().await;
+    match list.into_iter().flat_map(|list| list.value.servers).find(|server| server.id == id) {
+        Some(server) => output::print(&format!("leader: {} (id {id})", server.name)),
+        None => output::print(&format!("leader: server {id}")),
+    }
+}
+
+async fn remove(common: &CommonArgs, server: &str) -> Result {
+    let response = common.api.open()?.remove_server(server).await?;
+    common.output.print(&response, &format!("removed server {}", printable(server)))
+}
+
+fn describe(settings: &ClusterSettings) -> String {
+    format!(
+        "target: {}, {}; quota: {}; history: {}",
+        count(settings.voters, "voter"),
+        count(settings.standbys, "standby"),
+        human_bytes(settings.quota),
+        human_duration(Duration::from_secs(settings.history))
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_are_shown_in_human_units() {
+        let settings = ClusterSettings { voters: 1, standbys: 2, quota: 3 << 30, history: 5400 };
+        let expected = "target: 1 voter, 2 standbys; quota: 3 GiB; history: 1h 30m";
+        assert_eq!(describe(&settings), expected);
+    }
+}
