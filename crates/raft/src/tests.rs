@@ -7,4 +7,4 @@ mod openraft_suite;
 mod single_server;
 mod snapshot_transfers;
 mod three_servers;
-mod world;
+pub(crate) mod world;

@@ -46,6 +46,11 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of the request that tells a server that it has lost its log.
 const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Delay between attempts to replicate to an unreachable server. openraft's default grows to a
+/// second, and it also delays the request that follows the first successful one. A restarted server
+/// would stay behind for that long, and writes would stall if another one stopped meanwhile.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Sends requests to other servers. Requests to one server on one channel arrive in the order in
 /// which `call` was called, no matter when the futures are polled.
 pub trait Transport: Send + Sync + 'static {
@@ -338,8 +343,22 @@ impl NetTransferLeader<Types> for Peer {
 
 impl NetBackoff<Types> for Peer {
     fn backoff(&self) -> Option<Backoff> {
-        None
+        Some(Backoff::new(std::iter::repeat(RETRY_INTERVAL)))
     }
 }
 
 type AppendResults<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn replication_is_retried_with_each_heartbeat_however_long_a_server_is_away() {
+        let transport = Arc::new(crate::tests::world::NoTransport);
+        let mut network = Network::new(transport, Arc::default(), 1, &Metrics::default());
+        let backoff = network.new_client(2, &EmptyNode {}).await.backoff().unwrap();
+        let heartbeat = crate::Config::new(NodeId(1), "").heartbeat;
+        assert_eq!(backoff.take(1000).filter(|delay| *delay <= heartbeat).count(), 1000);
+    }
+}
