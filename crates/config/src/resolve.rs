@@ -12,6 +12,8 @@ use remora_state::{LEVEL, Settings};
 use remora_telemetry::Tracer;
 use remora_tls::TlsFiles;
 
+use super::acl;
+use super::client_urls;
 use super::error::{ConfigError, check_exposure};
 use super::file_output::file_outputs;
 use super::name::name;
@@ -23,9 +25,9 @@ use super::schema::{
     ClusterSection, File, HttpSection, LimitsSection, RoleSetting, TemplateSection,
 };
 use super::service::Service;
+use super::token;
 use super::upstream::{UpstreamSection, upstreams};
 use super::value_types::{Advertise, HttpListen, Listen};
-use super::{acl, client_urls, token};
 
 /// The default address for other agents. It is on all interfaces, because each peer has to
 /// authenticate with a certificate of the cluster.
