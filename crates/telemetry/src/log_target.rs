@@ -8,6 +8,8 @@ type Renames = &'static [(&'static str, &'static [&'static str])];
 const FROM_ROOT: Renames = &[
     ("remora::admin", &["remora_admin"]),
     ("remora::agent::config", &["remora_config"]),
+    ("remora::agent::", &["remora::agent::"]),
+    ("remora::agent", &["remora::agent", "remora_config"]),
     ("remora::auth_method", &["remora_auth_method"]),
     ("remora::cli::etcd", &["remora::cli::commands::etcd"]),
     ("remora::cluster::auth::acl_bootstrap", &["remora_cluster::handle::acl_bootstrap"]),
@@ -125,6 +127,7 @@ mod tests {
                 "remora::cluster::replication=debug",
                 "remora_cluster::replication=debug,remora_cluster::edge::receiver=debug",
             ),
+            ("remora::agent=warn", "remora::agent=warn,remora_config=warn"),
             ("remora::presence=warn", "remora_registration=warn"),
             ("remora::web=off", "remora_admin=off"),
         ];
@@ -135,7 +138,8 @@ mod tests {
 
     #[test]
     fn current_targets_are_unchanged() {
-        let filter = "warn,remora=debug,remora::agent=info,remora::access=off,remora_raft=trace";
+        let filter =
+            "warn,remora=debug,remora::agent::app=info,remora::access=off,remora_raft=trace";
         assert_eq!(upgrade_filter(filter), filter);
     }
 }
