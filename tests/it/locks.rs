@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -454,4 +455,29 @@ fn a_lock_outlives_a_backup_that_is_restored() {
     fs::write(fixture.file("go"), "").unwrap();
     assert_eq!((wait_for_output(holder).0, wait_for_output(next).0), (Some(0), Some(0)));
     assert_eq!(fs::read_to_string(fixture.file("log")).unwrap(), "in\nout\nnext\n");
+}
+
+#[test]
+fn a_lock_fails_if_the_responses_are_not_those_of_an_agent() {
+    for (grant, other) in [("{}", "{}"), (r#"{"ID":"7","TTL":"60"}"#, "<html>")] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut start = [0; 20];
+                let is_grant =
+                    stream.read_exact(&mut start).is_ok() && &start == b"POST /v3/lease/grant";
+                let body = if is_grant { grant } else { other };
+                let head = format!("Connection: close\r\nContent-Length: {}", body.len());
+                let _ = write!(stream, "HTTP/1.1 200 OK\r\n{head}\r\n\r\n{body}");
+                // Closing with unread data would reset the connection.
+                let _ = std::io::copy(&mut stream, &mut std::io::sink());
+            }
+        });
+        let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+        command.args(["lock", "name", "--http-addr", &address, "--", "true"]);
+        let (code, stderr) = wait_for_output(Process::spawn(command.stderr(Stdio::piped())));
+        assert_eq!(code, Some(1), "{stderr}");
+        assert!(stderr.contains("unexpected response"), "{stderr}");
+    }
 }

@@ -101,6 +101,11 @@ impl Client {
         self.has_token || self.user.is_some()
     }
 
+    /// Returns the error for a response that decodes, but that no agent would send.
+    pub fn unexpected_response(&self) -> Error {
+        Error::Unexpected { agent: self.endpoint.label.clone() }
+    }
+
     /// Sends a GET request, and decodes a successful response.
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.fetch(path).await?.json()

@@ -178,8 +178,9 @@ async fn print_names(api: &Client, prefix: &str, separator: &str, form: OutputAr
 
 async fn tree(api: &Client, folder: &str, form: OutputArgs) -> Result {
     let keys = api.keys(&as_folder(folder), Consistency::Default).await?;
+    let is_empty = keys.items.is_empty() && keys.omitted == 0;
     let keys = check_listing(api, folder, keys).await?;
-    if keys.is_empty() && !form.json {
+    if is_empty && !form.json {
         return Ok(());
     }
     let entries = keys.iter().map(|entry| &entry.value);

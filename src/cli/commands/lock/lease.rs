@@ -65,6 +65,10 @@ impl<'a> Lease<'a> {
             Err(error) if error.message().contains("lease already exists") => return Ok(None),
             response => response?,
         };
+        // Every field of etcd's messages has a default, so any JSON object decodes as a grant.
+        if id == 0 {
+            return Err(api.unexpected_response());
+        }
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or_default());
         Ok(Some(Lease { api, id, ttl, has_chosen_id, renewed_at: Cell::new(Some(sent)) }))
     }
