@@ -40,11 +40,7 @@ pub(in crate::cli) struct Args {
 pub(super) struct Watchdog(Child);
 
 impl Watchdog {
-    pub(super) fn new(
-        tree: &Tree,
-        api: &ApiArgs,
-        lock: &HeldLock<'_>,
-    ) -> io::Result<Watchdog> {
+    pub(super) fn new(tree: &Tree, api: &ApiArgs, lock: &HeldLock<'_>) -> io::Result<Watchdog> {
         let mut command = Command::new(process::SELF);
         command.arg("tied").arg(format!("--keeper={}", tree.keeper())).args(api.arguments());
         command.arg(format!("--leases={},{}", lock.guard.id, lock.queue_lease.id));
