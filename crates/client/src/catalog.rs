@@ -110,7 +110,6 @@ impl Client {
     /// cluster's quota bounds the size of the response. The status 404 means that there is nothing.
     pub async fn read_all<T: DeserializeOwned + Default>(&self, path: &str) -> Result<Listing<T>> {
         let request = self.request(Method::GET, path).await?.timeout(READ_ALL_TIMEOUT);
-        let reply = self.read(self.start(request).await?, usize::MAX).await?;
-        Ok(reply.with_headers(reply.json_or_default()?))
+        self.read(self.start(request).await?, usize::MAX).await?.listing_or_default()
     }
 }

@@ -92,9 +92,8 @@ impl WatchStream<'_> {
     pub async fn next(&mut self) -> Result<pb::WatchResponse> {
         let line = self.0.next_line().await?;
         let line = line.ok_or_else(|| Error::Stream("the agent closed the stream".to_owned()))?;
-        let agent = &self.0.client.endpoint.label;
-        let line: Line<pb::WatchResponse> = serde_json::from_slice(&line)
-            .map_err(|_| Error::Unexpected { agent: agent.clone() })?;
+        let line: Line<pb::WatchResponse> =
+            serde_json::from_slice(&line).map_err(|_| self.0.client.unexpected_response())?;
         if let Some(Status { message }) = line.error {
             return Err(Error::Stream(description(&message).to_owned()));
         }

@@ -72,8 +72,7 @@ impl Client {
         mode: Consistency,
     ) -> Result<Listing<Vec<Document<KeyEntry>>>> {
         let path = format!("{}?recurse&{}", prefix_path(prefix)?, mode.query());
-        let reply = self.fetch(&path).await?;
-        Ok(reply.with_headers(reply.json_or_default()?))
+        self.fetch(&path).await?.listing_or_default()
     }
 
     /// Returns the names of the keys with a prefix, each up to the next separator.
@@ -85,8 +84,7 @@ impl Client {
     ) -> Result<Listing<Vec<String>>> {
         let separator = escape(separator);
         let path = format!("{}?keys&separator={separator}&{}", prefix_path(prefix)?, mode.query());
-        let reply = self.fetch(&path).await?;
-        Ok(reply.with_headers(reply.json_or_default()?))
+        self.fetch(&path).await?.listing_or_default()
     }
 
     /// Returns false if the key is not at the revision `cas`.

@@ -101,7 +101,7 @@ impl Client {
         self.has_token || self.user.is_some()
     }
 
-    /// Returns the error for a response that decodes, but that no agent would send.
+    /// Returns the error for a response that no agent would send.
     pub fn unexpected_response(&self) -> Error {
         Error::Unexpected { agent: self.endpoint.label.clone() }
     }

@@ -83,7 +83,12 @@ impl Reply {
         Ok(self.with_headers(self.json()?))
     }
 
-    pub(crate) fn with_headers<T>(&self, items: T) -> Listing<T> {
+    /// Decodes a listing whose status 404 means that there is nothing.
+    pub(crate) fn listing_or_default<T: DeserializeOwned + Default>(&self) -> Result<Listing<T>> {
+        Ok(self.with_headers(self.json_or_default()?))
+    }
+
+    fn with_headers<T>(&self, items: T) -> Listing<T> {
         Listing {
             items,
             index: self.number("x-consul-index"),

@@ -10,7 +10,7 @@ use remora_client::Client;
 use remora_etcd_proto::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest};
 
 use super::runner::MARGIN;
-use crate::cli::{CliError, Result};
+use crate::cli::Result;
 
 /// Delay between attempts to reach the agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -92,24 +92,28 @@ impl<'a> Lease<'a> {
         while let Some(left) = self.expires_at().map(Uptime::left).filter(|left| !left.is_zero()) {
             let sent = Uptime::now();
             let alive = async {
-                Ok(self.api.renew_lease(self.id).await?
-                    || (self.has_chosen_id && self.regrant().await?))
+                let is_renewed = self.api.renew_lease(self.id).await?;
+                if is_renewed || !self.has_chosen_id {
+                    Ok(is_renewed)
+                } else {
+                    self.regrant().await
+                }
             };
             let pause = match timeout(left.min(RENEWAL_TIMEOUT), alive).await {
                 Ok(Ok(alive)) => {
                     self.renewed_at.set(alive.then_some(sent));
                     every
                 }
-                Ok(Err::<_, CliError>(_)) => RETRY_DELAY,
+                Ok(Err(_)) => RETRY_DELAY,
                 Err(_) => Duration::ZERO,
             };
             sleep(pause).await;
         }
     }
 
-    async fn regrant(&self) -> Result<bool> {
+    async fn regrant(&self) -> remora_client::Result<bool> {
         match self.api.call(&grant_request(self.id, self.ttl)).await {
-            Err(error) if error.status().is_none() => Err(error.into()),
+            Err(error) if error.status().is_none() => Err(error),
             response => Ok(response.is_ok()),
         }
     }
