@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::Notify;
 
@@ -41,45 +41,37 @@ pub struct RenderStatus {
 }
 
 impl Renders {
-    fn files(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Render>>> {
-        self.0.lock()
-    }
-
     pub(super) fn add(&self, file: &str) -> Arc<Render> {
-        self.files().entry(file.to_owned()).or_default().clone()
+        self.0.lock().entry(file.to_owned()).or_default().clone()
     }
 
     pub(super) fn remove(&self, file: &str) {
-        self.files().remove(file);
+        self.0.lock().remove(file);
     }
 
     /// Renders a file without waiting for a change, or for the end of a burst of changes. Returns
     /// false if there is no such file.
     pub fn render(&self, file: &str) -> bool {
-        let files = self.files();
+        let files = self.0.lock();
         let render = files.get(file);
         render.inspect(|render| render.wanted.notify_one()).is_some()
     }
 
     /// Returns everything that the files have read.
     pub fn topics(&self) -> BTreeSet<Topic> {
-        self.files().values().flat_map(|render| render.last().topics.clone()).collect()
+        self.0.lock().values().flat_map(|render| render.last.lock().topics.clone()).collect()
     }
 
     /// Returns the status of each file.
     pub fn status(&self) -> Vec<RenderStatus> {
-        self.files().iter().map(|(file, render)| render.status(file)).collect()
+        self.0.lock().iter().map(|(file, render)| render.status(file)).collect()
     }
 }
 
 impl Render {
-    fn last(&self) -> MutexGuard<'_, LastRender> {
-        self.last.lock()
-    }
-
     /// Records a rendering with its dependencies.
     pub(super) fn done(&self, topics: &BTreeSet<Topic>) {
-        let mut last = self.last();
+        let mut last = self.last.lock();
         last.at = Some(SystemTime::now());
         if last.topics != *topics {
             last.topics.clone_from(topics);
@@ -88,7 +80,7 @@ impl Render {
 
     /// Records the digest of the file's content. Returns the bits in which it has changed.
     pub(super) fn set_digest(&self, digest: u64) -> u64 {
-        std::mem::replace(&mut self.last().digest, digest) ^ digest
+        std::mem::replace(&mut self.last.lock().digest, digest) ^ digest
     }
 
     /// Waits until an operator requests a rendering.
@@ -97,7 +89,7 @@ impl Render {
     }
 
     fn status(&self, file: &str) -> RenderStatus {
-        let last = self.last();
+        let last = self.last.lock();
         let at = last.at.map(|at| humantime::format_rfc3339_seconds(at).to_string());
         let (keys, prefixes, services) = Default::default();
         let mut status =

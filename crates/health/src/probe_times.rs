@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -27,21 +27,17 @@ pub struct ProbeTime {
 }
 
 impl ProbeTimes {
-    fn runs(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Option<Run>>> {
-        self.0.lock()
-    }
-
     pub(super) fn add(&self, check: &Arc<str>) {
-        self.runs().insert(check.clone(), None);
+        self.0.lock().insert(check.clone(), None);
     }
 
     pub(super) fn remove(&self, check: &str) {
-        self.runs().remove(check);
+        self.0.lock().remove(check);
     }
 
     /// Records that a probe has just run. A probe that was stopped meanwhile is ignored.
     pub(super) fn ran(&self, check: &str, next: Instant) {
-        if let Some(run) = self.runs().get_mut(check) {
+        if let Some(run) = self.0.lock().get_mut(check) {
             *run = Some(Run { last: SystemTime::now(), next });
         }
     }
@@ -49,7 +45,7 @@ impl ProbeTimes {
     pub fn status(&self) -> Vec<ProbeTime> {
         let text = |at: SystemTime| humantime::format_rfc3339_seconds(at).to_string();
         let (now, clock) = (Instant::now(), SystemTime::now());
-        let runs = self.runs();
+        let runs = self.0.lock();
         let times = runs.iter().map(|(check, run)| ProbeTime {
             check: check.clone(),
             last: run.map(|run| text(run.last)),

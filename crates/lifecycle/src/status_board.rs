@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use remora_model::limits;
@@ -36,15 +36,11 @@ pub struct StatusBoard {
 }
 
 impl StatusBoard {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, StatusEntry>> {
-        self.entries.lock()
-    }
-
     /// Sets the entry of a subject. `subject` is `part` or `part/thing`, for example
     /// `files//etc/nginx/upstreams.conf`. A full board ignores new subjects.
     pub fn set(&self, subject: &str, level: Level, text: impl Into<String>) {
         let text = text.into();
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         if let Some(entry) = entries.get(subject)
             && entry.level == level
             && entry.text == text
@@ -58,11 +54,15 @@ impl StatusBoard {
     }
 
     pub fn clear(&self, subject: &str) {
-        self.lock().remove(subject);
+        self.entries.lock().remove(subject);
     }
 
     /// Returns all entries, ordered by subject.
     pub fn entries(&self) -> Vec<(String, StatusEntry)> {
-        self.lock().iter().map(|(subject, entry)| (subject.clone(), entry.clone())).collect()
+        self.entries
+            .lock()
+            .iter()
+            .map(|(subject, entry)| (subject.clone(), entry.clone()))
+            .collect()
     }
 }

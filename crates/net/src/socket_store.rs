@@ -16,7 +16,7 @@ use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::sync::Arc;
 
 use listenfd::ListenFd;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::cmsg_space;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -62,14 +62,14 @@ impl SocketStore {
         let position = inherited.iter().position(|one| one.local_addr().ok() == Some(addr))?;
         let listener = inherited.remove(position);
         listener.set_nonblocking(true).ok()?;
-        self.kept().insert(addr);
+        self.kept.lock().insert(addr);
         TcpListener::from_std(listener).ok()
     }
 
     /// Has the service manager keep a socket for the next process.
     pub fn keep(&self, listener: &TcpListener) {
         if let Ok(addr) = listener.local_addr()
-            && self.kept().insert(addr)
+            && self.kept.lock().insert(addr)
         {
             self.tell(&format!("FDSTORE=1\nFDNAME={}", name(addr)), Some(listener.as_fd()));
         }
@@ -78,7 +78,7 @@ impl SocketStore {
     /// Has the service manager close its copy. Otherwise clients would go on connecting to a socket
     /// that nobody serves.
     pub fn forget(&self, addr: SocketAddr) {
-        self.kept().remove(&addr);
+        self.kept.lock().remove(&addr);
         self.tell(&format!("FDSTOREREMOVE=1\nFDNAME={}", name(addr)), None);
     }
 
@@ -88,10 +88,6 @@ impl SocketStore {
         for addr in inherited.drain(..).filter_map(|listener| listener.local_addr().ok()) {
             self.forget(addr);
         }
-    }
-
-    fn kept(&self) -> MutexGuard<'_, BTreeSet<SocketAddr>> {
-        self.kept.lock()
     }
 
     fn tell(&self, message: &str, fd: Option<BorrowedFd<'_>>) {

@@ -5,7 +5,7 @@ use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// A limit for connections or queries. Clones share it.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ impl<S: Copy + Eq + Hash> SourceLimit<S> {
 
     /// Returns none if `source` holds `most` permits, or if all permits are taken.
     pub fn permit(&self, source: S, most: usize) -> Option<SourcePermit<S>> {
-        let mut held = self.held();
+        let mut held = self.held.lock();
         let own = held.get(&source).copied().unwrap_or_default();
         if own >= most || held.values().sum::<usize>() >= self.total {
             return None;
@@ -43,15 +43,11 @@ impl<S: Copy + Eq + Hash> SourceLimit<S> {
         held.insert(source, own + 1);
         Some(SourcePermit { limit: self.clone(), source })
     }
-
-    fn held(&self) -> MutexGuard<'_, HashMap<S, usize>> {
-        self.held.lock()
-    }
 }
 
 impl<S: Copy + Eq + Hash> Drop for SourcePermit<S> {
     fn drop(&mut self) {
-        let mut held = self.limit.held();
+        let mut held = self.limit.held.lock();
         match held.get_mut(&self.source) {
             Some(count) if *count > 1 => *count -= 1,
             _ => {
@@ -80,6 +76,6 @@ mod tests {
         all.remove(0);
         assert!(take("192.0.2.1", 128).is_some());
         all.clear();
-        assert!(limit.held().is_empty(), "nothing is left behind");
+        assert!(limit.held.lock().is_empty(), "nothing is left behind");
     }
 }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{Instant, sleep};
 
@@ -171,10 +171,6 @@ pub fn start(
 }
 
 impl Proxy {
-    fn running(&self) -> MutexGuard<'_, Vec<Running>> {
-        self.running.lock()
-    }
-
     #[cfg(test)]
     pub(crate) fn is_leaving(&self) -> bool {
         self.starter.leaving.has_begun()
@@ -183,12 +179,12 @@ impl Proxy {
     /// Returns the upstream at this position of the config.
     #[cfg(test)]
     pub(crate) fn configured_upstream(&self, position: usize) -> Arc<Upstream> {
-        self.running()[position].listener.upstream.load_full()
+        self.running.lock()[position].listener.upstream.load_full()
     }
 
     /// Returns the address of each upstream's listener, in the order of the config.
     pub fn listeners(&self) -> Vec<Listen> {
-        self.running().iter().map(|one| one.listen.clone()).collect()
+        self.running.lock().iter().map(|one| one.listen.clone()).collect()
     }
 
     /// Returns the status of each instance.
@@ -205,7 +201,7 @@ impl Proxy {
 
     /// Returns the upstreams that run now, with their listeners.
     pub(crate) fn upstreams(&self) -> Vec<(Listen, Arc<Upstream>)> {
-        let running = self.running();
+        let running = self.running.lock();
         let all = running.iter().flat_map(|one| {
             let upstreams = status::upstreams(&one.listener).into_iter();
             upstreams.map(|upstream| (one.listen.clone(), upstream))
@@ -216,7 +212,7 @@ impl Proxy {
     /// Opens the sockets that a new config needs in addition to the open ones. Changes nothing
     /// else.
     pub fn bind(&self, config: Config) -> Result<BoundUpstreams, Error> {
-        let open: Vec<Listen> = self.running().iter().map(Running::configured).collect();
+        let open: Vec<Listen> = self.running.lock().iter().map(Running::configured).collect();
         bind_beside(&open, config, &self.shared)
     }
 
@@ -224,7 +220,7 @@ impl Proxy {
     /// of a listener has changed, the listener stays, and the next request or connection uses the
     /// new upstream. Connections through a removed upstream have its `drain` time to end.
     pub fn apply(&self, bound: BoundUpstreams) {
-        let mut running = self.running();
+        let mut running = self.running.lock();
         let mut before = std::mem::take(&mut *running);
         let labels: Vec<String> = before.iter().map(Running::label).collect();
         for BoundUpstream { config, tls, socket } in bound.upstreams {
@@ -339,7 +335,7 @@ impl Proxy {
         let mut before = None;
         loop {
             let uses: Vec<(u64, i64)> = {
-                let running = self.running();
+                let running = self.running.lock();
                 let loaded = running.iter().map(|one| one.listener.upstream.load());
                 let serving = loaded.filter(|one| begun.elapsed() < one.config.timeouts.drain);
                 serving.map(|one| one.meter.uses()).collect()

@@ -105,12 +105,8 @@ impl SimDisk {
         })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Content> {
-        self.0.lock()
-    }
-
     pub fn inject(&self, fault: DiskFault) {
-        let mut content = self.lock();
+        let mut content = self.0.lock();
         match fault {
             DiskFault::Slow(latency) => content.latency = latency,
             DiskFault::Full => content.full = true,
@@ -123,33 +119,33 @@ impl SimDisk {
 
     /// Sets the duration of a sync without a fault.
     pub fn set_sync_time(&self, sync: Duration) {
-        let mut content = self.lock();
+        let mut content = self.0.lock();
         (content.usual, content.latency) = (sync, sync);
     }
 
     /// Ends all faults of the disk.
     pub fn repair(&self) {
-        let mut content = self.lock();
+        let mut content = self.0.lock();
         (content.latency, content.full, content.failing) = (content.usual, false, false);
         content.changes_until_power_loss = u64::MAX;
     }
 
     /// Returns whether the disk has refused no operation since the last start.
     pub fn is_healthy(&self) -> bool {
-        let content = self.lock();
+        let content = self.0.lock();
         content.refused != Some(content.starts)
     }
 
     /// Returns whether the power has failed during a write. The process on this disk must then be
     /// stopped.
     pub fn is_dead(&self) -> bool {
-        self.lock().changes_until_power_loss == 0
+        self.0.lock().changes_until_power_loss == 0
     }
 
     /// Loses the power. Of the unsynced writes, a random part of the sectors survives; of the
     /// unsynced directory changes, the first few.
     pub fn lose_power(&self) {
-        let mut content = self.lock();
+        let mut content = self.0.lock();
         let content = &mut *content;
         for file in content.files.values_mut() {
             for (at, written) in std::mem::take(&mut file.pending) {
@@ -174,12 +170,12 @@ impl SimDisk {
     /// Treats all writes as synced, as Linux does after a failed sync. They can be read until the
     /// power fails, and are then lost.
     pub fn drop_pending_writes(&self) {
-        self.lock().files.values_mut().for_each(|file| file.pending.clear());
+        self.0.lock().files.values_mut().for_each(|file| file.pending.clear());
     }
 
     /// Replaces the disk by an empty one.
     pub fn wipe(&self) {
-        let mut content = self.lock();
+        let mut content = self.0.lock();
         content.files.clear();
         content.names.clear();
         content.dir_changes.clear();
@@ -190,7 +186,7 @@ impl SimDisk {
     /// Ends the process, but not the machine. Everything written stays, as the kernel still syncs
     /// it.
     pub fn end_process(&self) {
-        let mut content = self.lock();
+        let mut content = self.0.lock();
         content.starts += 1;
         content.changes_until_power_loss = u64::MAX;
     }
@@ -198,7 +194,7 @@ impl SimDisk {
     /// Returns the content for a change. Fails for files that were opened before the last start,
     /// and once the power has failed.
     fn change(&self, start: Option<u64>) -> io::Result<MutexGuard<'_, Content>> {
-        let mut content = self.lock();
+        let mut content = self.0.lock();
         if start.is_some_and(|start| start != content.starts) {
             return Err(io::Error::other("the file was opened before the last restart"));
         }
@@ -214,7 +210,7 @@ impl SimDisk {
     }
 
     fn opened(&self, file: usize) -> Box<dyn DiskFile> {
-        let start = self.lock().starts;
+        let start = self.0.lock().starts;
         Box::new(Open { disk: self.clone(), file, start })
     }
 }
@@ -250,19 +246,19 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let content = self.lock();
+        let content = self.0.lock();
         let inside = content.names.keys().filter(|path| path.parent() == Some(dir));
         let names = inside.filter_map(|path| path.file_name());
         Ok(names.map(|name| name.to_string_lossy().into_owned()).collect())
     }
 
     fn read(&self, path: &Path) -> io::Result<Bytes> {
-        let content = self.lock();
+        let content = self.0.lock();
         Ok(content.files[&content.find(path)?].now.clone())
     }
 
     fn len(&self, path: &Path) -> io::Result<u64> {
-        let content = self.lock();
+        let content = self.0.lock();
         Ok(content.files[&content.find(path)?].now.len() as u64)
     }
 
@@ -279,7 +275,7 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let file = self.lock().find(path)?;
+        let file = self.0.lock().find(path)?;
         Ok(self.opened(file))
     }
 
@@ -310,7 +306,7 @@ impl Disk for SimDisk {
     }
 
     fn latency(&self) -> Duration {
-        self.lock().latency
+        self.0.lock().latency
     }
 }
 

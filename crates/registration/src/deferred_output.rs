@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Holds at most one output per check, with the usual limit of its length.
 #[derive(Debug, Clone, Default)]
@@ -12,19 +12,15 @@ pub(super) struct DeferredOutput {
 }
 
 impl DeferredOutput {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, String>> {
-        self.outputs.lock()
-    }
-
     pub(super) fn put(&self, check: Arc<str>, output: String) {
-        self.lock().insert(check, output);
+        self.outputs.lock().insert(check, output);
     }
 
     pub(super) fn take(&self, check: &str) -> Option<String> {
-        self.lock().remove(check)
+        self.outputs.lock().remove(check)
     }
 
     pub(super) fn newest(&self, check: &str) -> Option<String> {
-        self.lock().get(check).cloned()
+        self.outputs.lock().get(check).cloned()
     }
 }

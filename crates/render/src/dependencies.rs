@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use remora_model::{Folded, KeyListing, KeyPath, KeySource, limits};
 use remora_state::{KeyRow, NotHeld, State};
@@ -85,10 +85,6 @@ impl Session {
         })
     }
 
-    fn recorded(&self) -> MutexGuard<'_, RecordedReads> {
-        self.recorded.lock()
-    }
-
     /// Records a read of the catalog before it happens. Keys are read with [`Session::keys`].
     pub(super) fn read(&self, read: Dependency) -> Result<(), ReadRejected> {
         let held = match &read {
@@ -124,7 +120,7 @@ impl Session {
     }
 
     fn record(&self, read: Dependency) -> Result<(), ReadRejected> {
-        let mut recorded = self.recorded();
+        let mut recorded = self.recorded.lock();
         if recorded.reads.len() >= limits::TEMPLATE_READS && !recorded.reads.contains(&read) {
             return Err(ReadRejected::TooMany);
         }
@@ -139,10 +135,10 @@ impl Session {
     }
 
     pub(super) fn miss(&self, key: &str) {
-        self.recorded().missing.insert(key.to_owned());
+        self.recorded.lock().missing.insert(key.to_owned());
     }
 
     pub(super) fn take(&self) -> RecordedReads {
-        std::mem::take(&mut *self.recorded())
+        std::mem::take(&mut *self.recorded.lock())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use remora_model::{Applied, limits};
@@ -84,12 +84,8 @@ pub struct Feed {
 }
 
 impl Feed {
-    fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.ring.lock()
-    }
-
     pub(super) fn push(&self, published: &[Arc<Published>]) {
-        let mut ring = self.ring();
+        let mut ring = self.ring.lock();
         for entry in published {
             ring.weight += entry.weight();
             ring.entries.push_back(entry.clone());
@@ -106,13 +102,13 @@ impl Feed {
     }
 
     pub(super) fn reset(&self, at: Applied) {
-        *self.ring() = Ring { base: at, ..Ring::default() };
+        *self.ring.lock() = Ring { base: at, ..Ring::default() };
         self.tick.send_replace(at);
     }
 
     /// Returns at most `most` entries after `position`.
     pub fn after(&self, position: Applied, most: usize) -> Fetch {
-        let ring = self.ring();
+        let ring = self.ring.lock();
         let end = ring.entries.back().map_or(ring.base, |entry| entry.changes.applied);
         if position < ring.base || position > end {
             return Fetch::Snapshot;
@@ -124,7 +120,7 @@ impl Feed {
     /// Adds a receiver that has the changes up to `position`.
     pub fn add_receiver(&self, position: Applied) -> SentPosition {
         let sent = Arc::new(AtomicU64::new(position.index));
-        let mut receivers = self.receivers();
+        let mut receivers = self.receivers.lock();
         receivers.retain(|receiver| receiver.strong_count() > 0);
         receivers.push(Arc::downgrade(&sent));
         SentPosition(sent)
@@ -132,13 +128,9 @@ impl Feed {
 
     /// Returns whether every receiver has been sent the entry at `index`.
     pub fn is_sent(&self, index: u64) -> bool {
-        let receivers = self.receivers();
+        let receivers = self.receivers.lock();
         let mut positions = receivers.iter().filter_map(Weak::upgrade);
         positions.all(|sent| sent.load(Ordering::Acquire) >= index)
-    }
-
-    fn receivers(&self) -> MutexGuard<'_, Vec<Weak<AtomicU64>>> {
-        self.receivers.lock()
     }
 
     /// Returns a channel that changes with every publish.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use remora_model::{KeyRange, Revision};
@@ -91,7 +91,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        let mut table = self.waiting.lock();
+        let mut table = self.waiting.table.lock();
         for topic in &self.topics {
             table.remove(self.id, topic);
         }
@@ -104,7 +104,7 @@ impl Subscriptions {
     pub(super) fn watch(&self, topics: impl IntoIterator<Item = Topic>) -> Watch {
         let topics: BTreeSet<Topic> = topics.into_iter().collect();
         let signal = Arc::new(Wakeup::new());
-        let mut table = self.waiting.lock();
+        let mut table = self.waiting.table.lock();
         let id = table.next;
         table.next += 1;
         for topic in &topics {
@@ -117,7 +117,7 @@ impl Subscriptions {
     /// Wakes the subscribers of topics that changed between two revisions. Readers already see the
     /// changes.
     pub(super) fn wake(&self, touched: BTreeSet<Topic>, before: Revision, now: Revision) {
-        let table = self.waiting.lock();
+        let table = self.waiting.table.lock();
         if !table.waiting.is_empty() || !table.ranges.is_empty() {
             touched.iter().for_each(|topic| table.touch(topic, before));
         }
@@ -126,7 +126,7 @@ impl Subscriptions {
 
     /// Wakes all subscribers, because the individual changes are unknown.
     pub(super) fn wake_all(&self, before: Revision, now: Revision) {
-        let table = self.waiting.lock();
+        let table = self.waiting.table.lock();
         // Wake in the order of the ids, not in that of a hash map.
         let ranges = table.ranges.values();
         let ranges = ranges.iter().map(|(id, signal)| (id, *signal));
@@ -138,7 +138,7 @@ impl Subscriptions {
 
     /// Returns the ranges of keys that have a subscriber, apart from those of etcd's watches.
     pub(super) fn keys(&self) -> BTreeSet<KeyRange> {
-        let table = self.waiting.lock();
+        let table = self.waiting.table.lock();
         let ranges = table.waiting.keys().filter_map(|topic| match topic {
             Topic::Key(key) => Some(KeyRange::one(key.clone())),
             Topic::Prefix(prefix) => Some(KeyRange::prefix(prefix)),
@@ -148,12 +148,12 @@ impl Subscriptions {
     }
 
     pub(super) fn key_changes(&self) -> watch::Receiver<()> {
-        self.waiting.lock().keys.subscribe()
+        self.waiting.table.lock().keys.subscribe()
     }
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        let table = self.waiting.lock();
+        let table = self.waiting.table.lock();
         table.waiting.is_empty() && table.prefix_lengths.is_empty() && table.ranges.is_empty()
     }
 }
@@ -215,8 +215,4 @@ impl Table {
     }
 }
 
-impl SharedTable {
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock()
-    }
-}
+impl SharedTable {}

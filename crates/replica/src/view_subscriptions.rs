@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use remora_access::CatalogRights;
@@ -67,14 +67,10 @@ pub struct ViewWatch {
 }
 
 impl ViewSubscriptions {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock()
-    }
-
     /// Subscribes to an agent's view, and returns the state from which on changes are reported.
     /// Returns `None` if the agent has no policies.
     pub fn watch(&self, agent: NodeId) -> Option<(ViewWatch, Arc<State>)> {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         let view = table.state.view_of(agent)?;
         let id = (agent, table.next);
         table.next += 1;
@@ -90,12 +86,12 @@ impl ViewSubscriptions {
 
     /// Wakes an agent's subscription, although its view may be unchanged.
     pub fn wake(&self, agent: NodeId) {
-        of_agent(&mut self.table().subscribers, agent).for_each(|one| one.notify.notify_one());
+        of_agent(&mut self.0.lock().subscribers, agent).for_each(|one| one.notify.notify_one());
     }
 
     /// Returns whether all changes up to `index` were sent to the agents that they concern.
     pub fn is_sent(&self, index: u64) -> bool {
-        let table = self.table();
+        let table = self.0.lock();
         let unsent =
             table.subscribers.values().flat_map(|it| [it.sending_since, it.update.since()]);
         unsent.flatten().all(|since| since >= index)
@@ -103,7 +99,7 @@ impl ViewSubscriptions {
 
     /// Wakes the subscribers whose view differs in the next state.
     pub(super) fn advance(&self, new: &Arc<State>) {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         let old = std::mem::replace(&mut table.state, new.clone());
         if table.subscribers.is_empty() {
             return;
@@ -126,7 +122,7 @@ impl ViewSubscriptions {
 
     /// Wakes all subscribers, because the next state is not derived from the last one.
     pub(super) fn replace(&self, new: &Arc<State>) {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         table.state = new.clone();
         table.update_rights();
         for subscriber in table.subscribers.values_mut() {
@@ -179,7 +175,7 @@ impl ViewWatch {
 
     /// Returns what has happened since the last call, and the current state.
     pub fn take(&self) -> (ViewUpdate, Arc<State>) {
-        let mut table = self.subscriptions.table();
+        let mut table = self.subscriptions.0.lock();
         let subscriber = table.subscribers.entry(self.id).or_default();
         subscriber.sending_since = subscriber.update.since();
         (std::mem::take(&mut subscriber.update), table.state.clone())
@@ -187,13 +183,13 @@ impl ViewWatch {
 
     /// Records that what was taken has been sent.
     pub fn mark_sent(&self) {
-        self.subscriptions.table().subscribers.entry(self.id).or_default().sending_since = None;
+        self.subscriptions.0.lock().subscribers.entry(self.id).or_default().sending_since = None;
     }
 }
 
 impl Drop for ViewWatch {
     fn drop(&mut self) {
-        let mut table = self.subscriptions.table();
+        let mut table = self.subscriptions.0.lock();
         table.subscribers.remove(&self.id);
         table.relays.remove(&self.id);
         let Some(group) = table.edges.get_mut(&self.view.policies) else { return };

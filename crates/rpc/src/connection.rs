@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, interval, timeout};
 
@@ -110,12 +110,6 @@ pub(crate) async fn run(
 #[derive(Default)]
 struct PendingCalls(Mutex<BTreeMap<u64, PendingCall>>);
 
-impl PendingCalls {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, PendingCall>> {
-        self.0.lock()
-    }
-}
-
 /// Writes calls and reads answers until either fails, the peer sends a `Leave`, or the queue is
 /// closed or unused.
 async fn exchange_calls(open: OpenConnection, first: Call, queue: &mut mpsc::Receiver<Call>) {
@@ -130,7 +124,7 @@ async fn exchange_calls(open: OpenConnection, first: Call, queue: &mut mpsc::Rec
         }
         // Calls that were written before a `Leave` arrived or the queue was closed are answered or
         // refused.
-        while !pending.lock().is_empty() {
+        while !pending.0.lock().is_empty() {
             let Some(frame) = reader.next().await? else { break };
             take(frame, &pending, &leave)?;
         }
@@ -145,7 +139,7 @@ async fn exchange_calls(open: OpenConnection, first: Call, queue: &mut mpsc::Rec
         Err(error) => format!("the connection to the agent at {addr} broke: {error}"),
     };
     tracing::debug!(%addr, why, "a connection between agents was closed");
-    for (_, pending_call) in std::mem::take(&mut *pending.lock()) {
+    for (_, pending_call) in std::mem::take(&mut *pending.0.lock()) {
         let _ = pending_call.reply.send(Err(CallError::Lost(why.clone())));
     }
 }
@@ -171,7 +165,7 @@ async fn write_calls(
                 continue;
             }
             let pending_call = PendingCall { reply: call.reply, _permit: call.permit };
-            pending.lock().insert(next, pending_call);
+            pending.0.lock().insert(next, pending_call);
             writer.put(&Frame::new(Kind::Request, next, call.body)).await?;
             next += 1;
         }
@@ -179,7 +173,7 @@ async fn write_calls(
         ping.reset();
         if last_sweep.elapsed() >= frame::PING {
             // Calls whose callers gave up need no answer.
-            pending.lock().retain(|_, pending_call| !pending_call.reply.is_closed());
+            pending.0.lock().retain(|_, pending_call| !pending_call.reply.is_closed());
             last_sweep = Instant::now();
         }
         tokio::select! {
@@ -189,7 +183,7 @@ async fn write_calls(
                 return Ok(());
             },
             _ = ping.tick() => {
-                if last_call.elapsed() > UNUSED && pending.lock().is_empty() {
+                if last_call.elapsed() > UNUSED && pending.0.lock().is_empty() {
                     return Ok(());
                 }
                 writer.put(&Frame::new(Kind::Ping, 0, Bytes::new())).await?;
@@ -220,7 +214,7 @@ fn take(frame: Frame, pending: &PendingCalls, leave: &Shutdown) -> io::Result<()
         }
         _ => return Err(io::ErrorKind::InvalidData.into()),
     };
-    if let Some(pending_call) = pending.lock().remove(&frame.id) {
+    if let Some(pending_call) = pending.0.lock().remove(&frame.id) {
         // The caller may have stopped waiting.
         let _ = pending_call.reply.send(answer);
     }

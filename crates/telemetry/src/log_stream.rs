@@ -5,7 +5,7 @@ use std::fmt::{self, Write as _};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use serde_json::{Map, Value};
 use tokio::sync::broadcast;
@@ -138,7 +138,7 @@ impl Logs {
         let lines = shared.lines.subscribe();
         let backlog = recent.iter().filter(|line| line.verbosity <= verbosity).cloned().collect();
         drop(recent);
-        let mut verbosities = shared.verbosities();
+        let mut verbosities = shared.verbosities.lock();
         if verbosities.len() >= limits::MONITORS {
             return None;
         }
@@ -150,10 +150,6 @@ impl Logs {
 }
 
 impl Shared {
-    fn verbosities(&self) -> MutexGuard<'_, Vec<Verbosity>> {
-        self.verbosities.lock()
-    }
-
     /// Sets the filter to the greatest verbosity that a subscriber wants.
     fn set(&self, verbosities: &[Verbosity]) {
         // Fails only once the tracing subscriber is gone, and no more lines are written.
@@ -178,7 +174,7 @@ pub struct LogWatch {
 impl Drop for LogWatch {
     fn drop(&mut self) {
         let Some(shared) = &self.shared else { return };
-        let mut verbosities = shared.verbosities();
+        let mut verbosities = shared.verbosities.lock();
         if let Some(at) = verbosities.iter().position(|other| *other == self.verbosity) {
             verbosities.swap_remove(at);
         }

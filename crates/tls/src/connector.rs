@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -57,8 +57,8 @@ impl TlsConnector {
 
     /// Uses what `newer` has read for all further connections.
     pub fn update(&self, newer: &TlsConnector) {
-        let loaded = newer.loaded().clone();
-        *self.loaded() = loaded;
+        let loaded = newer.loaded.lock().clone();
+        *self.loaded.lock() = loaded;
     }
 
     /// Performs the handshake. `name`: the name that the server's certificate must have.
@@ -81,14 +81,14 @@ impl TlsConnector {
     /// Returns the configuration, and reads the files again if it is old. If they cannot be read
     /// now, the last good ones stay in use.
     async fn current(&self) -> Arc<ClientConfig> {
-        let Loaded { files, read_at, config: current } = self.loaded().clone();
+        let Loaded { files, read_at, config: current } = self.loaded.lock().clone();
         if read_at.elapsed() < RELOAD_AFTER {
             return current;
         }
-        self.loaded().read_at = Instant::now();
+        self.loaded.lock().read_at = Instant::now();
         match spawn_blocking(move || files.config()).await {
             Ok(Ok(config)) => {
-                let mut loaded = self.loaded();
+                let mut loaded = self.loaded.lock();
                 // An update in the meantime may have newer files.
                 if Arc::ptr_eq(&loaded.config, &current) {
                     loaded.config = Arc::new(config);
@@ -101,9 +101,5 @@ impl TlsConnector {
             }
             Err(_) => current,
         }
-    }
-
-    fn loaded(&self) -> MutexGuard<'_, Loaded> {
-        self.loaded.lock()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -49,18 +49,14 @@ struct ChangeLog {
 }
 
 impl HealthChanges {
-    fn lock(&self) -> MutexGuard<'_, ChangeLog> {
-        self.0.lock()
-    }
-
     /// Returns the changes, newest first.
     pub fn last(&self) -> Vec<HealthChange> {
-        self.lock().last.iter().rev().cloned().collect()
+        self.0.lock().last.iter().rev().cloned().collect()
     }
 
     /// Returns when the health of each service last changed, if this agent has seen it.
     pub fn of_services(&self) -> BTreeMap<Folded, Arc<str>> {
-        self.lock().services.clone()
+        self.0.lock().services.clone()
     }
 
     /// Records the changes of the catalog from now on. The future never ends.
@@ -82,7 +78,7 @@ impl HealthChanges {
 
     fn record(&self, before: &State, now: &State, at: &Arc<str>) {
         let services = changed_instances(before, now);
-        let mut recorded = self.lock();
+        let mut recorded = self.0.lock();
         let mut nodes = BTreeMap::new();
         for (name, instances) in services {
             let is_changed =

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use remora_model::NodeId;
 use remora_replica::Replica;
@@ -28,10 +28,6 @@ impl ServerStability {
         ServerStability { began, seen: Mutex::default() }
     }
 
-    fn seen(&self) -> MutexGuard<'_, BTreeMap<NodeId, SeenServer>> {
-        self.seen.lock()
-    }
-
     /// Tracks the servers. Runs on every agent. The presence of servers is part of the state, so
     /// all agents see the same changes.
     pub async fn watch(&self, replica: &Replica) {
@@ -44,7 +40,7 @@ impl ServerStability {
 
     fn note(&self, state: &State, now: SystemTime) {
         let is_up = state.servers().map(|member| (member.id, state.is_alive(member)));
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         let before = std::mem::take(&mut *seen);
         *seen = is_up
             .map(|(id, is_up)| match before.get(&id) {
@@ -55,7 +51,7 @@ impl ServerStability {
     }
 
     pub fn since(&self, id: NodeId) -> SystemTime {
-        self.seen().get(&id).map_or(self.began, |seen| seen.since)
+        self.seen.lock().get(&id).map_or(self.began, |seen| seen.since)
     }
 }
 
@@ -116,7 +112,7 @@ mod tests {
         for status in [Health::Passing, Health::Critical, Health::Passing] {
             report(&cluster, status).await;
             assert!(futures::poll!(watching.as_mut()).is_pending());
-            let is_up = server_stability.seen().get(&NodeId(1)).map(|seen| seen.is_up);
+            let is_up = server_stability.seen.lock().get(&NodeId(1)).map(|seen| seen.is_up);
             assert_eq!(is_up, Some(status == Health::Passing));
         }
     }

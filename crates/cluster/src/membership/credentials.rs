@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use remora_identity::{
@@ -134,10 +134,6 @@ impl AgentCredentials {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, CurrentCredentials> {
-        self.held.lock()
-    }
-
     pub fn now(&self) -> SystemTime {
         (self.clock)()
     }
@@ -168,7 +164,7 @@ impl AgentCredentials {
             (Some(dir), Some(_)) => self.load_follower(dir, identity.as_ref(), &mut held)?,
             _ => false,
         };
-        *self.lock() = held;
+        *self.held.lock() = held;
         self.sign_own()?;
         Ok(known)
     }
@@ -210,7 +206,7 @@ impl AgentCredentials {
 
     /// Returns this agent's id and role as a member.
     pub fn me(&self) -> Option<Peer> {
-        self.lock().me
+        self.held.lock().me
     }
 
     /// Returns true if the join token, or the authority on disk, allows the agent to become a
@@ -218,13 +214,13 @@ impl AgentCredentials {
     pub fn allows_server_role(&self) -> bool {
         match &self.token {
             Some(token) => token.role() == Role::Server,
-            None => self.lock().authority.is_some(),
+            None => self.held.lock().authority.is_some(),
         }
     }
 
     /// Returns the certificate authority, with which a server admits other agents.
     pub fn authority(&self) -> Option<Arc<CertificateAuthority>> {
-        self.lock().authority.clone()
+        self.held.lock().authority.clone()
     }
 
     pub fn lifetimes(&self) -> &Lifetimes {
@@ -252,7 +248,7 @@ impl AgentCredentials {
         if let Some(dir) = self.dir() {
             dir.store_authority(&authority)?;
         }
-        let mut held = self.lock();
+        let mut held = self.held.lock();
         held.trust = Some(Trust::Root { root: authority.root(), cluster });
         held.me = Some(Peer { id: NodeId(1), role: Role::Server });
         held.authority = Some(Arc::new(authority));
@@ -264,7 +260,7 @@ impl AgentCredentials {
     /// Drops the credentials after the agent's log and keys were lost. The agent belongs to no
     /// cluster any more, but still knows which one to trust.
     pub fn forget(&self) {
-        let mut held = self.lock();
+        let mut held = self.held.lock();
         let trust = held.trust;
         *held = CurrentCredentials { trust, ..CurrentCredentials::default() };
     }
@@ -282,14 +278,14 @@ impl AgentCredentials {
             let public = Bytes::copy_from_slice(token.key()?.public());
             offline.push(TokenDef { id: token.id(), role: token.role(), public });
         }
-        let root = self.lock().authority.as_ref().map(|authority| authority.root());
+        let root = self.held.lock().authority.as_ref().map(|authority| authority.root());
         Ok(remora_state::Trust { root, offline })
     }
 
     /// Returns a certificate signing request for this agent's key, and the key's X.509 public key
     /// info. The key is durable.
     pub fn request(&self) -> Result<(Vec<u8>, Vec<u8>), IdentityError> {
-        let mut held = self.lock();
+        let mut held = self.held.lock();
         let key = self.key(&mut held)?;
         Ok((key.request()?, key.spki()))
     }
@@ -318,7 +314,7 @@ impl AgentCredentials {
     /// Adopts the membership that a cluster granted, if all its parts match. Durable on return.
     pub fn adopt_membership(&self, membership: Membership) -> Result<(), IdentityError> {
         let wrong = |why: &str| IdentityError::Crypto(format!("invalid join response: {why}"));
-        let mut held = self.lock();
+        let mut held = self.held.lock();
         let trust = held.trust.ok_or_else(|| wrong("this agent trusts no authority yet"))?;
         let chain: Vec<&[u8]> = membership.chain.iter().map(Vec::as_slice).collect();
         let verified = verify_chain(&chain, &trust, self.now(), Duration::ZERO)
@@ -370,7 +366,7 @@ impl AgentCredentials {
 
     /// Adopts a renewed certificate. Connections made with the old one stay open.
     pub fn renew(&self, chain: Vec<Vec<u8>>) -> Result<(), IdentityError> {
-        let mut held = self.lock();
+        let mut held = self.held.lock();
         let own = OwnCertificate::new(self.key(&mut held)?, chain, false)?;
         let CurrentCredentials { trust: Some(trust), me: Some(me), .. } = &*held else {
             return Err(IdentityError::Crypto("this agent is not a member yet".to_owned()));
@@ -397,7 +393,7 @@ impl AgentCredentials {
     /// Signs the certificates that this agent can issue for itself: a server its own, a bootstrap
     /// candidate a candidate's. Returns false if the agent has to ask a server.
     pub fn sign_own(&self) -> Result<bool, IdentityError> {
-        let mut held = self.lock();
+        let mut held = self.held.lock();
         let now = self.now();
         let server = held.authority.clone().zip(held.me);
         let (chain, candidate) = if let Some((authority, me)) = server {
@@ -424,7 +420,7 @@ impl AgentCredentials {
     }
 
     fn retire_bootstrap_key(&self) -> Result<(), IdentityError> {
-        let mut held = self.lock();
+        let mut held = self.held.lock();
         let Some(authority) = held.authority.clone().filter(|a| a.includes_bootstrap_key()) else {
             return Ok(());
         };
@@ -440,13 +436,13 @@ impl AgentCredentials {
 
     /// Returns when this agent's certificate expires, or None if it has no certificate.
     pub fn ends(&self) -> Option<SystemTime> {
-        self.lock().own.as_ref().map(|own| own.ends)
+        self.held.lock().own.as_ref().map(|own| own.ends)
     }
 
     /// Returns true if the certificate is to be renewed now. `jitter` is a random number in [0, 1).
     pub fn is_due(&self, jitter: f64) -> bool {
         let now = self.now();
-        self.lock().own.as_ref().is_some_and(|own| is_due(own.begins, own.ends, now, jitter))
+        self.held.lock().own.as_ref().is_some_and(|own| is_due(own.begins, own.ends, now, jitter))
     }
 
     /// Watches the agents that reject this agent's certificate. The set is empty once another agent
@@ -518,7 +514,7 @@ impl PeerAuthenticator for AgentCredentials {
         &self,
         calling: Option<(SocketAddr, RpcChannel)>,
     ) -> Option<Arc<LocalCertificate>> {
-        let held = self.lock();
+        let held = self.held.lock();
         let own = held.own.as_ref()?;
         // To join, an agent connects without a certificate. A candidate's certificate means nothing
         // to a cluster, and one that is no longer accepted would only be rejected.
@@ -529,7 +525,7 @@ impl PeerAuthenticator for AgentCredentials {
     }
 
     fn verify(&self, chain: &[&[u8]]) -> Result<VerifiedPeer, PeerRejected> {
-        let trust = self.lock().trust.ok_or("this agent trusts no authority yet")?;
+        let trust = self.held.lock().trust.ok_or("this agent trusts no authority yet")?;
         let (verified, late) = match verify_chain(chain, &trust, self.now(), self.lifetimes.grace) {
             Ok(verified) => (verified, false),
             Err(CertificateRejected::InGrace(verified)) => (verified, true),
@@ -561,7 +557,7 @@ impl PeerAuthenticator for AgentCredentials {
     }
 
     fn certificate_rejected(&self, by: SocketAddr, retired: bool) {
-        match self.lock().me {
+        match self.held.lock().me {
             Some(me) if me.role.follows() => {
                 self.rejected_by.send_if_modified(|by_whom| by_whom.insert(by));
             }

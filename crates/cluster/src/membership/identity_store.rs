@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use remora_identity::{DataDir, Identity, IdentityError, LocalMember};
 use remora_lifecycle::disk::Disk;
@@ -44,47 +44,43 @@ impl IdentityStore {
         &self.files
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Identity>> {
-        self.identity.lock()
-    }
-
     /// Returns the content of the file. Returns None before the file is written for the first time.
     pub fn identity(&self) -> Option<Identity> {
-        self.lock().clone()
+        self.identity.lock().clone()
     }
 
     pub fn admitted(&self) -> Option<LocalMember> {
-        self.lock().as_ref()?.admitted
+        self.identity.lock().as_ref()?.admitted
     }
 
     /// Returns true if the agent last asked to join as a server.
     pub fn asked_as_server(&self) -> bool {
-        self.lock().as_ref().is_some_and(|identity| !identity.surplus)
+        self.identity.lock().as_ref().is_some_and(|identity| !identity.surplus)
     }
 
     /// Returns why this agent can never bootstrap a cluster: it was a member, and its log is lost.
     pub fn loss(&self) -> Option<String> {
-        let lost = self.lock().as_ref()?.lost?;
+        let lost = self.identity.lock().as_ref()?.lost?;
         let why = format!("the log of server {}, which this agent was, is lost", lost.node);
         Some(why)
     }
 
     /// Returns the addresses of the other servers from when this agent was a member.
     pub fn peers(&self) -> Vec<String> {
-        let identity = self.lock();
+        let identity = self.identity.lock();
         let peers = identity.iter().flat_map(|identity| &identity.peers);
         peers.map(ToString::to_string).collect()
     }
 
     /// Returns how many servers must vote before the cluster serves clients; 0 once they do.
     pub fn expects(&self) -> u32 {
-        self.lock().as_ref().map_or(0, |identity| identity.expects)
+        self.identity.lock().as_ref().map_or(0, |identity| identity.expects)
     }
 
     /// Changes the identity file, and returns its new content. The change is durable on return.
     /// Nothing is written if nothing changes.
     pub fn write(&self, change: impl FnOnce(&mut Identity)) -> Result<Identity, IdentityError> {
-        let mut identity = self.lock();
+        let mut identity = self.identity.lock();
         let fresh = || Identity::new(self.name.clone(), rng::random());
         let mut changed = identity.clone().unwrap_or_else(fresh);
         change(&mut changed);
@@ -119,7 +115,7 @@ impl IdentityStore {
         }
         // A new file must not record a request to join as a server: an existing cluster decides
         // whether it needs one more.
-        let is_new = self.lock().is_none();
+        let is_new = self.identity.lock().is_none();
         let Identity { name, nonce, promise, .. } =
             self.write(|identity| identity.surplus |= is_new)?;
         Ok(Some(BootstrapCandidate { name, nonce: nonce_hash(nonce), expect, promise }))

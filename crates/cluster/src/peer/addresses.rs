@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use remora_model::{NodeId, limits};
 use remora_replica::Replica;
@@ -36,7 +36,7 @@ pub struct RemovalGuard<'a> {
 
 impl Drop for RemovalGuard<'_> {
     fn drop(&mut self) {
-        let mut leaving = self.peer_addresses.leaving();
+        let mut leaving = self.peer_addresses.leaving.lock();
         if let Some(at) = leaving.iter().position(|id| *id == self.id) {
             leaving.swap_remove(at);
         }
@@ -48,20 +48,16 @@ impl PeerAddresses {
         PeerAddresses { replica, heard: Mutex::default(), leaving: Mutex::default() }
     }
 
-    fn leaving(&self) -> MutexGuard<'_, Vec<NodeId>> {
-        self.leaving.lock()
-    }
-
     /// Marks a server as being removed. The caller holds the guard until the removal has ended.
     pub fn remove(&self, id: NodeId) -> RemovalGuard<'_> {
-        self.leaving().push(id);
+        self.leaving.lock().push(id);
         RemovalGuard { peer_addresses: self, id }
     }
 
     /// Returns whether a server is a member and is not being removed.
     pub fn keeps(&self, id: NodeId) -> bool {
         // The order matters: the row is deleted before the removal ends.
-        !self.leaving().contains(&id) && self.row(id).is_some()
+        !self.leaving.lock().contains(&id) && self.row(id).is_some()
     }
 
     fn row(&self, id: NodeId) -> Option<SocketAddr> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use remora_model::{Member, NodeId, Role};
@@ -43,17 +43,13 @@ impl Contact {
 pub struct PeerContacts(Mutex<BTreeMap<NodeId, Contact>>);
 
 impl PeerContacts {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Contact>> {
-        self.0.lock()
-    }
-
     /// Records a request or a response from a member.
     pub fn heard(&self, id: NodeId) {
-        self.lock().insert(id, Contact { last: Instant::now(), missed: None });
+        self.0.lock().insert(id, Contact { last: Instant::now(), missed: None });
     }
 
     pub fn missed(&self, id: NodeId, why: String) {
-        let mut table = self.lock();
+        let mut table = self.0.lock();
         let contact = table.entry(id);
         contact.or_insert_with(|| Contact { last: Instant::now(), missed: None }).missed =
             Some(why);
@@ -61,7 +57,7 @@ impl PeerContacts {
 
     /// Removes the rows of agents that are no longer members.
     pub fn prune(&self, state: &State) {
-        let mut contacts = self.lock();
+        let mut contacts = self.0.lock();
         // This runs after each join, so it must not scan all members every time.
         if contacts.len() > state.member_count() {
             contacts.retain(|id, _| state.member(*id).is_some());
@@ -69,7 +65,7 @@ impl PeerContacts {
     }
 
     fn of(&self, id: NodeId) -> Option<Contact> {
-        self.lock().get(&id).cloned()
+        self.0.lock().get(&id).cloned()
     }
 
     /// Returns why a server does not answer, or `None` if it does.

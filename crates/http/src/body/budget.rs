@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub(super) struct BodyBudget {
@@ -40,10 +40,6 @@ impl BodyBudget {
     pub(super) fn reservation(&self) -> Reservation<'_> {
         Reservation { budget: self, bytes: 0, entry: None }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock()
-    }
 }
 
 impl Table {
@@ -62,7 +58,7 @@ impl Reservation<'_> {
             return;
         }
         self.bytes = bytes;
-        let mut table = self.budget.lock();
+        let mut table = self.budget.table.lock();
         let id = self.entry.get_or_insert_with(|| table.insert()).0;
         let Some((size, _)) = table.bodies.get_mut(&id) else { return };
         let before = std::mem::replace(size, bytes);
@@ -87,7 +83,7 @@ impl Reservation<'_> {
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         let Some((id, _)) = &self.entry else { return };
-        let mut table = self.budget.lock();
+        let mut table = self.budget.table.lock();
         if let Some((size, _)) = table.bodies.remove(id) {
             table.bytes -= size;
         }
@@ -111,8 +107,8 @@ mod tests {
         bodies[2].grow_to(41);
         assert_eq!(bodies.each_ref().map(is_evicted), [true, false, false]);
         bodies[0].grow_to(90);
-        assert_eq!(budget.lock().bytes, 71);
+        assert_eq!(budget.table.lock().bytes, 71);
         drop(bodies);
-        assert_eq!(budget.lock().bytes, 0);
+        assert_eq!(budget.table.lock().bytes, 0);
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use hyper::rt::Executor;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 type Request = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -26,7 +26,7 @@ struct Slot {
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for InlineExecutor {
     fn execute(&self, request: F) {
-        let mut slot = self.slot();
+        let mut slot = self.0.lock();
         if slot.occupied {
             drop(slot);
             tokio::spawn(request);
@@ -34,12 +34,6 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for InlineExecutor {
             slot.occupied = true;
             slot.new = Some(Box::pin(request));
         }
-    }
-}
-
-impl InlineExecutor {
-    fn slot(&self) -> MutexGuard<'_, Slot> {
-        self.0.lock()
     }
 }
 
@@ -67,14 +61,14 @@ impl<C: Future + Unpin> Future for InlineConnection<C> {
             {
                 self.request = None;
                 if let Some(executor) = &self.executor {
-                    executor.slot().occupied = false;
+                    executor.0.lock().occupied = false;
                 }
             }
             // Sends what the request has produced, and accepts the next one.
             let polled = Pin::new(&mut self.connection).poll(cx);
             // Taken out in every case: the request may hold a reference to the slot that contains
             // it.
-            let new = self.executor.as_ref().and_then(|executor| executor.slot().new.take());
+            let new = self.executor.as_ref().and_then(|executor| executor.0.lock().new.take());
             if polled.is_ready() || new.is_none() {
                 return polled;
             }
@@ -121,14 +115,14 @@ mod tests {
         let mut inline =
             InlineConnection::new(connection(&executor, requests), Some(executor.clone()));
         assert!((&mut inline).now_or_never().is_none());
-        assert!(executor.slot().occupied);
+        assert!(executor.0.lock().occupied);
         assert!(answered.await.unwrap().is_some(), "it has a task, and waits for nobody");
         held.send(()).unwrap();
         assert!((&mut inline).now_or_never().is_none());
-        assert!(!executor.slot().occupied, "there is a place for the next");
+        assert!(!executor.0.lock().occupied, "there is a place for the next");
         executor.execute(ready(()));
         assert!((&mut inline).now_or_never().is_none());
-        assert!(!executor.slot().occupied, "which ran here at once");
+        assert!(!executor.0.lock().occupied, "which ran here at once");
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use http_body::{Body, Frame, SizeHint};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -69,13 +69,9 @@ impl ConnectionTimer {
         })))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-
     /// Records that bytes arrived. Returns true if a request's header begins with them.
     fn arrived(&self, now: Instant) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let begins = !state.multiplexed && state.requests == 0 && state.head_since.is_none();
         if begins {
             state.head_since = Some(now);
@@ -85,7 +81,7 @@ impl ConnectionTimer {
 
     /// Records that the connection speaks HTTP/2.
     pub fn multiplex(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.multiplexed = true;
         state.head_since = None;
     }
@@ -93,7 +89,7 @@ impl ConnectionTimer {
     /// Records that a request's header is complete. The request lasts until the returned value is
     /// dropped.
     pub fn request(&self) -> RequestGuard {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.requests += 1;
         state.head_since = None;
         RequestGuard(self.clone())
@@ -101,7 +97,7 @@ impl ConnectionTimer {
 
     /// Returns ready unless a request is in flight on an HTTP/1 connection.
     fn poll_answered(&self, cx: &Context<'_>) -> Poll<()> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.requests == 0 || state.multiplexed {
             return Poll::Ready(());
         }
@@ -111,7 +107,7 @@ impl ConnectionTimer {
 
     /// Makes a blocked write fail, which closes the connection and frees its unsent response.
     pub fn evict(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.is_evicted = true;
         if let Some(waker) = state.waker.take() {
             waker.wake();
@@ -127,7 +123,7 @@ impl ConnectionTimer {
         if write.is_ready() {
             return write;
         }
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.is_evicted {
             return Poll::Ready(Err(io::Error::other("the response was cut off")));
         }
@@ -136,7 +132,7 @@ impl ConnectionTimer {
     }
 
     pub fn check(&self, now: Instant, timeouts: ConnectionTimeouts) -> Verdict {
-        let state = self.state();
+        let state = self.0.lock();
         if state.requests > 0 {
             return Verdict::Wait(now + timeouts.idle.min(timeouts.head));
         }
@@ -157,7 +153,7 @@ pub struct RequestGuard(ConnectionTimer);
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.0.0.lock();
         state.requests = state.requests.saturating_sub(1);
         state.quiet_since = Instant::now();
         if let Some(waker) = state.waker.take() {

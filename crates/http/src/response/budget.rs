@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use remora_model::limits;
@@ -95,7 +95,7 @@ impl ResponseBudget {
     ) -> Option<Reservation<'_>> {
         let now = Instant::now();
         let mut evicted = Vec::new();
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         if !table.fits(&data, self.max) {
             for (due, id) in table.slowest_first() {
                 if table.fits(&data, self.max) || (due > now && when_full == WhenFull::Refuse) {
@@ -124,10 +124,6 @@ impl ResponseBudget {
         let reservation =
             self.reserve(data.clone(), Box::new(Borrower(connection)), WhenFull::Evict);
         Bytes::from_owner(Loan { data, _reservation: reservation })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock()
     }
 }
 
@@ -174,7 +170,7 @@ impl Reservation<'_> {
     /// Returns the next chunk, and with the last one the source. `None`: the frame was evicted.
     pub(super) fn next_chunk(&self) -> Option<(Bytes, Option<Source>)> {
         let now = Instant::now();
-        let mut table = self.budget.lock();
+        let mut table = self.budget.table.lock();
         let frame = table.frames.get_mut(&self.id)?;
         let end = frame.data.len().min(frame.sent + limits::RESPONSE_CHUNK);
         let chunk = frame.data.slice(frame.sent..end);
@@ -188,7 +184,7 @@ impl Reservation<'_> {
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        let frame = self.budget.lock().remove(self.id);
+        let frame = self.budget.table.lock().remove(self.id);
         drop(frame);
     }
 }
@@ -222,9 +218,9 @@ mod tests {
         assert!(trickling.next_chunk().is_none());
         assert!(read(&budget, MIB).is_none());
         let write = budget.reserve(vec![0; MIB].into(), Box::new(()), WhenFull::Evict).unwrap();
-        assert_eq!(budget.lock().bytes, 5 * MIB);
+        assert_eq!(budget.table.lock().bytes, 5 * MIB);
         drop((fast, trickling, newcomer, write));
-        assert_eq!(budget.lock().bytes, 0);
+        assert_eq!(budget.table.lock().bytes, 0);
     }
 
     #[tokio::test(start_paused = true)]
@@ -232,7 +228,7 @@ mod tests {
         static BUDGET: LazyLock<ResponseBudget> = LazyLock::new(|| ResponseBudget::new(MIB));
         let timer = ConnectionTimer::new(Instant::now());
         drop(BUDGET.lend(vec![0; MIB].into(), timer.clone()));
-        assert_eq!(BUDGET.lock().bytes, 0);
+        assert_eq!(BUDGET.table.lock().bytes, 0);
 
         let (_stalled_client, socket) = tokio::io::duplex(64);
         let mut stream = TimedStream::new(Box::new(socket), timer.clone());
@@ -252,7 +248,7 @@ mod tests {
         let data = Bytes::from(vec![0; 2 * MIB]);
         let share = || budget.reserve(data.clone(), Box::new(data.clone()), WhenFull::Refuse);
         let shares = [share().unwrap(), share().unwrap()];
-        assert_eq!(budget.lock().bytes, 2 * MIB);
+        assert_eq!(budget.table.lock().bytes, 2 * MIB);
         let _unsent = shares[0].next_chunk().unwrap();
         advance(limits::RESPONSE_LAG).await;
         assert!(read(&budget, MIB).is_some());

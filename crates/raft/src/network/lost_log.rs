@@ -44,13 +44,9 @@ struct Log {
 }
 
 impl AckTracker {
-    fn acked(&self) -> MutexGuard<'_, AckedLogs> {
-        self.acked.lock()
-    }
-
     /// Returns the data of a term, or `None` if the term is over.
     fn acked_in(&self, term: u64) -> Option<MutexGuard<'_, AckedLogs>> {
-        let mut acked = self.acked();
+        let mut acked = self.acked.lock();
         if acked.term < term {
             acked.term = term;
             acked.logs.values_mut().for_each(|log| log.next = log.committed);
@@ -68,7 +64,7 @@ impl AckTracker {
 
     /// Like [`AckTracker::required`], but for a response that may be given in any term.
     pub fn required_always(&self, server: u64) -> Option<LogExtent> {
-        let acked = self.acked();
+        let acked = self.acked.lock();
         let log = acked.logs.get(&server).filter(|log| log.committed > 0)?;
         Some(LogExtent { incarnation: log.incarnation, next: log.committed })
     }
@@ -88,7 +84,7 @@ impl AckTracker {
     pub fn is_lost(&self, server: u64, required: Option<LogExtent>, extent: LogExtent) -> bool {
         let Some(required) = required else { return false };
         let intact = extent.incarnation == required.incarnation && extent.next >= required.next;
-        if !intact && self.acked().lost.insert(server) {
+        if !intact && self.acked.lock().lost.insert(server) {
             tracing::error!(
                 server,
                 acknowledged = required.next - 1,
@@ -102,7 +98,7 @@ impl AckTracker {
 
     /// Returns the servers that have lost their log.
     pub fn lost(&self) -> Vec<NodeId> {
-        self.acked().lost.iter().copied().map(NodeId).collect()
+        self.acked.lock().lost.iter().copied().map(NodeId).collect()
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::{Peer, PeerRejected};
@@ -29,15 +29,11 @@ pub struct ConnectionGuard {
 }
 
 impl ConnectionRegistry {
-    fn lock(&self) -> MutexGuard<'_, Rows> {
-        self.rows.lock()
-    }
-
     /// Registers a connection. Without a peer it cannot be revoked, because it belongs to no
     /// member.
     pub fn register(&self, peer: Option<Peer>) -> ConnectionGuard {
         let cut = CancellationToken::new();
-        let mut rows = self.lock();
+        let mut rows = self.rows.lock();
         rows.next += 1;
         let row = rows.next;
         if let Some(peer) = peer {
@@ -49,7 +45,8 @@ impl ConnectionRegistry {
 
     /// Closes the connections of all peers that the given check rejects.
     pub fn recheck(&self, check_peer: impl Fn(Peer) -> Result<(), PeerRejected>) {
-        let open: Vec<(Peer, CancellationToken)> = self.lock().open.values().cloned().collect();
+        let open: Vec<(Peer, CancellationToken)> =
+            self.rows.lock().open.values().cloned().collect();
         for (peer, cut) in open {
             if let Err(why) = check_peer(peer) {
                 let why = why.to_string();
@@ -74,6 +71,6 @@ fn revoked() -> io::Error {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.registry.lock().open.remove(&self.row);
+        self.registry.rows.lock().open.remove(&self.row);
     }
 }

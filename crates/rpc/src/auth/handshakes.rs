@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// The pending handshakes of a listener. Clones share them.
@@ -40,7 +40,7 @@ impl Handshakes {
     pub fn begin(&self, source: IpAddr) -> HandshakeSlot {
         let source = source.to_canonical();
         let evicted = CancellationToken::new();
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if table.len >= self.max {
             table.evict();
         }
@@ -49,10 +49,6 @@ impl Handshakes {
         table.len += 1;
         table.by_source.entry(source).or_default().insert(id, evicted.clone());
         HandshakeSlot { handshakes: self.clone(), source, id, evicted }
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock()
     }
 }
 
@@ -88,7 +84,7 @@ impl HandshakeSlot {
 
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        self.handshakes.table().remove(self.source, self.id);
+        self.handshakes.table.lock().remove(self.source, self.id);
     }
 }
 
@@ -105,7 +101,7 @@ mod tests {
                 assert_eq!(slot.evicted.is_cancelled(), position == expected, "{sources:?}");
             }
             drop(slots);
-            let table = handshakes.table();
+            let table = handshakes.table.lock();
             assert_eq!((table.len, table.by_source.len()), (0, 0));
         }
     }
