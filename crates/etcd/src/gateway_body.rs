@@ -1,12 +1,9 @@
 //! Reads the body of a request to the JSON gateway: one message, or a stream of them.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-
-use axum::body::{Body, BodyDataStream};
+use axum::body::Body;
 use bytes::{Buf as _, Bytes};
-use futures::stream::{self, BoxStream, Fuse, StreamExt as _};
-use http_body::{Body as _, Frame};
+use futures::stream::{self, BoxStream, StreamExt as _};
+use http_body::Body as _;
 use prost::Message;
 use serde::de::DeserializeOwned;
 
@@ -15,6 +12,7 @@ use remora_http::collect;
 use remora_model::{check_json_size, limits};
 
 use super::error::{EtcdError, Transport};
+use super::frame_reader::FrameReader;
 use super::json::{self, ObjectScanner};
 
 pub(super) struct GatewayBody {
@@ -46,16 +44,17 @@ impl GatewayBody {
         &mut self,
         max: usize,
     ) -> BoxStream<'static, Result<Q, EtcdError>> {
-        let frames = self.take().into_data_stream().fuse();
-        let messages = Messages { frames, unread: Bytes::new(), scanner: None };
         let outlives_requests = self.call == Call::Watch;
-        let requests = stream::try_unfold(messages, move |mut messages| async move {
-            let message = messages.next(max).await?;
+        let reader = FrameReader::new(self.take());
+        let requests = stream::try_unfold(reader, move |mut reader| async move {
+            let message = next_object(&mut reader, max).await?;
             if let Some(request) = message.and_then(|message| json::first(&message).ok()) {
-                return Ok(Some((json::within_limit(request, max)?, messages)));
+                return Ok(Some((json::within_limit(request, max)?, reader)));
             }
             // Only reading shows that the client has disconnected.
-            while outlives_requests && messages.next_frame().await?.is_some() {}
+            while outlives_requests && reader.fill().await? {
+                reader.unread.clear();
+            }
             Ok(None)
         });
         requests.boxed()
@@ -73,58 +72,19 @@ where
     Ok(json)
 }
 
-/// The JSON objects of a body. As an `http_body::Body`, it has only the rest of the current one.
-struct Messages {
-    frames: Fuse<BodyDataStream>,
-    /// The rest of the last frame.
-    unread: Bytes,
-    /// None between two messages.
-    scanner: Option<ObjectScanner>,
-}
-
-impl Messages {
-    async fn next_frame(&mut self) -> Result<Option<Bytes>, EtcdError> {
-        self.frames.next().await.transpose().map_err(|error| EtcdError::cut(&error.to_string()))
+/// Returns the next JSON object, or none if the body ends or continues with something else.
+async fn next_object(reader: &mut FrameReader, max: usize) -> Result<Option<Bytes>, EtcdError> {
+    while reader.fill().await? {
+        reader.unread.advance(reader.unread.len() - reader.unread.trim_ascii_start().len());
+        if !reader.unread.is_empty() {
+            break;
+        }
     }
-
-    async fn next(&mut self, max: usize) -> Result<Option<Bytes>, EtcdError> {
-        // A stream may be idle between messages for any time.
-        while self.unread.trim_ascii_start().is_empty() {
-            let Some(frame) = self.next_frame().await? else { return Ok(None) };
-            self.unread = frame;
-        }
-        self.unread.advance(self.unread.len() - self.unread.trim_ascii_start().len());
-        if !self.unread.starts_with(b"{") {
-            return Ok(None);
-        }
-        self.scanner = Some(ObjectScanner::default());
-        collect_json(self, max).await.map(Some)
+    if !reader.unread.starts_with(b"{") {
+        return Ok(None);
     }
-}
-
-impl http_body::Body for Messages {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let messages = self.get_mut();
-        let Some(scanner) = &mut messages.scanner else { return Poll::Ready(None) };
-        if messages.unread.is_empty() {
-            let Some(frame) = ready!(messages.frames.poll_next_unpin(cx)) else {
-                return Poll::Ready(None);
-            };
-            messages.unread = frame?;
-        }
-        let end = scanner.find_end(&messages.unread);
-        if end.is_some() {
-            messages.scanner = None;
-        }
-        let data = messages.unread.split_to(end.unwrap_or(messages.unread.len()));
-        Poll::Ready(Some(Ok(Frame::data(data))))
-    }
+    let mut scanner = ObjectScanner::default();
+    collect_json(reader.message(|piece| scanner.find_end(piece)), max).await.map(Some)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod election;
 mod error;
 mod event;
 mod forward;
+mod frame_reader;
 mod gateway;
 mod gateway_body;
 mod gateway_routes;

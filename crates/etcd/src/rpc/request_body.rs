@@ -3,14 +3,10 @@
 //! tonic's server would allocate the announced length at once, wait for the rest forever, decode any
 //! number of operations, and copy each message into a buffer of 8 KiB.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-
-use axum::body::{Body, BodyDataStream};
+use axum::body::Body;
 use bytes::{Buf, Bytes};
 use futures::FutureExt as _;
-use futures::stream::{self, Fuse, StreamExt as _};
-use http_body::Frame;
+use futures::stream::{self, StreamExt as _};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
@@ -19,6 +15,7 @@ use remora_model::limits;
 
 use super::services::Messages;
 use crate::error::{Code, EtcdError, Transport};
+use crate::frame_reader::FrameReader;
 use crate::grpc_framing::{PREFIX, message_len};
 use crate::txn;
 
@@ -36,24 +33,16 @@ fn malformed(why: impl Into<String>) -> EtcdError {
     EtcdError::new(Code::Internal, why)
 }
 
-/// The messages of a request. As an `http_body::Body`, it has only the next `left` bytes.
+/// The messages of a request.
 pub(super) struct RequestMessages {
-    frames: Fuse<BodyDataStream>,
-    /// The rest of the last frame.
-    unread: Bytes,
-    left: usize,
+    reader: FrameReader,
     /// The maximum length of a message.
     max: usize,
 }
 
 impl RequestMessages {
     pub(super) fn new(body: Body, max: usize) -> RequestMessages {
-        RequestMessages {
-            frames: body.into_data_stream().fuse(),
-            unread: Bytes::new(),
-            left: 0,
-            max,
-        }
+        RequestMessages { reader: FrameReader::new(body), max }
     }
 
     /// Returns the message of a call that has one, once the request has ended.
@@ -76,10 +65,8 @@ impl RequestMessages {
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, EtcdError> {
-        // A stream may be idle between messages for any time.
-        while self.unread.is_empty() {
-            let Some(frame) = self.frames.next().await else { return Ok(None) };
-            self.unread = frame.map_err(|error| EtcdError::cut(&error.to_string()))?;
+        if !self.reader.fill().await? {
+            return Ok(None);
         }
         let prefix = self.read(PREFIX).await?;
         if prefix.first() != Some(&0) {
@@ -93,42 +80,18 @@ impl RequestMessages {
 
     async fn read(&mut self, len: usize) -> Result<Bytes, EtcdError> {
         // Small messages that have arrived count against no limit.
-        if len <= self.unread.len().min(limits::REQUEST_SMALL) {
-            return Ok(self.unread.split_to(len));
+        if len <= self.reader.unread.len().min(limits::REQUEST_SMALL) {
+            return Ok(self.reader.unread.split_to(len));
         }
-        self.left = len;
-        let read = collect(&mut *self, len, limits::HTTP_BODY_TIMEOUT).boxed().await;
+        let mut left = len;
+        let message = self.reader.message(move |piece| {
+            let end = (left <= piece.len()).then_some(left);
+            left = left.saturating_sub(piece.len());
+            end
+        });
+        let read = collect(message, len, limits::HTTP_BODY_TIMEOUT).boxed().await;
         let read = read.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, self.max))?;
         if read.len() == len { Ok(read) } else { Err(malformed("Unexpected EOF decoding stream.")) }
-    }
-}
-
-impl http_body::Body for RequestMessages {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let reader = self.get_mut();
-        if reader.left == 0 {
-            return Poll::Ready(None);
-        }
-        if reader.unread.is_empty() {
-            match ready!(reader.frames.poll_next_unpin(cx)) {
-                Some(Ok(frame)) => reader.unread = frame,
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => return Poll::Ready(None),
-            }
-        }
-        let data = reader.unread.split_to(reader.left.min(reader.unread.len()));
-        reader.left -= data.len();
-        Poll::Ready(Some(Ok(Frame::data(data))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.left == 0
     }
 }
 
