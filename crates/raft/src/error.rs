@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
+
 use remora_model::NodeId;
 
 use super::storage::wal::WalError;
@@ -53,30 +55,36 @@ impl OpenError {
     }
 }
 
-/// Why a proposal has no outcome.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+/// Why a proposal has no outcome. Agents send it to each other, so its variants are frozen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ProposeError {
-    /// Never appended. `leader` is `None` if no leader is known.
-    #[error("this server is not the leader")]
-    NotLeader { leader: Option<NodeId> },
-    /// Never appended: this server leads, but no quorum answers it.
-    #[error("this leader cannot reach a quorum")]
-    NoQuorum,
-    /// Never appended: too many proposals are in flight.
-    #[error("too many proposals in flight, at most {0} are allowed")]
-    Busy(usize),
-    /// Never appended: the disk has no room for more log.
-    #[error("the disk is full")]
-    DiskFull,
-    /// Never appended.
+    /// This server is not the leader, or none was found. Nothing was appended: safe to retry.
+    #[error("no cluster leader")]
+    NoLeader,
+    /// This agent has not heard from the cluster yet. Nothing was appended.
+    #[error("this agent has not synced with the cluster yet")]
+    NotSynced,
+    /// Too many proposals are in flight. Nothing was appended.
+    #[error("too many proposals in flight: {0}")]
+    Busy(String),
+    /// The command exceeds the limit of the log. Nothing was appended.
     #[error("the command has {len} bytes, at most {max} are allowed")]
     TooLarge { len: usize, max: usize },
-    /// The command may or may not be applied, now or later.
+    /// The command may or may not have been applied. It is never retried automatically.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
-    /// Never appended: the node has stopped, or its log has failed.
-    #[error("raft has stopped: {0}")]
+    /// The agent is stopping, or its log has failed. Nothing was appended.
+    #[error("this agent is stopping: {0}")]
     Stopped(String),
+    /// The disk of the leader, or of a quorum, has no room for more log. Nothing was appended.
+    #[error("no space: the disk has no room for more log")]
+    NoSpace,
+    /// The leader cannot reach a quorum. Nothing was appended.
+    #[error("no quorum: the leader cannot reach most of the voters")]
+    NoQuorum,
+    /// This release does not support the cluster's feature level. Nothing was appended.
+    #[error("{0}")]
+    Outdated(String),
 }
 
 /// Why there is no read index.

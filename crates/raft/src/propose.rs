@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use remora_access::Caller;
-use remora_model::{Applied, ClusterTime, NodeId, limits};
+use remora_model::{Applied, ClusterTime, limits};
 use remora_replica::Replica;
 use remora_state::{Command, Effect};
 
@@ -44,7 +44,8 @@ impl Proposer {
         &self,
         command: &Command,
     ) -> Result<(Effect, Applied), ProposeError> {
-        let busy = |_| ProposeError::Busy(limits::PROPOSALS_IN_FLIGHT);
+        let busy =
+            |_| ProposeError::Busy(format!("at most {} are allowed", limits::PROPOSALS_IN_FLIGHT));
         let _permit = self.permits.try_acquire().map_err(busy)?;
         let started = Instant::now();
         let replaced = self.without_expired_token(command, started + self.timeout).await?;
@@ -60,7 +61,7 @@ impl Proposer {
                 return Err(ProposeError::TooLarge { len, max });
             }
             if self.pressure.refuses(len) {
-                return Err(ProposeError::DiskFull);
+                return Err(ProposeError::NoSpace);
             }
             match self.write(logged, started + self.timeout).await {
                 Err(WriteError::NoQuorum)
@@ -118,7 +119,7 @@ impl Proposer {
         if server.current_leader == Some(server.id) {
             return Ok(server.vote.leader_id().term);
         }
-        Err(ProposeError::NotLeader { leader: server.current_leader.map(NodeId) })
+        Err(ProposeError::NoLeader)
     }
 
     /// Returns true if a quorum has answered this leader before, but not within `lost_after`.
@@ -163,9 +164,7 @@ impl Proposer {
     fn write_error(&self, forward: &ForwardToLeader<Types>) -> WriteError {
         match (forward.leader_id, forward.reason) {
             (None, ForwardReason::LeaseExpired) => WriteError::NoQuorum,
-            (leader, _) => {
-                WriteError::Other(ProposeError::NotLeader { leader: leader.map(NodeId) })
-            }
+            _ => WriteError::Other(ProposeError::NoLeader),
         }
     }
 }

@@ -3,10 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
-
 use remora_identity::IdentityError;
 use remora_net::BindError;
+pub use remora_raft::ProposeError;
 
 /// Why an agent cannot join or bootstrap a cluster. Fatal at the start.
 #[derive(Debug, thiserror::Error)]
@@ -48,38 +47,6 @@ impl ClusterError {
             | ClusterError::Refused(_) => false,
         }
     }
-}
-
-/// Why a proposal has no outcome.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum ProposeError {
-    /// Nothing was appended: safe to retry.
-    #[error("no cluster leader")]
-    NoLeader,
-    /// This agent has not heard from the cluster yet. Nothing was appended.
-    #[error("this agent has not synced with the cluster yet")]
-    NotSynced,
-    /// Too many proposals are in flight. Nothing was appended.
-    #[error("too many proposals in flight: {0}")]
-    Busy(String),
-    /// The command exceeds the limit of the log. Nothing was appended.
-    #[error("the command has {len} bytes, at most {max} are allowed")]
-    TooLarge { len: usize, max: usize },
-    /// The command may or may not have been applied. It is never retried automatically.
-    #[error("the outcome is unknown: {0}")]
-    Unknown(String),
-    /// The agent is stopping, or its log has failed. Nothing was appended.
-    #[error("this agent is stopping: {0}")]
-    Stopped(String),
-    /// The disk of the leader, or of a quorum, has no room for more log. Nothing was appended.
-    #[error("no space: the disk has no room for more log")]
-    NoSpace,
-    /// The leader cannot reach a quorum. Nothing was appended.
-    #[error("no quorum: the leader cannot reach most of the voters")]
-    NoQuorum,
-    /// This release does not support the cluster's feature level. Nothing was appended.
-    #[error("{0}")]
-    Outdated(String),
 }
 
 /// Why a read failed at the requested consistency.

@@ -318,26 +318,10 @@ impl Server {
             let refusal = CommandRejected::Level { asked: command.min_level(), current };
             return ProposeAttempt::Failed(ProposeError::Outdated(refusal.to_string()));
         }
-        let error = match self.raft.propose(command).await {
-            Ok((effect, at)) => return ProposeAttempt::Done(effect, at.index),
-            Err(error) => error,
-        };
-        match error {
-            remora_raft::ProposeError::NotLeader { .. } => ProposeAttempt::NotYet,
-            remora_raft::ProposeError::NoQuorum => ProposeAttempt::Failed(ProposeError::NoQuorum),
-            remora_raft::ProposeError::Busy(_) => {
-                ProposeAttempt::Failed(ProposeError::Busy(error.to_string()))
-            }
-            remora_raft::ProposeError::DiskFull => ProposeAttempt::Failed(ProposeError::NoSpace),
-            remora_raft::ProposeError::TooLarge { len, max } => {
-                ProposeAttempt::Failed(ProposeError::TooLarge { len, max })
-            }
-            remora_raft::ProposeError::Unknown(why) => {
-                ProposeAttempt::Failed(ProposeError::Unknown(why))
-            }
-            remora_raft::ProposeError::Stopped(why) => {
-                ProposeAttempt::Failed(ProposeError::Stopped(why))
-            }
+        match self.raft.propose(command).await {
+            Ok((effect, at)) => ProposeAttempt::Done(effect, at.index),
+            Err(ProposeError::NoLeader) => ProposeAttempt::NotYet,
+            Err(error) => ProposeAttempt::Failed(error),
         }
     }
 

@@ -48,7 +48,7 @@ async fn writes_are_rejected_until_there_is_space_and_reads_go_on() {
             break error;
         }
     };
-    assert_eq!(refused, ProposeError::DiskFull);
+    assert_eq!(refused, ProposeError::NoSpace);
     assert!(raft.is_full());
     assert!(raft.read_index().await.is_ok(), "reads go on");
     disk.full.store(false, Ordering::SeqCst);
@@ -69,7 +69,7 @@ async fn a_command_larger_than_what_is_left_is_refused_while_smaller_ones_pass()
         assert!(tokio::time::Instant::now() < deadline, "it never runs short");
     }
     let refused = raft.propose(put("large", vec![7; 60_000])).await;
-    assert_eq!(refused.err(), Some(ProposeError::DiskFull));
+    assert_eq!(refused.err(), Some(ProposeError::NoSpace));
     raft.propose(put("small", "v")).await.unwrap();
     disk.full.store(false, Ordering::SeqCst);
     until_written(&raft, "large", 60_000).await;
@@ -127,7 +127,7 @@ fn leadership_is_not_transferred_if_every_disk_is_full() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(refused, ProposeError::DiskFull | ProposeError::Unknown(_)), "{refused}");
+    assert!(matches!(refused, ProposeError::NoSpace | ProposeError::Unknown(_)), "{refused}");
     // Longer than two intervals of the maintenance task.
     for _ in 0..30 {
         std::thread::sleep(Duration::from_millis(100));

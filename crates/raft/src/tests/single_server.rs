@@ -73,7 +73,7 @@ async fn a_server_that_was_never_bootstrapped_does_not_lead() {
     let dir = dir();
     let (raft, _) = open(&dir).await.unwrap();
     let refused = raft.propose(put("k", "v")).await;
-    assert_eq!(refused, Err(ProposeError::NotLeader { leader: None }));
+    assert_eq!(refused, Err(ProposeError::NoLeader));
     assert!(!raft.status().borrow().synced);
     raft.shutdown().await;
 }

@@ -80,10 +80,7 @@ fn a_leader_without_a_quorum_says_so() {
     cluster.cut(leader);
     let alone = cluster.raft(leader);
     let answer = cluster.block_on(alone.propose(put("lost", "v"))).unwrap_err();
-    assert!(
-        matches!(answer, ProposeError::Unknown(_) | ProposeError::NotLeader { .. }),
-        "{answer}"
-    );
+    assert!(matches!(answer, ProposeError::Unknown(_) | ProposeError::NoLeader), "{answer}");
     let answer = cluster.block_on(alone.read_index()).unwrap_err();
     assert!(
         matches!(answer, ReadIndexError::NoQuorum | ReadIndexError::NotLeader { .. }),
@@ -127,7 +124,7 @@ fn leadership_moves_on_request() {
     let transferee = Some(NodeId(to));
     cluster.wait("the one before knows", || cluster.status(leader).leader == transferee);
     let refused = cluster.block_on(cluster.raft(leader).propose(put("k", "v"))).unwrap_err();
-    assert_eq!(refused, ProposeError::NotLeader { leader: transferee });
+    assert_eq!(refused, ProposeError::NoLeader);
 }
 
 #[test]

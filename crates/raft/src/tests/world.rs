@@ -324,9 +324,9 @@ impl Cluster {
             match self.here.block_on(self.raft(self.leader()).propose(put(key, value.clone()))) {
                 Ok(_) => return,
                 Err(
-                    ProposeError::NotLeader { .. }
+                    ProposeError::NoLeader
                     | ProposeError::Unknown(_)
-                    | ProposeError::DiskFull
+                    | ProposeError::NoSpace
                     | ProposeError::Stopped(_),
                 ) => {
                     std::thread::sleep(Duration::from_millis(5));
