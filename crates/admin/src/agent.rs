@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Request, Response};
+use http::{Request, Response};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -24,7 +24,7 @@ use remora_dns::QueryTotals;
 use remora_proxy::Traffic;
 
 use super::cluster::{ApiError, parse, respond};
-use super::credentials::TokenParam;
+use super::credentials::Reader;
 use super::{AdminParts, json, traffic};
 
 /// Default duration of an ejection.
@@ -78,12 +78,11 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
 /// Requires `agent:read` on this agent.
 async fn authorize_read(
     State(parts): State<Arc<AdminParts>>,
-    Query(token_param): Query<TokenParam>,
+    reader: Reader,
     request: Request<Body>,
     next: Next,
 ) -> Response<Body> {
-    let credential = token_param.or_default(request.headers(), &parts.cluster);
-    let caller = parts.caller(&credential).await;
+    let caller = parts.caller(&reader.credential).await;
     let need =
         RequiredPermission::Rule(Resource::Agent, parts.cluster.name().as_str(), Level::Read);
     match parts.cluster.snapshot().authorize(&caller, need) {
@@ -104,10 +103,9 @@ async fn checks(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
 async fn dns(
     State(parts): State<Arc<AdminParts>>,
     Path(service): Path<String>,
-    Query(token_param): Query<TokenParam>,
-    headers: HeaderMap,
+    reader: Reader,
 ) -> Response<Body> {
-    let caller = parts.caller(&token_param.or_default(&headers, &parts.cluster)).await;
+    let caller = parts.caller(&reader.credential).await;
     let state = parts.cluster.snapshot();
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
     let is_visible = visibility.service(&service);

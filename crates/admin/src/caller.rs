@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use bytes::Bytes;
-use http::{HeaderMap, Response};
+use http::Response;
 
 use remora_access::{Authorizer, Caller, Denied, Level, RequiredPermission, Resource};
 use remora_admin_api::{CallerInfo, Permission};
@@ -14,20 +14,15 @@ use remora_model::KeyRange;
 
 use super::AdminParts;
 use super::cluster::{ApiError, parse, respond};
-use super::credentials::TokenParam;
+use super::credentials::Reader;
 
 /// Maximum number of permissions in one request.
 const MAX_CHECKS: usize = 500;
 /// The resources whose lists are filtered by permissions.
 const LISTED: [Resource; 4] = [Resource::Service, Resource::Node, Resource::Key, Resource::Session];
 
-pub async fn describe(
-    State(parts): State<Arc<AdminParts>>,
-    Query(token_param): Query<TokenParam>,
-    headers: HeaderMap,
-) -> Response<Body> {
-    let requester =
-        parts.cluster.authenticate(&token_param.or_default(&headers, &parts.cluster)).await;
+pub async fn describe(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
+    let requester = parts.cluster.authenticate(&reader.credential).await;
     let state = parts.cluster.snapshot();
     let description = requester.map(|requester| description(&state, &requester.caller));
     respond(&parts, description.map_err(ApiError::from))
@@ -60,8 +55,7 @@ fn is_for_admin_routes(permission: &Permission) -> bool {
 /// Responds with one boolean for each permission in the body.
 pub async fn check(
     State(parts): State<Arc<AdminParts>>,
-    Query(token_param): Query<TokenParam>,
-    headers: HeaderMap,
+    reader: Reader,
     body: Bytes,
 ) -> Response<Body> {
     let results = async {
@@ -69,14 +63,12 @@ pub async fn check(
         if permissions.len() > MAX_CHECKS {
             return Err(ApiError::Request(format!("the body: at most {MAX_CHECKS} permissions")));
         }
-        let credential = token_param.or_default(&headers, &parts.cluster);
-        let requester = parts.cluster.authenticate(&credential).await?;
-        let has_default_token = credential != token_param.credential(&headers);
+        let requester = parts.cluster.authenticate(&reader.credential).await?;
         let state = parts.cluster.snapshot();
         let authorizer = state.authorizer_or_anonymous(&requester.caller)?;
         let anonymous = state.authorizer_or_anonymous(&Caller::Nobody)?;
         let results = permissions.iter().map(|permission| {
-            let is_anonymous = has_default_token && is_for_admin_routes(permission);
+            let is_anonymous = reader.has_default_token && is_for_admin_routes(permission);
             is_allowed(if is_anonymous { &anonymous } else { &authorizer }, permission)
         });
         results.collect::<Result<Vec<bool>, ApiError>>()

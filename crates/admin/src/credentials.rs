@@ -1,10 +1,19 @@
 //! Extracts the credentials from a request to the agent's own endpoints.
 
+use std::sync::Arc;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{FromRequestParts, Query};
 use http::HeaderMap;
+use http::request::Parts;
 use serde::Deserialize;
 
-use remora_cluster::{Cluster, Credential, OwnToken};
+use remora_access::Visibility;
+use remora_cluster::Credential;
 use remora_http::token;
+use remora_state::State;
+
+use super::AdminParts;
 
 /// The parameter `?token=`, as Consul's clients send it. It takes precedence over headers.
 #[derive(Deserialize)]
@@ -19,13 +28,37 @@ impl TokenParam {
         let sent = from_query.or_else(|| token(headers));
         sent.map_or(Credential::Nothing, |token| Credential::Token(token.into()))
     }
+}
 
-    /// Returns the credential for a read under `/status`. As in `/v1/`, a request without a token
-    /// has the agent's default token, so that both show the same. `/admin/` never uses it.
-    pub fn or_default(&self, headers: &HeaderMap, cluster: &Cluster) -> Credential {
-        match (self.credential(headers), cluster.own_token(OwnToken::Default)) {
-            (Credential::Nothing, Some(token)) => Credential::Token(token),
-            (credential, _) => credential,
-        }
+/// The sender of a request under `/status`. As in `/v1/`, a request without a token has the agent's
+/// default token, so that both show the same. `/admin/` never uses it.
+pub struct Reader {
+    pub credential: Credential,
+    pub has_default_token: bool,
+}
+
+impl FromRequestParts<Arc<AdminParts>> for Reader {
+    type Rejection = QueryRejection;
+
+    async fn from_request_parts(
+        head: &mut Parts,
+        parts: &Arc<AdminParts>,
+    ) -> Result<Reader, QueryRejection> {
+        let Query(token_param) = Query::<TokenParam>::try_from_uri(&head.uri)?;
+        let sent = token_param.credential(&head.headers);
+        Ok(match (sent, parts.forwarder.default_token(&head.extensions)) {
+            (Credential::Nothing, Some(token)) => {
+                Reader { credential: Credential::Token(token), has_default_token: true }
+            }
+            (credential, _) => Reader { credential, has_default_token: false },
+        })
+    }
+}
+
+impl Reader {
+    /// Returns what the reader may see of the catalog.
+    pub async fn visibility(&self, parts: &AdminParts, state: &State) -> Visibility {
+        let caller = parts.caller(&self.credential).await;
+        state.visibility(&caller, &Visibility::default()).unwrap_or_default()
     }
 }

@@ -11,29 +11,22 @@ mod tests;
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::routing::get;
-use http::{HeaderMap, Response};
+use axum::{Extension, Router};
+use http::Response;
 use serde::Deserialize;
 
-use remora_access::Visibility;
 use remora_model::fold;
 
-use super::credentials::TokenParam;
-use super::{AdminParts, json};
+use super::credentials::Reader;
+use super::{AdminParts, json, problems};
 
 pub(super) use changes::HealthChanges;
 use instances::{Instance, instances_on};
 use listing::Selection;
 use nodes::NodeSources;
-
-/// State shared by the handlers of the health endpoints.
-struct HealthState {
-    parts: Arc<AdminParts>,
-    changes: HealthChanges,
-}
 
 /// Returns the routes, and starts to record health changes.
 pub fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
@@ -43,37 +36,36 @@ pub fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     parts.context.tasks.spawn("health changes", async move {
         stop.or(recording).await;
     });
-    let problems = super::problems::routes(parts, &changes);
     Router::new()
         .route("/status/services", get(list_services))
         .route("/status/changes", get(list_changes))
         .route("/status/catalog/services", get(page_services))
         .route("/status/catalog/instances", get(page_instances))
         .route("/status/catalog/nodes", get(page_nodes))
-        .with_state(Arc::new(HealthState { parts: parts.clone(), changes }))
-        .merge(problems)
+        .route("/status/problems", get(problems::show))
+        .route_layer(Extension(changes))
 }
 
 async fn list_services(
-    State(pages): State<Arc<HealthState>>,
-    Query(token_param): Query<TokenParam>,
-    headers: HeaderMap,
+    State(parts): State<Arc<AdminParts>>,
+    Extension(changes): Extension<HealthChanges>,
+    reader: Reader,
 ) -> Response<Body> {
-    let state = pages.parts.cluster.snapshot();
-    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
-    json(&pages.parts, &services::summaries(&state, &visibility, &pages.changes.of_services()))
+    let state = parts.cluster.snapshot();
+    let visibility = reader.visibility(&parts, &state).await;
+    json(&parts, &services::summaries(&state, &visibility, &changes.of_services()))
 }
 
 async fn page_services(
-    State(pages): State<Arc<HealthState>>,
-    Query(token_param): Query<TokenParam>,
+    State(parts): State<Arc<AdminParts>>,
+    Extension(changes): Extension<HealthChanges>,
+    reader: Reader,
     Query(selection): Query<Selection>,
-    headers: HeaderMap,
 ) -> Response<Body> {
-    let state = pages.parts.cluster.snapshot();
-    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
-    let rows = services::summaries(&state, &visibility, &pages.changes.of_services());
-    json(&pages.parts, &selection.page(rows))
+    let state = parts.cluster.snapshot();
+    let visibility = reader.visibility(&parts, &state).await;
+    let rows = services::summaries(&state, &visibility, &changes.of_services());
+    json(&parts, &selection.page(rows))
 }
 
 /// Whose instances are listed. Names are parameters, because a path cannot carry a name like `..`.
@@ -86,15 +78,14 @@ enum InstanceOwner {
 }
 
 async fn page_instances(
-    State(pages): State<Arc<HealthState>>,
-    Query(token_param): Query<TokenParam>,
+    State(parts): State<Arc<AdminParts>>,
+    reader: Reader,
     Query(owner): Query<InstanceOwner>,
     Query(selection): Query<Selection>,
-    headers: HeaderMap,
 ) -> Response<Body> {
-    let unreachable = pages.parts.cluster.silent().await;
-    let state = pages.parts.cluster.snapshot();
-    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
+    let unreachable = parts.cluster.silent().await;
+    let state = parts.cluster.snapshot();
+    let visibility = reader.visibility(&parts, &state).await;
     let mut views: Vec<_> = match &owner {
         InstanceOwner::Service { service } => state.instances(service).collect(),
         InstanceOwner::Node { node, id } => {
@@ -112,7 +103,7 @@ async fn page_instances(
         visibility.service(&view.instance.def.name) && visibility.node(&view.node.def.name)
     });
     let rows = views.into_iter().map(|view| Instance::new(&state, view, &unreachable));
-    json(&pages.parts, &selection.page(rows.collect()))
+    json(&parts, &selection.page(rows.collect()))
 }
 
 /// Restricts the list of nodes, including its totals.
@@ -123,16 +114,15 @@ struct NodeScope {
 }
 
 async fn page_nodes(
-    State(pages): State<Arc<HealthState>>,
-    Query(token_param): Query<TokenParam>,
+    State(parts): State<Arc<AdminParts>>,
+    reader: Reader,
     Query(scope): Query<NodeScope>,
     Query(selection): Query<Selection>,
-    headers: HeaderMap,
 ) -> Response<Body> {
-    let cluster = &pages.parts.cluster;
+    let cluster = &parts.cluster;
     let unreachable = cluster.silent().await;
     let state = cluster.snapshot();
-    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
+    let visibility = reader.visibility(&parts, &state).await;
     let sources = NodeSources {
         state: &state,
         visibility: &visibility,
@@ -142,30 +132,20 @@ async fn page_nodes(
     let selected = scope.name.as_deref().map(fold);
     let mut rows = sources.nodes(|name| selected.as_ref().is_none_or(|only| *only == fold(name)));
     rows.retain(|node| scope.role.as_deref().is_none_or(|role| role == node.role));
-    json(&pages.parts, &selection.page(rows))
+    json(&parts, &selection.page(rows))
 }
 
 async fn list_changes(
-    State(pages): State<Arc<HealthState>>,
-    Query(token_param): Query<TokenParam>,
-    headers: HeaderMap,
+    State(parts): State<Arc<AdminParts>>,
+    Extension(changes): Extension<HealthChanges>,
+    reader: Reader,
 ) -> Response<Body> {
-    let state = pages.parts.cluster.snapshot();
-    let visibility = visibility(&pages.parts, &state, &token_param, &headers).await;
-    let mut changes = pages.changes.last();
+    let state = parts.cluster.snapshot();
+    let visibility = reader.visibility(&parts, &state).await;
+    let mut changes = changes.last();
     changes.retain(|change| {
         let is_node = change.service.is_empty();
         visibility.node(&change.node) && (is_node || visibility.service(&change.service))
     });
-    json(&pages.parts, &changes)
-}
-
-async fn visibility(
-    parts: &AdminParts,
-    state: &remora_state::State,
-    token_param: &TokenParam,
-    headers: &HeaderMap,
-) -> Visibility {
-    let caller = parts.caller(&token_param.or_default(headers, &parts.cluster)).await;
-    state.visibility(&caller, &Visibility::default()).unwrap_or_default()
+    json(&parts, &changes)
 }

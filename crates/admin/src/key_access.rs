@@ -10,7 +10,7 @@ use remora_forward::{Lifetime, Subject};
 use remora_model::KeyRange;
 use remora_state::Key;
 
-use super::credentials::TokenParam;
+use super::credentials::Reader;
 use super::{AdminParts, TEXT, build_response};
 
 /// How a request about keys proceeds.
@@ -21,21 +21,20 @@ pub enum Admission {
     Answered(Response<Body>),
 }
 
-/// Authenticates a request, or forwards it if this agent is an edge with policies. As in `/v1/kv`,
-/// a request without a token has the agent's default token.
+/// Authenticates a request, or forwards it if this agent is an edge with policies.
 pub async fn admit(
     parts: &AdminParts,
-    token_param: &TokenParam,
+    reader: Reader,
     mut head: Parts,
     lifetime: Lifetime,
 ) -> Admission {
-    let mut credential = token_param.credential(&head.headers);
-    if credential == Credential::Nothing
-        && let Some(token) = parts.forwarder.default_token(&head.extensions)
-        && let Ok(header) = HeaderValue::from_str(&token)
+    let Reader { credential, has_default_token } = reader;
+    // A server does not add its own default token to a forwarded request.
+    if has_default_token
+        && let Credential::Token(token) = &credential
+        && let Ok(header) = HeaderValue::from_str(token)
     {
         head.headers.insert("x-consul-token", header);
-        credential = Credential::Token(token);
     }
     let unavailable = |why: String| {
         Admission::Answered(build_response(parts, StatusCode::SERVICE_UNAVAILABLE, TEXT, why))

@@ -27,7 +27,7 @@ use remora_lifecycle::run_blocking;
 use remora_model::{KeyRange, Revision};
 use remora_state::{Key, KeyRow, Topic};
 
-use super::credentials::TokenParam;
+use super::credentials::Reader;
 use super::key_access::{self, Admission, may_read, may_write};
 use super::{AdminParts, TEXT, build_response, json};
 use listing::{Entry, Selection};
@@ -109,14 +109,14 @@ struct KeyDetails {
 /// Responds with the keys that the caller may read.
 pub async fn list(
     State(parts): State<Arc<AdminParts>>,
-    Query(token_param): Query<TokenParam>,
+    reader: Reader,
     Query(WaitParam { wait }): Query<WaitParam>,
     Query(selection): Query<Selection>,
     head: Parts,
 ) -> Response<Body> {
     let target = Target::parse(head.uri.query().unwrap_or_default());
     let lifetime = if wait.is_some() { Lifetime::Long } else { Lifetime::Short };
-    let caller = match key_access::admit(&parts, &token_param, head, lifetime).await {
+    let caller = match key_access::admit(&parts, reader, head, lifetime).await {
         Admission::Local(caller) => caller,
         Admission::Answered(response) => return response,
     };

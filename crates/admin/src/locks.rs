@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::request::Parts;
@@ -16,7 +16,7 @@ use remora_forward::Lifetime;
 use remora_model::{KeyRange, Revision, lease_of_lock_key};
 use remora_state::{Behavior, Key, KeyRight, KeyRow};
 
-use super::credentials::TokenParam;
+use super::credentials::Reader;
 use super::key_access::{self, Admission, may_read};
 use super::{AdminParts, json};
 
@@ -67,10 +67,10 @@ struct ReleaseEffect {
 /// Responds with the locks whose keys the caller may read.
 pub async fn list(
     State(parts): State<Arc<AdminParts>>,
-    Query(token_param): Query<TokenParam>,
+    reader: Reader,
     head: Parts,
 ) -> Response<Body> {
-    let caller = match key_access::admit(&parts, &token_param, head, Lifetime::Short).await {
+    let caller = match key_access::admit(&parts, reader, head, Lifetime::Short).await {
         Admission::Local(caller) => caller,
         Admission::Answered(response) => return response,
     };

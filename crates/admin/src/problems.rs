@@ -5,32 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use axum::Router;
+use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Query, State};
-use axum::routing::get;
-use http::{HeaderMap, Response};
+use axum::extract::State;
+use http::Response;
 
 use remora_access::Visibility;
 use remora_admin_api::check_title;
 use remora_model::{Folded, Health};
 use remora_state::{CheckRow, NodeRow};
 
-use super::credentials::TokenParam;
+use super::credentials::Reader;
 use super::health::HealthChanges;
 use super::{AdminParts, json, status};
 use crate::diagnosis::{self, Catalog, FailingInstance, Failure, Service};
 
-pub(super) fn routes(parts: &Arc<AdminParts>, changes: &HealthChanges) -> Router<Arc<AdminParts>> {
-    Router::new().route("/status/problems", get(show)).with_state((parts.clone(), changes.clone()))
-}
-
-async fn show(
-    State((parts, changes)): State<(Arc<AdminParts>, HealthChanges)>,
-    Query(token_param): Query<TokenParam>,
-    headers: HeaderMap,
+pub async fn show(
+    State(parts): State<Arc<AdminParts>>,
+    Extension(changes): Extension<HealthChanges>,
+    reader: Reader,
 ) -> Response<Body> {
-    let credential = token_param.or_default(&headers, &parts.cluster);
+    let credential = reader.credential;
     // Reading the page itself keeps one place that decides what of it a caller may see.
     let status = status::read(&parts, &credential).await;
     let caller = parts.caller(&credential).await;

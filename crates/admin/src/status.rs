@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::body::Body;
-use axum::extract::{Query, State};
-use http::{HeaderMap, Response};
+use axum::extract::State;
+use http::Response;
 
 use remora_access::{RequiredPermission, Resource, Visibility};
 use remora_admin_api::{AgentStatus, BoardEntry, ListenerInfo, Member};
@@ -13,16 +13,12 @@ use remora_cluster::{ClusterStatus, Credential, Liveness, RaftRole};
 use remora_lifecycle::{Gate, Level};
 use remora_model::{NodeId, Role};
 
-use super::credentials::TokenParam;
+use super::credentials::Reader;
 use super::{AdminParts, CLUSTER, json};
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
-pub async fn show(
-    State(parts): State<Arc<AdminParts>>,
-    Query(token_param): Query<TokenParam>,
-    headers: HeaderMap,
-) -> Response<Body> {
-    json(&parts, &read(&parts, &token_param.or_default(&headers, &parts.cluster)).await)
+pub async fn show(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
+    json(&parts, &read(&parts, &reader.credential).await)
 }
 
 /// Returns the current status, as far as the caller may see it.

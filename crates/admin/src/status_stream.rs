@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use bytes::Bytes;
 use futures::stream;
 use http::header::CACHE_CONTROL;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::{Map, Value};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use remora_cluster::Credential;
 
-use super::credentials::TokenParam;
+use super::credentials::Reader;
 use super::{AdminParts, build_response, status};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -31,15 +31,11 @@ struct StatusStream {
 }
 
 /// Streams until the client disconnects or the agent stops.
-pub async fn stream(
-    State(parts): State<Arc<AdminParts>>,
-    Query(token_param): Query<TokenParam>,
-    headers: HeaderMap,
-) -> Response<Body> {
+pub async fn stream(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
     let mut ticks = interval(INTERVAL);
     // A client that reads slowly gets fewer lines, not all of them at once.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let credential = token_param.or_default(&headers, &parts.cluster);
+    let credential = reader.credential;
     let status = StatusStream { parts: parts.clone(), credential, ticks, sent: Map::new() };
     let lines = stream::unfold(status, |mut status| async move {
         let shutdown = status.parts.context.shutdown.clone();
