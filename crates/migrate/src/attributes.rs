@@ -2,8 +2,8 @@
 
 use remora_access::hcl::Value;
 
-use super::output::Yaml;
 use super::settings::{Block, parse_integer};
+use super::yaml::Yaml;
 
 /// Reads consul-template's `perms`: a number, or a string of octal digits. Zero keeps the mode of
 /// the existing file, which is Remora's default.

@@ -7,10 +7,11 @@ use remora_render::{Engine, Syntax};
 
 use super::attributes;
 use super::command::shell;
-use super::output::{Map, Migrated, Yaml};
+use super::output::Migrated;
 use super::reloads::Reload;
 use super::settings::Block;
 use super::template::{Source, Template};
+use super::yaml::{Map, Yaml};
 
 /// Settings of `confd.toml` without a counterpart, each with the reason.
 const GLOBAL: &[(&str, &str)] = &[
@@ -148,7 +149,7 @@ fn options(block: &mut Block, global: &Global) -> Map {
     let check_cmd = command("check_cmd");
     let reload_cmd = command("reload_cmd");
     let options = [
-        ("create_dirs", Some(Yaml::Flag(false))),
+        ("create_dirs", Some(Yaml::flag(false))),
         ("mode", attributes::mode(block)),
         ("owner", attributes::account(block, "uid", "owner")),
         ("group", attributes::account(block, "gid", "group")),
@@ -172,7 +173,7 @@ fn check(block: &mut Block, line: &str) -> Yaml {
     if line.contains("{{") {
         block.note("check_cmd", "only `{{.src}}` is translated: rewrite the other actions");
     }
-    Yaml::List(shell(&line))
+    Yaml::list(shell(&line))
 }
 
 /// Replaces `{{.src}}`, the path of the staged file, with `{staged}`.

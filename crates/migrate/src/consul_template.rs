@@ -8,11 +8,12 @@ use super::attributes;
 use super::command::{self, Command};
 use super::exec::{self, Exec, NO_SIGNAL};
 use super::note::{Note, Place};
-use super::output::{Map, Migrated, Yaml};
+use super::output::Migrated;
 use super::reloads::Reload;
 use super::settings::Block;
 use super::template::{Source, Template};
 use super::wait::{Bounds, Wait};
+use super::yaml::{Map, Yaml};
 
 /// consul-template's default.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -144,7 +145,7 @@ fn run(mut exec: Exec, once: Option<Place>, migrated: &mut Migrated) -> Map {
         notes.extend(exec.place.map(|place| place.note(reason)));
         let Some(once) = once else { return Map::new() };
         notes.push(once.note("the agent exits after writing the files, as with the flag `-once`"));
-        return vec![("once", Yaml::Flag(true)), ("wait_timeout", Yaml::no_timeout())];
+        return vec![("once", Yaml::flag(true)), ("wait_timeout", Yaml::no_timeout())];
     };
     let on_change = match (once, exec.reload_signal.take()) {
         (Some(once), _) => {
@@ -194,12 +195,12 @@ fn syntax(block: &mut Block, defaults: &Defaults) -> Syntax {
 
 fn options(block: &mut Block, defaults: &Defaults, notes: &mut Vec<Note>) -> Map {
     let options = [
-        ("strict", block.flag("error_on_missing_key").filter(|on| *on).map(Yaml::Flag)),
-        ("create_dirs", block.flag("create_dest_dirs").filter(|on| !on).map(Yaml::Flag)),
+        ("strict", block.flag("error_on_missing_key").filter(|on| *on).map(Yaml::flag)),
+        ("create_dirs", block.flag("create_dest_dirs").filter(|on| !on).map(Yaml::flag)),
         ("mode", attributes::perms(block)),
         ("owner", attributes::account(block, "user", "uid")),
         ("group", attributes::account(block, "group", "gid")),
-        ("backup", block.flag("backup").filter(|on| *on).map(Yaml::Flag)),
+        ("backup", block.flag("backup").filter(|on| *on).map(Yaml::flag)),
         ("reload", reload(block, notes)),
         ("wait", Some(wait(block, defaults, notes))),
     ];
@@ -240,5 +241,5 @@ fn wait(block: &mut Block, defaults: &Defaults, notes: &mut Vec<Note>) -> Yaml {
         }
         None => (Duration::ZERO, Duration::ZERO),
     };
-    Yaml::Map(vec![("min", Yaml::duration(min)), ("max", Yaml::duration(max))])
+    Yaml::map(vec![("min", Yaml::duration(min)), ("max", Yaml::duration(max))])
 }

@@ -4,9 +4,10 @@ use super::command::{Command, shell};
 use super::consul_template::{APP_DIFFERENCES, COMMON};
 use super::exec::Exec;
 use super::note::{Note, Place};
-use super::output::{Migrated, Yaml};
+use super::output::Migrated;
 use super::settings::Block;
 use super::wait::Wait;
+use super::yaml::Yaml;
 
 /// Settings without a counterpart, each with the reason.
 const GLOBAL: &[(&str, &str)] = &[
@@ -70,7 +71,7 @@ pub(super) fn translate(files: Vec<Block>, migrated: &mut Migrated) {
         Command { argv: shell(NO_COMMAND), uses_shell: false }
     });
     migrated.run = exec.into_run(command, "restart", notes);
-    migrated.run.push(("env", Yaml::List(prefixes)));
+    migrated.run.push(("env", Yaml::list(prefixes)));
     let names = match (upcase, sanitize) {
         (true, true) => "shell",
         (true, false) => "upcase",

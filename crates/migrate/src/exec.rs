@@ -7,8 +7,8 @@ use remora_lifecycle::Signal;
 use super::command::{self, Command};
 use super::exec_env::ExecEnv;
 use super::note::{Note, Place};
-use super::output::{Map, Yaml};
 use super::settings::Block;
+use super::yaml::{Map, Yaml};
 
 /// The defaults of both tools.
 const KILL_SIGNAL: &str = "SIGINT";
@@ -62,9 +62,9 @@ impl Exec {
             Some((name, _)) => name,
             None => KILL_SIGNAL.to_owned(),
         };
-        let mut run = vec![("command", Yaml::List(command.argv))];
+        let mut run = vec![("command", Yaml::list(command.argv))];
         // A shell does not pass signals on.
-        run.extend(command.uses_shell.then_some(("signal_group", Yaml::Flag(true))));
+        run.extend(command.uses_shell.then_some(("signal_group", Yaml::flag(true))));
         run.extend(self.env.into_run(notes));
         run.push(("wait_timeout", Yaml::no_timeout()));
         run.push(("on_change", Yaml::text(on_change)));

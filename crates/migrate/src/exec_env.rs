@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::note::{Note, Place};
-use super::output::{Map, Yaml};
 use super::settings::Block;
+use super::yaml::{Map, Yaml};
 
 /// The tools pass it on like any other variable, and Remora withholds it by default.
 const TOKEN: &str = "CONSUL_HTTP_TOKEN";
@@ -65,13 +65,13 @@ impl ExecEnv {
         let passed = if self.pristine.is_some() { Vec::new() } else { self.passed(notes) };
         let mut run = Map::new();
         if let Some(place) = hidden_by {
-            run.push(("clean_env", Yaml::Flag(true)));
+            run.push(("clean_env", Yaml::flag(true)));
             if self.custom_path.is_none() && !passed.iter().any(|name| name == "PATH") {
                 notes.push(place.note("the app still gets PATH"));
             }
         }
         if !passed.is_empty() {
-            run.push(("pass_env", Yaml::List(passed)));
+            run.push(("pass_env", Yaml::list(passed)));
         }
         if let Some(place) = &self.custom_path {
             notes.push(place.note("the app's program is now looked up in this PATH, as written"));

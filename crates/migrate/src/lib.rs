@@ -21,6 +21,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod wait;
+mod yaml;
 
 use std::path::{Path, PathBuf};
 

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::output::{Migrated, Yaml};
+use super::output::Migrated;
+use super::yaml::Yaml;
 
 const ORDER: &str = "different commands now run at the same time, not one after the other; if \
                      their order matters, put them into one entry of `reloads`, and name it as the \
@@ -27,7 +28,7 @@ impl Reload {
             Reload::NO_TIMEOUT => Yaml::no_timeout(),
             timeout => Yaml::duration(timeout),
         };
-        Yaml::Map(vec![("command", Yaml::List(self.argv.clone())), ("timeout", timeout)])
+        Yaml::map(vec![("command", Yaml::list(self.argv.clone())), ("timeout", timeout)])
     }
 }
 

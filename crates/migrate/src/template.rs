@@ -6,7 +6,8 @@ use std::path::Path;
 use remora_render::{Engine, Syntax};
 
 use super::note::Place;
-use super::output::{Map, Migrated, Yaml};
+use super::output::Migrated;
+use super::yaml::{Map, Yaml};
 
 pub(super) enum Source {
     File(String),

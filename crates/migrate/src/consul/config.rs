@@ -1,7 +1,6 @@
 //! The Remora config that is being written. The agent's own validation decides whether a value of
 //! the user's may enter it, so that the result passes `check-config`.
 
-use std::fmt::Write as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -10,7 +9,7 @@ use remora_config::{ConfigError, Flags};
 
 use super::settings::Settings;
 use crate::note::Place;
-use crate::output::{quoted, scalar};
+use crate::yaml::{Yaml, write_section};
 
 /// Keys that are written first, in this order. Others follow alphabetically.
 const FIRST: [&str; 9] =
@@ -104,48 +103,26 @@ pub(super) fn validate(key: &str, value: Value) -> Result<(), String> {
     resolved.dns.check(&resolved.registration.node).map_err(|error| error.to_string())
 }
 
-/// Formats sections and services as blocks, and everything below them in flow style.
 fn to_yaml(root: &Value) -> String {
     let mut yaml = String::new();
     for (key, value) in members(root) {
-        let blocks = match value {
-            Value::Object(_) => vec![("  ", "  ", value)],
-            Value::Array(items) => items.iter().map(|item| ("  - ", "    ", item)).collect(),
-            value => {
-                let _ = writeln!(yaml, "{key}: {}", flow(value));
-                continue;
-            }
-        };
-        let _ = writeln!(yaml, "{key}:");
-        for (first, rest, block) in blocks {
-            for (at, (key, value)) in members(block).into_iter().enumerate() {
-                let indent = if at == 0 { first } else { rest };
-                let _ = writeln!(yaml, "{indent}{key}: {}", flow(value));
-            }
-        }
+        write_section(&mut yaml, &key, &value);
     }
     yaml
 }
 
-/// Returns the members of an object in the order of the output, with their keys as YAML.
-fn members(object: &Value) -> Vec<(String, &Value)> {
+/// Returns the members of an object in the order of the output.
+fn members(object: &Value) -> Vec<(String, Yaml)> {
     let mut members: Vec<_> = object.as_object().into_iter().flatten().collect();
     members.sort_by_key(|(key, _)| FIRST.iter().position(|it| it == key).unwrap_or(FIRST.len()));
-    members.into_iter().map(|(key, value)| (scalar(key), value)).collect()
+    members.into_iter().map(|(key, value)| (key.clone(), convert(value))).collect()
 }
 
-fn flow(value: &Value) -> String {
+fn convert(value: &Value) -> Yaml {
     match value {
-        Value::String(text) => scalar(text),
-        Value::Array(items) => {
-            let item = |item: &Value| item.as_str().map_or_else(|| flow(item), quoted);
-            format!("[{}]", items.iter().map(item).collect::<Vec<_>>().join(", "))
-        }
-        Value::Object(_) => {
-            let entry = |(key, value)| format!("{key}: {}", flow(value));
-            let entries: Vec<_> = members(value).into_iter().map(entry).collect();
-            format!("{{ {} }}", entries.join(", "))
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
+        Value::String(text) => Yaml::text(text),
+        Value::Array(items) => Yaml::List(items.iter().map(convert).collect()),
+        Value::Object(_) => Yaml::Map(members(value)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => Yaml::Literal(value.to_string()),
     }
 }
