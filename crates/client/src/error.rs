@@ -66,9 +66,44 @@ impl Error {
         }
     }
 
+    /// Returns whether the same request may succeed later.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Error::Transport { .. } | Error::Stream(_) => true,
+            Error::Rejected { status, .. } => status.is_server_error(),
+            Error::Login(error) => error.is_transient(),
+            Error::TooLarge { .. }
+            | Error::Unexpected { .. }
+            | Error::Conflicts(_)
+            | Error::EmptyKey
+            | Error::KeyNotInUrl(_) => false,
+        }
+    }
+
     /// Returns whether the agent is not a server, or the caller is not an operator. Waiting changes
     /// neither.
     pub fn is_refusal(&self) -> bool {
         matches!(self.status(), Some(StatusCode::MISDIRECTED_REQUEST | StatusCode::FORBIDDEN))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_login_is_as_transient_as_its_cause() {
+        let rejected =
+            |status| Error::Rejected { status, message: String::new(), explanation: String::new() };
+        for (error, expected) in [
+            (rejected(StatusCode::SERVICE_UNAVAILABLE), true),
+            (Error::Stream(String::new()), true),
+            (rejected(StatusCode::UNAUTHORIZED), false),
+            (Error::Unexpected { agent: String::new() }, false),
+            (Error::TooLarge { agent: String::new() }, false),
+        ] {
+            assert_eq!(error.is_transient(), expected, "{error:?}");
+            assert_eq!(Error::Login(Box::new(error)).is_transient(), expected);
+        }
     }
 }

@@ -121,7 +121,7 @@ impl<'a> KeyWatch<'a> {
         loop {
             let result = match stream.next().await {
                 Ok(result) => result,
-                Err(error @ Error::Unexpected { .. }) => return Err(error.into()),
+                Err(error) if !error.is_transient() => return Err(error.into()),
                 Err(error) => return Ok(StreamEnd::Disconnected(error.into())),
             };
             if result.canceled {

@@ -219,12 +219,10 @@ impl<'a> LockAttempt<'a> {
             let result = send(self.api).await;
             let was_reached = std::mem::replace(&mut self.reached, true);
             match result {
-                Err(error @ Error::Unexpected { .. }) => return Err(error.into()),
                 // Fails at once if the agent has never responded: the address may be wrong.
                 Err(error) if error.status().is_none() && !was_reached => return Err(error.into()),
-                Err(error) if error.status().is_none_or(|status| status.is_server_error()) => {
-                    self.tolerate(error.into())?;
-                }
+                Err(error) if error.is_transient() => self.tolerate(error.into())?,
+                Err(error) if error.status().is_none() => return Err(error.into()),
                 result => return Ok((sent, result)),
             }
             sleep(RETRY_DELAY).await;
