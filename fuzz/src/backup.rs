@@ -34,7 +34,7 @@ fn repair_checksums(file: &mut [u8]) -> Option<()> {
     Some(())
 }
 
-fn restore(file: &[u8], piece: usize) -> Result<State, BackupError> {
+pub fn restore(file: &[u8], piece: usize) -> Result<State, BackupError> {
     let mut reader = BackupReader::default();
     file.chunks(piece).try_for_each(|piece| reader.push(piece))?;
     reader.finish().map(|(_, state)| state)

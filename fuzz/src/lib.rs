@@ -2,13 +2,16 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic is a finding")]
 
 mod backup;
+mod certificate;
 mod dns;
 pub mod driver;
 mod filter;
+mod foreign_snapshot;
 mod hcl;
 mod hpack;
 mod http1;
 mod peer;
+mod proxy_header;
 mod sample_state;
 mod template;
 #[cfg(test)]
@@ -26,7 +29,7 @@ pub struct Target {
     words: &'static str,
 }
 
-pub static TARGETS: [Target; 15] = [
+pub static TARGETS: [Target; 20] = [
     dns::QUERY,
     dns::FORWARD,
     http1::HEAD,
@@ -42,6 +45,11 @@ pub static TARGETS: [Target; 15] = [
     peer::FRAME,
     peer::MESSAGE,
     peer::COMMAND,
+    certificate::API_CHAIN,
+    certificate::AGENT_CHAIN,
+    proxy_header::PROXY_HEADER,
+    foreign_snapshot::BBOLT,
+    foreign_snapshot::ARCHIVE,
 ];
 
 /// Separates the parts of an input. Unlike a length, it stays valid when bytes are inserted.

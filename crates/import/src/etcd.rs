@@ -7,6 +7,8 @@ mod bolt;
 mod compare;
 mod grpc;
 mod member;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod sample;
 mod snapshot;
 mod upload;
 

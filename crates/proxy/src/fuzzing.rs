@@ -1,10 +1,11 @@
 //! Entry points for the fuzz targets in `fuzz/`.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::BytesMut;
 
 use crate::config::HashOn;
+use crate::listener::accept::proxy_header;
 use crate::message::Frame;
 use crate::message::body::{Body, Framing};
 use crate::message::head::{self, Hop, Request, ResponseContext};
@@ -99,4 +100,11 @@ fn body_end(body: &Body) -> BodyEnd {
         Body::Chunked(_) => BodyEnd::LastChunk,
         Body::UntilClose => BodyEnd::Close,
     }
+}
+
+/// Reads a header of the PROXY protocol from the start of `input`. Returns none if it is rejected,
+/// and otherwise the addresses of the client and of the listener, if it has any.
+pub async fn read_proxy_header(input: &mut &[u8]) -> Option<Option<[SocketAddr; 2]>> {
+    let addr = proxy_header::read(input).await.ok()?;
+    Some(addr.map(|addr| [addr.client, addr.listener]))
 }

@@ -6,6 +6,8 @@ mod client_files;
 mod client_name;
 mod connector;
 mod error_text;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod pem;
 mod server;
 mod verify;

@@ -198,7 +198,7 @@ fn u64_at(bytes: &[u8], offset: usize) -> Result<u64, Error> {
     array_at(bytes, offset).map(u64::from_le_bytes)
 }
 
-pub(super) fn fnv1a(bytes: &[u8]) -> u64 {
+pub fn fnv1a(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
 }

@@ -1,6 +1,6 @@
 //! Accepts clients: over TCP, TLS or a unix socket, with or without the PROXY protocol.
 
-mod proxy_header;
+pub(crate) mod proxy_header;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

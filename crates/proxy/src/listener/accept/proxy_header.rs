@@ -32,7 +32,7 @@ const UNIX_ADDRESSES_LEN: u64 = 216;
 
 /// Why a connection does not begin with a valid header.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum HeaderError {
+pub(crate) enum HeaderError {
     #[error("cannot read the header of the PROXY protocol: {0}")]
     Read(#[from] io::Error),
     #[error("it does not begin with a header of the PROXY protocol: {0}")]
@@ -41,7 +41,7 @@ pub(super) enum HeaderError {
 
 /// Reads the header and nothing after it. Returns none if the connection's own addresses apply, as
 /// for a health check of the sending proxy.
-pub(super) async fn read<R: AsyncRead + Unpin>(
+pub(crate) async fn read<R: AsyncRead + Unpin>(
     stream: &mut R,
 ) -> Result<Option<ClientAddr>, HeaderError> {
     // Every header of both versions is longer than this.
