@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use remora_testkit::{Client, eventually};
+use remora_testkit::{Client, eventually, paths};
 
 use super::load::{Addresses, Load};
 use super::network::Network;
@@ -74,7 +74,7 @@ impl Cluster {
     pub fn command(&self, load: &Load, args: &[&str]) -> String {
         let agent = load.shared.authority(0);
         let flags = ["--http-addr", agent.as_str(), "--token", self.manager.as_str()];
-        run(env!("CARGO_BIN_EXE_remora"), &[args, flags.as_slice()].concat()).trim().to_owned()
+        run(paths::program(), &[args, flags.as_slice()].concat()).trim().to_owned()
     }
 
     pub fn agents(&self) -> Range<usize> {

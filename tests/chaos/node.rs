@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::eventually;
+use remora_testkit::{eventually, paths};
 
 use super::network::Host;
 use super::sandbox::run;
@@ -38,7 +38,7 @@ pub struct Tokens {
 impl Tokens {
     /// Creates the tokens offline, before the cluster exists.
     pub fn offline() -> Tokens {
-        let printed = run(env!("CARGO_BIN_EXE_remora"), &["join-token", "--offline"]);
+        let printed = run(paths::program(), &["join-token", "--offline"]);
         let mut lines = printed.lines().map(str::to_owned);
         let mut next = || lines.next().expect("two tokens, each on a line");
         Tokens { server: next(), edge: next() }
@@ -115,7 +115,7 @@ impl Node {
         let log = File::options().create(true).append(true).open(self.dir.join("log")).unwrap();
         let child = Command::new("nsenter")
             .arg(format!("--net={}", self.namespace.display()))
-            .arg(env!("CARGO_BIN_EXE_remora"))
+            .arg(paths::program())
             .args(["agent", "-c"])
             .arg(&config)
             .env("REMORA_JOIN_TOKEN", &self.token)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use remora_testkit::{Loopback, eventually, kill_at_exit, tokens};
+use remora_testkit::{Loopback, eventually, kill_at_exit, paths, tokens};
 
 use super::http::{Request, send};
 use super::live;
@@ -103,7 +103,7 @@ impl AgentGroup {
         fs::write(self.path(&file), &text).unwrap();
         let mut command = match &self.consul {
             Some(program) => self.consul_command(program, profile, name, http.port()),
-            None => Command::new(env!("CARGO_BIN_EXE_remora")),
+            None => Command::new(paths::program()),
         };
         if self.consul.is_none() {
             command.args(["agent", "-c"]).arg(self.path(&file));

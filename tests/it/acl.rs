@@ -4,10 +4,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, eventually, paths, run};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 /// The status and the body of a response.
 type Response = (u16, String);
@@ -57,7 +56,7 @@ fn dig(agent: &Agent, name: &str, kind: &str) -> String {
 
 fn remora(agent: &Agent, args: &[&str]) -> Result<String, String> {
     let address = agent.spec.loopback.http();
-    run(BIN, &[args, &["--http-addr", &address]].concat())
+    run(paths::program(), &[args, &["--http-addr", &address]].concat())
 }
 
 struct Tokens {
@@ -69,7 +68,7 @@ struct Tokens {
 /// Enables ACLs with `examples/acl/close.sh`. Returns the tokens that the script creates.
 fn enable_acl(agent: &Agent) -> Tokens {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/acl/close.sh");
-    let bin = Path::new(BIN).parent().unwrap().display();
+    let bin = Path::new(paths::program()).parent().unwrap().display();
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
     let mut command = Command::new(script);
     command.env("REMORA_HTTP_ADDR", agent.spec.loopback.http()).env("PATH", path);

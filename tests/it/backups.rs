@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use remora_testkit::{Agent, AgentSpec, Loopback};
+use remora_testkit::{Agent, AgentSpec, Loopback, paths};
 
 fn snapshot(at: Loopback, args: &str, path: &Path) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+    let mut command = Command::new(paths::program());
     command.arg("snapshot").args(args.split(' ')).arg(path);
     command.args(["--http-addr", &at.http()]).output().unwrap()
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use remora_identity::JoinToken;
 use remora_model::Role;
-use remora_testkit::{Agent, AgentSpec, Loopback, dig, tokens};
+use remora_testkit::{Agent, AgentSpec, Loopback, dig, paths, tokens};
 
 /// Runs the agent with a config that must not start. Returns its exit code and its standard error.
 fn run_agent(yaml: &str) -> (i32, String) {
@@ -16,7 +16,7 @@ fn run_agent(yaml: &str) -> (i32, String) {
     let config = dir.path().join("remora.yaml");
     fs::write(&config, yaml).unwrap();
     let output = Command::new("timeout")
-        .args(["20", env!("CARGO_BIN_EXE_remora"), "agent", "-c"])
+        .args(["20", paths::program(), "agent", "-c"])
         .arg(&config)
         .stdin(Stdio::null())
         .output()
@@ -37,7 +37,7 @@ fn check_config_refuses_what_the_agent_would_refuse() {
         ("dns: { listen: [\"0.0.0.0:53\"] }\n", "dns.listen"),
     ] {
         fs::write(&config, format!("data_dir: /nowhere\n{yaml}")).unwrap();
-        let mut check = Command::new(env!("CARGO_BIN_EXE_remora"));
+        let mut check = Command::new(paths::program());
         let output = check.arg("check-config").arg(&config).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(2), "{yaml}{stderr}");
@@ -55,7 +55,7 @@ fn check_config_needs_no_default_route() {
     let yaml = format!("cluster: {{ join: ['s1.example:8300'], token_file: {token:?} }}\n");
     fs::write(&config, yaml).unwrap();
     let output = Command::new("unshare")
-        .args(["--map-root-user", "--net", env!("CARGO_BIN_EXE_remora"), "check-config"])
+        .args(["--map-root-user", "--net", paths::program(), "check-config"])
         .arg(&config)
         .output()
         .unwrap();
@@ -172,7 +172,7 @@ fn servers_that_bootstrap_together_need_the_offline_server_token() {
 
 #[test]
 fn a_config_that_is_not_there_or_not_yaml_is_refused() {
-    let absent = Command::new(env!("CARGO_BIN_EXE_remora"))
+    let absent = Command::new(paths::program())
         .args(["agent", "-c", "/nonexistent/remora.yaml"])
         .output()
         .unwrap();

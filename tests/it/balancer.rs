@@ -7,7 +7,9 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use remora_testkit::{Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, run};
+use remora_testkit::{
+    Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, paths, run,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -53,7 +55,7 @@ fn calls_without_an_instance_appear_in_the_status_and_the_command() {
         if is_counted { Ok(()) } else { Err(totals.to_string()) }
     });
     let address = agent.spec.loopback.http();
-    let table = run(env!("CARGO_BIN_EXE_remora"), &["upstreams", "--http-addr", &address]).unwrap();
+    let table = run(paths::program(), &["upstreams", "--http-addr", &address]).unwrap();
     assert_eq!(table.matches("3 calls got no instance").count(), 2, "{table}");
 }
 
@@ -72,7 +74,7 @@ fn a_dead_instance_hardly_affects_calls() {
     calls.wait_for_answers(200);
     let address = agent.spec.loopback.http();
     let count_ejected = || {
-        let table = run(env!("CARGO_BIN_EXE_remora"), &["upstreams", "--http-addr", &address]);
+        let table = run(paths::program(), &["upstreams", "--http-addr", &address]);
         table.unwrap().matches("ejected").count()
     };
 

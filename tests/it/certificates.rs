@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run};
 
 /// Time for the agent to check the files several times, on a loaded machine.
 const RELOAD: Duration = Duration::from_secs(60);
@@ -68,7 +68,7 @@ fn one_self_signed_certificate_works_for_server_client_and_ca() {
         let (cert, key) = (fixture.file("all.crt"), fixture.file("all.key"));
         let files = ["--ca-file", &cert, "--cert-file", &cert, "--key-file", &key];
         let args = [&["members", "--http-addr", &fixture.https], &files[..]].concat();
-        let output = run(env!("CARGO_BIN_EXE_remora"), &args);
+        let output = run(paths::program(), &args);
         assert!(output.as_ref().is_ok_and(|output| output.contains(name)), "{name}: {output:?}");
     }
 }

@@ -5,9 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Loopback, Process, eventually, fails, run, run_ok};
-
-const BIN: &str = env!("CARGO_BIN_EXE_remora");
+use remora_testkit::{Agent, AgentSpec, Loopback, Process, eventually, fails, paths, run, run_ok};
 
 #[test]
 fn a_leading_slash_resolves_to_an_existing_key_but_not_to_another_prefix() {
@@ -43,7 +41,7 @@ fn a_leading_slash_resolves_to_an_existing_key_but_not_to_another_prefix() {
 fn a_closed_standard_error_does_not_change_the_exit_code() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let mut command = Command::new(BIN);
+    let mut command = Command::new(paths::program());
     let status = command.args(["kv", "put", "no-value"]).stderr(writer).status().unwrap();
     assert_eq!(status.code(), Some(2));
 }
@@ -133,13 +131,13 @@ fn a_backup_is_saved_and_restored_through_pipes() {
 fn dev_listens_on_the_given_addresses_and_prints_them_in_its_tour() {
     let loopback = Loopback::new();
     let (http, dns) = (loopback.http(), format!("{}:8600", loopback.0));
-    let mut dev = Command::new(BIN);
+    let mut dev = Command::new(paths::program());
     dev.args(["dev", "--log", "warn", "--http", &http, "--dns", &dns, "--bind", &loopback.peer()]);
     let mut dev = Process::spawn(dev.stdout(Stdio::piped()));
     let lines = BufReader::new(dev.stdout.take().unwrap()).lines().map(Result::unwrap);
     let last = lines.skip_while(|line| !line.starts_with("Try")).nth(5).unwrap();
     assert_eq!(last.trim(), format!("remora status --http-addr {http}"));
-    let output = run(BIN, &["status", "--http-addr", &http]).unwrap();
+    let output = run(paths::program(), &["status", "--http-addr", &http]).unwrap();
     assert!(output.contains("leader"), "{output}");
     run("kill", &[&dev.id().to_string()]).unwrap();
     let status = eventually("dev stops", Duration::from_secs(60), || {

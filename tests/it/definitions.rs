@@ -3,9 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use remora_testkit::{Agent, AgentSpec, run};
-
-const REMORA: &str = env!("CARGO_BIN_EXE_remora");
+use remora_testkit::{Agent, AgentSpec, paths, run};
 
 #[test]
 fn consuls_files_are_registered_from_a_directory_and_by_hand() {
@@ -31,7 +29,8 @@ fn consuls_files_are_registered_from_a_directory_and_by_hand() {
 
     let web = write("web.hcl", "service {\n  name = \"web\"\n  port = 80\n}\n");
     let addr = agent.spec.loopback.http();
-    let register = |file: &str| run(REMORA, &["register", "--http-addr", &addr, "-f", file]);
+    let register =
+        |file: &str| run(paths::program(), &["register", "--http-addr", &addr, "-f", file]);
     assert!(register(&web).unwrap().contains("registered web"));
     assert_eq!(get_json("/v1/agent/services")["web"]["Port"], 80);
 
@@ -40,7 +39,7 @@ fn consuls_files_are_registered_from_a_directory_and_by_hand() {
     let config =
         write("remora.conf", &format!("cluster: {{ join: \"localhost:1\" }}\n{service_dir}"));
     for args in [&["register", "--http-addr", &addr, "-f", &shop][..], &["check-config", &config]] {
-        let output = Command::new(REMORA).args(args).output().unwrap();
+        let output = Command::new(paths::program()).args(args).output().unwrap();
         assert!(String::from_utf8_lossy(&output.stderr).contains(entry), "{output:?}");
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Nginx, Process, eventually, run, sandbox};
+use remora_testkit::{Agent, AgentSpec, Nginx, Process, eventually, paths, run, sandbox};
 
 fn readme() -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md")).unwrap()
@@ -27,9 +27,7 @@ fn the_tour_that_dev_prints_works_when_pasted() {
         return;
     }
     let mut dev = Process::spawn(
-        Command::new(env!("CARGO_BIN_EXE_remora"))
-            .args(["dev", "--log", "warn"])
-            .stdout(Stdio::piped()),
+        Command::new(paths::program()).args(["dev", "--log", "warn"]).stdout(Stdio::piped()),
     );
     let stdout = BufReader::new(dev.stdout.take().unwrap());
     let mut lines = stdout.lines().map(Result::unwrap);
@@ -41,7 +39,7 @@ fn the_tour_that_dev_prints_works_when_pasted() {
         assert!(readme.contains(&format!("\n$ {command}\n")), "the README's tour lacks {command}");
     }
 
-    let bin = Path::new(env!("CARGO_BIN_EXE_remora")).parent().unwrap();
+    let bin = Path::new(paths::program()).parent().unwrap();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     let mut outputs = Vec::new();
     for line in &tour {
@@ -92,7 +90,7 @@ fn nginx_takes_what_the_example_template_renders() {
 /// The command needs no agent, and agents accept the tokens that it prints.
 #[test]
 fn tokens_are_made_before_there_is_a_cluster() {
-    let remora = env!("CARGO_BIN_EXE_remora");
+    let remora = paths::program();
     let stdout = run(remora, &["join-token", "--offline"]).unwrap();
     let tokens: Vec<&str> = stdout.lines().collect();
     assert_eq!(tokens.len(), 2, "{stdout}");
@@ -128,7 +126,7 @@ fn commands_print_tables_and_json_and_exit_as_documented() {
     let run_remora = |args: &[&str]| {
         let mut all = vec!["--http-addr", &address];
         all.splice(0..0, args.iter().copied());
-        Command::new(env!("CARGO_BIN_EXE_remora")).args(all).output().unwrap()
+        Command::new(paths::program()).args(all).output().unwrap()
     };
     let run_ok = |args: &[&str]| {
         let output = run_remora(args);
@@ -196,7 +194,7 @@ fn commands_print_tables_and_json_and_exit_as_documented() {
     }
 
     assert_eq!(run_remora(&["kv", "nonsense"]).status.code(), Some(2));
-    let nobody = Command::new(env!("CARGO_BIN_EXE_remora"))
+    let nobody = Command::new(paths::program())
         .args(["status", "--http-addr", "127.0.0.1:1"])
         .output()
         .unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, eventually, run, run_with};
+use remora_testkit::{Agent, AgentSpec, eventually, paths, run, run_with};
 
 /// Runs etcdctl. `user` is `name:password`, or empty.
 fn etcdctl(agent: &Agent, user: &str, args: &[&str]) -> Result<String, String> {
@@ -136,7 +136,7 @@ fn users_survive_a_restart_and_are_restored_from_a_backup() {
         let address = agent.spec.loopback.http();
         let mut all = args.to_vec();
         all.extend(["--http-addr", &address, "--token", token]);
-        run(env!("CARGO_BIN_EXE_remora"), &all)
+        run(paths::program(), &all)
     };
     refused(remora(&server, "", &["snapshot", "save", file]), "needs a management token");
     refused(remora(&server, "x", &["servers"]), "token is invalid");

@@ -65,7 +65,7 @@ fn members_form_a_cluster_and_are_added_promoted_and_moved() {
     let initial = members.each_ref().map(|member| format!("{}={}", member.name, member.peer_url()));
     let initial = format!("--initial-cluster={}", initial.join(","));
     assert!(refusal(members[0].command().arg(&initial)).contains("remora join-token --offline"));
-    let tokens = run(program().to_str().unwrap(), &["join-token", "--offline"]).unwrap();
+    let tokens = run(program(), &["join-token", "--offline"]).unwrap();
     let token = tokens.lines().next().unwrap();
     let _servers = members.each_ref().map(|member| {
         Process::spawn(member.command().arg(&initial).env("REMORA_JOIN_TOKEN", token))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, run_with};
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually, paths, run, run_with};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -148,7 +148,7 @@ fn remora_restores_a_snapshot_saved_by_etcdctl() {
         "the checksum that newer clients verify"
     );
     let remora = |args: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_remora")).args(args).output().unwrap();
+        let output = Command::new(paths::program()).args(args).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         (output.status.success(), text + &String::from_utf8_lossy(&output.stderr))
     };
@@ -250,7 +250,7 @@ fn an_edge_reports_its_own_status_and_forwards_other_calls() {
     let file = file.to_str().unwrap();
     let output = etcdctl_ok(&edge, &["snapshot", "save", file]);
     assert!(output.contains("Snapshot saved"), "{output}");
-    let mut inspect = Command::new(env!("CARGO_BIN_EXE_remora"));
+    let mut inspect = Command::new(paths::program());
     assert!(inspect.args(["snapshot", "inspect", file]).output().unwrap().status.success());
 
     let raise = r#"{"action":"ACTIVATE","memberID":"7","alarm":"CORRUPT"}"#;

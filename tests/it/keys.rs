@@ -8,12 +8,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use remora_testkit::{Agent, AgentSpec, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn kv(agent: &Agent) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+    let mut command = Command::new(paths::program());
     command.env("REMORA_HTTP_ADDR", agent.spec.loopback.http()).arg("kv");
     command
 }
@@ -128,7 +128,7 @@ fn a_watch_prints_the_changes_of_a_restored_backup() {
     let file = agent.path("backup");
     let snapshot = |verb: &str| {
         let args = ["snapshot", verb, file.to_str().unwrap(), "--http-addr", &endpoint];
-        run(env!("CARGO_BIN_EXE_remora"), &args).unwrap()
+        run(paths::program(), &args).unwrap()
     };
     snapshot("save");
     kv_ok(&agent, &["del", "conf/gone"]);

@@ -3,14 +3,14 @@
 use std::process::Command;
 
 use remora_testkit::paths::workspace;
-use remora_testkit::{Loopback, kill_at_exit};
+use remora_testkit::{Loopback, kill_at_exit, paths};
 
 #[test]
 fn an_agent_that_is_killed_while_it_writes_recovers_its_files_and_reloads() {
     let script = workspace().join("scripts/test-kill-while-writing");
     let output = kill_at_exit(&mut Command::new(script))
         .args(["--ip", &Loopback::new().0.to_string(), "6"])
-        .env("REMORA", env!("CARGO_BIN_EXE_remora"))
+        .env("REMORA", paths::program())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()
         .unwrap();

@@ -110,9 +110,8 @@ impl Mock {
 
     fn create_secrets(&self, args: &str) -> Result<String, String> {
         let environment = self.environment();
-        let program = paths::program();
         let mut all: Vec<&str> = environment.iter().map(String::as_str).collect();
-        all.extend([program.to_str().unwrap(), "kubernetes", "secrets"]);
+        all.extend([paths::program(), "kubernetes", "secrets"]);
         all.extend(args.split(' '));
         run("env", &all)
     }

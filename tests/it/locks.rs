@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use remora_testkit::{Agent, AgentSpec, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough that a busy machine renews in time. A holder checks its key every third of it.
@@ -34,7 +34,7 @@ impl Fixture {
 
     fn start_for(&self, ttl: &str, agent: &Agent, verb: &[&str], script: &str) -> Process {
         let address = agent.spec.loopback.http();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+        let mut command = Command::new(paths::program());
         command.args(verb).args(["--http-addr", &address, "--ttl", ttl, "--", "sh", "-c", script]);
         Process::spawn(command.current_dir(self.dir.path()).stderr(Stdio::piped()))
     }
@@ -268,7 +268,7 @@ fn a_waiter_keeps_its_place_while_its_agent_restarts() {
 /// Runs `remora lock job -- sh job.sh` in a pseudo-terminal, which gets the child's standard input.
 fn at_terminal(fixture: &Fixture, script: &str) -> Process {
     fs::write(fixture.file("job.sh"), script).unwrap();
-    let (remora, address) = (env!("CARGO_BIN_EXE_remora"), fixture.server.spec.loopback.http());
+    let (remora, address) = (paths::program(), fixture.server.spec.loopback.http());
     let line = format!("{remora} lock job --http-addr {address} --ttl {TTL} -- sh job.sh");
     let mut terminal = Command::new("script");
     terminal.args(["-q", "-e", "-c", &line, "/dev/null"]).current_dir(fixture.dir.path());
@@ -306,7 +306,7 @@ fn ctrl_c_reaches_a_command_once_and_the_next_holder_waits_for_its_exit() {
 #[test]
 fn a_name_with_dot_segments_is_rejected_at_once() {
     for verb in ["lock", "elect"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+        let mut command = Command::new(paths::program());
         command.args([verb, "./backup.sh", "--", "true"]).stderr(Stdio::piped());
         let (code, why) = wait_for_output(Process::spawn(&mut command));
         assert_eq!(code, Some(2), "{why}");
@@ -442,7 +442,7 @@ fn a_lock_outlives_a_backup_that_is_restored() {
     let (address, file) = (fixture.server.spec.loopback.http(), fixture.file("backup"));
     let snapshot = |verb: &str| {
         let args = ["snapshot", verb, file.to_str().unwrap(), "--http-addr", &address];
-        run(env!("CARGO_BIN_EXE_remora"), &args).unwrap()
+        run(paths::program(), &args).unwrap()
     };
     snapshot("save");
     let work =
@@ -474,7 +474,7 @@ fn a_lock_fails_if_the_responses_are_not_those_of_an_agent() {
                 let _ = std::io::copy(&mut stream, &mut std::io::sink());
             }
         });
-        let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+        let mut command = Command::new(paths::program());
         command.args(["lock", "name", "--http-addr", &address, "--", "true"]);
         let (code, stderr) = wait_for_output(Process::spawn(command.stderr(Stdio::piped())));
         assert_eq!(code, Some(1), "{stderr}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, Loopback, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, Loopback, eventually, paths, run};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -151,7 +151,7 @@ fn loss_and_return_of_the_quorum_are_reported_once() {
     cluster.servers.iter_mut().for_each(Agent::kill);
     let remora = |agent: &Agent, what: &str| {
         let http = agent.spec.loopback.http();
-        run(env!("CARGO_BIN_EXE_remora"), &[what, "--http-addr", &http])
+        run(paths::program(), &[what, "--http-addr", &http])
     };
     let silent = |table: String| {
         let rows = table.lines().filter(|row| row.contains("unreachable"));

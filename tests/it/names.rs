@@ -5,10 +5,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, tokens};
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually, paths, run, tokens};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const BIN: &str = env!("CARGO_BIN_EXE_remora");
 
 /// The kinds of agents that can ask for a name.
 #[derive(Debug, Clone, Copy)]
@@ -48,7 +47,7 @@ fn launch_copy(original: &Agent, spec: AgentSpec) -> Agent {
 
 fn status(agent: &Agent) -> String {
     let address = agent.spec.loopback.http();
-    run(BIN, &["status", "--http-addr", &address]).unwrap_or_else(|output| output)
+    run(paths::program(), &["status", "--http-addr", &address]).unwrap_or_else(|output| output)
 }
 
 fn wait_for_text(what: &str, expected: &str, text: impl Fn() -> String) {
@@ -189,8 +188,9 @@ fn an_edge_gets_the_name_of_an_external_node_only_once_that_is_deregistered() {
 fn a_join_token_limits_the_services_of_its_edges() {
     let server = Agent::start(AgentSpec::server("server"));
     let address = server.spec.loopback.http();
-    let token = run(BIN, &["join-token", "--service", "Web", "--http-addr", &address]).unwrap();
-    let listed = run(BIN, &["join-token", "list", "--http-addr", &address]).unwrap();
+    let token = run(paths::program(), &["join-token", "--service", "Web", "--http-addr", &address])
+        .unwrap();
+    let listed = run(paths::program(), &["join-token", "list", "--http-addr", &address]).unwrap();
     assert!(listed.contains("web") && listed.contains("(any)"), "{listed}");
     let token = JoinToken::parse(token.trim()).unwrap();
     let spec = AgentSpec { token, ..AgentSpec::edge("vm", peers(&server)) };
@@ -323,7 +323,7 @@ fn an_edge_with_policies_keeps_its_name_and_reports_a_deleted_policy() {
 fn a_removed_server_without_a_token_says_that_it_needs_one() {
     let mut cluster = Cluster::of(2);
     let address = cluster.servers[0].spec.loopback.http();
-    run(BIN, &["servers", "remove", "server-1", "--http-addr", &address]).unwrap();
+    run(paths::program(), &["servers", "remove", "server-1", "--http-addr", &address]).unwrap();
     let removed = &mut cluster.servers[1];
     removed.ended();
     let config = removed.path("remora.yaml");

@@ -10,12 +10,12 @@ use std::time::Duration;
 use serde_json::Value;
 
 use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Client, Cluster, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, eventually, paths, run};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn remora(args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+    let mut command = Command::new(paths::program());
     command.args(args).stdin(Stdio::null()).output().unwrap()
 }
 

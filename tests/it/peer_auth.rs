@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use remora_identity::{JoinToken, OfflineTokens};
-use remora_testkit::{Agent, AgentSpec, Cluster, eventually, run, tokens};
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually, paths, run, tokens};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -111,7 +111,7 @@ fn a_revoked_edge_is_disconnected_and_cannot_rejoin_without_a_valid_token() {
     let http = server.spec.loopback.http();
     let remora = |args: &[&str]| {
         let args = [args, &["--http-addr", http.as_str()]].concat();
-        run(env!("CARGO_BIN_EXE_remora"), &args).unwrap()
+        run(paths::program(), &args).unwrap()
     };
     remora(&["join-token", "retire", &tokens().server.id().to_string()]);
     remora(&["revoke", "guest"]);

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use remora_testkit::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, eventually, paths, run};
 
-use crate::run_process::{REMORA, RunDir, RunProcess, TIMEOUT, test_concurrently};
+use crate::run_process::{RunDir, RunProcess, TIMEOUT, test_concurrently};
 
 // Configs that run `TREE`, and then run it again as its successor: by themselves, or once the key
 // `CASE/n` and the service `CASE` have changed. `LIMIT` is a timeout.
@@ -80,7 +80,7 @@ impl Case {
             .replace("TREE", &format!("['{}', '-S', 'tree.py', '{}']", *PYTHON, settings.root));
         let agent = RunDir::new(server, &config)
             .with_file("tree.py", include_str!("process_trees/tree.py"))
-            .spawn(&[REMORA, "agent", "-c", "remora.yaml"]);
+            .spawn(&[paths::program(), "agent", "-c", "remora.yaml"]);
         agent.wait_for_text("state", "complete");
         Case { name, agent }
     }

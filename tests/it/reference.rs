@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use regex::Regex;
 
-use remora_testkit::{Agent, AgentSpec, dig, eventually, run};
+use remora_testkit::{Agent, AgentSpec, dig, eventually, paths, run};
 
-const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 /// If this variable is set, the test writes outdated files instead of failing.
 const WRITE: &str = "REMORA_GENERATE";
 /// The line that separates the handwritten part of a page from the generated one.
@@ -73,7 +72,7 @@ type Row = (String, String);
 
 impl Help {
     fn of(command: &[String]) -> Help {
-        let mut remora = Command::new(REMORA);
+        let mut remora = Command::new(paths::program());
         // clap adds the values of set variables to the help text.
         remora.args(command).arg("--help").env_remove("REMORA_LOG");
         let output = remora.output().unwrap();
@@ -365,7 +364,8 @@ impl Keys<'_> {
                 if *step == "[]" { format!("[{yaml}]") } else { format!("{{ {step}: {yaml} }}") };
         }
         fs::write(&self.file, yaml).unwrap();
-        let error = run(REMORA, &["check-config", self.file.to_str().unwrap()]).unwrap_err();
+        let error =
+            run(paths::program(), &["check-config", self.file.to_str().unwrap()]).unwrap_err();
         let (_, known) = error.trim().split_once(&format!("`{NO_KEY}`: there are "))?;
         Some(known.split(", ").map(str::to_owned).collect())
     }

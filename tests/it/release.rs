@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use remora_testkit::paths::workspace;
-use remora_testkit::run;
+use remora_testkit::{paths, run};
 
 use crate::checkout::Checkout;
 
@@ -102,7 +102,7 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let program = dir.path().join("remora");
     let program = program.to_str().unwrap();
-    run("strip", &["-o", program, env!("CARGO_BIN_EXE_remora")]).unwrap();
+    run("strip", &["-o", program, paths::program()]).unwrap();
     let release = workspace().join("scripts/release");
     let packages = dir.path().join("packages");
     let packages = packages.to_str().unwrap();

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use remora_testkit::{Agent, AgentSpec, Client, run, run_ok};
+use remora_testkit::{Agent, AgentSpec, Client, paths, run, run_ok};
 
 /// A release, and what only its fixtures hold.
 struct Release {
@@ -155,7 +155,7 @@ fn check_data_directory(release: &Release) {
 
 fn check_backup(release: &Release) {
     let agent = Agent::start(AgentSpec::server("restored"));
-    let program = env!("CARGO_BIN_EXE_remora");
+    let program = paths::program();
     let (backup, address) = (fixture(release, "backup.snap"), agent.spec.loopback.http());
     let inspected = run(program, &["snapshot", "inspect", &backup, "--json"]).unwrap();
     let inspected: Value = serde_json::from_str(&inspected).unwrap();

@@ -9,9 +9,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Client, eventually, run, run_with};
+use remora_testkit::{Agent, AgentSpec, Client, eventually, paths, run, run_with};
 
-const BIN: &str = env!("CARGO_BIN_EXE_remora");
 const TIMEOUT: Duration = Duration::from_secs(60);
 const GO: &str = "consul-template";
 
@@ -180,7 +179,7 @@ fn write(dir: &TempDir, name: &str, content: impl AsRef<[u8]>) -> String {
 }
 
 fn render(args: &[&str]) -> Output {
-    Command::new(BIN).arg("render").args(args).output().unwrap()
+    Command::new(paths::program()).arg("render").args(args).output().unwrap()
 }
 
 /// Lets an agent render each of [`TEMPLATES`] from the file `N` to the file `NAME-N`.
@@ -208,7 +207,7 @@ fn every_agent_gives_the_bytes_of_its_own_files() {
     let token = fixture.create_token("narrow", &format!("{EDGE_RULES} {CATALOG_RULES}"));
     let address = server.spec.loopback.http();
     let args = ["join-token", "--policy", "edge", "--http-addr", &address, "--token", secret];
-    let join_token = JoinToken::parse(run(BIN, &args).unwrap().trim()).unwrap();
+    let join_token = JoinToken::parse(run(paths::program(), &args).unwrap().trim()).unwrap();
     let edge = |name| with_templates(AgentSpec::edge(name, vec![server.spec.loopback.peer()]), dir);
     let plain = Agent::launch(edge("plain"));
     let restricted = Agent::launch(AgentSpec { token: join_token, ..edge("restricted") });
@@ -259,7 +258,7 @@ fn a_denied_read_is_an_error_that_names_it() {
     let address = fixture.server.spec.loopback.http();
     let render = |source: &str, token: &str| {
         let file = write(&fixture.dir, "t.ctmpl", source);
-        run(BIN, &["render", &file, "--http-addr", &address, "--token", token])
+        run(paths::program(), &["render", &file, "--http-addr", &address, "--token", token])
     };
     for (source, token, expected) in [
         (r#"{{ key "db/password" }}"#, &*token, r#"token may not read the key "db/password""#),
@@ -315,7 +314,10 @@ fn a_user_reads_the_keys_of_its_role() {
     let file = write(&dir, "t", r#"{{ getv "/port" }} {{ getvs "/*" }}"#);
     let address = server.spec.loopback.http();
     let render = |engine: &str| {
-        run(BIN, &["render", &file, "--engine", engine, "--http-addr", &address, "--token", token])
+        run(
+            paths::program(),
+            &["render", &file, "--engine", engine, "--http-addr", &address, "--token", token],
+        )
     };
     assert_eq!(render("confd:/app").as_deref(), Ok("80 [80]"));
     let error = render("confd:/other").unwrap_err();
@@ -326,8 +328,9 @@ fn a_user_reads_the_keys_of_its_role() {
 fn only_a_template_that_reads_something_needs_an_agent() {
     let dir = tempfile::tempdir().unwrap();
     let address = format!("unix:{}", dir.path().join("none.sock").display());
-    let render =
-        |source: &str| run(BIN, &["render", &write(&dir, "t.j2", source), "--http-addr", &address]);
+    let render = |source: &str| {
+        run(paths::program(), &["render", &write(&dir, "t.j2", source), "--http-addr", &address])
+    };
     assert_eq!(render("{{ 1 + 1 }}").as_deref(), Ok("2"));
     let error = render("{{ key_or('a', 'default') }}").unwrap_err();
     assert!(error.contains("cannot connect to the agent"), "{error}");
@@ -338,7 +341,7 @@ fn flags_select_the_syntax_and_the_data() {
     let dir = tempfile::tempdir().unwrap();
     let render = |source: &str, flags: &[&str], data: &str| {
         let file = write(&dir, "t.ctmpl", source);
-        run_with(BIN, &[&["render", &file, "--data", "-"], flags].concat(), data)
+        run_with(paths::program(), &[&["render", &file, "--data", "-"], flags].concat(), data)
     };
     let delimiters = ["--left-delimiter", "<!--", "--right-delimiter", "-->"];
     let text = render(r#"{{ <!-- key "a/b" --> }}"#, &delimiters, "a:\n  b: 1.10\n");

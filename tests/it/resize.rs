@@ -7,12 +7,12 @@ use std::time::Duration;
 use serde_json::Value;
 
 use remora_identity::OfflineTokens;
-use remora_testkit::{Agent, AgentSpec, Loopback, eventually};
+use remora_testkit::{Agent, AgentSpec, Loopback, eventually, paths};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn remora(address: &str, args: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+    let mut command = Command::new(paths::program());
     command.args(args.split(' ')).args(["--http-addr", address]).output().unwrap()
 }
 

@@ -3,10 +3,10 @@
 
 use std::fs;
 
-use remora_testkit::{Agent, AgentSpec, Calls, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Calls, eventually, paths, run};
 
 use crate::run_command::{count_web, start_caller, start_web, wait_for_web};
-use crate::run_process::{REMORA, RunDir, RunProcess, TIMEOUT, test_concurrently};
+use crate::run_process::{RunDir, RunProcess, TIMEOUT, test_concurrently};
 
 /// An app that prints its variable `MODE`, and the signals that it gets.
 const APP: [&str; 3] = [
@@ -26,7 +26,7 @@ fn delete(server: &Agent, key: &str) {
 /// Waits until the output of `remora status` contains a text, or no longer does.
 fn wait_for_status(app: &RunProcess, text: &str, is_expected: bool) {
     eventually(&format!("the status contains {text:?}: {is_expected}"), TIMEOUT, || {
-        let status = run(REMORA, &["status", "--http-addr", &app.http()]);
+        let status = run(paths::program(), &["status", "--http-addr", &app.http()]);
         let status = status.unwrap_or_else(|output| output);
         if status.contains(text) == is_expected { Ok(()) } else { Err(status) }
     });
@@ -185,7 +185,7 @@ fn a_failed_command_is_reported_in_the_exit_code() {
         ("step is not executable", (step("before", "./remora.yaml"), Some(126), "./remora.yaml")),
     ];
     test_concurrently(&cases, |(config, expected, message)| {
-        let mut job = RunProcess::launch(&[REMORA, "run"], &server, config, &[]);
+        let mut job = RunProcess::launch(&[paths::program(), "run"], &server, config, &[]);
         let code = job.code().unwrap();
         let log = job.read("log");
         assert!(code != 0 && expected.is_none_or(|expected| code == expected), "{code}: {log}");
@@ -199,7 +199,7 @@ fn the_app_and_its_steps_get_the_configured_variables() {
     put(&server, "app/no_proxy", "key");
     put(&server, "app/spring.profiles", "key");
     let inherited =
-        ["env", "CONSUL_HTTP_TOKEN=own", "REMORA_TOKEN=own", "PLAIN=own", REMORA, "run"];
+        ["env", "CONSUL_HTTP_TOKEN=own", "REMORA_TOKEN=own", "PLAIN=own", paths::program(), "run"];
     // The settings, the flags, and the variables with one of the values above.
     let cases: [(_, (_, &[&str], _)); 7] = [
         ("default", ("", &[], "NO_PROXY=key PLAIN=own SPRING_PROFILES=key")),
@@ -262,7 +262,7 @@ fn the_template_flag_takes_a_reload_command() {
     put(&server, "name", "shop");
     let flag = "source.j2:file:echo \"reloaded: $(cat file)\" > seen";
     let mut job = RunDir::new(&server, "").with_file("source.j2", "{{ key('name') }}").spawn(&[
-        REMORA,
+        paths::program(),
         "run",
         "-c",
         "remora.yaml",
@@ -395,7 +395,8 @@ fn a_signal_waits_until_the_app_is_healthy() {
 fn the_command_of_a_watch_is_stopped_when_the_watch_is_killed() {
     let server = Agent::start(AgentSpec::server("server"));
     let address = server.spec.loopback.http().to_string();
-    let watch = [REMORA, "watch", "service", "web", "--http-addr", &address, "--", "sh", "-c"];
+    let watch =
+        [paths::program(), "watch", "service", "web", "--http-addr", &address, "--", "sh", "-c"];
     let script = "trap 'echo stopped; exit' TERM; echo started; while :; do sleep 0.1; done";
     let watch = RunDir::new(&server, "").spawn(&[&watch[..], &[script]].concat());
     watch.wait_for_output("started\n");

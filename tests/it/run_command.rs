@@ -3,9 +3,11 @@
 use std::fs;
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, App, Calls, Client, Loopback, eventually, run, sandbox};
+use remora_testkit::{
+    Agent, AgentSpec, App, Calls, Client, Loopback, eventually, paths, run, sandbox,
+};
 
-use crate::run_process::{REMORA, RunProcess, TIMEOUT};
+use crate::run_process::{RunProcess, TIMEOUT};
 
 #[test]
 fn a_job_gets_its_files_and_variables_and_its_exit_code_is_returned() {
@@ -24,7 +26,7 @@ fn a_job_gets_its_files_and_variables_and_its_exit_code_is_returned() {
     let address = ["--http-addr".to_owned(), job.http()];
     let ready = |more: &[&str]| {
         let address = address.each_ref().map(String::as_str);
-        run(REMORA, &[&["ready"], &address[..], more].concat())
+        run(paths::program(), &[&["ready"], &address[..], more].concat())
     };
     assert!(ready(&[]).unwrap_err().contains("app/name"));
     server.client().put("/v1/kv/app/name", "shop").unwrap();
@@ -168,7 +170,8 @@ fn as_pid_1_the_agent_reaps_orphans_and_forwards_signals_and_exit_codes() {
         return;
     }
     let server = Agent::start(AgentSpec::server("server"));
-    let own = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", REMORA, "run"];
+    let own =
+        ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", paths::program(), "run"];
     // Each subshell leaves an orphan that ends at once.
     let script = "trap 'echo usr1' USR1; trap 'exit 9' TERM; \
                   for i in 1 2 3; do (sleep 0 &); done; echo started; \
@@ -203,7 +206,8 @@ fn a_sidecar_that_is_stopped_with_its_app_serves_until_that_has_ended() {
          upstreams: [{{ service: back, listen: \"{}:9001\", protocol: http, drain: 10m }}]",
         loopback.0
     );
-    let own = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", REMORA, "agent"];
+    let own =
+        ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", paths::program(), "agent"];
     let mut agent = RunProcess::launch(&own, &server, &config, &[]);
     let upstream = Client::new(&format!("{}:9001", loopback.0));
     let call = || upstream.get("/who").map(|answer| answer.text());
@@ -303,12 +307,12 @@ fn the_config_file_can_replace_the_flags() {
     server.client().put("/v1/kv/app/mode", "one").unwrap();
     let config = "run:\n  env: app/\n  command: [sh, -c, 'echo $MODE; exit 3']\n  \
                   before: [{ command: [echo, first] }]\n  after: [{ command: [echo, last] }]\n";
-    let mut app = RunProcess::launch(&[REMORA, "agent"], &server, config, &[]);
+    let mut app = RunProcess::launch(&[paths::program(), "agent"], &server, config, &[]);
     assert_eq!(app.code(), Some(3), "{}", app.read("log"));
     assert_eq!(app.read("out"), "first\none\nlast\n");
     let config = "templates: [{ contents: \"{{ key('app/mode') }}\", destination: mode }]\n\
                   run: { once: true }";
-    let mut files = RunProcess::launch(&[REMORA, "agent"], &server, config, &[]);
+    let mut files = RunProcess::launch(&[paths::program(), "agent"], &server, config, &[]);
     assert_eq!(files.code(), Some(0), "{}", files.read("log"));
     assert_eq!(files.read("mode"), "one");
 }
@@ -318,12 +322,12 @@ fn a_watch_command_runs_on_service_changes_until_the_agent_leaves() {
     let server = Agent::start(AgentSpec::server("server"));
     let config = "run: { watch: [{ service: db, command: [sh, -c, \
                   'echo \"[$REMORA_INSTANCES]\"; cat; echo'] }] }";
-    let mut app = RunProcess::launch(&[REMORA, "agent"], &server, config, &[]);
+    let mut app = RunProcess::launch(&[paths::program(), "agent"], &server, config, &[]);
     app.wait_for_output("[]\n[]\n");
     let db = "{\"Name\": \"db\", \"Address\": \"10.0.0.5\", \"Port\": 5432}";
     server.client().put("/v1/agent/service/register", db).unwrap();
     app.wait_for_output("[10.0.0.5:5432]\n[{\"address\":\"10.0.0.5:5432\"");
-    run(REMORA, &["leave", "--http-addr", &app.http()]).unwrap();
+    run(paths::program(), &["leave", "--http-addr", &app.http()]).unwrap();
     assert_eq!(app.code(), Some(0), "{}", app.read("log"));
     let nodes = server.client().get("/v1/catalog/nodes").unwrap().text();
     assert!(!nodes.contains("\"app-"), "{nodes}");
@@ -338,7 +342,8 @@ fn render_takes_keys_from_a_file_or_from_the_cluster() {
     fs::write(path("t.j2"), "name = {{ key('app/name') }}\n").unwrap();
     fs::write(path("keys.json"), r#"{"app/name": "test"}"#).unwrap();
     fs::write(path("none.json"), "{}").unwrap();
-    let render = |more: &[&str]| run(REMORA, &[&["render", &path("t.j2")], more].concat());
+    let render =
+        |more: &[&str]| run(paths::program(), &[&["render", &path("t.j2")], more].concat());
     assert_eq!(render(&["--data", &path("keys.json")]).unwrap(), "name = test\n");
     let error = render(&["--data", &path("none.json")]).unwrap_err();
     assert!(error.contains("missing keys: app/name"), "{error}");

@@ -10,7 +10,6 @@ use tempfile::TempDir;
 
 use remora_testkit::{Agent, Loopback, Process, eventually, paths, run, tokens};
 
-pub(crate) const REMORA: &str = env!("CARGO_BIN_EXE_remora");
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A directory with `remora.yaml`, the config of an edge of a server.
@@ -74,7 +73,12 @@ impl RunProcess {
         options: &[&str],
         command: &[&str],
     ) -> RunProcess {
-        RunProcess::launch(&[REMORA, "run"], server, config, &[options, &["--"], command].concat())
+        RunProcess::launch(
+            &[paths::program(), "run"],
+            server,
+            config,
+            &[options, &["--"], command].concat(),
+        )
     }
 
     /// Starts `program` with the path of the config and further arguments.

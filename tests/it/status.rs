@@ -7,7 +7,7 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use remora_testkit::{Agent, AgentSpec, Loopback, run, run_ok};
+use remora_testkit::{Agent, AgentSpec, Loopback, paths, run, run_ok};
 
 use crate::terminal::IN_TERMINAL;
 
@@ -111,8 +111,7 @@ fn an_agent_of_an_older_release_is_diagnosed_by_the_command() {
             write!(stream, "HTTP/1.1 {code} \r\nConnection: close\r\n\r\n{body}").unwrap();
         }
     });
-    let page =
-        run(env!("CARGO_BIN_EXE_remora"), &["status", "--http-addr", &loopback.http()]).unwrap();
+    let page = run(paths::program(), &["status", "--http-addr", &loopback.http()]).unwrap();
     assert!(page.starts_with("CRITICAL  Node e1 is unreachable"), "{page}");
     assert!(page.contains("service web: no healthy instance"), "{page}");
 }

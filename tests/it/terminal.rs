@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use remora_testkit::{Agent, AgentSpec, Process, eventually, fails, run_ok};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, fails, paths, run_ok};
 
 pub(crate) const IN_TERMINAL: &str = include_str!("terminal/in_terminal.py");
 
@@ -195,7 +195,7 @@ fn the_log_is_followed_until_nobody_reads_it_and_a_wrong_config_is_refused() {
     fs::write(&config, "nonsense: 1").unwrap();
     let address = server.spec.loopback.http();
     let mut monitor = Process::spawn(
-        Command::new(env!("CARGO_BIN_EXE_remora"))
+        Command::new(paths::program())
             .args(["monitor", "--json", "--log-level", "error", "--http-addr", &address])
             .stdout(Stdio::piped()),
     );

@@ -19,7 +19,7 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 
-use remora_testkit::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, eventually, paths, run};
 
 /// Time for the agent to check the files several times, on a loaded machine.
 const RELOAD: Duration = Duration::from_secs(60);
@@ -107,7 +107,7 @@ impl TlsFixture {
     }
 
     fn remora(&self, args: &[&str], env: &[(&str, &str)]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_remora"));
+        let mut command = Command::new(paths::program());
         command.args(args).envs(env.iter().copied()).stdin(Stdio::null()).output().unwrap()
     }
 
@@ -326,7 +326,7 @@ fn a_unix_socket_is_served_and_one_left_behind_is_replaced() {
     let ask = || run("curl", &["-sS", "--unix-socket", path, "http://any/v1/status/leader"]);
     assert!(ask().unwrap().contains(":8300"));
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o660);
-    let output = run(env!("CARGO_BIN_EXE_remora"), &["status", "--http-addr", &listener]).unwrap();
+    let output = run(paths::program(), &["status", "--http-addr", &listener]).unwrap();
     assert!(output.contains(&listener), "{output}");
     agent.kill();
     assert!(socket.exists(), "a killed agent leaves it");
@@ -491,7 +491,7 @@ fn the_agent_and_check_config_report_expiring_and_expired_certificates() {
     spec.http = config(dir.path(), &ip, true);
     let file = dir.path().join("remora.yaml");
     write(&file, &format!("data_dir: /nowhere\nhttp: {{ {} }}\n", spec.http));
-    let check = || run(env!("CARGO_BIN_EXE_remora"), &["check-config", file.to_str().unwrap()]);
+    let check = || run(paths::program(), &["check-config", file.to_str().unwrap()]);
 
     lasting(40);
     let agent = Agent::start(spec);

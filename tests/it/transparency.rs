@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use remora_testkit::paths::workspace;
-use remora_testkit::{Loopback, kill_at_exit};
+use remora_testkit::{Loopback, kill_at_exit, paths};
 
 #[test]
 fn an_upstream_looks_like_a_direct_connection() {
@@ -12,7 +12,7 @@ fn an_upstream_looks_like_a_direct_connection() {
     assert!(h2.is_dir(), "{}: scripts/test installs it", h2.display());
     let output = kill_at_exit(&mut Command::new(workspace().join("scripts/transparency")))
         .args(["--sample", "1", "--ip", &Loopback::new().0.to_string()])
-        .env("REMORA", env!("CARGO_BIN_EXE_remora"))
+        .env("REMORA", paths::program())
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);

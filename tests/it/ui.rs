@@ -7,7 +7,7 @@ mod traffic;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use remora_testkit::{Agent, AgentSpec, eventually, kill_at_exit, sandbox};
+use remora_testkit::{Agent, AgentSpec, eventually, kill_at_exit, paths, sandbox};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
@@ -25,7 +25,7 @@ fn play(script: &str, test: &str, agents: &[&Agent]) {
         .args(agents.iter().map(|agent| agent.spec.loopback.http()))
         .env("AXE", axe)
         .env("AGENT_CONFIG", agents[0].path("remora.yaml"))
-        .env("REMORA", env!("CARGO_BIN_EXE_remora"))
+        .env("REMORA", paths::program())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()
         .unwrap();

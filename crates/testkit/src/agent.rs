@@ -30,7 +30,7 @@ pub fn tokens() -> &'static OfflineTokens {
 /// The config and the command line of an agent.
 #[derive(Debug, Clone)]
 pub struct AgentSpec {
-    /// The program to start: by default the one that was built with the tests.
+    /// The program to start: by default the tested one.
     pub program: PathBuf,
     pub name: String,
     pub loopback: Loopback,
@@ -61,7 +61,7 @@ pub struct AgentSpec {
 impl AgentSpec {
     pub fn server(name: &str) -> AgentSpec {
         AgentSpec {
-            program: paths::program(),
+            program: paths::program().into(),
             name: name.into(),
             loopback: Loopback::new(),
             server: true,

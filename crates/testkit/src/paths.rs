@@ -17,11 +17,17 @@ static PROFILE_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
     dir
 });
 
-/// Returns the program `remora` that was built with the tests.
-pub fn program() -> PathBuf {
-    let program = PROFILE_DIR.join("remora");
-    assert!(program.is_file(), "{} has not been built", program.display());
-    program
+/// Returns the path of the tested program: `REMORA_TESTED`, or the one that was built with the tests.
+/// Scripts find it in the `PATH`, so its name must be `remora`.
+pub fn program() -> &'static str {
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
+        let program =
+            env::var_os("REMORA_TESTED").map_or(PROFILE_DIR.join("remora"), PathBuf::from);
+        assert!(program.is_file(), "{} has not been built", program.display());
+        assert!(program.is_absolute() && program.ends_with("remora"), "{}", program.display());
+        program
+    });
+    PROGRAM.to_str().unwrap()
 }
 
 /// Returns `target/tmp`. Unlike `/tmp`, which may be a tmpfs, it is on a disk.
@@ -39,9 +45,9 @@ pub fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
-/// Returns a value for `PATH` that begins with the built program. It also has the `sbin`
+/// Returns a value for `PATH` that begins with the tested program. It also has the `sbin`
 /// directories, which hold `ip` and `nginx` and are not in the path of an ordinary user.
 pub fn search_path() -> String {
     let inherited = env::var("PATH").unwrap();
-    format!("{}:{inherited}:/usr/sbin:/sbin", PROFILE_DIR.display())
+    format!("{}:{inherited}:/usr/sbin:/sbin", Path::new(program()).parent().unwrap().display())
 }

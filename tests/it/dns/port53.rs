@@ -3,9 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, eventually, run, sandbox};
-
-const REMORA: &str = env!("CARGO_BIN_EXE_remora");
+use remora_testkit::{Agent, AgentSpec, eventually, paths, run, sandbox};
 
 #[test]
 fn the_bind_error_names_the_missing_capability() {
@@ -15,8 +13,14 @@ fn the_bind_error_names_the_missing_capability() {
     // In the sandbox port 53 is privileged, whatever this machine's setting is.
     let dir = tempfile::tempdir().unwrap();
     let no_capabilities = ["--inh-caps=-all", "--bounding-set=-all"];
-    let agent =
-        [REMORA, "agent", "--data-dir", dir.path().to_str().unwrap(), "--dns", "127.0.0.1:53"];
+    let agent = [
+        paths::program(),
+        "agent",
+        "--data-dir",
+        dir.path().to_str().unwrap(),
+        "--dns",
+        "127.0.0.1:53",
+    ];
     let error = run("setpriv", &[&no_capabilities[..], &agent].concat()).unwrap_err();
     assert!(error.contains("dns.listen: cannot listen on 127.0.0.1:53"), "{error}");
     assert!(error.contains("CAP_NET_BIND_SERVICE"), "{error}");

@@ -3,9 +3,7 @@
 
 use std::fs;
 
-use remora_testkit::{Agent, run, sandbox};
-
-const REMORA: &str = env!("CARGO_BIN_EXE_remora");
+use remora_testkit::{Agent, paths, run, sandbox};
 
 /// Sends 300 queries from one address to another, and counts complete and truncated responses.
 const FLOOD: &str = r#"
@@ -50,7 +48,7 @@ fn is_sent_to_tcp(listen: &str) {
     // The limit applies to addresses outside of 127.0.0.0/8.
     let script = format!(
         "ip addr add 10.77.0.1/32 dev lo; ip addr add 10.77.0.2/32 dev lo
-         {REMORA} agent --node n1 -c {config} > {log} 2>&1 & agent=$!
+         {remora} agent --node n1 -c {config} > {log} 2>&1 & agent=$!
          register() {{ curl -sf -o /dev/null -X PUT 127.0.0.1:8500/v1/catalog/register \
             -d '{{\"Node\":\"a\",\"Address\":\"10.0.0.1\",\"Service\":{{\"Service\":\"web\"}}}}'; }}
          for i in $(seq 200); do register && break; sleep 0.1; done
@@ -59,6 +57,7 @@ fn is_sent_to_tcp(listen: &str) {
          python3 {flood} 127.0.0.1 127.0.0.1
          curl -s 127.0.0.1:8500/metrics | grep -a '^remora_dns_limited'
          kill $agent; wait $agent; true",
+        remora = paths::program(),
         config = path("c.yaml"),
         log = path("log"),
         flood = path("flood.py"),

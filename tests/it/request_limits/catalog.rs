@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Map, Value, json};
 
-use remora_testkit::{Agent, run};
+use remora_testkit::{Agent, paths, run};
 
 use super::{Case, Outcome, capped, case, get, put, run_cases, text};
 
@@ -184,7 +184,7 @@ fn config_service(agent: &Agent, given: Value) -> Outcome {
     let service = merged(json!({ "name": "s" }), given);
     let config = json!({ "node": "n", "data_dir": agent.path("unused"), "services": [service] });
     fs::write(&file, format!("{config:#}")).unwrap();
-    match run(env!("CARGO_BIN_EXE_remora"), &["check-config", file.to_str().unwrap()]) {
+    match run(paths::program(), &["check-config", file.to_str().unwrap()]) {
         Ok(output) => (200, output),
         Err(output) => (400, output),
     }
