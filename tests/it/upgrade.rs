@@ -1,5 +1,4 @@
-//! Rolling upgrade under load. The old agents run the program in `REMORA_BEFORE`
-//! (scripts/test-upgrade), or by default the same program as the new ones.
+//! Replaces the agents of a cluster one by one, under load.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually, paths};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Writes that have to be acknowledged between one restart and the next.
@@ -60,9 +59,20 @@ fn lock(client: &Client) -> String {
 }
 
 #[test]
-fn agents_are_replaced_one_by_one_under_load() {
-    let after = AgentSpec::server("any").program;
-    let before = std::env::var_os("REMORA_BEFORE").map_or_else(|| after.clone(), PathBuf::from);
+fn a_rolling_restart_under_load_loses_nothing() {
+    replace_agents(paths::program().into());
+}
+
+#[test]
+#[ignore = "scripts/test-upgrade runs it with each release in REMORA_BEFORE"]
+fn an_upgrade_from_a_release_under_load_loses_nothing() {
+    let before = PathBuf::from(std::env::var_os("REMORA_BEFORE").expect("REMORA_BEFORE is unset"));
+    replace_agents(before);
+}
+
+/// Starts a cluster of the program `before`, and replaces each agent with the tested program.
+fn replace_agents(before: PathBuf) {
+    let after = PathBuf::from(paths::program());
     let old = |spec| AgentSpec { program: before.clone(), ..spec };
     let mut cluster = Cluster::with(3, |_, spec| old(spec));
     let service = "services: [{ name: web, port: 80, tags: [v1] }]";
