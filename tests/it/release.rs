@@ -49,7 +49,7 @@ dpkg --purge --no-triggers remora
 [ ! -e /var/lib/remora ]
 "#;
 
-/// As much of `remora` as `scripts/release` calls.
+/// As much of `remora` as `scripts/package` calls.
 const STUB_PROGRAM: &str = r#"
 case $1 in
     --version) echo remora 7.7.7 ;;
@@ -77,13 +77,13 @@ fn the_workspace_has_one_binary() {
 #[test]
 fn a_release_packs_the_program_of_the_build_script() {
     let checkout =
-        Checkout::new(&["scripts/release", "scripts/need", "packaging", "LICENSE", "NOTICE"]);
+        Checkout::new(&["scripts/package", "scripts/need", "packaging", "LICENSE", "NOTICE"]);
     checkout.stub("built", STUB_PROGRAM);
     checkout.stub("scripts/build", "echo \"$PWD/built\"");
     for program in ["cargo", "rustc", "docker"] {
         checkout.stub(&format!("bin/{program}"), "exit 1");
     }
-    checkout.run(&["REMORA=", "SOURCE_DATE_EPOCH=1", "scripts/release", "out"]).unwrap();
+    checkout.run(&["REMORA=", "SOURCE_DATE_EPOCH=1", "scripts/package", "out"]).unwrap();
     let compare = "tar -xOf out/remora-7.7.7-*.tar.gz --wildcards '*/remora' | cmp - built";
     checkout.run(&["sh", "-c", compare]).unwrap();
 }
@@ -103,7 +103,7 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
     let program = dir.path().join("remora");
     let program = program.to_str().unwrap();
     run("strip", &["-o", program, paths::program()]).unwrap();
-    let release = workspace().join("scripts/release");
+    let release = workspace().join("scripts/package");
     let packages = dir.path().join("packages");
     let packages = packages.to_str().unwrap();
     let remora = format!("REMORA={program}");
