@@ -57,6 +57,11 @@ case $1 in
 esac
 "#;
 
+const PACK_STUB: &str = r#"
+mkdir -p "$1"
+tar -czf "$1/remora-7.7.7-linux-$(dpkg --print-architecture).tar.gz" remora-7.7.7-linux
+"#;
+
 /// `cargo install --git URL` asks for a package name if several packages have binaries, and installs
 /// every binary of the package.
 #[test]
@@ -75,7 +80,7 @@ fn the_workspace_has_one_binary() {
 }
 
 #[test]
-fn a_release_packs_the_program_of_the_build_script() {
+fn the_archive_has_the_program_of_the_build_script() {
     let checkout =
         Checkout::new(&["scripts/package", "scripts/need", "packaging", "LICENSE", "NOTICE"]);
     checkout.stub("built", STUB_PROGRAM);
@@ -83,6 +88,7 @@ fn a_release_packs_the_program_of_the_build_script() {
     for program in ["cargo", "rustc", "docker"] {
         checkout.stub(&format!("bin/{program}"), "exit 1");
     }
+    checkout.stub("bin/objcopy", "cp \"$3\" \"$4\"");
     checkout.run(&["REMORA=", "SOURCE_DATE_EPOCH=1", "scripts/package", "out"]).unwrap();
     let compare = "tar -xOf out/remora-7.7.7-*.tar.gz --wildcards '*/remora' | cmp - built";
     checkout.run(&["sh", "-c", compare]).unwrap();
@@ -100,13 +106,10 @@ fn the_image_gets_its_program_from_the_build_script() {
 #[test]
 fn the_debian_package_is_installed_runs_and_is_purged() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let program = dir.path().join("remora");
-    let program = program.to_str().unwrap();
-    run("strip", &["-o", program, paths::program()]).unwrap();
     let release = workspace().join("scripts/package");
     let packages = dir.path().join("packages");
     let packages = packages.to_str().unwrap();
-    let remora = format!("REMORA={program}");
+    let remora = format!("REMORA={}", paths::program());
     // Compresses little, and skips the image, which `scripts/test-containers` builds.
     let quick = ["GZIP=-1", "DPKG_DEB_COMPRESSOR_TYPE=none", "DOCKER_HOST=unix:///nowhere"];
     let release = [release.to_str().unwrap(), packages];
@@ -124,6 +127,31 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
     let package = format!("{packages}/remora_{version}_{}.deb", architecture.trim());
     let own = ["--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-eu", "-c"];
     run("unshare", &[&own[..], &[IN_OVERLAY, "sh", INSTALL_RUN_PURGE, &package]].concat()).unwrap();
+}
+
+#[test]
+fn a_release_appears_only_if_its_packed_program_passes_every_check() {
+    let checks = ["scripts/check-dependencies", "bin/cargo", "scripts/test-upgrade"];
+    for failing in checks.map(Some).into_iter().chain([None]) {
+        let checkout = Checkout::new(&["scripts/release", "scripts/need"]);
+        checkout.stub("scripts/install-test-tools", "");
+        checkout.stub("bin/git", "");
+        checkout.stub("scripts/package", PACK_STUB);
+        checkout.stub("remora-7.7.7-linux/remora", "echo remora 7.7.7");
+        for check in checks {
+            let record = "echo \"$0 $(${REMORA_TESTED:-true})\" >> ran";
+            checkout.stub(check, if failing == Some(check) { "exit 1" } else { record });
+        }
+        let release = |tag: &str| checkout.run(&["REMORA_TESTED=", tag, "scripts/release", "out"]);
+        assert!(release("REMORA_TAG=v7.7.6").is_err());
+        _ = fs::remove_file(checkout.path("ran"));
+        assert_eq!(release("REMORA_TAG=v7.7.7").is_ok(), failing.is_none(), "{failing:?}");
+        assert_eq!(checkout.path("out").exists(), failing.is_none(), "{failing:?}");
+        if failing.is_none() {
+            let ran = fs::read_to_string(checkout.path("ran")).unwrap();
+            assert!(ran.contains("cargo remora 7.7.7\nscripts/test-upgrade remora 7.7.7"), "{ran}");
+        }
+    }
 }
 
 #[test]
