@@ -109,10 +109,7 @@ impl ReplicationFrame {
                 out.put_u8(SNAPSHOT);
                 out.put_u64_le(*length);
             }
-            ReplicationFrame::View(length, agent) => {
-                out.put_u8(VIEW);
-                out.put_slice(&plain(&(length, agent)));
-            }
+            ReplicationFrame::View(length, agent) => put_tagged(&mut out, VIEW, &(length, agent)),
             ReplicationFrame::Chunk(bytes) => {
                 out.put_u8(CHUNK_OF);
                 out.put_slice(bytes);
@@ -124,29 +121,16 @@ impl ReplicationFrame {
                     out.put_slice(changes);
                 }
             }
-            ReplicationFrame::Heartbeat(status) => {
-                out.put_u8(HEARTBEAT);
-                out.put_slice(&plain(status));
-            }
-            ReplicationFrame::Behind(applied) => {
-                out.put_u8(BEHIND);
-                out.put_slice(&plain(applied));
-            }
+            ReplicationFrame::Heartbeat(status) => put_tagged(&mut out, HEARTBEAT, status),
+            ReplicationFrame::Behind(applied) => put_tagged(&mut out, BEHIND, applied),
             ReplicationFrame::Declined(why) => {
                 out.put_u8(DECLINED);
                 out.put_slice(why.as_bytes());
             }
-            ReplicationFrame::Agreed(checksum) => {
-                out.put_u8(AGREED);
-                out.put_slice(&plain(checksum));
-            }
-            ReplicationFrame::ViewChanges(changes) => {
-                out.put_u8(VIEW_CHANGES);
-                out.put_slice(&plain(changes));
-            }
+            ReplicationFrame::Agreed(checksum) => put_tagged(&mut out, AGREED, checksum),
+            ReplicationFrame::ViewChanges(changes) => put_tagged(&mut out, VIEW_CHANGES, changes),
             ReplicationFrame::HeartbeatInterval(interval) => {
-                out.put_u8(HEARTBEAT_INTERVAL);
-                out.put_slice(&plain(interval));
+                put_tagged(&mut out, HEARTBEAT_INTERVAL, interval)
             }
         }
         out.freeze()
@@ -185,6 +169,11 @@ impl ReplicationFrame {
             _ => Err(BadFrame("a frame of an unknown kind")),
         }
     }
+}
+
+fn put_tagged<T: Serialize>(out: &mut BytesMut, tag: u8, value: &T) {
+    out.put_u8(tag);
+    out.put_slice(&plain(value));
 }
 
 fn plain<T: Serialize>(value: &T) -> Vec<u8> {
