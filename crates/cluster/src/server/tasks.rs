@@ -10,7 +10,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
-use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext, Tasks, run_blocking};
+use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext, run_blocking};
 use remora_model::{NodeId, limits};
 use remora_raft::Role;
 use remora_state::{Admission, Topic};
@@ -74,7 +74,7 @@ impl ServerTasks {
             writes,
             context,
         } = self;
-        let TaskContext { tasks, shutdown, readiness_gates, status_board } = context;
+        let TaskContext { tasks, shutdown, readiness_gates, status_board } = context.clone();
         let (expiry, stop) = (server.clone(), shutdown.clone());
         tasks.spawn("deadlines", async move {
             stop.or(expiry.leader_tasks.run()).await;
@@ -128,13 +128,7 @@ impl ServerTasks {
         tasks.spawn("rolling update", async move {
             stop.or(rolling_update::clear_mark(&subject, &store)).await;
         });
-        let guard = MembershipGuard {
-            server: server.clone(),
-            status_board,
-            identity_store: identity_store.clone(),
-            shutdown: shutdown.clone(),
-        };
-        guard.spawn(&tasks, agent_credentials);
+        guard_membership(&server, identity_store.clone(), agent_credentials, context);
         tasks.spawn("server stop", async move {
             shutdown.begun().await;
             let has_leader = server.cluster_status().leader.is_some();
@@ -148,39 +142,35 @@ impl ServerTasks {
 }
 
 /// Stops the agent when its membership or its log has ended.
-struct MembershipGuard {
-    server: Arc<Server>,
-    status_board: StatusBoard,
+fn guard_membership(
+    server: &Arc<Server>,
     identity_store: IdentityStore,
-    shutdown: Shutdown,
-}
-
-impl MembershipGuard {
-    fn spawn(self, tasks: &Tasks, agent_credentials: Arc<AgentCredentials>) {
-        let MembershipGuard { server, status_board, identity_store, shutdown } = self;
-        let (subject, board, store, stop) =
-            (server.clone(), status_board.clone(), identity_store.clone(), shutdown.clone());
-        tasks.spawn("dismissal", async move {
-            if stop.or(until_removed(&subject, &agent_credentials, &board)).await.is_some() {
-                reset_and_stop(&board, REMOVED, &store, &stop);
-            }
-        });
-        let (subject, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
-        tasks.spawn("log lost", async move {
-            if stop.or(subject.raft.until_lost()).await.is_some() {
-                reset_and_stop(&board, LOST, &identity_store, &stop);
-            }
-        });
-        let (subject, stop) = (server.clone(), shutdown.clone());
-        tasks.spawn("raft ended", async move {
-            if stop.or(ended(&subject)).await.is_some() {
-                // The cluster's feature level is too new, or the log has failed.
-                let outdated = subject.raft.outdated();
-                report_failure(&status_board, outdated.as_deref().unwrap_or(ENDED));
-                stop.begin();
-            }
-        });
-    }
+    agent_credentials: Arc<AgentCredentials>,
+    context: TaskContext,
+) {
+    let TaskContext { tasks, shutdown, status_board, .. } = context;
+    let (subject, board, store, stop) =
+        (server.clone(), status_board.clone(), identity_store.clone(), shutdown.clone());
+    tasks.spawn("dismissal", async move {
+        if stop.or(until_removed(&subject, &agent_credentials, &board)).await.is_some() {
+            reset_and_stop(&board, REMOVED, &store, &stop);
+        }
+    });
+    let (subject, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
+    tasks.spawn("log lost", async move {
+        if stop.or(subject.raft.until_lost()).await.is_some() {
+            reset_and_stop(&board, LOST, &identity_store, &stop);
+        }
+    });
+    let (subject, stop) = (server.clone(), shutdown.clone());
+    tasks.spawn("raft ended", async move {
+        if stop.or(ended(&subject)).await.is_some() {
+            // The cluster's feature level is too new, or the log has failed.
+            let outdated = subject.raft.outdated();
+            report_failure(&status_board, outdated.as_deref().unwrap_or(ENDED));
+            stop.begin();
+        }
+    });
 }
 
 const LOST: &str = "this server's log has lost acknowledged entries: the agent stops, and joins \
