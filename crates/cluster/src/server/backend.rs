@@ -95,21 +95,8 @@ pub struct ServerParts {
 
 impl Server {
     pub fn start(parts: ServerParts, context: &TaskContext) -> Arc<Server> {
-        let ServerParts {
-            me,
-            raft,
-            replica,
-            peer_addresses,
-            pool,
-            mut peer_info,
-            authenticator,
-            initial_access,
-            may_be_updating,
-            max_expiry_pause,
-            metrics,
-        } = parts;
-        peer_info.cluster = me.cluster;
-        peer_info.id = me.node;
+        let ServerParts { me, raft, replica, max_expiry_pause, metrics, .. } = parts;
+        let peer_info = PeerInfo { cluster: me.cluster, id: me.node, ..parts.peer_info };
         let leader_tasks =
             LeaderTasks::new(raft.clone(), replica.clone(), max_expiry_pause, &metrics);
         Arc::new_cyclic(|server| Server {
@@ -118,14 +105,14 @@ impl Server {
             me,
             raft,
             replica,
-            peer_addresses,
-            pool,
+            peer_addresses: parts.peer_addresses,
+            pool: parts.pool,
             leader_tasks,
-            authenticator,
-            initial_access,
+            authenticator: parts.authenticator,
+            initial_access: parts.initial_access,
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
-            may_be_updating,
+            may_be_updating: parts.may_be_updating,
             peer_info,
             heard: Mutex::default(),
             needs_servers: Mutex::default(),
