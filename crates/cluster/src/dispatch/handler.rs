@@ -137,7 +137,7 @@ impl PeerService {
             Backend::Server(server) => {
                 Some(UpstreamState { status: server.upstream_status(), closed: None })
             }
-            Backend::Relay(relay) => relay.upstream_state(),
+            Backend::Relay(relay) => relay.edge.upstream_state(),
             _ => None,
         }
     }

@@ -116,7 +116,7 @@ impl Relay {
             Ok::<_, io::Error>(SocketAddr::new(ip, stream.read_u16().await?))
         };
         let target = timeout(limits::PEER_HELLO, target).await??;
-        let state = self.replica.snapshot();
+        let state = self.edge.replica.snapshot();
         if !state.servers().any(|server| server.peer_addr == target) {
             return Err(refused("the address is not that of a server"));
         }

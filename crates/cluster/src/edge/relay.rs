@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use remora_model::{NodeId, limits};
 use remora_net::SourceLimit;
-use remora_replica::Replica;
 
 use super::Edge;
 use crate::peer::calls;
@@ -12,13 +11,11 @@ use crate::peer::messages::denial::Denial;
 use crate::peer::messages::{Forwarding, PeerInfo, PeerRequest, PeerResponse};
 use crate::peer::read_index_batch::Urgency;
 use crate::peer::retry;
-use crate::replication::downstream::UpstreamState;
 use crate::replication::propagation;
 
 /// The serving side of a relay: answers or forwards the requests of the agents below it.
 pub struct Relay {
     pub edge: Arc<Edge>,
-    pub replica: Replica,
     /// Constant part of the answer to `Hello`. The method `peer_info` adds the rest.
     peer_info: PeerInfo,
     /// Connections to servers that this relay passes on, by the agents that have opened them.
@@ -26,14 +23,14 @@ pub struct Relay {
 }
 
 impl Relay {
-    pub fn new(edge: Arc<Edge>, replica: Replica, peer_info: PeerInfo) -> Relay {
+    pub fn new(edge: Arc<Edge>, peer_info: PeerInfo) -> Relay {
         let passed_connections = SourceLimit::new(limits::RELAYED_CONNECTIONS);
-        Relay { edge, replica, peer_info, passed_connections }
+        Relay { edge, peer_info, passed_connections }
     }
 
     fn peer_info(&self) -> PeerInfo {
         let mut peer_info = self.peer_info.clone();
-        let state = self.replica.snapshot();
+        let state = self.edge.replica.snapshot();
         peer_info.cluster = state.identity().cluster;
         peer_info.id = self.edge.id();
         let settings = &state.identity().settings;
@@ -41,10 +38,6 @@ impl Relay {
         peer_info.wants_servers = state.is_bootstrapped() && state.servers().count() < wanted;
         peer_info.others = state.servers().map(|member| (member.id, member.peer_addr)).collect();
         peer_info
-    }
-
-    pub fn upstream_state(&self) -> Option<UpstreamState> {
-        self.edge.upstream_state()
     }
 
     pub async fn answer(&self, request: PeerRequest) -> PeerResponse {
@@ -72,7 +65,7 @@ impl Relay {
                 .unwrap_or(PeerResponse::NotLeader),
             PeerRequest::ListUnreachable => self.edge.liveness().await.into(),
             PeerRequest::WaitReplicated { index, everywhere: false } => {
-                PeerResponse::Replicated(propagation::is_sent(&self.replica, index).await)
+                PeerResponse::Replicated(propagation::is_sent(&self.edge.replica, index).await)
             }
             PeerRequest::WaitReplicated { index, everywhere: true } => {
                 PeerResponse::Replicated(self.edge.is_sent_everywhere(index).await)

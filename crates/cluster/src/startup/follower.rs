@@ -51,8 +51,7 @@ impl Startup {
             &self.context,
         );
         let backend = if relays {
-            let relay =
-                Relay::new(edge.clone(), self.replica.clone(), self.peer_service.peer_info());
+            let relay = Relay::new(edge.clone(), self.peer_service.peer_info());
             Backend::Relay(Arc::new(relay))
         } else {
             Backend::Edge(edge.clone())
