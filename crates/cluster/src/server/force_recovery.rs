@@ -25,10 +25,7 @@ pub struct ForceRecovery {
 impl ForceRecovery {
     /// Reads everything that the server has stored, and changes nothing.
     pub fn open(data_dir: &Path) -> Result<ForceRecovery, ClusterError> {
-        ForceRecovery::open_on(Arc::new(RealDisk), data_dir)
-    }
-
-    fn open_on(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<ForceRecovery, ClusterError> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let nobody = |why: &str| ClusterError::Config { key: "data_dir", why: why.to_owned() };
         let dir = DataDir::new(disk.clone(), data_dir.to_owned());
         let identity = dir.read_identity()?;

@@ -1,6 +1,5 @@
 //! The server side of a join: checks the proof of a join token, and issues certificates.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,16 +61,6 @@ impl JoinServer {
         JoinServer { agent_credentials, rate_limiter, since: Instant::now(), repeats }
     }
 
-    fn may_try(&self, from: IpAddr) -> bool {
-        let rate_limiter = self.rate_limiter.lock();
-        rate_limiter.may_try(from, self.since.elapsed())
-    }
-
-    fn record_rejection(&self, from: IpAddr) {
-        let mut rate_limiter = self.rate_limiter.lock();
-        rate_limiter.record_rejection(from, self.since.elapsed());
-    }
-
     /// Handles a join request.
     pub async fn admit(
         &self,
@@ -80,7 +69,7 @@ impl JoinServer {
         join_request: JoinRequest,
     ) -> PeerResponse {
         let from = caller.addr;
-        if !self.may_try(from.ip()) {
+        if !self.rate_limiter.lock().may_try(from.ip(), self.since.elapsed()) {
             return PeerResponse::Denied(Denial::TooManyAttempts);
         }
         let (name, role) = (join_request.admission.name.clone(), join_request.admission.role);
@@ -102,7 +91,7 @@ impl JoinServer {
                 drop(repeats);
                 // Such an agent has proved its token, and must not lock out others at its address.
                 if !matches!(denial, Denial::NameConflict(_)) {
-                    self.record_rejection(from.ip());
+                    self.rate_limiter.lock().record_rejection(from.ip(), self.since.elapsed());
                 }
                 PeerResponse::Denied(denial)
             }
