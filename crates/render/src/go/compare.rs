@@ -6,42 +6,21 @@ use std::rc::Rc;
 use super::machine::{Machine, Stop};
 use super::value::Value;
 
-/// The result of comparing two values.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Order {
-    Less,
-    Equal,
-    Greater,
-    /// Not a number.
-    None,
-}
-
-impl From<Option<Ordering>> for Order {
-    fn from(order: Option<Ordering>) -> Order {
-        match order {
-            Some(Ordering::Less) => Order::Less,
-            Some(Ordering::Equal) => Order::Equal,
-            Some(Ordering::Greater) => Order::Greater,
-            None => Order::None,
-        }
-    }
-}
-
 /// Returns an integer of any type.
 fn integer(value: &Value) -> Option<i128> {
     value.signed().map(i128::from).or_else(|| value.unsigned().map(i128::from))
 }
 
-/// Orders two integers, floats or texts.
-pub(super) fn compare(a: &Value, b: &Value) -> Result<Order, Stop> {
+/// Orders two integers, floats or texts. A float that is not a number has no order.
+pub(super) fn compare(a: &Value, b: &Value) -> Result<Option<Ordering>, Stop> {
     if let (Some(a), Some(b)) = (integer(a), integer(b)) {
-        return Ok(Some(a.cmp(&b)).into());
+        return Ok(Some(a.cmp(&b)));
     }
     if let (Some(a), Some(b)) = (a.as_bytes(), b.as_bytes()) {
-        return Ok(Some(a.cmp(b)).into());
+        return Ok(Some(a.cmp(b)));
     }
     match (a, b) {
-        (Value::Float(a), Value::Float(b)) => Ok(a.partial_cmp(b).into()),
+        (Value::Float(a), Value::Float(b)) => Ok(a.partial_cmp(b)),
         _ => Err(not_comparable(a, b)),
     }
 }

@@ -1,10 +1,12 @@
 //! The built-in functions of Go's templates.
 
+use std::cmp::Ordering;
+
 use remora_go::quote::is_printable;
 
 use super::{Arguments, Function, function};
 use crate::go::builder::Builder;
-use crate::go::compare::{Order, compare, is_equal};
+use crate::go::compare::{compare, is_equal};
 use crate::go::expression::key_of;
 use crate::go::machine::Stop;
 use crate::go::print::{print, printed};
@@ -52,14 +54,10 @@ pub(super) static FUNCTIONS: &[Function] = &[
     })
     .and(ANY),
     function("ne", &[ANY, ANY], |_, a| Ok(Value::Bool(!is_equal(a.get(0), a.get(1))?))),
-    function("lt", &[ANY, ANY], |_, a| ordered(a, |order| order == Order::Less)),
-    function("le", &[ANY, ANY], |_, a| {
-        ordered(a, |order| matches!(order, Order::Less | Order::Equal))
-    }),
-    function("gt", &[ANY, ANY], |_, a| {
-        ordered(a, |order| !matches!(order, Order::Less | Order::Equal))
-    }),
-    function("ge", &[ANY, ANY], |_, a| ordered(a, |order| order != Order::Less)),
+    function("lt", &[ANY, ANY], |_, a| ordered(a, |order| order == Some(Ordering::Less))),
+    function("le", &[ANY, ANY], |_, a| ordered(a, |order| order.is_some_and(Ordering::is_le))),
+    function("gt", &[ANY, ANY], |_, a| ordered(a, |order| order.is_none_or(Ordering::is_gt))),
+    function("ge", &[ANY, ANY], |_, a| ordered(a, |order| order != Some(Ordering::Less))),
 ];
 
 const fn deciding(name: &'static str, decides: bool) -> Function {
@@ -68,7 +66,7 @@ const fn deciding(name: &'static str, decides: bool) -> Function {
     function
 }
 
-fn ordered(a: &Arguments, holds: fn(Order) -> bool) -> Result<Value, Stop> {
+fn ordered(a: &Arguments, holds: fn(Option<Ordering>) -> bool) -> Result<Value, Stop> {
     Ok(Value::Bool(holds(compare(a.get(0), a.get(1))?)))
 }
 
