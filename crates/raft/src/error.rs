@@ -41,9 +41,7 @@ impl OpenError {
     pub fn is_loss(&self) -> bool {
         matches!(self, OpenError::LogLost { .. } | OpenError::SnapshotMissing { .. })
     }
-}
 
-impl OpenError {
     /// Returns true if a part of the data cannot be read. Other servers may still have that data. A
     /// format that this release does not know is not damage.
     pub fn is_damage(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use openraft::{EmptyNode, EntryPayload};
+use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::wal::Position;
@@ -86,9 +86,7 @@ impl From<&Membership> for PlainMembership {
 
 impl From<PlainMembership> for Membership {
     fn from(plain: PlainMembership) -> Membership {
-        let members = plain.members.into_iter().map(|id| (id, EmptyNode::default()));
-        let members: std::collections::BTreeMap<_, _> = members.collect();
-        Membership::new_with_defaults(plain.voters, members.into_keys())
+        Membership::new_with_defaults(plain.voters, plain.members)
     }
 }
 

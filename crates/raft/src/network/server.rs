@@ -168,13 +168,13 @@ impl RaftService {
         }
         let store = self.store.clone();
         let received =
-            blocking(move || store.receive(&snapshot_id, vote.term, offset, &bytes)).await?;
+            run_blocking(move || store.receive(&snapshot_id, vote.term, offset, &bytes)).await??;
         if received < snapshot_id.total {
             return Ok(Response::Chunk(ChunkReply::More(received)));
         }
         // Read before openraft sees it, as openraft stops for good if that fails.
         let store = self.store.clone();
-        let (meta, state) = blocking(move || store.unpack(&snapshot_id)).await?;
+        let (meta, state) = run_blocking(move || store.unpack(&snapshot_id)).await??;
         let answer =
             self.install(vote, meta, SnapshotSource::Received(snapshot_id, Box::new(state))).await;
         self.store.forget(&snapshot_id);
@@ -192,12 +192,6 @@ impl RaftService {
             self.core.install_full_snapshot(vote.into(), snapshot).await.map_err(stopped)?;
         Ok(Response::Chunk(ChunkReply::Installed(PlainVote::from(&answer.vote))))
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    run_blocking(work).await?
 }
 
 /// Converts an error of openraft, which fails a request only once it has stopped.

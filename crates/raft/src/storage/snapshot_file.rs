@@ -74,8 +74,12 @@ pub fn write(
         applied: meta.last_log_id.as_ref().map(PlainId::from),
         membership: PlainMembership::from(&meta.last_membership),
     });
-    let mut out =
-        FileWriter { file: &*file, at: HEAD as u64, chunk: Vec::new(), crc: new_hasher() };
+    let mut out = FileWriter {
+        file: &*file,
+        at: HEAD as u64,
+        chunk: Vec::new(),
+        crc: crc32fast::Hasher::new(),
+    };
     out.write_all(&u32::try_from(meta.len()).unwrap_or(u32::MAX).to_le_bytes())?;
     out.write_all(&meta)?;
     let mut compressor = zstd::stream::Encoder::new(out, LEVEL)?;
@@ -95,7 +99,7 @@ pub fn write(
 pub fn check(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, FileChecksum)> {
     let mut reader = FileReader::open(disk, path)?;
     let expected = read_head(&mut reader)?;
-    let mut checked = ChecksumReader { inner: reader, crc: new_hasher() };
+    let mut checked = ChecksumReader { inner: reader, crc: crc32fast::Hasher::new() };
     let meta = read_meta(&mut checked)?;
     Ok((meta, checked.finish(expected)?))
 }
@@ -105,7 +109,7 @@ pub fn check(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, FileChec
 pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, State, FileChecksum)> {
     let mut reader = FileReader::open(disk, path)?;
     let expected = read_head(&mut reader)?;
-    let mut checked = ChecksumReader { inner: reader, crc: new_hasher() };
+    let mut checked = ChecksumReader { inner: reader, crc: crc32fast::Hasher::new() };
     let meta = read_meta(&mut checked)?;
     let garbled = |why: String| io::Error::from(SnapshotError::Garbled(why));
     let mut decompressor = zstd::stream::Decoder::new(&mut checked)?;
@@ -119,10 +123,6 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, State, Fi
     drop(decompressor);
     let state = decoder.finish().map_err(|error| garbled(error.to_string()))?;
     Ok((meta, state, checked.finish(expected)?))
-}
-
-fn new_hasher() -> crc32fast::Hasher {
-    crc32fast::Hasher::new()
 }
 
 /// Reads the head, and returns the expected checksum of the rest.
@@ -247,7 +247,7 @@ mod tests {
 
     fn section(kind: u8, rows: &[u8]) -> Vec<u8> {
         let len = u32::try_from(rows.len()).unwrap().to_le_bytes();
-        let mut crc = new_hasher();
+        let mut crc = crc32fast::Hasher::new();
         [&[kind][..], &len, rows].into_iter().for_each(|part| crc.update(part));
         [&[kind][..], &len, &crc.finalize().to_le_bytes(), rows].concat()
     }
@@ -269,7 +269,7 @@ mod tests {
         let meta = codec::encode(&meta);
         let mut body = u32::try_from(meta.len()).unwrap().to_le_bytes().to_vec();
         body.extend([meta, pack(begin), pack(&large).repeat(times), pack(&end)].concat());
-        let mut crc = new_hasher();
+        let mut crc = crc32fast::Hasher::new();
         crc.update(&body);
         let head = [&MAGIC[..], &VERSION.to_le_bytes(), &crc.finalize().to_le_bytes()].concat();
         let dir = tempfile::TempDir::new().unwrap();
