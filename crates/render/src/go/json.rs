@@ -1,10 +1,9 @@
 //! Writes values as Go's `encoding/json` does.
 
 use remora_go::{float, json};
-use remora_model::limits;
 
-use super::machine::Stop;
-use super::print::NESTING;
+use super::machine::{Stop, check_text_len};
+use super::print::check_nesting;
 use super::time::RFC3339_NANO;
 use super::types::ANY_MAP;
 use super::value::{Key, Value};
@@ -31,12 +30,8 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<(), Stop> {
-        if depth > NESTING {
-            return Err(format!("more than {NESTING} nested lists and maps").into());
-        }
-        if self.out.len() > limits::RENDERED_FILE {
-            return Err(Stop::TooLarge);
-        }
+        check_nesting(depth)?;
+        check_text_len(self.out.len())?;
         match value {
             Value::Nil => self.out.push_str("null"),
             Value::Bool(yes) => self.out.push_str(if *yes { "true" } else { "false" }),

@@ -2,10 +2,9 @@
 
 use remora_go::quote::{is_printable, quoted, quoted_ascii};
 use remora_go::{duration, float};
-use remora_model::limits;
 
 use super::builder::Builder;
-use super::machine::Stop;
+use super::machine::{Stop, check_text_len};
 use super::types::Type;
 use super::value::Value;
 
@@ -20,6 +19,14 @@ pub(super) enum PrintContext {
 
 /// Maximum depth of nested lists and maps that can be written.
 pub(super) const NESTING: usize = 200;
+
+/// Checks the depth of a value inside lists and maps. A map may contain itself.
+pub(super) fn check_nesting(depth: usize) -> Result<(), Stop> {
+    if depth > NESTING {
+        return Err(format!("more than {NESTING} nested lists and maps").into());
+    }
+    Ok(())
+}
 
 /// A verb of `printf` with its flags.
 #[derive(Debug, Clone, Copy)]
@@ -93,12 +100,8 @@ pub(super) fn write_value(
     verb: &Verb,
     depth: usize,
 ) -> Result<(), Stop> {
-    if depth > NESTING {
-        return Err(format!("more than {NESTING} nested lists and maps").into());
-    }
-    if out.len() > limits::RENDERED_FILE {
-        return Err(Stop::TooLarge);
-    }
+    check_nesting(depth)?;
+    check_text_len(out.len())?;
     match verb.verb {
         'T' => pad(out, &value.type_name(), verb),
         'p' => wrong_verb(out, value, verb),

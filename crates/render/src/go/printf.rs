@@ -1,9 +1,7 @@
 //! `printf`: fills a format as Go's package `fmt` does.
 
-use remora_model::limits;
-
 use super::builder::Builder;
-use super::machine::Stop;
+use super::machine::{Stop, check_text_len};
 use super::print::{Verb, write_value};
 use super::value::Value;
 use crate::escape;
@@ -22,9 +20,7 @@ pub(super) fn printf(format: &Value, arguments: &[Value]) -> Result<Value, Stop>
         out.push_bytes(&escape::decode(text));
         filled.rest = rest.get(1..).unwrap_or_default();
         filled.one(&mut out)?;
-        if out.len() > limits::RENDERED_FILE {
-            return Err(Stop::TooLarge);
-        }
+        check_text_len(out.len())?;
     }
     out.push_bytes(&escape::decode(filled.rest));
     if !filled.is_reordered {

@@ -1,11 +1,10 @@
 //! Dumps values with their types, as the library `spew` does.
 
 use remora_go::quote::quoted;
-use remora_model::limits;
 
 use super::builder::Builder;
-use super::machine::Stop;
-use super::print::{NESTING, Verb, write_value};
+use super::machine::{Stop, check_text_len};
+use super::print::{Verb, check_nesting, write_value};
 use super::types::Type;
 use super::value::Value;
 
@@ -19,12 +18,8 @@ pub(super) fn dump(values: &[Value]) -> Result<String, Stop> {
 }
 
 fn write(out: &mut Builder, value: &Value, depth: usize) -> Result<(), Stop> {
-    if depth > NESTING {
-        return Err(format!("more than {NESTING} nested lists and maps").into());
-    }
-    if out.len() > limits::RENDERED_FILE {
-        return Err(Stop::TooLarge);
-    }
+    check_nesting(depth)?;
+    check_text_len(out.len())?;
     let kind = match value.kind() {
         None => return write_nil(out),
         Some(Type::Pointer(name)) => format!("*{name}"),

@@ -3,7 +3,7 @@
 use remora_go::{duration, float};
 
 use super::machine::{Stop, check_text_len};
-use super::print::NESTING;
+use super::print::{NESTING, check_nesting};
 use super::time::RFC3339_NANO;
 use super::value::{Key, Value};
 
@@ -91,9 +91,7 @@ fn write_table(out: &mut String, path: &[String], entries: Entries) -> Result<()
 }
 
 fn write_inline(out: &mut String, value: &Value, depth: usize) -> Result<(), Stop> {
-    if depth > NESTING {
-        return Err(format!("more than {NESTING} nested lists and maps").into());
-    }
+    check_nesting(depth)?;
     check_text_len(out.len())?;
     match value {
         Value::Nil => return Err("TOML has no lists with items without a value".into()),

@@ -4,10 +4,9 @@ use std::cmp::Ordering;
 
 use remora_go::strconv::parse_wide_int;
 use remora_go::{duration, float};
-use remora_model::limits;
 
-use super::machine::Stop;
-use super::print::NESTING;
+use super::machine::{Stop, check_text_len};
+use super::print::check_nesting;
 use super::time::{RFC3339_NANO, Time};
 use super::value::{Key, Value};
 
@@ -31,12 +30,8 @@ struct Place {
 
 /// Writes a value. `is_item`: it follows `- `, so that its first line is begun already.
 fn write(out: &mut String, value: &Value, place: Place, is_item: bool) -> Result<(), Stop> {
-    if place.depth > NESTING {
-        return Err(format!("more than {NESTING} nested lists and maps").into());
-    }
-    if out.len() > limits::RENDERED_FILE {
-        return Err(Stop::TooLarge);
-    }
+    check_nesting(place.depth)?;
+    check_text_len(out.len())?;
     let next = Place { depth: place.depth + 1, is_key: false, ..place };
     match value {
         Value::List(list) if !list.items.is_empty() => {

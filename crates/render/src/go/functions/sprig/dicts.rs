@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::text_of;
 use crate::go::functions::{Arguments, Function, collections, function, scratch};
 use crate::go::machine::{Machine, Stop};
-use crate::go::print::NESTING;
+use crate::go::print::check_nesting;
 use crate::go::types::{DICT, Type};
 use crate::go::value::{Key, Map, Value};
 
@@ -111,9 +111,7 @@ fn dig(_: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 
 fn copied(m: &mut Machine<'_>, value: &Value, depth: usize) -> Result<Value, Stop> {
     m.spend(64)?;
-    if depth > NESTING {
-        return Err(format!("more than {NESTING} nested lists and maps").into());
-    }
+    check_nesting(depth)?;
     Ok(match value {
         Value::List(list) if !list.is_nil => {
             let items: Result<Vec<Value>, Stop> =
