@@ -29,7 +29,7 @@ pub(super) fn check_nesting(depth: usize) -> Result<(), Stop> {
 }
 
 /// A verb of `printf` with its flags.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Verb {
     pub(super) verb: char,
     pub(super) plus: bool,
@@ -42,17 +42,8 @@ pub(super) struct Verb {
 }
 
 impl Verb {
-    pub(super) const fn plain(verb: char) -> Verb {
-        Verb {
-            verb,
-            plus: false,
-            minus: false,
-            sharp: false,
-            space: false,
-            zero: false,
-            width: None,
-            precision: None,
-        }
+    pub(super) fn plain(verb: char) -> Verb {
+        Verb { verb, ..Verb::default() }
     }
 }
 
