@@ -14,7 +14,7 @@ use super::print::{self, PrintContext};
 use super::regex_cache::RegexCache;
 use super::syntax::{Action, Block, Branch, Node, Tree};
 use super::types::{CHANNEL, DICT};
-use super::value::{Key, List, Map, Value};
+use super::value::{Map, Value};
 use crate::dependencies::Session;
 
 /// The state of one rendering.
@@ -293,71 +293,52 @@ impl<'t> Machine<'t> {
     fn range(&mut self, frame: &mut Frame, dot: &Value, branch: &'t Branch) -> Result<Flow, Stop> {
         let declared = frame.variables.len();
         let value = self.pipeline(frame, dot, &branch.pipeline)?;
-        let mut has_run = false;
-        let mut one = |machine: &mut Self, key: Value, item: Value| {
-            has_run = true;
-            machine.iteration(frame, branch, key, item)
-        };
-        match &value {
+        let has_run = match &value {
             Value::List(list) => {
-                let items: &List = list;
-                for (at, item) in items.items.iter().enumerate() {
-                    let key = Value::Int(i64::try_from(at).unwrap_or(i64::MAX));
-                    if one(self, key, item.clone())? == Flow::Break {
-                        break;
-                    }
-                }
+                let positions = (0..).map(Value::Int);
+                self.iterate(frame, branch, positions.zip(list.items.iter().cloned()))?
             }
             Value::Map(map) => {
                 // The loop may change the map.
-                let entries: Vec<(Key, Value)> =
-                    map.entries.borrow().iter().map(|(k, v)| (k.clone(), v.clone())).collect();
+                let entries: Vec<(Value, Value)> =
+                    map.entries.borrow().iter().map(|(k, v)| (k.value(), v.clone())).collect();
                 self.spend(entries.len() * BYTES_PER_FUEL)?;
-                for (key, item) in entries {
-                    if one(self, key.value(), item)? == Flow::Break {
-                        break;
-                    }
-                }
+                self.iterate(frame, branch, entries.into_iter())?
             }
             Value::Int(_) | Value::Int64(_) | Value::Uint64(_) | Value::Byte(_)
                 if branch.pipeline.variables.len() > 1 =>
             {
                 return Err("range over a number has only one variable".into());
             }
-            Value::Int(count) | Value::Int64(count) => {
-                let item = |n| {
-                    if matches!(value, Value::Int(_)) { Value::Int(n) } else { Value::Int64(n) }
-                };
-                for n in 0..*count {
-                    if one(self, Value::Nil, item(n))? == Flow::Break {
-                        break;
-                    }
-                }
-            }
+            Value::Int(count) => self.iterate(frame, branch, numbers(0..*count, Value::Int))?,
+            Value::Int64(count) => self.iterate(frame, branch, numbers(0..*count, Value::Int64))?,
             Value::Uint64(count) => {
-                for n in 0..*count {
-                    if one(self, Value::Nil, Value::Uint64(n))? == Flow::Break {
-                        break;
-                    }
-                }
+                self.iterate(frame, branch, numbers(0..*count, Value::Uint64))?
             }
-            Value::Byte(count) => {
-                for n in 0..*count {
-                    if one(self, Value::Nil, Value::Byte(n))? == Flow::Break {
-                        break;
-                    }
-                }
-            }
-            Value::Nil => {}
+            Value::Byte(count) => self.iterate(frame, branch, numbers(0..*count, Value::Byte))?,
+            Value::Nil => false,
             other => return Err(format!("range can't iterate over {}", other.type_name()).into()),
-        }
-        if !has_run {
-            let flow = self.block(frame, dot, &branch.otherwise)?;
-            frame.variables.truncate(declared);
-            return Ok(flow);
-        }
+        };
+        let flow = if has_run { Flow::Next } else { self.block(frame, dot, &branch.otherwise)? };
         frame.variables.truncate(declared);
-        Ok(Flow::Next)
+        Ok(flow)
+    }
+
+    /// Runs the body of a `range` for each key and item, until it breaks. Returns whether it ran.
+    fn iterate(
+        &mut self,
+        frame: &mut Frame,
+        branch: &'t Branch,
+        entries: impl Iterator<Item = (Value, Value)>,
+    ) -> Result<bool, Stop> {
+        let mut has_run = false;
+        for (key, item) in entries {
+            has_run = true;
+            if self.iteration(frame, branch, key, item)? == Flow::Break {
+                break;
+            }
+        }
+        Ok(has_run)
     }
 
     fn iteration(
@@ -381,6 +362,14 @@ impl<'t> Machine<'t> {
         frame.variables.truncate(declared);
         Ok(flow)
     }
+}
+
+/// Returns the entries of a `range` over a number. They have no keys.
+fn numbers<N>(
+    range: impl Iterator<Item = N>,
+    item: fn(N) -> Value,
+) -> impl Iterator<Item = (Value, Value)> {
+    range.map(move |number| (Value::Nil, item(number)))
 }
 
 impl Frame {
