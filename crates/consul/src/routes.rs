@@ -171,6 +171,11 @@ const fn part(
     route(path, methods, Endpoint::Agent(of), "agent", right)
 }
 
+/// Returns a route that changes a service or a check of this agent.
+const fn registration(path: &'static str, endpoint: Endpoint) -> Route {
+    route(path, Methods::Put, endpoint, "agent", writes(Resource::Service, Message))
+}
+
 const fn operator(path: &'static str, methods: Methods, of: Operator) -> Route {
     let right = match methods {
         Methods::Delete | Methods::Post => writes(Resource::Operator, Path),
@@ -183,6 +188,11 @@ const fn operator(path: &'static str, methods: Methods, of: Operator) -> Route {
 /// Returns a route of the service mesh. It has no data to protect.
 const fn mesh_route(path: &'static str, methods: Methods, of: Mesh) -> Route {
     route(path, methods, Endpoint::Mesh(of), "mesh", ValidToken)
+}
+
+/// Returns a route that lists the mesh's rows about a service.
+const fn mesh_list(path: &'static str, of: Mesh) -> Route {
+    route(path, Methods::Get, Endpoint::Mesh(of), "mesh", Rows(Resource::Service))
 }
 
 impl Route {
@@ -256,69 +266,15 @@ pub const ROUTES: &[Route] = &[
     route(HEALTH_SERVICE, M::Get, E::HealthService, "health", Rows(R::Service)),
     route("/v1/catalog/service/", M::Get, E::CatalogService, "catalog", Rows(R::Service)),
     route("/v1/catalog/services", M::Get, E::CatalogServices, "catalog", Rows(R::Service)),
-    route(
-        "/v1/agent/check/pass/",
-        M::Put,
-        E::AgentCheckReport(Health::Passing),
-        "agent",
-        writes(R::Service, Message),
-    ),
-    route(
-        "/v1/agent/check/warn/",
-        M::Put,
-        E::AgentCheckReport(Health::Warning),
-        "agent",
-        writes(R::Service, Message),
-    ),
-    route(
-        "/v1/agent/check/fail/",
-        M::Put,
-        E::AgentCheckReport(Health::Critical),
-        "agent",
-        writes(R::Service, Message),
-    ),
-    route(
-        "/v1/agent/check/update/",
-        M::Put,
-        E::AgentCheckUpdate,
-        "agent",
-        writes(R::Service, Message),
-    ),
-    route(
-        "/v1/agent/check/register",
-        M::Put,
-        E::AgentCheckRegister,
-        "agent",
-        writes(R::Service, Message),
-    ),
-    route(
-        "/v1/agent/check/deregister/",
-        M::Put,
-        E::AgentCheckDeregister,
-        "agent",
-        writes(R::Service, Message),
-    ),
-    route(
-        "/v1/agent/service/register",
-        M::Put,
-        E::AgentRegister,
-        "agent",
-        writes(R::Service, Message),
-    ),
-    route(
-        "/v1/agent/service/deregister/",
-        M::Put,
-        E::AgentDeregister,
-        "agent",
-        writes(R::Service, Message),
-    ),
-    route(
-        "/v1/agent/service/maintenance/",
-        M::Put,
-        E::AgentServiceMaintenance,
-        "agent",
-        writes(R::Service, Message),
-    ),
+    registration("/v1/agent/check/pass/", E::AgentCheckReport(Health::Passing)),
+    registration("/v1/agent/check/warn/", E::AgentCheckReport(Health::Warning)),
+    registration("/v1/agent/check/fail/", E::AgentCheckReport(Health::Critical)),
+    registration("/v1/agent/check/update/", E::AgentCheckUpdate),
+    registration("/v1/agent/check/register", E::AgentCheckRegister),
+    registration("/v1/agent/check/deregister/", E::AgentCheckDeregister),
+    registration("/v1/agent/service/register", E::AgentRegister),
+    registration("/v1/agent/service/deregister/", E::AgentDeregister),
+    registration("/v1/agent/service/maintenance/", E::AgentServiceMaintenance),
     route("/v1/agent/maintenance", M::Put, E::AgentMaintenance, "agent", writes(R::Node, Agent)),
     route("/v1/agent/service/", M::Get, E::AgentService, "agent", reads(R::Service, Message)),
     route("/v1/agent/services", M::Get, E::AgentServices, "agent", Rows(R::Service)),
@@ -362,34 +318,10 @@ pub const ROUTES: &[Route] = &[
         "catalog",
         writes(R::Node, Message),
     ),
-    route(
-        "/v1/catalog/connect/",
-        M::Get,
-        E::Mesh(Mesh::Instances(schema::SERVICE_NODE)),
-        "mesh",
-        Rows(R::Service),
-    ),
-    route(
-        "/v1/health/connect/",
-        M::Get,
-        E::Mesh(Mesh::Instances(schema::HEALTH)),
-        "mesh",
-        Rows(R::Service),
-    ),
-    route(
-        "/v1/health/ingress/",
-        M::Get,
-        E::Mesh(Mesh::Instances(schema::HEALTH)),
-        "mesh",
-        Rows(R::Service),
-    ),
-    route(
-        "/v1/catalog/gateway-services/",
-        M::Get,
-        E::Mesh(Mesh::Empty("Missing gateway name", "null")),
-        "mesh",
-        Rows(R::Service),
-    ),
+    mesh_list("/v1/catalog/connect/", Mesh::Instances(schema::SERVICE_NODE)),
+    mesh_list("/v1/health/connect/", Mesh::Instances(schema::HEALTH)),
+    mesh_list("/v1/health/ingress/", Mesh::Instances(schema::HEALTH)),
+    mesh_list("/v1/catalog/gateway-services/", Mesh::Empty("Missing gateway name", "null")),
     route("/v1/query", M::GetPost, E::Queries, "query", Rows(R::Query))
         .changed_by(writes(R::Query, Message)),
     route("/v1/query/", M::GetPutDelete, E::Query, "query", Rows(R::Query))
