@@ -223,17 +223,6 @@ impl Serialize for Tags<'_> {
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ServiceNodeJson<'a> {
-    #[serde(flatten)]
-    node: NodePart<'a>,
-    #[serde(flatten)]
-    service: ServicePart<'a>,
-    create_index: Index,
-    modify_index: Index,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct NodePart<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     node: &'a str,
@@ -241,11 +230,6 @@ struct NodePart<'a> {
     datacenter: &'a str,
     tagged_addresses: Option<&'a SortedMap<String>>,
     node_meta: Option<MetaJson<'a>>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServicePart<'a> {
     service_kind: &'static str,
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
@@ -266,44 +250,38 @@ struct ServicePart<'a> {
     service_locality: Option<LocalityJson<'a>>,
     service_proxy: ProxyJson,
     service_connect: Empty,
+    create_index: Index,
+    modify_index: Index,
 }
 
 impl<'a> ServiceNodeJson<'a> {
     pub fn new(view: &InstanceView<'a>, datacenter: &'a str) -> ServiceNodeJson<'a> {
         let (node, def) = (&view.node.def, &view.instance.def);
         ServiceNodeJson {
-            node: NodePart {
-                id: &node.uuid,
-                node: &node.name,
-                address: &node.address,
-                datacenter,
-                tagged_addresses: set(&node.tagged_addresses),
-                node_meta: MetaJson::if_set(&node.meta),
-            },
-            service: service_part(def),
+            id: &node.uuid,
+            node: &node.name,
+            address: &node.address,
+            datacenter,
+            tagged_addresses: set(&node.tagged_addresses),
+            node_meta: MetaJson::if_set(&node.meta),
+            service_kind: "",
+            service_id: &def.id,
+            service_name: &def.name,
+            service_tags: Tags(&def.tags),
+            service_address: &def.address,
+            service_tagged_addresses: addresses(&def.tagged_addresses),
+            service_weights: def.weights.into(),
+            service_meta: MetaJson(&def.meta),
+            service_port: def.port,
+            service_ports: attributes::ports(def),
+            service_socket_path: def.socket_path(),
+            service_enable_tag_override: def.enable_tag_override,
+            service_locality: LocalityJson::of(&def.meta),
+            service_proxy: PROXY,
+            service_connect: Empty {},
             create_index: view.instance.create,
             modify_index: view.instance.modified,
         }
-    }
-}
-
-fn service_part(def: &ServiceDef) -> ServicePart<'_> {
-    ServicePart {
-        service_kind: "",
-        service_id: &def.id,
-        service_name: &def.name,
-        service_tags: Tags(&def.tags),
-        service_address: &def.address,
-        service_tagged_addresses: addresses(&def.tagged_addresses),
-        service_weights: def.weights.into(),
-        service_meta: MetaJson(&def.meta),
-        service_port: def.port,
-        service_ports: attributes::ports(def),
-        service_socket_path: def.socket_path(),
-        service_enable_tag_override: def.enable_tag_override,
-        service_locality: LocalityJson::of(&def.meta),
-        service_proxy: PROXY,
-        service_connect: Empty {},
     }
 }
 
