@@ -1,8 +1,9 @@
-//! Keys derived from the secret of a join token. Pure.
+//! Keys derived from a secret, such as that of a join token. Pure.
 
 use std::fmt;
 
 use aws_lc_rs::agreement::{ECDH_P256, PrivateKey};
+use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
 use zeroize::Zeroizing;
 
@@ -51,12 +52,8 @@ impl Secret {
         &self,
         purpose: &[&[u8]],
     ) -> Result<Zeroizing<[u8; N]>, IdentityError> {
-        let failed = |error| IdentityError::crypto("HKDF failed", error);
-        let mut out = Zeroizing::new([0; N]);
-        let prk = Salt::new(HKDF_SHA256, SALT).extract(self.0.as_slice());
-        let okm = prk.expand(purpose, Length(N)).map_err(failed)?;
-        okm.fill(out.as_mut_slice()).map_err(failed)?;
-        Ok(out)
+        hkdf(SALT, self.0.as_slice(), purpose)
+            .map_err(|error| IdentityError::crypto("HKDF failed", error))
     }
 
     /// Derives the P-256 key for one purpose. The result is always the same.
@@ -82,6 +79,18 @@ impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(redacted)")
     }
+}
+
+/// Derives `N` bytes for one purpose with HKDF-SHA256.
+pub(super) fn hkdf<const N: usize>(
+    salt: &[u8],
+    secret: &[u8],
+    purpose: &[&[u8]],
+) -> Result<Zeroizing<[u8; N]>, Unspecified> {
+    let mut out = Zeroizing::new([0; N]);
+    let prk = Salt::new(HKDF_SHA256, salt).extract(secret);
+    prk.expand(purpose, Length(N))?.fill(out.as_mut_slice())?;
+    Ok(out)
 }
 
 struct Length(usize);

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
@@ -11,6 +10,7 @@ use remora_model::limits;
 
 use super::IdentityError;
 use super::ca::CertificateAuthority;
+use super::key_derivation::hkdf;
 
 /// The first byte of a token.
 const VERSION: u8 = 1;
@@ -42,11 +42,7 @@ impl LoginTokenKey {
     /// Derives the key from random bytes. A cluster without an authority uses one until it stops.
     pub fn derive(secret: &[u8]) -> Result<LoginTokenKey, IdentityError> {
         let failed = |error| IdentityError::crypto("a key for tokens cannot be derived", error);
-        let derived = Salt::new(HKDF_SHA256, &[]).extract(secret);
-        let purpose = [PURPOSE];
-        let okm = derived.expand(&purpose, Length).map_err(failed)?;
-        let mut key = zeroize::Zeroizing::new([0; KEY]);
-        okm.fill(key.as_mut_slice()).map_err(failed)?;
+        let key = hkdf::<KEY>(&[], secret, &[PURPOSE]).map_err(failed)?;
         Ok(LoginTokenKey(hmac::Key::new(HMAC_SHA256, key.as_slice())))
     }
 
@@ -85,12 +81,4 @@ impl LoginTokenKey {
 
 fn seconds(at: SystemTime) -> u64 {
     at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
-}
-
-struct Length;
-
-impl KeyType for Length {
-    fn len(&self) -> usize {
-        KEY
-    }
 }

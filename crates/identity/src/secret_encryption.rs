@@ -1,7 +1,6 @@
 //! Encrypts secrets that only servers may read.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
 use zeroize::Zeroizing;
 
 use remora_model::Digest;
@@ -9,6 +8,7 @@ use remora_model::Digest;
 use super::IdentityError;
 use super::ca::CertificateAuthority;
 use super::key::digest_of;
+use super::key_derivation::hkdf;
 
 /// Purpose of the derived key. Other uses of the same secret have other keys.
 const PURPOSE: &[u8] = b"remora: sealed secrets of tokens, version 1";
@@ -32,11 +32,7 @@ impl SealingKey {
 
     fn derive(secret: &[u8]) -> Result<SealingKey, IdentityError> {
         let failed = |error| IdentityError::crypto("a key for secrets cannot be derived", error);
-        let derived = Salt::new(HKDF_SHA256, &[]).extract(secret);
-        let purpose = [PURPOSE];
-        let okm = derived.expand(&purpose, Length).map_err(failed)?;
-        let mut key = Zeroizing::new([0; KEY]);
-        okm.fill(key.as_mut_slice()).map_err(failed)?;
+        let key = hkdf::<KEY>(&[], secret, &[PURPOSE]).map_err(failed)?;
         let key = UnboundKey::new(&AES_256_GCM, key.as_slice()).map_err(failed)?;
         Ok(SealingKey(LessSafeKey::new(key)))
     }
@@ -65,14 +61,6 @@ impl SealingKey {
 /// guessed from their digest.
 pub fn digest_of_secret(secret: &str) -> Digest {
     digest_of(secret.as_bytes())
-}
-
-struct Length;
-
-impl KeyType for Length {
-    fn len(&self) -> usize {
-        KEY
-    }
 }
 
 #[cfg(test)]
