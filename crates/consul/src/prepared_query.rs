@@ -24,7 +24,6 @@ use super::blocking::{self, Class, QueryIndex, View, respond};
 use super::catalog::json::HealthJson;
 use super::http::auth::AclFilter;
 use super::http::error::ConsulError;
-use super::http::params;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, QueryMeta};
 use crate::routes::{EXECUTE, EXPLAIN};
@@ -51,7 +50,7 @@ pub async fn all(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    check_write(&call)?;
+    call.check_scope()?;
     let body = whole(body, limits::HTTP_BODY).await?;
     let read = body::read(&body)?;
     if is_import(&call) {
@@ -157,7 +156,7 @@ impl CacheableQuery for Queries {
 }
 
 async fn replace(call: &ConsulRequest<'_>, name: &str, body: Body) -> HttpResult {
-    check_write(call)?;
+    call.check_scope()?;
     let body = whole(body, limits::HTTP_BODY).await?;
     let read = body::read(&body)?;
     // An invalid id is reported before the body is validated.
@@ -169,7 +168,7 @@ async fn replace(call: &ConsulRequest<'_>, name: &str, body: Body) -> HttpResult
 }
 
 async fn delete(call: &ConsulRequest<'_>, name: &str) -> HttpResult {
-    check_write(call)?;
+    call.check_scope()?;
     call.propose(Command::QueryDelete(known(name)?)).await?;
     Ok(response::empty(StatusCode::OK))
 }
@@ -191,11 +190,6 @@ fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<(), ConsulErro
         }
         false => Ok(()),
     }
-}
-
-fn check_write(call: &ConsulRequest<'_>) -> Result<(), ConsulError> {
-    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
-    params::no_namespace(&call.params)
 }
 
 /// Reads the state without waiting for an index, because clients cannot wait for another result of

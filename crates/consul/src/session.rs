@@ -20,7 +20,7 @@ use super::blocking::Class;
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use super::http::auth::AclFilter;
 use super::http::error::ConsulError;
-use super::http::params::{self, Options};
+use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
 use json::SessionJson;
@@ -39,7 +39,7 @@ pub fn id(text: &str) -> Result<SessionId, &'static str> {
 }
 
 pub async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    check_write(&call)?;
+    call.check_scope()?;
     let body = whole(body, limits::HTTP_BODY).await?;
     let name = call.frontend.cluster.name();
     let mut def = body::decode(&body, name.as_str(), call.frontend.config.session_ttl_min)?;
@@ -66,7 +66,7 @@ struct Created {
 
 /// Destroys a session. The response is the same if the session does not exist.
 pub async fn destroy(call: ConsulRequest<'_>) -> HttpResult {
-    check_write(&call)?;
+    call.check_scope()?;
     let id = named(&call)?;
     call.propose(Command::SessionDestroy(id)).await?;
     Ok(response::json(&true, call.pretty()))
@@ -74,7 +74,7 @@ pub async fn destroy(call: ConsulRequest<'_>) -> HttpResult {
 
 /// Renews a session: its TTL starts again.
 pub async fn renew(call: ConsulRequest<'_>) -> HttpResult {
-    check_write(&call)?;
+    call.check_scope()?;
     let (id, cluster) = (named(&call)?, &call.frontend.cluster);
     let state = cluster.read(Consistency::Linearizable).await?;
     state.permits_session(&call.authorizer(&state)?, id)?;
@@ -110,11 +110,6 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
 }
 
 const MISSING: &str = "Missing session";
-
-fn check_write(call: &ConsulRequest<'_>) -> Result<(), ConsulError> {
-    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
-    params::no_namespace(&call.params)
-}
 
 fn named(call: &ConsulRequest<'_>) -> Result<SessionId, ConsulError> {
     id(&call.required(MISSING)?).map_err(ConsulError::internal)

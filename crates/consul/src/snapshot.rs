@@ -19,7 +19,7 @@ use remora_state::State;
 use super::blocking::{self, Class, QueryIndex};
 use super::http::error::ConsulError;
 use super::http::forward::ForwardedRequest;
-use super::http::params::{self, Mode};
+use super::http::params::Mode;
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
 use super::operator;
@@ -73,8 +73,7 @@ fn save_failure(error: ExportError) -> ConsulError {
 }
 
 async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
-    params::no_namespace(&call.params)?;
+    call.check_scope()?;
     let cluster = &call.frontend.cluster;
     if let Err(error) = cluster.require_server() {
         if !is_forwardable(&call) {

@@ -18,7 +18,7 @@ use super::agent::user_events::NumberedEvent;
 use super::blocking;
 use super::http::error::ConsulError;
 use super::http::request::{ConsulRequest, HttpResult, whole};
-use super::http::{params, response};
+use super::http::response;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -52,8 +52,7 @@ impl<'a> EventJson<'a> {
 }
 
 pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
-    params::no_namespace(&call.params)?;
+    call.check_scope()?;
     let name = call.required("Missing name")?.into_owned();
     let payload = whole(body, limits::HTTP_BODY).await?;
     let filter = |name: &str| call.params.get(name).unwrap_or_default().to_owned();

@@ -35,8 +35,7 @@ const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let (mode, max_stale) = params::consistency(&call.params)?;
-    params::same_datacenter(&call.params, &call.frontend.config.datacenter)?;
-    params::no_namespace(&call.params)?;
+    call.check_scope()?;
     let until = until(&call)?;
     let resume_from = resume_position(&call)?;
     let mut subscriptions = subscription::all(&call)?;

@@ -56,6 +56,12 @@ impl ConsulRequest<'_> {
         Ok(options)
     }
 
+    /// Rejects another datacenter and any namespace, for requests that have no query options.
+    pub fn check_scope(&self) -> Result<(), ConsulError> {
+        params::same_datacenter(&self.params, &self.frontend.config.datacenter)?;
+        params::no_namespace(&self.params)
+    }
+
     pub fn cache_control(&self) -> Option<&str> {
         self.headers.get(CACHE_CONTROL).and_then(|value| value.to_str().ok())
     }
