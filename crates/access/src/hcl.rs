@@ -105,6 +105,15 @@ impl<'a> Parser<'a> {
         Err(SyntaxError { line: self.line(), column, what })
     }
 
+    fn unterminated_string<T>(&self) -> Result<T, SyntaxError> {
+        self.syntax_error("literal not terminated", "unterminated string: `\"` is missing")
+    }
+
+    fn invalid_escape<T>(&self) -> Result<T, SyntaxError> {
+        let plain = "invalid escape sequence: write a backslash as `\\\\`";
+        self.syntax_error("illegal char escape", plain)
+    }
+
     /// Skips white space and comments.
     fn skip(&mut self) -> Result<(), SyntaxError> {
         loop {
@@ -271,10 +280,7 @@ impl<'a> Parser<'a> {
         let mut bytes = Vec::new();
         loop {
             let Some(c) = self.peek().filter(|c| *c != '\n') else {
-                return self.syntax_error(
-                    "literal not terminated",
-                    "unterminated string: `\"` is missing",
-                );
+                return self.unterminated_string();
             };
             self.at += c.len_utf8();
             let c = match c {
@@ -316,10 +322,7 @@ impl<'a> Parser<'a> {
     }
 
     fn escape(&mut self) -> Result<char, SyntaxError> {
-        let Some(c) = self.peek() else {
-            return self
-                .syntax_error("literal not terminated", "unterminated string: `\"` is missing");
-        };
+        let Some(c) = self.peek() else { return self.unterminated_string() };
         if c == 'U'
             && self.has_go_escapes()
             && let Some(code) = self.digits(1, 8, 16).and_then(char::from_u32)
@@ -337,12 +340,7 @@ impl<'a> Parser<'a> {
             'a' if self.has_go_escapes() => '\x07',
             'v' if self.has_go_escapes() => '\x0b',
             'u' => return self.unicode(),
-            _ => {
-                return self.syntax_error(
-                    "illegal char escape",
-                    "invalid escape sequence: write a backslash as `\\\\`",
-                );
-            }
+            _ => return self.invalid_escape(),
         };
         self.at += 1;
         Ok(plain)
@@ -356,12 +354,7 @@ impl<'a> Parser<'a> {
             let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
             u16::from_str_radix(digits, 16).ok().filter(|_| is_hex)
         };
-        let Some(first) = unit(1) else {
-            return self.syntax_error(
-                "illegal char escape",
-                "invalid escape sequence: write a backslash as `\\\\`",
-            );
-        };
+        let Some(first) = unit(1) else { return self.invalid_escape() };
         if let Some(code) = char::from_u32(first.into()) {
             self.at += 5;
             return Ok(code);
@@ -373,10 +366,7 @@ impl<'a> Parser<'a> {
                 self.at += 11;
                 Ok(code)
             }
-            _ => self.syntax_error(
-                "illegal char escape",
-                "invalid escape sequence: write a backslash as `\\\\`",
-            ),
+            _ => self.invalid_escape(),
         }
     }
 
