@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use remora_access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
-use remora_model::{Index, KeyRange, LeaseId, ServiceDef, Source};
+use remora_model::{Index, KeyRange, LeaseId, Source};
 
 use super::change_set::ChangeSet;
 use super::kv_consul::{self, UnmetCondition};
@@ -189,29 +189,19 @@ fn apply_op(
 ) -> Result<Vec<ConsulTxnRow>, OpError> {
     let shown = match op {
         ConsulTxnOp::Key(key, op) => return key_op(change_set, authorizer, key, op, budget, scans),
-        ConsulTxnOp::Node(name, op) => {
+        ConsulTxnOp::Node(name, row_op) => {
             let is = change_set.state().node(name.as_str()).map(|row| row.modified);
-            let gone = CatalogOp::RemoveNode(name.clone());
-            step(change_set, op, is, |def| CatalogOp::PutNode(def.clone()), gone)?;
+            step(change_set, row_op, is, change(op))?;
             change_set.state().node(name.as_str()).cloned().map(ConsulTxnRow::Node)
         }
-        ConsulTxnOp::Instance(key, op) => {
+        ConsulTxnOp::Instance(key, row_op) => {
             let is = change_set.state().instance(&key.node, &key.id).map(|row| row.modified);
-            let (node, id, source) = (key.node.clone(), key.id.clone(), Source::Catalog);
-            let gone = CatalogOp::RemoveInstance { node: node.clone(), id };
-            let put = |def: &ServiceDef| CatalogOp::PutInstance { node, def: def.clone(), source };
-            step(change_set, op, is, put, gone)?;
+            step(change_set, row_op, is, change(op))?;
             change_set.state().instance(&key.node, &key.id).cloned().map(ConsulTxnRow::Instance)
         }
-        ConsulTxnOp::Check(key, op) => {
+        ConsulTxnOp::Check(key, row_op) => {
             let is = change_set.state().check(&key.node, &key.id).map(|row| row.modified);
-            let (node, id, source) = (key.node.clone(), key.id.clone(), Source::Catalog);
-            let gone = CatalogOp::RemoveCheck { node: node.clone(), id };
-            let put = |put: &CheckPut| {
-                let CheckPut { def, status, output } = put.clone();
-                CatalogOp::PutCheck { node, def, status, output, source }
-            };
-            step(change_set, op, is, put, gone)?;
+            step(change_set, row_op, is, change(op))?;
             change_set.state().check(&key.node, &key.id).cloned().map(ConsulTxnRow::Check)
         }
     };
@@ -225,18 +215,15 @@ fn step<T>(
     change_set: &mut ChangeSet<'_>,
     op: &RowOp<T>,
     is: Option<Index>,
-    put: impl FnOnce(&T) -> CatalogOp,
-    gone: CatalogOp,
+    change: Option<CatalogOp>,
 ) -> Result<(), OpError> {
-    let change = match op {
+    match op {
         RowOp::Get if is.is_none() => return Err(OpError::Missing),
-        RowOp::Get => return Ok(()),
-        RowOp::Set(def) => put(def),
-        RowOp::Cas(def, cas) if is.unwrap_or_default() == *cas => put(def),
-        RowOp::Delete => gone,
-        RowOp::DeleteCas(cas) if is == Some(*cas) => gone,
-        RowOp::Cas(..) | RowOp::DeleteCas(_) => return Err(OpError::Stale),
-    };
+        RowOp::Cas(_, cas) if is.unwrap_or_default() != *cas => return Err(OpError::Stale),
+        RowOp::DeleteCas(cas) if is != Some(*cas) => return Err(OpError::Stale),
+        _ => {}
+    }
+    let Some(change) = change else { return Ok(()) };
     let earlier = change_set.rows().len();
     catalog::apply_op(change_set, &[change]).map_err(OpError::Refused)?;
     sessions::end_unbound_after(change_set, earlier);
