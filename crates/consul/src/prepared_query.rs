@@ -9,7 +9,6 @@ use axum::body::Body;
 use http::{Method, StatusCode};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
-use serde::Serialize;
 use uuid::Builder;
 
 use remora_access::{Level, RequiredPermission, Resource};
@@ -25,7 +24,7 @@ use super::catalog::json::HealthJson;
 use super::http::auth::AclFilter;
 use super::http::error::ConsulError;
 use super::http::request::{ConsulRequest, HttpResult, whole};
-use super::http::response::{self, QueryMeta};
+use super::http::response::{self, Created, QueryMeta};
 use crate::routes::{EXECUTE, EXPLAIN};
 use json::{BodyMeta, Dns, ExecuteResponse, ExplainResponse, QueryJson};
 
@@ -34,12 +33,6 @@ const ID_ATTEMPTS: usize = 8;
 
 const BY_ID: &str = "prepared query templates can only be resolved up by name, not by ID";
 const NO_UUID: &str = "failed prepared query lookup: index error: UUID must be 36 characters";
-
-#[derive(Serialize)]
-struct Created {
-    #[serde(rename = "ID")]
-    id: String,
-}
 
 /// Handles `/v1/query`: lists all queries, or creates one.
 pub async fn all(call: ConsulRequest<'_>, body: Body) -> HttpResult {

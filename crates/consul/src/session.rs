@@ -8,7 +8,6 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::StatusCode;
 use rand::RngExt as _;
-use serde::Serialize;
 use uuid::{Builder, Uuid};
 
 use remora_cluster::{Consistency, KeepAlive, TtlStatus};
@@ -22,7 +21,7 @@ use super::http::auth::AclFilter;
 use super::http::error::ConsulError;
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
-use super::http::response;
+use super::http::response::{self, Created};
 use json::SessionJson;
 
 /// The number of random ids that are tried, in case some are taken.
@@ -56,12 +55,6 @@ pub async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         };
     }
     Err(ConsulError::internal("cannot find an unused id for the session"))
-}
-
-#[derive(Serialize)]
-struct Created {
-    #[serde(rename = "ID")]
-    id: String,
 }
 
 /// Destroys a session. The response is the same if the session does not exist.

@@ -34,6 +34,13 @@ pub struct QueryMeta {
     pub effective: Option<&'static str>,
 }
 
+/// The response to the creation of a session or a prepared query.
+#[derive(Serialize)]
+pub struct Created {
+    #[serde(rename = "ID")]
+    pub id: String,
+}
+
 /// Encodes a value as compact JSON, or with an indentation of four spaces and a newline at the end.
 /// JSON that is too large becomes an error response.
 pub fn json<T: Serialize>(value: &T, pretty: bool) -> Response<Body> {
