@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use remora_access::{Acl, AclChange, EncryptedSecret, PasswordHash, UserChange, UserTable};
+use remora_access::{AclChange, EncryptedSecret, PasswordHash, UserChange};
 use remora_model::{AclId, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId};
 
 use super::format::{SectionWriter, SnapshotError, SnapshotScope};
@@ -117,13 +117,17 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
     state.alarms.iter().try_for_each(|row| out.row(ALARMS, &row))?;
     state.sessions.rows.values().try_for_each(|row| out.row(SESSIONS, row))?;
     state.sessions.delays.iter().try_for_each(|row| out.row(LOCK_DELAYS, &row))?;
-    write_accounts(&state.accounts, out)?;
+    if !state.accounts.are_untouched() {
+        state.accounts.rows().try_for_each(|row| out.row(ACCOUNTS, &row))?;
+    }
     state.queries.rows.values().try_for_each(|row| out.row(QUERIES, row))?;
     state.events.iter().try_for_each(|row| out.row(EVENTS, &row))?;
     if state.autopilot.modified > 0 {
         out.row(AUTOPILOT, &state.autopilot)?;
     }
-    write_acl(&state.acl, out)?;
+    if !state.acl.is_untouched() {
+        state.acl.rows().try_for_each(|row| out.row(ACL, &row))?;
+    }
     state.member_policies.iter().try_for_each(|row| out.row(MEMBER_POLICIES, &row))?;
     state.names.shared_rows().try_for_each(|row| out.row(NAMES, &row))?;
     match (part, &state.history) {
@@ -143,26 +147,6 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
         }
         _ => Ok(()),
     }
-}
-
-fn write_accounts<E, S: FnMut(&[u8]) -> Result<(), E>>(
-    accounts: &UserTable,
-    out: &mut SectionWriter<S>,
-) -> Result<(), E> {
-    if accounts.are_untouched() {
-        return Ok(());
-    }
-    accounts.rows().try_for_each(|row| out.row(ACCOUNTS, &row))
-}
-
-fn write_acl<E, S: FnMut(&[u8]) -> Result<(), E>>(
-    acl: &Acl,
-    out: &mut SectionWriter<S>,
-) -> Result<(), E> {
-    if acl.is_untouched() {
-        return Ok(());
-    }
-    acl.rows().try_for_each(|row| out.row(ACL, &row))
 }
 
 fn write_history<E, S: FnMut(&[u8]) -> Result<(), E>>(
