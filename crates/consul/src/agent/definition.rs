@@ -1,7 +1,6 @@
 //! Decodes registrations of services and checks.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use remora_model::{
@@ -11,7 +10,7 @@ use remora_model::{
 
 use super::check_target::CheckRequest;
 use crate::attributes::Attributes;
-use crate::catalog::register::{port, tagged_addresses};
+use crate::catalog::register::service_def;
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::ConsulError;
 use crate::mesh_upstreams::{self, DroppedUpstream};
@@ -89,14 +88,7 @@ type RawWeights = Option<(i64, i64)>;
 fn read_service(
     fields: &mut Fields,
 ) -> Result<(ServiceDef, RawWeights, Vec<RawCheck>), DecodeError> {
-    let (id, name) = (fields.string(&["ID"])?, fields.string(&["Name"])?);
-    let mut def = ServiceDef::new(if id.is_empty() { &name } else { &id }, &name);
-    def.tags = fields.strings(&["Tags"])?.into_iter().map(Arc::from).collect();
-    def.meta = fields.map(&["Meta"])?;
-    def.address = fields.string(&["Address"])?.into();
-    def.port = port(fields)?;
-    def.enable_tag_override = fields.boolean(&["EnableTagOverride"])?;
-    def.tagged_addresses = tagged_addresses(fields)?;
+    let (def, _) = service_def(fields, "Name")?;
     let weights = match fields.object(&["Weights"], "structs.Weights")? {
         None => None,
         Some(mut given) => {

@@ -103,16 +103,7 @@ impl Entry {
     fn decode(body: &[u8]) -> Result<Entry, DecodeError> {
         let fields = decode::object(body, "structs.RegisterRequest")?;
         let mut fields = fields.in_either_spelling();
-        let mut node = NodeDef {
-            name: fields.string(&["Node"])?.into(),
-            agent: None,
-            uuid: fields.string(&["ID"])?,
-            address: fields.string(&["Address"])?.into(),
-            tagged_addresses: fields.map(&["TaggedAddresses"])?,
-            meta: fields.map(&["NodeMeta"])?,
-            presence_ttl: Duration::ZERO,
-        };
-        RawLocality::read(&mut fields)?.put(&mut node.meta);
+        let node = node_def(&mut fields, "NodeMeta")?;
         let service =
             fields.object(&["Service"], "structs.NodeService")?.map(service).transpose()?;
         let mut checks = fields.objects(&["Checks"], CHECK)?;
@@ -178,6 +169,21 @@ impl Entry {
     }
 }
 
+/// Takes the fields of a node. `meta_field` is the name of the one with its metadata.
+pub fn node_def(fields: &mut Fields, meta_field: &str) -> Result<NodeDef, DecodeError> {
+    let mut def = NodeDef {
+        name: fields.string(&["Node"])?.into(),
+        agent: None,
+        uuid: fields.string(&["ID"])?,
+        address: fields.string(&["Address"])?.into(),
+        tagged_addresses: fields.map(&["TaggedAddresses"])?,
+        meta: fields.map(&[meta_field])?,
+        presence_ttl: Duration::ZERO,
+    };
+    RawLocality::read(fields)?.put(&mut def.meta);
+    Ok(def)
+}
+
 /// Returns the error in a node's id, if there is one.
 pub fn node_id_error(id: &str) -> Option<&'static str> {
     match id.len() {
@@ -192,15 +198,7 @@ pub fn node_id_error(id: &str) -> Option<&'static str> {
 /// name is used.
 pub fn service(mut fields: Fields) -> Result<(ServiceDef, bool), DecodeError> {
     let attributes = Attributes::read(&mut fields)?;
-    let id = fields.string(&["ID"])?;
-    let name = fields.string(&["Service"])?;
-    let mut def = ServiceDef::new(if id.is_empty() { &name } else { &id }, &name);
-    def.tags = fields.strings(&["Tags"])?.into_iter().map(Arc::from).collect();
-    def.meta = fields.map(&["Meta"])?;
-    def.address = fields.string(&["Address"])?.into();
-    def.port = port(&mut fields)?;
-    def.enable_tag_override = fields.boolean(&["EnableTagOverride"])?;
-    def.tagged_addresses = tagged_addresses(&mut fields)?;
+    let (mut def, has_id) = service_def(&mut fields, "Service")?;
     if let Some(mut weights) = fields.object(&["Weights"], "structs.Weights")? {
         let share = |number: Option<i64>| number.unwrap_or_default().clamp(0, 65_535) as u16;
         let passing = share(weights.integer(&["Passing"])?);
@@ -215,16 +213,33 @@ pub fn service(mut fields: Fields) -> Result<(ServiceDef, bool), DecodeError> {
     fields.skip(&["Kind", "Proxy", "Connect", "PeerName"]);
     fields.skip(&["CreateIndex", "ModifyIndex"]);
     fields.finish()?;
+    Ok((def, has_id))
+}
+
+/// Takes the fields that a service has in both the catalog's and the agent's API. `name_field` is
+/// the one with its name. Also returns whether the client gave an id.
+pub fn service_def(
+    fields: &mut Fields,
+    name_field: &str,
+) -> Result<(ServiceDef, bool), DecodeError> {
+    let (id, name) = (fields.string(&["ID"])?, fields.string(&[name_field])?);
+    let mut def = ServiceDef::new(if id.is_empty() { &name } else { &id }, &name);
+    def.tags = fields.strings(&["Tags"])?.into_iter().map(Arc::from).collect();
+    def.meta = fields.map(&["Meta"])?;
+    def.address = fields.string(&["Address"])?.into();
+    def.port = port(fields)?;
+    def.enable_tag_override = fields.boolean(&["EnableTagOverride"])?;
+    def.tagged_addresses = tagged_addresses(fields)?;
     Ok((def, !id.is_empty()))
 }
 
 /// Returns the port as the client sent it, limited to the range of an `i32`.
-pub fn port(fields: &mut Fields) -> Result<i32, DecodeError> {
+fn port(fields: &mut Fields) -> Result<i32, DecodeError> {
     let port = fields.integer(&["Port"])?.unwrap_or_default();
     Ok(port.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32)
 }
 
-pub fn tagged_addresses(fields: &mut Fields) -> Result<SortedMap<TaggedAddress>, DecodeError> {
+fn tagged_addresses(fields: &mut Fields) -> Result<SortedMap<TaggedAddress>, DecodeError> {
     let read = |(name, mut to): (String, Fields)| {
         let tagged = TaggedAddress { address: to.string(&["Address"])?, port: port(&mut to)? };
         to.finish().map(|()| (name, tagged))

@@ -5,9 +5,8 @@ use http::StatusCode;
 
 use remora_model::catalog_limits::{self, LimitError};
 use remora_model::{Folded, Revision, SessionId};
-use remora_state::{CheckKey, CheckPut, ConsulTxnOp, InstanceKey, KeyOp, KeyPut, NodeDef, RowOp};
+use remora_state::{CheckKey, CheckPut, ConsulTxnOp, InstanceKey, KeyOp, KeyPut, RowOp};
 
-use crate::attributes::RawLocality;
 use crate::catalog::register;
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::ConsulError;
@@ -166,16 +165,7 @@ fn node(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let verb = fields.text_of(&["Verb"], "api.NodeOp")?;
     let mut of = fields.object(&["Node"], "api.Node")?.unwrap_or_default();
     fields.finish()?;
-    let mut def = NodeDef {
-        name: of.string(&["Node"])?.into(),
-        agent: None,
-        uuid: of.string(&["ID"])?,
-        address: of.string(&["Address"])?.into(),
-        tagged_addresses: of.map(&["TaggedAddresses"])?,
-        meta: of.map(&["Meta"])?,
-        presence_ttl: Default::default(),
-    };
-    RawLocality::read(&mut of)?.put(&mut def.meta);
+    let def = register::node_def(&mut of, "Meta")?;
     let index = of.unsigned(&["ModifyIndex"])?;
     of.skip(&["Datacenter", "CreateIndex", "Partition", "PeerName"]);
     of.finish()?;
