@@ -12,7 +12,7 @@ use std::time::Instant;
 use axum::body::Body;
 use bytes::Bytes;
 use http::request::Parts;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use tonic::{Code as RpcCode, Status};
 
 use remora_access::Call;
@@ -92,8 +92,8 @@ fn stream(
 
 /// Counts a response in the metrics of HTTP requests.
 fn counted<T>(frontend: &EtcdContext, response: Result<T, EtcdError>) -> Result<T, EtcdError> {
-    let code = response.as_ref().map_or_else(|error| rpc_code(error.code), |_| RpcCode::Ok);
-    frontend.requests.count("grpc", http_of(code));
+    let status = response.as_ref().map_or_else(|error| http_of(error.code), |_| StatusCode::OK);
+    frontend.requests.count("grpc", status);
     response
 }
 
@@ -111,35 +111,15 @@ impl From<Status> for EtcdError {
 }
 
 fn rpc_code(code: Code) -> RpcCode {
-    match code {
-        Code::Unknown => RpcCode::Unknown,
-        Code::InvalidArgument => RpcCode::InvalidArgument,
-        Code::DeadlineExceeded => RpcCode::DeadlineExceeded,
-        Code::NotFound => RpcCode::NotFound,
-        Code::PermissionDenied => RpcCode::PermissionDenied,
-        Code::Unauthenticated => RpcCode::Unauthenticated,
-        Code::ResourceExhausted => RpcCode::ResourceExhausted,
-        Code::FailedPrecondition => RpcCode::FailedPrecondition,
-        Code::OutOfRange => RpcCode::OutOfRange,
-        Code::Unimplemented => RpcCode::Unimplemented,
-        Code::Internal => RpcCode::Internal,
-        Code::Unavailable => RpcCode::Unavailable,
-        Code::DataLoss => RpcCode::DataLoss,
-    }
+    RpcCode::from_i32(code as i32)
 }
 
 /// Returns the HTTP status for the metrics: that of a gRPC response itself is always 200.
-fn http_of(code: RpcCode) -> http::StatusCode {
-    use http::StatusCode;
+fn http_of(code: Code) -> StatusCode {
     match code {
-        RpcCode::Ok => StatusCode::OK,
-        RpcCode::InvalidArgument | RpcCode::FailedPrecondition | RpcCode::OutOfRange => {
-            StatusCode::BAD_REQUEST
+        Code::DeadlineExceeded | Code::ResourceExhausted | Code::Unimplemented => {
+            StatusCode::INTERNAL_SERVER_ERROR
         }
-        RpcCode::NotFound => StatusCode::NOT_FOUND,
-        RpcCode::PermissionDenied => StatusCode::FORBIDDEN,
-        RpcCode::Unauthenticated => StatusCode::UNAUTHORIZED,
-        RpcCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
+        _ => code.http(),
     }
 }
