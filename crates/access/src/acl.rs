@@ -12,7 +12,7 @@ use super::auth_methods::{AuthMethodChange, AuthMethods};
 use super::effective_rules::EffectiveRules;
 use super::policy;
 use super::rule::{Level, Resource, Rules};
-use super::table_diff::changes;
+use super::table_diff::{changes, put_row};
 
 /// The policy that permits everything.
 pub const MANAGEMENT: AclId = AclId(1);
@@ -325,23 +325,17 @@ impl Acl {
     pub fn apply_change(&mut self, change: &AclChange) {
         match change {
             AclChange::Switch(switch) => self.switch = *switch,
-            AclChange::Policy(id, Some(policy)) => {
-                self.rules.insert(*id, Arc::new(read(policy)));
-                let old = self.policies.insert(*id, policy.clone());
-                self.policy_names.rename(*id, old.map(|old| old.name.clone()), Some(&policy.name));
+            AclChange::Policy(id, policy) => {
+                let rules = policy.as_deref().map(read).map(Arc::new);
+                put_row(&mut self.rules, id, rules.as_ref());
+                let old = put_row(&mut self.policies, id, policy.as_ref());
+                let name = policy.as_ref().map(|policy| &policy.name);
+                self.policy_names.rename(*id, old.map(|old| old.name.clone()), name);
             }
-            AclChange::Policy(id, None) => {
-                self.rules.remove(id);
-                let old = self.policies.remove(id);
-                self.policy_names.rename(*id, old.map(|old| old.name.clone()), None);
-            }
-            AclChange::Role(id, Some(role)) => {
-                let old = self.roles.insert(*id, role.clone());
-                self.role_names.rename(*id, old.map(|old| old.name.clone()), Some(&role.name));
-            }
-            AclChange::Role(id, None) => {
-                let old = self.roles.remove(id);
-                self.role_names.rename(*id, old.map(|old| old.name.clone()), None);
+            AclChange::Role(id, role) => {
+                let old = put_row(&mut self.roles, id, role.as_ref());
+                let name = role.as_ref().map(|role| &role.name);
+                self.role_names.rename(*id, old.map(|old| old.name.clone()), name);
             }
             AclChange::Token(id, token) => self.apply_token(*id, token.as_ref()),
             AclChange::AuthMethod(change) => self.auth_methods.apply_change(change),

@@ -14,7 +14,7 @@ use super::acl_commands::{
     AclDecision, AclError as E, AclRow, AclTokenPut, Kind, When, check_count, check_length,
     check_name, delete_tokens, single_change,
 };
-use super::table_diff::changes;
+use super::table_diff::{changes, put_row};
 
 /// An auth method. Its type is always `jwt`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,18 +175,10 @@ impl AuthMethods {
 
     pub(super) fn apply_change(&mut self, change: &AuthMethodChange) {
         match change {
-            AuthMethodChange::Method(name, Some(method)) => {
-                self.methods.insert(name.clone(), method.clone());
+            AuthMethodChange::Method(name, method) => {
+                put_row(&mut self.methods, name, method.as_ref());
             }
-            AuthMethodChange::Method(name, None) => {
-                self.methods.remove(name);
-            }
-            AuthMethodChange::Rule(id, Some(rule)) => {
-                self.rules.insert(*id, rule.clone());
-            }
-            AuthMethodChange::Rule(id, None) => {
-                self.rules.remove(id);
-            }
+            AuthMethodChange::Rule(id, rule) => _ = put_row(&mut self.rules, id, rule.as_ref()),
             AuthMethodChange::Token(id, method) => {
                 self.tokens.insert(*id, method.clone());
             }

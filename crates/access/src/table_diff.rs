@@ -1,4 +1,4 @@
-//! The difference between two versions of a table.
+//! The difference between two versions of a table, and how to apply it.
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
@@ -22,4 +22,16 @@ pub fn changes<'a, K: Ord + Clone, V: PartialEq + Clone, C>(
     change: fn(K, Option<V>) -> C,
 ) -> impl Iterator<Item = C> {
     changed(old, new).map(move |(key, row)| change(key.clone(), row.cloned()))
+}
+
+/// Puts a row, or deletes it if `row` is `None`. Returns the old row.
+pub fn put_row<K: Ord + Clone, V: Clone>(
+    table: &mut OrdMap<K, V>,
+    key: &K,
+    row: Option<&V>,
+) -> Option<V> {
+    match row {
+        Some(row) => table.insert(key.clone(), row.clone()),
+        None => table.remove(key),
+    }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use remora_model::KeyRange;
 
 use super::range_coverage;
-use super::table_diff::changes;
+use super::table_diff::{changes, put_row};
 
 /// The user, and the role, that may do everything.
 pub const ROOT: &str = "root";
@@ -152,18 +152,8 @@ impl UserTable {
     pub fn apply_change(&mut self, change: &UserChange) {
         match change {
             UserChange::Switch(switch) => self.switch = *switch,
-            UserChange::User(name, Some(user)) => {
-                self.users.insert(name.clone(), user.clone());
-            }
-            UserChange::User(name, None) => {
-                self.users.remove(name);
-            }
-            UserChange::Role(name, Some(role)) => {
-                self.roles.insert(name.clone(), role.clone());
-            }
-            UserChange::Role(name, None) => {
-                self.roles.remove(name);
-            }
+            UserChange::User(name, user) => _ = put_row(&mut self.users, name, user.as_ref()),
+            UserChange::Role(name, role) => _ = put_row(&mut self.roles, name, role.as_ref()),
         }
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_access::{EncryptedSecret, PasswordHash};
-use remora_model::{AclId, LeaseId, NodeId, Revision, Role, TokenId};
+use remora_access::table_diff::put_row;
+use remora_model::{LeaseId, NodeId, Revision, Role};
 
 use super::State;
 use super::change::{Change, Changes};
@@ -16,7 +16,7 @@ use super::mvcc::key_table::KeyVersion;
 use super::mvcc::quota_usage;
 use super::mvcc::recent_revisions::RecentRevisions;
 use super::replacement::REPLACE_LEVEL;
-use super::rows::{Key, KeyRow, TokenRow, Tombstone, unshared};
+use super::rows::{Key, KeyRow, Tombstone, unshared};
 use super::snapshot::head::Head;
 use super::topic::{Topic, Touch};
 use super::view::ViewChanges;
@@ -84,6 +84,9 @@ impl State {
     }
 
     pub(super) fn apply_row(&mut self, change: &Change, touch: &mut Touch) {
+        // Edges store no join tokens or their policies, password hashes, secrets of ACL tokens or
+        // import records, even if they receive one.
+        let is_server = self.history.is_some();
         match change {
             Change::Identity(identity) => {
                 self.identity = identity.clone();
@@ -91,12 +94,7 @@ impl State {
             }
             Change::Member(..) | Change::Lost(..) => self.apply_member(change, touch),
             Change::Key(key, row) => _ = self.apply_key(key, row.as_ref(), touch),
-            Change::Lease(id, row) => {
-                match row {
-                    Some(row) => self.leases.insert(*id, row.clone()),
-                    None => self.leases.remove(id),
-                };
-            }
+            Change::Lease(id, row) => _ = put_row(&mut self.leases, id, row.as_ref()),
             Change::Session(id, row) => self.sessions.apply_session(*id, row.as_ref(), touch),
             Change::LockDelay(key, delay) => self.sessions.apply_delay(key, *delay),
             Change::Node(name, row) => self.catalog.apply_node(name, row.as_ref(), touch),
@@ -107,7 +105,9 @@ impl State {
                 None => self.recent.compact(*revision),
             },
             Change::Floor(revision) => self.apply_floor(*revision),
-            Change::Token(id, row) => self.apply_token(*id, row.as_ref()),
+            Change::Token(id, row) => {
+                put_row(&mut self.tokens, id, row.as_ref().filter(|_| is_server));
+            }
             Change::Rebased(revision) => {
                 self.apply_floor(*revision);
                 if self.identity.level >= REPLACE_LEVEL {
@@ -120,12 +120,7 @@ impl State {
             }
             Change::Staged(None) => self.staging = None,
             Change::Staged(Some(piece)) => self.apply_piece(piece),
-            Change::Alarm(alarm, raised) => {
-                match raised {
-                    Some(by) => self.alarms.insert(*alarm, *by),
-                    None => self.alarms.remove(alarm),
-                };
-            }
+            Change::Alarm(alarm, raised) => _ = put_row(&mut self.alarms, alarm, raised.as_ref()),
             Change::Account(change) => {
                 self.accounts.apply_change(change);
                 touch.topics.insert(Topic::Acl);
@@ -133,19 +128,25 @@ impl State {
             Change::Query(id, row) => self.queries.apply_query(*id, row.as_ref(), touch),
             Change::Event(number, event) => self.apply_event(*number, event.as_ref(), touch),
             Change::Autopilot(row) => self.autopilot = row.clone(),
-            Change::Password(user, hash) => self.apply_password(user, hash.as_ref()),
+            Change::Password(user, hash) => {
+                put_row(&mut self.passwords, user, hash.as_ref().filter(|_| is_server));
+            }
             Change::Acl(change) => {
                 self.acl.apply_change(change);
                 touch.topics.insert(Topic::Acl);
             }
-            Change::Secret(id, secret) => self.apply_secret(*id, secret.as_ref()),
-            Change::MemberPolicies(..) | Change::TokenPolicies(..) => {
-                self.apply_policies(change, touch);
+            Change::Secret(id, secret) => {
+                put_row(&mut self.secrets, id, secret.as_ref().filter(|_| is_server));
+            }
+            Change::MemberPolicies(id, policies) => {
+                put_row(&mut self.member_policies, id, policies.as_ref());
+                touch.topics.extend([Topic::Members, Topic::Policies(*id)]);
+            }
+            Change::TokenPolicies(id, policies) => {
+                put_row(&mut self.token_policies, id, policies.as_ref().filter(|_| is_server));
             }
             Change::Name(change) => self.names.apply(change, touch),
-            Change::Imported(record) => {
-                self.import = record.clone().filter(|_| self.history.is_some());
-            }
+            Change::Imported(record) => self.import = record.clone().filter(|_| is_server),
             Change::Checkpoint => {}
         }
     }
@@ -179,50 +180,6 @@ impl State {
                 self.upstreams.insert(id);
             }
         }
-    }
-
-    /// Stores or removes a join token. Edges store none, even if they receive one.
-    fn apply_token(&mut self, id: TokenId, row: Option<&TokenRow>) {
-        match row.filter(|_| self.history.is_some()) {
-            Some(row) => self.tokens.insert(id, row.clone()),
-            None => self.tokens.remove(&id),
-        };
-    }
-
-    /// Stores or removes the policies of a member or of a join token. Edges store none of tokens.
-    fn apply_policies(&mut self, change: &Change, touch: &mut Touch) {
-        match change {
-            Change::MemberPolicies(id, policies) => {
-                match policies {
-                    Some(policies) => self.member_policies.insert(*id, policies.clone()),
-                    None => self.member_policies.remove(id),
-                };
-                touch.topics.extend([Topic::Members, Topic::Policies(*id)]);
-            }
-            Change::TokenPolicies(id, Some(policies)) if self.history.is_some() => {
-                self.token_policies.insert(*id, policies.clone());
-            }
-            Change::TokenPolicies(id, _) => {
-                self.token_policies.remove(id);
-            }
-            _ => {}
-        }
-    }
-
-    /// Stores or removes a user's password hash. Edges store none.
-    fn apply_password(&mut self, user: &Arc<str>, hash: Option<&PasswordHash>) {
-        match hash.filter(|_| self.history.is_some()) {
-            Some(hash) => self.passwords.insert(user.clone(), hash.clone()),
-            None => self.passwords.remove(user),
-        };
-    }
-
-    /// Stores or removes the secret of an ACL token. Edges store none.
-    fn apply_secret(&mut self, id: AclId, secret: Option<&EncryptedSecret>) {
-        match secret.filter(|_| self.history.is_some()) {
-            Some(secret) => self.secrets.insert(id, secret.clone()),
-            None => self.secrets.remove(&id),
-        };
     }
 
     /// Updates the keys that an edge with policies holds, and returns the affected topics. A server

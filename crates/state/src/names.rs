@@ -15,6 +15,7 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use remora_access::table_diff::put_row;
 use remora_model::{
     AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId, limits,
 };
@@ -139,15 +140,19 @@ impl Names {
     pub fn apply(&mut self, change: &NameChange, touch: &mut Touch) {
         match change {
             NameChange::Claim(id, row) => {
-                put(&mut self.claims, *id, row.clone());
+                put_row(&mut self.claims, id, row.as_ref());
                 touch.topics.insert(Topic::Claims);
             }
             NameChange::MemberServices(id, row) => {
-                put(&mut self.member_services, *id, row.clone());
+                put_row(&mut self.member_services, id, row.as_ref());
                 touch.topics.insert(Topic::Policies(*id));
             }
-            NameChange::TokenServices(id, row) => put(&mut self.token_services, *id, row.clone()),
-            NameChange::MemberToken(id, token) => put(&mut self.member_tokens, *id, *token),
+            NameChange::TokenServices(id, row) => {
+                put_row(&mut self.token_services, id, row.as_ref());
+            }
+            NameChange::MemberToken(id, token) => {
+                put_row(&mut self.member_tokens, id, token.as_ref());
+            }
             NameChange::TokenTracked(id, true) => _ = self.tracked_tokens.insert(*id),
             NameChange::TokenTracked(id, false) => _ = self.tracked_tokens.remove(id),
         }
@@ -159,13 +164,6 @@ impl Names {
         let services = self.member_services.iter();
         claims.chain(services.map(|(id, row)| NameChange::MemberServices(*id, Some(row.clone()))))
     }
-}
-
-fn put<K: Ord + Clone, V: Clone>(table: &mut OrdMap<K, V>, key: K, row: Option<V>) {
-    match row {
-        Some(row) => table.insert(key, row),
-        None => table.remove(&key),
-    };
 }
 
 impl State {

@@ -11,6 +11,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use remora_access::Caller;
+use remora_access::table_diff::put_row;
 use remora_go::regexp::{Pattern, PatternBudget};
 use remora_model::{Digest, Index, QueryId, SessionId, limits};
 
@@ -165,10 +166,7 @@ impl Queries {
         touch: &mut Touch,
     ) {
         touch.mark(&mut self.index, Topic::Queries);
-        let old = match row {
-            Some(row) => self.rows.insert(id, row.clone()),
-            None => self.rows.remove(&id),
-        };
+        let old = put_row(&mut self.rows, &id, row);
         if let Some(QueryRow { def, .. }) = old.as_deref() {
             if self.names.get(&def.folded()) == Some(&id) {
                 self.names.remove(&def.folded());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use remora_access::table_diff::put_row;
 use remora_model::{Folded, Index, SessionId};
 
 use crate::State;
@@ -36,10 +37,7 @@ impl Sessions {
         touch: &mut Touch,
     ) {
         touch.mark(&mut self.index, Topic::Sessions);
-        let old = match row {
-            Some(row) => self.rows.insert(id, row.clone()),
-            None => self.rows.remove(&id),
-        };
+        let old = put_row(&mut self.rows, &id, row);
         if let Some(old) = old {
             let node = Folded::of(&old.def.node);
             for check in old.def.all_checks() {
@@ -59,10 +57,7 @@ impl Sessions {
     }
 
     pub fn apply_delay(&mut self, key: &Key, delay: Option<LockDelay>) {
-        let old = match delay {
-            Some(delay) => self.delays.insert(key.clone(), delay),
-            None => self.delays.remove(key),
-        };
+        let old = put_row(&mut self.delays, key, delay.as_ref());
         self.weight += delay.map_or(0, |_| quota_usage::delay(key));
         self.weight -= old.map_or(0, |_| quota_usage::delay(key));
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use remora_access::table_diff::put_row;
 use remora_model::limits;
 
 use crate::State;
@@ -43,10 +44,7 @@ impl State {
     }
 
     pub fn apply_event(&mut self, number: u64, event: Option<&Arc<EventDef>>, touch: &mut Touch) {
-        match event {
-            Some(event) => self.events.insert(number, event.clone()),
-            None => self.events.remove(&number),
-        };
+        put_row(&mut self.events, &number, event);
         touch.topics.insert(Topic::Events);
     }
 
