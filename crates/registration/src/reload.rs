@@ -1,13 +1,11 @@
 //! Turns a reloaded config into edits of the local state.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
 use remora_model::{CheckDef, ServiceDef, Source};
 use remora_state::State;
 
 use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, Service};
+use super::scope::RowIds;
 use super::{RegistrationError, validate};
 
 /// The services of the config, each with its checks.
@@ -22,7 +20,9 @@ pub(super) fn configure(
     state: &State,
     services: &Configured,
 ) -> Result<Vec<Edit>, RegistrationError> {
-    let (mut edits, mut named) = (Vec::new(), ConfiguredIds::default());
+    let mut edits = Vec::new();
+    // The ids in the config file.
+    let mut named = RowIds::default();
     for (def, checks) in services {
         validate::service(def)?;
         let field = format!("services[{}]", def.id);
@@ -67,11 +67,4 @@ pub(super) fn configure(
     edits.iter().for_each(|edit| drop(after.edit(edit.clone())));
     validate::counts(after.service_count(), after.check_count())?;
     Ok(edits)
-}
-
-/// The ids in the config file.
-#[derive(Default)]
-struct ConfiguredIds {
-    services: BTreeSet<Arc<str>>,
-    checks: BTreeSet<Arc<str>>,
 }
