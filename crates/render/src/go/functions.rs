@@ -57,6 +57,11 @@ const fn function(name: &'static str, parameters: &'static [Type], run: Run) -> 
     }
 }
 
+/// Returns a function that Remora doesn't have. The parser rejects it with this reason.
+const fn missing(name: &'static str, reason: &'static str) -> Function {
+    Function { missing: Some(reason), ..function(name, &[], |_, _| Ok(Value::Nil)) }
+}
+
 impl Function {
     const fn and(mut self, rest: Type) -> Function {
         self.rest = Some(rest);
@@ -72,12 +77,6 @@ impl Function {
     /// Like [`Function::keeps_bytes`], for a function that searches for these arguments.
     const fn searches_for(mut self, needles: &'static [usize]) -> Function {
         self.needles = Some(needles);
-        self
-    }
-
-    /// Says why Remora doesn't have the function.
-    const fn missing(mut self, reason: &'static str) -> Function {
-        self.missing = Some(reason);
         self
     }
 

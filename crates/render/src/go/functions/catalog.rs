@@ -9,7 +9,7 @@ use remora_state::CheckRow;
 
 use super::queries::{Query, datacenter};
 use super::records::{Instance, NodeRecord, PlainRecord};
-use super::{Arguments, Function, function};
+use super::{Arguments, Function, function, missing};
 use crate::dependencies::Dependency;
 use crate::functions::OWN_NODE;
 use crate::go::machine::{Machine, Stop};
@@ -47,11 +47,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
     missing("nomadVar", "Nomad is not supported"),
     missing("nomadVarExists", "Nomad is not supported"),
 ];
-
-/// Returns a function of consul-template that reads what Remora doesn't have.
-const fn missing(name: &'static str, reason: &'static str) -> Function {
-    function(name, &[], |_, _| Ok(Value::Nil)).missing(reason).and(Type::Any)
-}
 
 /// Joins the arguments to one query, as consul-template does.
 fn joined(a: &Arguments, between: &str) -> String {

@@ -20,7 +20,7 @@ use crate::go::types::{DICT, LIST, TEXTS, Type};
 use crate::go::value::{Key, Value};
 
 use super::text::{decoded, parts, replace_text};
-use super::{Arguments, Function, collections, convert, function, keys, paths};
+use super::{Arguments, Function, collections, convert, function, keys, missing, paths};
 
 const INT: Type = Type::Int;
 const TEXT: Type = Type::Text;
@@ -92,8 +92,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("lookupIP", ONE, |m, a| Ok(lookup(m, a.text(0), |_| true))),
     function("lookupIPV4", ONE, |m, a| Ok(lookup(m, a.text(0), IpAddr::is_ipv4))),
     function("lookupIPV6", ONE, |m, a| Ok(lookup(m, a.text(0), IpAddr::is_ipv6))),
-    function("lookupSRV", &[TEXT, TEXT, TEXT], |_, _| Ok(Value::Nil))
-        .missing("use gets, or the functions of consul-template for services"),
+    missing("lookupSRV", "use gets, or the functions of consul-template for services"),
     function("fileExists", ONE, |m, a| Ok(Value::Bool(m.session.host.exists(a.text(0))))),
     function("base64Encode", &[Type::Bytes], |_, a| Ok(Value::text(STANDARD.encode(a.bytes(0))))),
     function("base64Decode", ONE, |_, a| decoded(STANDARD.decode(a.text(0)))),

@@ -1,7 +1,7 @@
 //! Functions that read the machine: environment, files, time, addresses, programs.
 
 use super::sockaddr::sockaddr;
-use super::{Arguments, Function, function};
+use super::{Arguments, Function, function, missing};
 use crate::binary::Origin;
 use crate::escape;
 use crate::go::machine::{Machine, Stop};
@@ -30,9 +30,10 @@ pub(super) static FUNCTIONS: &[Function] = &[
     })
     .and(Type::Any),
     function("plugin", &[TEXT], plugin).and(TEXT),
-    function("writeToFile", &[TEXT, TEXT, TEXT, TEXT], |_, _| Ok(Value::Nil))
-        .missing("a template writes its own file only: add one more template for the other file")
-        .and(TEXT),
+    missing(
+        "writeToFile",
+        "a template writes its own file only: add one more template for the other file",
+    ),
 ];
 
 pub(super) fn variable(m: &Machine<'_>, name: &str) -> Option<String> {

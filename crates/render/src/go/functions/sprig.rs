@@ -12,10 +12,9 @@ mod values;
 mod versions;
 mod words;
 
-use super::{Function, function};
+use super::{Function, missing};
 use crate::go::machine::Stop;
 use crate::go::print::{PrintContext, to_string};
-use crate::go::types::Type;
 use crate::go::value::Value;
 
 pub(super) static TABLES: &[&[Function]] = &[
@@ -58,10 +57,6 @@ static MISSING: &[Function] = &[
     missing("genSignedCert", KEYS),
     missing("genSignedCertWithKey", KEYS),
 ];
-
-const fn missing(name: &'static str, reason: &'static str) -> Function {
-    function(name, &[], |_, _| Ok(Value::Nil)).missing(reason).and(Type::Any)
-}
 
 /// Returns a value as a string: strings as they are, others as `%v` writes them.
 fn string_of(value: &Value) -> Result<Value, Stop> {
