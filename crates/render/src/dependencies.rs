@@ -1,7 +1,6 @@
 //! The dependencies of a template: the keys, services and nodes that it has read.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -43,11 +42,16 @@ pub(super) struct RecordedReads {
 }
 
 /// Why a template may not read something.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum ReadRejected {
     /// The template reads more than `limits::TEMPLATE_READS` different things.
+    #[error(
+        "a template may read at most {max} different keys, prefixes and services",
+        max = limits::TEMPLATE_READS
+    )]
     TooMany,
     /// This agent does not hold the keys, the service or the node.
+    #[error("{0}")]
     NotHeld(NotHeld),
 }
 
@@ -55,19 +59,6 @@ impl ReadRejected {
     /// Returns whether the policies of this agent forbid the read.
     pub(super) fn is_denied(&self) -> bool {
         matches!(self, ReadRejected::NotHeld(NotHeld::Denied(_)))
-    }
-}
-
-impl fmt::Display for ReadRejected {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let most = limits::TEMPLATE_READS;
-        match self {
-            ReadRejected::TooMany => write!(
-                f,
-                "a template may read at most {most} different keys, prefixes and services"
-            ),
-            ReadRejected::NotHeld(why) => why.fmt(f),
-        }
     }
 }
 
