@@ -10,6 +10,9 @@ use remora_state::{KeyRow, NotHeld, State};
 
 use super::host::Host;
 
+/// The datacenter of this cluster, as Consul's API names it.
+pub const OWN_DATACENTER: &str = "REMORA_DATACENTER";
+
 /// Something that a template has read, whether it exists or not.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dependency {
@@ -131,5 +134,10 @@ impl Session {
 
     pub(super) fn take(&self) -> RecordedReads {
         std::mem::take(&mut *self.recorded.lock())
+    }
+
+    /// Returns the name of the datacenter. One cluster is one datacenter.
+    pub(super) fn datacenter(&self) -> String {
+        self.environment.get(OWN_DATACENTER).cloned().unwrap_or_else(|| "dc1".to_owned())
     }
 }

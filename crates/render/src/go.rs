@@ -37,8 +37,6 @@ use lexer::SyntaxError;
 use machine::{Machine, Stop};
 use syntax::Tree;
 
-pub use functions::OWN_DATACENTER;
-
 /// A parsed template.
 pub(super) struct GoTemplate {
     tree: Tree,

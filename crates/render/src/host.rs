@@ -45,6 +45,16 @@ pub struct HostAddress {
     pub is_default: bool,
 }
 
+/// Returns whether an address has the family and the first `len` bits of `network`.
+pub(super) fn is_within(ip: IpAddr, network: IpAddr, len: u32) -> bool {
+    let differing = match (ip, network) {
+        (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+        (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+        _ => return false,
+    };
+    differing >= len
+}
+
 /// A machine without files, addresses and names, whose clock stands at 1970. Templates that are
 /// only checked run on it.
 #[derive(Debug, Clone, Copy)]

@@ -10,8 +10,7 @@ use minijinja::{Environment, Error, ErrorKind, Value, context};
 
 use super::binary::{self, Origin, tracker};
 use super::dependencies::Session;
-use super::go::OWN_DATACENTER;
-use super::host::HostAddress;
+use super::host::{HostAddress, is_within};
 
 /// As consul-template's `timestamp`.
 const RFC3339: &str = "%Y-%m-%dT%H:%M:%SZ";
@@ -35,7 +34,7 @@ pub(super) fn install(engine: &mut Environment<'static>, session: &Arc<Session>)
     let s = session.clone();
     engine.add_function("plugin", move |command: Rest<String>| plugin(&s, &command));
     let s = session.clone();
-    engine.add_function("datacenters", move || vec![datacenter(&s)]);
+    engine.add_function("datacenters", move || vec![s.datacenter()]);
     engine.add_test("in_network", in_network);
 }
 
@@ -52,12 +51,6 @@ fn plugin(session: &Session, argv: &[String]) -> Result<Value, Error> {
     tracker::check()?;
     let output = session.host.run(argv).map_err(fail)?;
     Ok(binary::string(output, || Origin::program(argv.first().map_or("", String::as_str))))
-}
-
-/// One cluster is one datacenter.
-fn datacenter(session: &Session) -> String {
-    let own = session.environment.get(OWN_DATACENTER);
-    own.cloned().unwrap_or_else(|| "dc1".to_owned())
 }
 
 /// Returns the time of the rendering: `now("%Y-%m-%d", zone="Europe/Berlin")`.
@@ -153,15 +146,9 @@ fn in_network(address: &str, network: &str) -> Result<bool, Error> {
     let (base, len) = network.split_once('/').ok_or_else(invalid)?;
     let base: IpAddr = base.parse().map_err(|_| invalid())?;
     let len: u32 = len.parse().map_err(|_| invalid())?;
-    let bits = |ip: IpAddr| match ip {
-        IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96, 32),
-        IpAddr::V6(ip) => (ip.to_bits(), 128),
-    };
-    let (base_bits, most) = bits(base);
-    if len > most {
+    let max_len = if base.is_ipv4() { 32 } else { 128 };
+    if len > max_len {
         return Err(invalid());
     }
-    let Ok(ip) = address.parse::<IpAddr>() else { return Ok(false) };
-    let differing = (bits(ip).0 ^ base_bits).checked_shr(128 - len).unwrap_or_default();
-    Ok(ip.is_ipv4() == base.is_ipv4() && differing == 0)
+    Ok(address.parse().is_ok_and(|ip| is_within(ip, base, len)))
 }

@@ -32,11 +32,10 @@ mod tests;
 mod whitespace;
 mod wrong_engine;
 
-pub use dependencies::Dependency;
+pub use dependencies::{Dependency, OWN_DATACENTER};
 pub use error::{Error, Place};
 pub use formats::{Format, key_as_is};
 pub use functions::OWN_NODE;
-pub use go::OWN_DATACENTER;
 pub use host::{Host, HostAddress, NoHost};
 pub use include::INLINE;
 pub use syntax::{Delimiters, Engine, Syntax};

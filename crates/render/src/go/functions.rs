@@ -24,7 +24,6 @@ use super::types::Type;
 use super::value::{List, Map, Value};
 
 pub(super) use binary::explain;
-pub use queries::OWN_DATACENTER;
 pub(super) use scratch::{SCRATCH, scratch_method};
 
 /// A function with the types of its parameters.

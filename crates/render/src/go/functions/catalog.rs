@@ -7,7 +7,7 @@ use std::sync::Arc;
 use remora_model::{Folded, Health, Meta, given_meta};
 use remora_state::CheckRow;
 
-use super::queries::{Query, datacenter};
+use super::queries::Query;
 use super::records::{Instance, NodeRecord, PlainRecord};
 use super::{Arguments, Function, function, missing};
 use crate::dependencies::Dependency;
@@ -28,7 +28,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("services", &[], services).and(TEXT),
     function("nodes", &[], nodes).and(TEXT),
     function("node", &[], node).and(TEXT),
-    function("datacenters", &[], |m, _| Ok(Value::texts([datacenter(m)]))).and(Type::Bool),
+    function("datacenters", &[], |m, _| Ok(Value::texts([m.session.datacenter()]))).and(Type::Bool),
     missing("connect", "there is no service mesh"),
     missing("caRoots", "there is no service mesh"),
     missing("caLeaf", "there is no service mesh"),
@@ -131,7 +131,7 @@ fn nodes(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let mut rows: Vec<_> = session.state.nodes().map(|(_, row)| row.clone()).collect();
     m.spend(rows.len() * 64)?;
     rows.sort_by(|a, b| (&a.def.name, &a.def.address).cmp(&(&b.def.name, &b.def.address)));
-    let place = datacenter(m);
+    let place = m.session.datacenter();
     let nodes = rows.into_iter().map(|row| NodeRecord::value(row, &place));
     Ok(Value::list_of(Type::List(&NODE), nodes.collect()))
 }
@@ -177,7 +177,7 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
             ],
         ));
     }
-    let node = NodeRecord::value(row.clone(), &datacenter(m));
+    let node = NodeRecord::value(row.clone(), &m.session.datacenter());
     let services = Value::list_of(Type::List(&NODE_SERVICE), services);
     Ok(PlainRecord::value(kind, fields, vec![node, services]))
 }

@@ -2,18 +2,10 @@
 
 use crate::go::machine::{Machine, Stop};
 
-/// The datacenter of this cluster, as Consul's API names it.
-pub const OWN_DATACENTER: &str = "REMORA_DATACENTER";
-
 /// A parsed query: a name and its filter.
 pub(super) struct Query<'a> {
     pub(super) name: &'a str,
     pub(super) filter: Option<&'a str>,
-}
-
-pub(super) fn datacenter(machine: &Machine<'_>) -> String {
-    let own = machine.session.environment.get(OWN_DATACENTER);
-    own.cloned().unwrap_or_else(|| "dc1".to_owned())
 }
 
 impl<'a> Query<'a> {
@@ -32,7 +24,7 @@ impl<'a> Query<'a> {
     /// Takes `@datacenter` off a name. Only the own datacenter can be read.
     pub(super) fn local(machine: &Machine<'_>, text: &'a str) -> Result<&'a str, Stop> {
         let (name, place) = text.split_once('@').unwrap_or((text, ""));
-        let own = datacenter(machine);
+        let own = machine.session.datacenter();
         if !place.is_empty() && place != own {
             return Err(format!(
                 "{text:?} asks for the datacenter {place:?}: only {own:?}, the own one, can be read"

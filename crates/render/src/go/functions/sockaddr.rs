@@ -11,7 +11,7 @@ use crate::go::machine::{Machine, Stop};
 use crate::go::parser::parse;
 use crate::go::types::Type;
 use crate::go::value::Value;
-use crate::host::HostAddress;
+use crate::host::{HostAddress, is_within};
 use crate::syntax::Delimiters;
 
 const INT: Type = Type::Int;
@@ -225,15 +225,6 @@ fn holds(
         }
         other => return Err(format!("there is no selector {other:?}").into()),
     })
-}
-
-fn is_within(ip: IpAddr, network: IpAddr, len: u32) -> bool {
-    let differing = match (ip, network) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
-        (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
-        _ => return false,
-    };
-    differing >= len
 }
 
 /// Sorts addresses. `sort "default,-size"` compares by each name in turn, descending after a `-`.
