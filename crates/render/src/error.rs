@@ -109,3 +109,8 @@ fn message(error: &minijinja::Error) -> String {
 fn quoted(place: &Place) -> String {
     place.source.as_ref().map_or_else(String::new, |line| format!(" in `{line}`"))
 }
+
+/// Returns the error of one of Remora's own Jinja functions or filters.
+pub(super) fn fail(what: impl ToString) -> minijinja::Error {
+    minijinja::Error::new(ErrorKind::InvalidOperation, what.to_string())
+}

@@ -12,6 +12,7 @@ use remora_model::limits;
 
 use super::binary::{self, Origin, bytes_of};
 use super::digests;
+use super::error::fail;
 use super::replace::replace_matches;
 
 pub(super) fn install(engine: &mut Environment<'static>) {
@@ -27,10 +28,6 @@ pub(super) fn install(engine: &mut Environment<'static>) {
     engine.add_filter("dirname", dirname);
     engine.add_test("matching", matching);
     engine.set_unknown_method_callback(python_method);
-}
-
-fn fail(what: String) -> Error {
-    Error::new(ErrorKind::InvalidOperation, what)
 }
 
 /// Calls a method that texts, lists and maps have in Python.
@@ -90,7 +87,7 @@ enum Pattern {
 fn compile(pattern: &str) -> Result<Pattern, Error> {
     GoRegex::new(pattern).map(Pattern::Go).or_else(|error| {
         let built = RegexBuilder::new(pattern).size_limit(limits::PATTERN_PROGRAM).build();
-        built.map(Pattern::Rust).map_err(|_| fail(error.to_string()))
+        built.map(Pattern::Rust).map_err(|_| fail(error))
     })
 }
 

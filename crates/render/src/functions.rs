@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use minijinja::value::Kwargs;
-use minijinja::{Environment, Error, ErrorKind, State as Engine, Value};
+use minijinja::{Environment, Error, State as Engine, Value};
 
 use remora_model::{Folded, Health, KeyPath, NamedKey, PathDialect};
 use remora_state::{InstanceView, KeyRow};
 
 use super::binary::key_value;
 use super::dependencies::{Dependency, Session};
+use super::error::fail;
 use super::folder::Folder;
 use super::objects::{Instance, Node, Pair, Service};
 
@@ -50,10 +51,6 @@ pub(super) fn install(engine: &mut Environment<'static>, session: &Arc<Session>)
     engine.add_function("node", move |name: Option<&str>| node(&s, name));
     let s = session.clone();
     engine.add_function("env", move |name: &str, default: Option<Value>| env(&s, name, default));
-}
-
-fn fail(what: impl ToString) -> Error {
-    Error::new(ErrorKind::InvalidOperation, what.to_string())
 }
 
 /// Returns all services with the tags of their instances, sorted by name.

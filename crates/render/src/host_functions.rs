@@ -6,10 +6,11 @@ use std::sync::Arc;
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 use minijinja::value::{Kwargs, Rest};
-use minijinja::{Environment, Error, ErrorKind, Value, context};
+use minijinja::{Environment, Error, Value, context};
 
 use super::binary::{self, Origin, tracker};
 use super::dependencies::Session;
+use super::error::fail;
 use super::host::{HostAddress, is_within};
 
 /// As consul-template's `timestamp`.
@@ -36,10 +37,6 @@ pub(super) fn install(engine: &mut Environment<'static>, session: &Arc<Session>)
     let s = session.clone();
     engine.add_function("datacenters", move || vec![s.datacenter()]);
     engine.add_test("in_network", in_network);
-}
-
-fn fail(what: impl ToString) -> Error {
-    Error::new(ErrorKind::InvalidOperation, what.to_string())
 }
 
 fn file(session: &Session, path: &str) -> Result<Value, Error> {

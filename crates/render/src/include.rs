@@ -4,12 +4,13 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use minijinja::machinery::{Instruction, get_compiled_template};
-use minijinja::{Environment, Error, ErrorKind, Template, Value};
+use minijinja::{Environment, Template, Value};
 
 use remora_model::limits;
 
 use super::binary::source::{BinaryTag, to_utf8};
 use super::dependencies::Session;
+use super::error::fail;
 use super::{namespaces, nesting, whitespace};
 
 /// The name prefix of an inline template, which has no file.
@@ -59,7 +60,6 @@ pub(super) fn load_from_host(engine: &mut Environment<'static>, session: &Arc<Se
         if !session.host.exists(path) {
             return Ok(None);
         }
-        let fail = |what: String| Error::new(ErrorKind::InvalidOperation, what);
         let source = session.host.read_file(path).map_err(fail)?;
         prepare(&source)
             .map(Some)

@@ -10,11 +10,12 @@ use minijinja::machinery::{Token, tokenize};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::tests::is_sameas;
 use minijinja::value::{Rest, Tuple, ValueKind};
-use minijinja::{Environment, Error, ErrorKind, State as Engine, Value};
+use minijinja::{Environment, Error, State as Engine, Value};
 
 use remora_model::limits;
 
 use super::binary::Binary;
+use super::error::fail;
 
 const FILTER: &str = "_check_assignment";
 /// The number of checked values that cost one step.
@@ -182,7 +183,7 @@ fn check_assignment(
         }
         let max = limits::TEMPLATE_NAMESPACE_PARENTS;
         if parents.len() > max {
-            return Err(invalid(format!("more than {max} namespaces contain other namespaces")));
+            return Err(fail(format!("more than {max} namespaces contain other namespaces")));
         }
     }
     Ok(copy.unwrap_or_else(|| value.clone()))
@@ -218,12 +219,12 @@ impl Walk<'_> {
         };
         let max = limits::TEMPLATE_VALUE_DEPTH;
         if depth >= max {
-            return Err(invalid(format!("the value is nested more than {max} levels deep")));
+            return Err(fail(format!("the value is nested more than {max} levels deep")));
         }
         // The engine does not export the type.
         let is_namespace = object.type_name().ends_with("::Namespace");
         if is_namespace && self.targets.iter().any(|target| is_sameas(target, value)) {
-            return Err(invalid("a namespace cannot contain itself".to_owned()));
+            return Err(fail("a namespace cannot contain itself"));
         }
         self.has_namespace |= is_namespace;
         let mut has_copy = false;
@@ -252,8 +253,4 @@ impl Walk<'_> {
             None
         })
     }
-}
-
-fn invalid(what: String) -> Error {
-    Error::new(ErrorKind::InvalidOperation, what)
 }
