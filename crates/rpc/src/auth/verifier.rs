@@ -3,13 +3,13 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig,
@@ -183,37 +183,20 @@ impl ClientCertVerifier for PeerVerifier {
     }
 }
 
-/// The certificate that this agent presents in one handshake.
-#[derive(Debug)]
-struct FixedCertificate(Option<Arc<CertifiedKey>>);
-
-impl ResolvesServerCert for FixedCertificate {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.clone()
-    }
-}
-
-impl ResolvesClientCert for FixedCertificate {
-    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.0.clone()
-    }
-
-    fn has_certs(&self) -> bool {
-        self.0.is_some()
-    }
-}
-
 /// Returns the configuration for one outgoing connection. No session is resumed, so that every
 /// connection is verified.
 pub fn client_config(
     verifier: &Arc<PeerVerifier>,
     certificate: Option<Arc<CertifiedKey>>,
 ) -> Result<ClientConfig, rustls::Error> {
-    let mut config = ClientConfig::builder_with_provider(verifier.provider.clone())
+    let builder = ClientConfig::builder_with_provider(verifier.provider.clone())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(verifier.clone())
-        .with_client_cert_resolver(Arc::new(FixedCertificate(certificate)));
+        .with_custom_certificate_verifier(verifier.clone());
+    let mut config = match certificate {
+        Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+        None => builder.with_no_client_auth(),
+    };
     config.resumption = Resumption::disabled();
     // Agents are identified by their certificates, not by their host names.
     config.enable_sni = false;
@@ -228,7 +211,7 @@ pub fn server_config(
     let mut config = ServerConfig::builder_with_provider(verifier.provider.clone())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier.clone())
-        .with_cert_resolver(Arc::new(FixedCertificate(Some(certificate))));
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(certificate)));
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
