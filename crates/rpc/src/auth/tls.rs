@@ -139,13 +139,9 @@ impl PeerTls {
         addr: SocketAddr,
         channel: RpcChannel,
     ) -> io::Result<SecuredConnection> {
-        let authenticator = self.shared.authenticator.clone();
-        let verifier = self.verifier(authenticator.clone(), Some(channel));
-        let config = verifier::client_config(
-            &verifier,
-            self.certified_key(&*authenticator, Some((addr, channel)))?,
-        )
-        .map_err(io::Error::other)?;
+        let verifier = self.verifier(Some(channel));
+        let certificate = self.certified_key(Some((addr, channel)))?;
+        let config = verifier::client_config(&verifier, certificate).map_err(io::Error::other)?;
         let name = ServerName::IpAddress(addr.ip().into());
         let secured = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
         let stream = secured.map_err(|error| explained(error, &verifier))?;
@@ -155,9 +151,8 @@ impl PeerTls {
 
     /// Secures an incoming connection.
     pub async fn take(&self, stream: Connection) -> io::Result<SecuredConnection> {
-        let authenticator = self.shared.authenticator.clone();
-        let verifier = self.verifier(authenticator.clone(), None);
-        let Some(certificate) = self.certified_key(&*authenticator, None)? else {
+        let verifier = self.verifier(None);
+        let Some(certificate) = self.certified_key(None)? else {
             let why = "this agent has no certificate yet";
             return Err(io::Error::new(io::ErrorKind::NotConnected, why));
         };
@@ -168,12 +163,8 @@ impl PeerTls {
         self.admit(Box::new(stream), binding, &verifier, false)
     }
 
-    fn verifier(
-        &self,
-        authenticator: Arc<dyn PeerAuthenticator>,
-        channel: Option<RpcChannel>,
-    ) -> Arc<PeerVerifier> {
-        PeerVerifier::new(authenticator, self.shared.provider.clone(), channel)
+    fn verifier(&self, channel: Option<RpcChannel>) -> Arc<PeerVerifier> {
+        PeerVerifier::new(self.shared.authenticator.clone(), self.shared.provider.clone(), channel)
     }
 
     fn admit(
@@ -210,10 +201,11 @@ impl PeerTls {
     /// Returns the certificate to present now. Its key is parsed once.
     fn certified_key(
         &self,
-        authenticator: &dyn PeerAuthenticator,
         calling: Option<(SocketAddr, RpcChannel)>,
     ) -> io::Result<Option<Arc<CertifiedKey>>> {
-        let Some(certificate) = authenticator.presented(calling) else { return Ok(None) };
+        let Some(certificate) = self.shared.authenticator.presented(calling) else {
+            return Ok(None);
+        };
         let mut certified_key = self.shared.certified_key.lock();
         if let Some((last, key)) = &*certified_key
             && Arc::ptr_eq(last, &certificate)
