@@ -238,7 +238,7 @@ pub(crate) async fn connect(
         let mut hello = BytesMut::with_capacity(HELLO);
         hello.put_slice(MAGIC);
         hello.put_u16_le(VERSION);
-        hello.put_u8(channel.code());
+        hello.put_u8(channel as u8);
         writer.send(&Frame::new(Kind::Hello, 0, hello.freeze())).await?;
         match reader.next().await? {
             Some(frame) if frame.kind == Kind::HelloAck => {

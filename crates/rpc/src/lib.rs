@@ -32,26 +32,26 @@ pub use server::{Service, serve};
 pub use stream::{StreamReceiver, StreamSender};
 
 /// The kind of traffic that a connection carries. Traffic on one channel never waits for another
-/// channel.
+/// channel. The numbers are sent in the hello.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RpcChannel {
     /// Votes, appends, read index probes.
-    Raft,
+    Raft = 1,
     /// Snapshots for learners and voters that are far behind.
-    Snapshot,
+    Snapshot = 2,
     /// Requests between agents, such as proposals, read index and heartbeats.
-    Control,
+    Control = 3,
     /// Changes that are streamed to an agent without a log.
-    Replication,
+    Replication = 4,
     /// Requests of an agent that is not a member yet: hello and join.
-    Join,
+    Join = 5,
     /// Checksums and backups of the whole state.
-    Export,
+    Export = 6,
     /// Requests of clients about keys, which an edge with policies passes on to a server. HTTP/2
     /// instead of frames.
-    Client,
+    Client = 7,
     /// The bytes of another connection, which a relay passes on to a server.
-    Passthrough,
+    Passthrough = 8,
 }
 
 impl RpcChannel {
@@ -66,21 +66,8 @@ impl RpcChannel {
         RpcChannel::Passthrough,
     ];
 
-    fn code(self) -> u8 {
-        match self {
-            RpcChannel::Raft => 1,
-            RpcChannel::Snapshot => 2,
-            RpcChannel::Control => 3,
-            RpcChannel::Replication => 4,
-            RpcChannel::Join => 5,
-            RpcChannel::Export => 6,
-            RpcChannel::Client => 7,
-            RpcChannel::Passthrough => 8,
-        }
-    }
-
     fn of(code: u8) -> Option<RpcChannel> {
-        RpcChannel::ALL.into_iter().find(|channel| channel.code() == code)
+        RpcChannel::ALL.into_iter().find(|channel| *channel as u8 == code)
     }
 }
 
