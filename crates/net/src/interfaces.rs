@@ -24,15 +24,24 @@ pub enum RouteError {
 
 /// Returns the source address of the default route, IPv4 before IPv6.
 pub fn default_route_ip() -> Result<IpAddr, RouteError> {
-    let v4 = route_source(Ipv4Addr::UNSPECIFIED.into(), ROUTE_PROBE_V4.into());
-    let v6 = route_source(Ipv6Addr::UNSPECIFIED.into(), ROUTE_PROBE_V6.into());
+    let v4 = route_source(ROUTE_PROBE_V4.into());
+    let v6 = route_source(ROUTE_PROBE_V6.into());
     choose_source(v4, v6.ok()).map_err(RouteError::NoRoute)
 }
 
-fn route_source(wildcard: IpAddr, destination: IpAddr) -> io::Result<IpAddr> {
-    let socket = UdpSocket::bind(SocketAddr::new(wildcard, 0))?;
+/// Returns the source address of the route to `destination`. Connecting a UDP socket sends nothing.
+pub(crate) fn route_source(destination: IpAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind(any_source(destination))?;
     socket.connect(SocketAddr::new(destination, 9))?;
     Ok(socket.local_addr()?.ip())
+}
+
+/// Returns the address to bind for reaching `destination`: any address and port of its family.
+pub(crate) fn any_source(destination: IpAddr) -> SocketAddr {
+    match destination {
+        IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    }
 }
 
 /// Chooses between the sources of both default routes. Some networks give an IPv6-only pod a

@@ -163,12 +163,7 @@ pub fn wildcard_ip() -> IpAddr {
 
 /// Returns whether only this host can reach the address.
 pub fn is_loopback(addr: SocketAddr) -> bool {
-    match addr.ip() {
-        IpAddr::V4(ip) => ip.is_loopback(),
-        IpAddr::V6(ip) => {
-            ip.is_loopback() || ip.to_ipv4_mapped().is_some_and(|ip| ip.is_loopback())
-        }
-    }
+    addr.ip().to_canonical().is_loopback()
 }
 
 #[cfg(test)]

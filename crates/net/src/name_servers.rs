@@ -13,7 +13,7 @@
 //!   `a_truncated_answer_is_returned_if_tcp_fails`.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ use tokio::time::{Instant, timeout};
 
 use remora_model::limits;
 use remora_text::errors::os_error_text;
+
+use crate::interfaces::any_source;
 
 /// After this time without an answer a query is sent again, then after twice as long.
 const RESEND: Duration = Duration::from_secs(1);
@@ -237,11 +239,7 @@ impl Exchange {
     }
 
     async fn over_udp(&self, server: SocketAddr) -> io::Result<Message> {
-        let any: SocketAddr = match server {
-            SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-            SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-        };
-        let socket = UdpSocket::bind(any).await?;
+        let socket = UdpSocket::bind(any_source(server.ip())).await?;
         // A connected socket only receives from this server, and fails at once if no server listens
         // there.
         socket.connect(server).await?;

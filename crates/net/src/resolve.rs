@@ -15,6 +15,7 @@ use hickory_proto::rr::{Name, RecordType};
 use tokio::time::timeout;
 
 use crate::connect::HEAD_START;
+use crate::interfaces::route_source;
 use crate::name_servers::AskError;
 use crate::resolv_conf::{HostDns, Settings, absolute};
 
@@ -175,7 +176,8 @@ async fn addresses_of(name: &Name, settings: &Settings) -> Result<Vec<IpAddr>, A
 /// Alternates between both address families (RFC 8305, section 4). Addresses without a route from
 /// this machine come last.
 fn interleave_families(ips: Vec<IpAddr>) -> Vec<IpAddr> {
-    let (near, far): (Vec<IpAddr>, Vec<IpAddr>) = ips.into_iter().partition(|ip| has_route(*ip));
+    let (near, far): (Vec<IpAddr>, Vec<IpAddr>) =
+        ips.into_iter().partition(|ip| route_source(*ip).is_ok());
     let (v6, v4): (Vec<IpAddr>, Vec<IpAddr>) = near.into_iter().partition(IpAddr::is_ipv6);
     let (mut v6, mut v4) = (v6.into_iter(), v4.into_iter());
     let mut ordered = Vec::new();
@@ -188,13 +190,4 @@ fn interleave_families(ips: Vec<IpAddr>) -> Vec<IpAddr> {
     }
     ordered.extend(far);
     ordered
-}
-
-/// Returns whether the kernel has a route. Connecting a UDP socket sends nothing.
-fn has_route(ip: IpAddr) -> bool {
-    let any: IpAddr = match ip {
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((ip, 9))).is_ok()
 }
