@@ -24,7 +24,8 @@ use crate::message::head::Request;
 use crate::message::{Break, Peer as _};
 use crate::router::{Caller, End, forward, reject, traced};
 use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW, batch_writes};
-use crate::transport::idle_timeout::{ActivityStream, IdleTimeout, Timer};
+use crate::transport::idle_timeout::{IdleTimeout, Timer};
+use crate::transport::observed::ObservedStream;
 use crate::transport::socket::Socket;
 use crate::transport::stream::RESET_TIMEOUT;
 use crate::upstream::Upstream;
@@ -47,7 +48,7 @@ struct Session {
 pub(crate) async fn serve(listener: &Listener, socket: Socket, caller: Caller) {
     let activity = IdleTimeout::new();
     let session = Arc::new(Session { listener: listener.clone(), caller });
-    let stream = ActivityStream { stream: socket.stream, activity: &activity };
+    let stream = ObservedStream { stream: socket.stream, observer: &activity };
     let timeouts = listener.upstream.load().config.timeouts;
     let handshake = server::Builder::new()
         .max_header_list_size(u32::try_from(limits::HTTP_HEADERS).unwrap_or(u32::MAX))

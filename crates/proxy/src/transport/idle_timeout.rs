@@ -1,14 +1,14 @@
 //! Closes connections that are idle for too long.
 
 use std::future::poll_fn;
-use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::observed::Observer;
 
 /// The time of the last byte of a connection, in either direction.
 pub(crate) struct IdleTimeout {
@@ -29,6 +29,17 @@ impl IdleTimeout {
 
     pub(crate) fn touched(&self) -> Instant {
         self.epoch + Duration::from_millis(self.touched.load(Ordering::Relaxed))
+    }
+}
+
+/// Records the time of every read and write.
+impl Observer for &IdleTimeout {
+    fn received(&mut self, _: &[u8]) {
+        self.touch();
+    }
+
+    fn sent(&mut self) {
+        self.touch();
     }
 }
 
@@ -57,60 +68,5 @@ impl Timer {
             }
             self.0.as_mut().reset(end);
         }
-    }
-}
-
-/// A stream that records the time of every read and write.
-pub(crate) struct ActivityStream<'a, T> {
-    pub stream: T,
-    pub activity: &'a IdleTimeout,
-}
-
-impl<T: AsyncRead + Unpin> AsyncRead for ActivityStream<'_, T> {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let ActivityStream { stream, activity } = self.get_mut();
-        ready!(Pin::new(stream).poll_read(cx, buf))?;
-        activity.touch();
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for ActivityStream<'_, T> {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let ActivityStream { stream, activity } = self.get_mut();
-        let count = ready!(Pin::new(stream).poll_write(cx, buf))?;
-        activity.touch();
-        Poll::Ready(Ok(count))
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let ActivityStream { stream, activity } = self.get_mut();
-        let count = ready!(Pin::new(stream).poll_write_vectored(cx, bufs))?;
-        activity.touch();
-        Poll::Ready(Ok(count))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
     }
 }

@@ -28,9 +28,10 @@ use crate::message::Break;
 use crate::policy::Outcome;
 use crate::transport::connect::{Alpn, ClientAddr, ConnectError};
 use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW, batch_writes};
+use crate::transport::observed::ObservedStream;
 use crate::transport::stream::Stream;
 use keepalive::{Action, Keepalive, TICK};
-use traffic::{CountingStream, Traffic};
+use traffic::{FrameCounter, Traffic};
 
 /// Most requests at a time on one connection. An instance may allow fewer.
 const MAX_STREAMS: usize = 100;
@@ -222,7 +223,7 @@ impl Opener {
 /// Runs a connection, and probes the instance while it is silent.
 struct Driver {
     /// None once the connection has ended.
-    connection: Option<client::Connection<CountingStream>>,
+    connection: Option<client::Connection<ObservedStream<FrameCounter>>>,
     pings: Option<PingPong>,
     keepalive: Keepalive,
     ticks: Interval,
@@ -238,6 +239,7 @@ impl Driver {
         opener: &Opener,
         is_expected: bool,
     ) -> Result<(SendRequest<Bytes>, Driver), Break> {
+        let observer = FrameCounter::new(opener.traffic.clone());
         let (sender, mut connection) = client::Builder::new()
             .enable_push(false)
             .max_header_list_size(limits::PROXY_HTTP2_HEADERS)
@@ -247,7 +249,7 @@ impl Driver {
             // must not close the connection for all others.
             .max_local_error_reset_streams(None)
             .data_frame_budget(SMALL_FRAME_BUDGET)
-            .handshake(CountingStream::new(stream, opener.traffic.clone()))
+            .handshake(ObservedStream { stream, observer })
             .await?;
         let mut ticks = interval_at(Instant::now() + TICK, TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

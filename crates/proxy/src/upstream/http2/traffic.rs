@@ -1,16 +1,11 @@
 //! Counts what an instance sends over an HTTP/2 connection. h2 reports neither that the instance's
 //! SETTINGS have arrived, nor when it was last heard from.
 
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll, ready};
-
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::keepalive::Sample;
-use crate::transport::stream::Stream;
+use crate::transport::observed::Observer;
 
 const HEADER_SIZE: usize = 9;
 const DATA: u8 = 0;
@@ -42,28 +37,23 @@ impl Traffic {
     }
 }
 
-/// A connection that counts the frames that it receives.
-pub(super) struct CountingStream {
-    stream: Stream,
-    counter: FrameCounter,
-}
-
+/// Counts the frames that a connection receives.
 #[derive(Default)]
-struct FrameCounter {
+pub(super) struct FrameCounter {
     traffic: Arc<Traffic>,
     header: [u8; HEADER_SIZE],
     /// The number of bytes of the current frame that have passed, its header included.
     position: usize,
 }
 
-impl CountingStream {
-    pub(super) fn new(stream: Stream, traffic: Arc<Traffic>) -> CountingStream {
-        CountingStream { stream, counter: FrameCounter { traffic, ..FrameCounter::default() } }
+impl FrameCounter {
+    pub(super) fn new(traffic: Arc<Traffic>) -> FrameCounter {
+        FrameCounter { traffic, ..FrameCounter::default() }
     }
 }
 
-impl FrameCounter {
-    fn count(&mut self, mut bytes: &[u8]) {
+impl Observer for FrameCounter {
+    fn received(&mut self, mut bytes: &[u8]) {
         self.traffic.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         while !bytes.is_empty() {
             let missing = self.header.iter_mut().skip(self.position);
@@ -86,49 +76,6 @@ impl FrameCounter {
     }
 }
 
-impl AsyncRead for CountingStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
-        self.counter.count(buf.filled().get(before..).unwrap_or_default());
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for CountingStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,10 +92,10 @@ mod tests {
         let (last, others) = frames.split_last().unwrap();
         for size in [1, 2, 8, 9, 10, 1000] {
             let mut counter = FrameCounter::default();
-            others.chunks(size).for_each(|piece| counter.count(piece));
+            others.chunks(size).for_each(|piece| counter.received(piece));
             assert_eq!(counter.traffic.sample().response_frames, 2, "{size}");
             assert!(!counter.traffic.has_settings.load(Ordering::Relaxed), "{size}");
-            counter.count(&[*last]);
+            counter.received(&[*last]);
             assert!(counter.traffic.has_settings.load(Ordering::Relaxed), "{size}");
         }
     }
