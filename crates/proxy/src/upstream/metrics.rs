@@ -32,48 +32,34 @@ pub(crate) struct ProxyMetrics {
 pub(crate) struct InstanceMetrics {
     pub series: SeriesHandle,
     /// Statistics of the last minute, for `status`. Scrapers compute them from the other metrics.
-    pub recent: InstanceRequests,
-}
-
-/// The recent requests of one instance. Each also counts for the upstream, whose totals thus
-/// outlast the instance.
-pub(crate) struct InstanceRequests {
-    own: RecentRequests,
+    pub recent: RecentRequests,
+    /// Each request also counts for the upstream, whose totals thus outlast the instance.
     upstream: Arc<UpstreamRequests>,
-}
-
-impl InstanceRequests {
-    pub(crate) fn responded(&self, now: Duration, latency: Duration) {
-        self.own.responded(now, latency);
-        self.upstream.responded(now, latency);
-    }
-
-    /// Records an attempt without a latency: one that got no response, or a UDP session.
-    pub(crate) fn untimed(&self, now: Duration) {
-        self.own.untimed(now);
-        self.upstream.untimed(now);
-    }
-
-    pub(crate) fn failed(&self, now: Duration) {
-        self.own.failed(now);
-        self.upstream.failed(now);
-    }
-
-    pub(crate) fn summary(&self, now: Duration) -> RecentSummary {
-        self.own.summary(now)
-    }
 }
 
 impl InstanceMetrics {
     /// Records that a response has begun after this time.
     pub(crate) fn responded(&self, now: Duration, latency: Duration) {
         self.series.responded(latency);
+        self.timed(now, latency);
+    }
+
+    /// Records an attempt with a latency, for the statistics only.
+    pub(crate) fn timed(&self, now: Duration, latency: Duration) {
         self.recent.responded(now, latency);
+        self.upstream.responded(now, latency);
+    }
+
+    /// Records an attempt without a latency: one that got no response, or a UDP session.
+    pub(crate) fn untimed(&self, now: Duration) {
+        self.recent.untimed(now);
+        self.upstream.untimed(now);
     }
 
     pub(crate) fn failed(&self, now: Duration) {
         self.series.failed();
         self.recent.failed(now);
+        self.upstream.failed(now);
     }
 }
 
@@ -257,10 +243,8 @@ impl UpstreamMetrics {
     pub(crate) fn instance(&self, endpoint: &Endpoint) -> InstanceMetrics {
         InstanceMetrics {
             series: self.instances.add(&self.service, endpoint),
-            recent: InstanceRequests {
-                own: RecentRequests::default(),
-                upstream: self.recent.clone(),
-            },
+            recent: RecentRequests::default(),
+            upstream: self.recent.clone(),
         }
     }
 

@@ -38,7 +38,7 @@ impl Upstream {
         let now = self.now();
         if outcome == Outcome::Bad {
             target.load.observe_failure(now);
-            target.meter.recent.untimed(now);
+            target.meter.untimed(now);
         }
         if waited > target.load.latency(now) {
             target.load.observe(now, waited);
@@ -50,7 +50,7 @@ impl Upstream {
     pub(crate) fn record_connection(&self, target: &EndpointTarget, latency: Duration) {
         let now = self.now();
         target.load.observe(now, latency);
-        target.meter.recent.responded(now, latency);
+        target.meter.timed(now, latency);
     }
 
     /// Records how the beginning of a tunnel went.
@@ -87,7 +87,7 @@ impl Upstream {
         // Another program may listen on the port next.
         *target.versions.lock() = Versions::Unknown;
         target.load.observe_failure(self.now());
-        target.meter.recent.untimed(self.now());
+        target.meter.untimed(self.now());
         target.meter.failed(self.now());
         self.eject(target, reason);
     }

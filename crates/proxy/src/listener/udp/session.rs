@@ -226,7 +226,7 @@ impl Session {
         state.trial = None;
         // Only the first success of a session finds attempts, so that it counts once.
         if state.attempts.take().is_some() {
-            self.target.meter.recent.untimed(self.upstream.now());
+            self.target.meter.untimed(self.upstream.now());
         }
         self.upstream.record_outcome(&self.target, Outcome::Good);
     }
