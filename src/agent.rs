@@ -80,7 +80,7 @@ pub struct Agent {
 /// Runs an agent, and the app beside it if the config has one. Returns the exit code.
 pub async fn run(mut resolved: Resolved, source: &ConfigSource) -> Result<u8> {
     let app = resolved.app.take();
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::listen().context("cannot listen for signals")?;
     let has_command = app.as_ref().is_some_and(|app| app.once || !app.command.is_empty());
     // A signal for the app must not end the agent, even before the app runs.
     let forwarded = app.as_ref().map(|_| ForwardedSignals::listen()).transpose()?;

@@ -6,11 +6,11 @@ use anyhow::Result;
 
 use remora_cluster::OwnToken;
 use remora_config::{Advertise, ConfigError, File, Flags, Origin};
-use remora_lifecycle::{ControlRequest, Gate, Level, TaskContext};
+use remora_lifecycle::{ControlRequest, Gate, Level, Signal, TaskContext};
 
 use super::Agent;
 use super::config_watch::ConfigWatch;
-use super::signals::{Event, Signals};
+use super::signals::Signals;
 
 const SUBJECT: &str = "config";
 
@@ -64,18 +64,16 @@ impl Agent {
         let mut watch = source.watch.clone();
         loop {
             tokio::select! {
-                event = signals.next() => match event {
-                    Event::Stop => {
+                signal = signals.next() => {
+                    if signal != Signal::HUP {
                         tracing::info!("stopping");
                         return Ok(());
                     }
-                    Event::Reload => {
-                        // `reload` has logged the error.
-                        if signals.or(self.reload(source)).await.is_none() {
-                            return Ok(());
-                        }
+                    // `reload` has logged the error.
+                    if signals.or(self.reload(source)).await.is_none() {
+                        return Ok(());
                     }
-                },
+                }
                 () = files_changed(watch.as_mut()) => {
                     if signals.or(self.reload(source)).await.is_none() {
                         return Ok(());

@@ -3,6 +3,8 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
+use anyhow::Context as _;
+
 use remora_config::{File, Flags, HttpListen, Listen};
 use remora_telemetry::Output;
 
@@ -42,7 +44,7 @@ pub(super) fn run(args: Args) -> Result {
         let resolved = remora_config::resolve(File::default(), &flags)?;
         let source = ConfigSource::default();
         let stdout = Output::to_fd("stdout", io::stdout())?;
-        let mut signals = Signals::listen()?;
+        let mut signals = Signals::listen().context("cannot listen for signals")?;
         let Some(mut agent) = Agent::start(resolved, &mut signals).await? else { return Ok(()) };
         let result = match signals.or(agent.ready()).await {
             Some(()) => {

@@ -12,10 +12,11 @@ use remora_import::{Console, OnProgress, Report, Tally};
 use remora_lifecycle::Signal;
 use remora_text::units::{Unit, count};
 
+use crate::agent::Signals;
 use crate::cli::Result;
 use crate::cli::console::output::{self, CommonArgs};
 use crate::cli::console::progress::Progress;
-use crate::cli::console::signals::{Signals, interrupted};
+use crate::cli::console::signals::interrupted;
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {

@@ -26,11 +26,12 @@ use remora_lifecycle::disk::in_memory;
 use remora_state::{BackupHead, BackupReader, ImportSummary};
 use remora_text::units::{Unit, count};
 
+use crate::agent::Signals;
 use crate::cli::connection::ApiArgs;
 use crate::cli::console::advice::AgentFlags;
 use crate::cli::console::output::{self, OutputArgs};
 use crate::cli::console::progress::Progress;
-use crate::cli::console::signals::{Signals, interrupted};
+use crate::cli::console::signals::interrupted;
 use crate::cli::polling::retry;
 use crate::cli::{CliError, Result};
 use target::{Target, is_stdio};

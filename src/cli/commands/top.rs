@@ -16,11 +16,11 @@ use remora_admin_api::{AgentStatus, Report, ServiceSummary};
 use remora_client::Client;
 use remora_text::errors::error_message;
 
+use crate::agent::Signals;
 use crate::cli::Result;
 use crate::cli::console::advice::AgentFlags;
 use crate::cli::console::output::CommonArgs;
 use crate::cli::console::problems::{self, Printer};
-use crate::cli::console::signals::Signals;
 use crate::cli::console::terminal::{self, Key, Screen};
 use layout::Viewport;
 use page::View;

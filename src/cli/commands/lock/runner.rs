@@ -18,8 +18,9 @@ use remora_lifecycle::process::{Scope, Stop, Tree};
 use super::attempt::LockAttempt;
 use super::held::HeldLock;
 use super::watchdog::Watchdog;
+use crate::agent::Signals;
 use crate::cli::connection::ApiArgs;
-use crate::cli::console::signals::{Signals, interrupted};
+use crate::cli::console::signals::interrupted;
 use crate::cli::{CliError, Exit, Result, exit_result, handler};
 
 /// Minimum TTL of a lease at the servers.
