@@ -65,6 +65,7 @@ pub struct Agent {
     frontends: TaskContext,
     cluster: Cluster,
     registration: Registration,
+    listing: Listing,
     upstreams: Proxy,
     files: Files,
     listeners: ListenerStatus,
@@ -164,7 +165,11 @@ impl Agent {
 
         let requests = HttpMetrics::new(&metrics);
         let forwarder = Forwarder::new(&cluster, &frontends);
-        let listing = Listing::of(&cluster, &registration, &core.readiness_gates);
+        let listing = Listing {
+            cluster: cluster.clone(),
+            registration: registration.clone(),
+            gates: core.readiness_gates.clone(),
+        };
         let pages = remora_admin::AdminParts {
             forwarder: forwarder.clone(),
             datacenter: resolved.consul.datacenter.clone(),
@@ -173,7 +178,13 @@ impl Agent {
             metrics: metrics.clone(),
             requests: requests.clone(),
             listeners: listeners.published.subscribe(),
-            frontends: Box::new(Frontends::new(&upstreams, &files, &registration, &dns, listing)),
+            frontends: Box::new(Frontends {
+                upstreams: upstreams.clone(),
+                renders: files.renders(),
+                registration: registration.clone(),
+                dns: dns.clone(),
+                listing: listing.clone(),
+            }),
             has_ui: http.has_ui,
         };
         let (agent_control, control_requests) = AgentControl::new();
@@ -196,6 +207,7 @@ impl Agent {
             frontends,
             cluster,
             registration,
+            listing,
             upstreams,
             files,
             listeners,

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
 use remora_dns::QueryTotals;
-use remora_files::{Files, Renders};
+use remora_files::Renders;
 use remora_proxy::{Proxy, Traffic};
 use remora_registration::Registration;
 
@@ -16,29 +16,11 @@ use super::app::Listing;
 
 /// Handles of the frontends that the admin endpoints call.
 pub(super) struct Frontends {
-    upstreams: Proxy,
-    renders: Renders,
-    registration: Registration,
-    dns: remora_dns::Handle,
-    listing: Listing,
-}
-
-impl Frontends {
-    pub(super) fn new(
-        upstreams: &Proxy,
-        files: &Files,
-        registration: &Registration,
-        dns: &remora_dns::Handle,
-        listing: Listing,
-    ) -> Frontends {
-        Frontends {
-            upstreams: upstreams.clone(),
-            renders: files.renders(),
-            registration: registration.clone(),
-            dns: dns.clone(),
-            listing,
-        }
-    }
+    pub(super) upstreams: Proxy,
+    pub(super) renders: Renders,
+    pub(super) registration: Registration,
+    pub(super) dns: remora_dns::Handle,
+    pub(super) listing: Listing,
 }
 
 fn json(rows: impl Serialize) -> Value {

@@ -14,8 +14,6 @@ use remora_registration::{
 };
 use remora_state::{State, Topic};
 
-use crate::agent::Agent;
-
 /// How long to wait until all agents know that the app is out of service. It takes milliseconds.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum and maximum backoff before the end of a restart is sent again.
@@ -24,28 +22,12 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 /// The app's instances in the catalog.
 #[derive(Clone)]
 pub(in crate::agent) struct Listing {
-    cluster: Cluster,
-    registration: Registration,
-    gates: ReadinessGates,
+    pub(in crate::agent) cluster: Cluster,
+    pub(in crate::agent) registration: Registration,
+    pub(in crate::agent) gates: ReadinessGates,
 }
 
 impl Listing {
-    pub(super) fn new(agent: &Agent) -> Listing {
-        Listing::of(&agent.cluster, &agent.registration, &agent.core.readiness_gates)
-    }
-
-    pub(in crate::agent) fn of(
-        cluster: &Cluster,
-        registration: &Registration,
-        gates: &ReadinessGates,
-    ) -> Listing {
-        Listing {
-            cluster: cluster.clone(),
-            registration: registration.clone(),
-            gates: gates.clone(),
-        }
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         app_instances(&self.cluster.snapshot(), &self.cluster.name().folded()).is_empty()
     }

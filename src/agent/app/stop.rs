@@ -10,7 +10,6 @@ use remora_lifecycle::{Gate, Signal, process};
 
 use super::foreground::{Foreground, Termination};
 use super::forwarded_signals::ForwardedSignals;
-use super::listing::Listing;
 use super::steps::watch_services;
 use super::supervisor::Supervisor;
 use crate::agent::{Agent, ConfigSource, Signals};
@@ -81,10 +80,9 @@ impl Agent {
     }
 
     async fn drain(&self, pause: Duration) {
-        let listing = Listing::new(self);
-        if !self.left && !listing.is_empty() {
+        if !self.left && !self.listing.is_empty() {
             self.core.readiness_gates.open(Gate::Withdrawing);
-            listing.drain(pause).await;
+            self.listing.drain(pause).await;
         }
     }
 }

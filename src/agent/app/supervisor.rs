@@ -43,7 +43,7 @@ impl<'s> Supervisor<'s> {
         Supervisor {
             spec,
             core: agent.core.clone(),
-            listing: Listing::new(agent),
+            listing: agent.listing.clone(),
             source: InputSource {
                 cluster: agent.cluster.clone(),
                 files: agent.files.progress(),
