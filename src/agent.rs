@@ -237,11 +237,8 @@ impl Agent {
         self.stop_once(true).await;
     }
 
-    /// Stops the agent after its app has exited, so no client of the upstreams is left to wait for.
-    async fn stop_after_app(self) {
-        self.stop_once(false).await;
-    }
-
+    /// `has_clients` is false once the app has exited: no client of the upstreams is left to wait
+    /// for.
     async fn stop_once(self, has_clients: bool) {
         let mut again = match Signals::listen() {
             Ok(signals) => signals,

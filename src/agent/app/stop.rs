@@ -63,12 +63,8 @@ impl Agent {
             stop(&mut supervisor.foreground, signals).await;
         }
         drop(supervisor);
-        if is_serving {
-            // Without an app here, others may still use the upstreams.
-            self.stop().await;
-        } else {
-            self.stop_after_app().await;
-        }
+        // Without an app here, others may still use the upstreams.
+        self.stop_once(is_serving).await;
         match (ended, after) {
             (Ok(0), after) => after,
             (ended, Err(error)) => {
