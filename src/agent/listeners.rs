@@ -50,10 +50,10 @@ impl Listeners {
         let mut bound = Vec::new();
         for listen in config.listen {
             bound.push(match listen {
-                HttpListen::Plain(addr) => plain(addr, &all)?,
+                HttpListen::Plain(addr) => bind_tcp(addr, &all, None)?,
                 HttpListen::Secure(addr) => {
                     let tls = tls.clone().ok_or_else(|| anyhow!("{SETTING}: needs http.tls"))?;
-                    secure(addr, &all, tls)?
+                    bind_tcp(addr, &all, Some(tls))?
                 }
                 HttpListen::Unix(path) => {
                     let listener = remora_net::bind_unix(SETTING, &path)?;
@@ -144,22 +144,13 @@ impl Listeners {
     }
 }
 
-fn plain(addr: SocketAddr, all: &[SocketAddr]) -> Result<BoundListener> {
-    let listener = remora_net::bind_tcp(SETTING, addr, all)?;
-    let addr = listener.local_addr()?;
-    Ok(BoundListener {
-        socket: HttpListener::Plain(listener),
-        listener: ListenerInfo::new("http", addr.to_string(), !remora_net::is_loopback(addr)),
-        loopback: remora_net::is_loopback(addr),
-    })
-}
-
-fn secure(addr: SocketAddr, all: &[SocketAddr], tls: ServerTls) -> Result<BoundListener> {
-    let listener = remora_net::bind_tcp(SETTING, addr, all)?;
-    let addr = listener.local_addr()?;
-    Ok(BoundListener {
-        socket: HttpListener::Secure(listener, tls),
-        listener: ListenerInfo::new("http", format!("https://{addr}"), false),
-        loopback: remora_net::is_loopback(addr),
-    })
+fn bind_tcp(addr: SocketAddr, all: &[SocketAddr], tls: Option<ServerTls>) -> Result<BoundListener> {
+    let socket = remora_net::bind_tcp(SETTING, addr, all)?;
+    let addr = socket.local_addr()?;
+    let loopback = remora_net::is_loopback(addr);
+    let (socket, address, insecure) = match tls {
+        Some(tls) => (HttpListener::Secure(socket, tls), format!("https://{addr}"), false),
+        None => (HttpListener::Plain(socket), addr.to_string(), !loopback),
+    };
+    Ok(BoundListener { socket, listener: ListenerInfo::new("http", address, insecure), loopback })
 }
