@@ -14,6 +14,8 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use clap::{Arg, Command};
 
+use remora_go::strconv::parse_bool;
+
 use table::{COMMANDS, FLAGS, Rewrite, UNSUPPORTED_COMMANDS};
 
 /// A command or flag of Consul that Remora does not have, and what to use instead.
@@ -81,11 +83,7 @@ impl Flag<'_> {
 
     /// Reads the flag as one of Go's booleans. Returns none for any other value.
     fn is_on(&self) -> Option<bool> {
-        match self.value.map_or(Some("true"), OsStr::to_str)? {
-            "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-            "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-            _ => None,
-        }
+        parse_bool(self.value.map_or(Some("true"), OsStr::to_str)?).ok()
     }
 }
 

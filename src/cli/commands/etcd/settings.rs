@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde_json::Value;
 
+use remora_go::strconv::parse_bool;
+
 use super::PRIVATE_ADDRESS;
 use super::flags::{self, Flag};
 
@@ -108,13 +110,14 @@ impl Settings {
     }
 
     fn set(&mut self, flag: Flag, value: &str) -> Result<()> {
-        let value = match value {
-            _ if !flag.is_boolean => value,
-            "1" | "t" | "T" | "true" | "TRUE" | "True" => "true",
-            "0" | "f" | "F" | "false" | "FALSE" | "False" => "false",
-            _ => bail!("{value:?} is neither true nor false"),
+        let value = if flag.is_boolean {
+            parse_bool(value)
+                .map_err(|_| anyhow!("{value:?} is neither true nor false"))?
+                .to_string()
+        } else {
+            value.to_owned()
         };
-        self.values.insert(flag.name, value.to_owned());
+        self.values.insert(flag.name, value);
         Ok(())
     }
 
