@@ -18,7 +18,9 @@ mount -t overlay overlay -o lowerdir=/,upperdir=/mnt/changes,workdir=/mnt/work /
 mount --rbind /dev /mnt/root/dev
 mount -t proc proc /mnt/root/proc
 ip link set lo up
-exec chroot /mnt/root sh -eux -c "$1" sh "$2"
+# The overlay lacks other mounts, and the checkout may be on one.
+cp "$2" /mnt/root/package.deb
+exec chroot /mnt/root sh -eux -c "$1" sh /package.deb
 "#;
 
 const INSTALL_RUN_PURGE: &str = r#"
