@@ -60,8 +60,9 @@ esac
 "#;
 
 const PACK_STUB: &str = r#"
+[ -z "$REMORA" ] && [ "$REMORA_CROSS" = no ] || exit 1
 mkdir -p "$1"
-tar -czf "$1/remora-7.7.7-linux-$(dpkg --print-architecture).tar.gz" remora-7.7.7-linux
+tar -czf "$1/remora-7.7.7-linux.tar.gz" remora-7.7.7-linux
 "#;
 
 /// `cargo install --git URL` asks for a package name if several packages have binaries, and installs
@@ -144,7 +145,9 @@ fn a_release_appears_only_if_its_packed_program_passes_every_check() {
             let record = "echo \"$0 $(${REMORA_TESTED:-true})\" >> ran";
             checkout.stub(check, if failing == Some(check) { "exit 1" } else { record });
         }
-        let release = |tag: &str| checkout.run(&["REMORA_TESTED=", tag, "scripts/release", "out"]);
+        let release = |tag: &str| {
+            checkout.run(&["REMORA=other", "REMORA_TESTED=", tag, "scripts/release", "out"])
+        };
         assert!(release("REMORA_TAG=v7.7.6").is_err());
         _ = fs::remove_file(checkout.path("ran"));
         assert_eq!(release("REMORA_TAG=v7.7.7").is_ok(), failing.is_none(), "{failing:?}");
