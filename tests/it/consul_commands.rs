@@ -40,7 +40,9 @@ fn kv_takes_consuls_flags_and_counts_what_it_deletes() {
 fn services_are_registered_by_flags_and_commands_report_their_effect() {
     let server = Agent::start(AgentSpec::server("flags"));
     let remora = |arguments: &str| run_ok(&server, &format!("remora {arguments}"));
-    assert_eq!(remora("version"), remora("--version"));
+    // A released build appends its commit.
+    let version = remora("version");
+    assert!(version.starts_with(remora("--version").trim_end()), "{version}");
     let register = "services register -name=web -id='web 1' -port 80 -address=192.0.2.1 \
                     -tag=a -tag=b -meta=zone=x=y -check-ttl=1d";
     assert_eq!(
