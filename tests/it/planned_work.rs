@@ -35,7 +35,7 @@ fn restart_under_load(agent: &mut Agent, others: &[String]) {
     assert!(agent.stop().success());
     load.wait_for_writes(30);
     let tally = load.stop();
-    assert_eq!(tally.acknowledged.len() as u64, tally.sent, "at the stop of {}", agent.spec.name);
+    assert!(tally.failures.is_empty(), "at the stop of {}: {:?}", agent.spec.name, tally.failures);
     agent.start_again();
     wait_for_startup_probe(agent, "ok");
 }

@@ -1,12 +1,14 @@
 //! A steady stream of writes that records which were acknowledged.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
@@ -31,10 +33,11 @@ pub struct Load {
     tally: Arc<Mutex<Tally>>,
 }
 
-/// The numbers of the acknowledged writes, and the count of all sent ones.
+/// The numbers of the acknowledged writes, the errors of the others, and the count of all.
 #[derive(Debug, Default, Clone)]
 pub struct Tally {
     pub acknowledged: BTreeSet<u64>,
+    pub failures: Vec<String>,
     pub sent: u64,
 }
 
@@ -81,7 +84,7 @@ async fn write(
     stop: Arc<AtomicBool>,
     tally: Arc<Mutex<Tally>>,
 ) {
-    let client = Client::builder(TokioExecutor::new()).build_http::<Full<&'static [u8]>>();
+    let client = Client::builder(TokioExecutor::new()).build_http();
     let mut tick = tokio::time::interval(Duration::from_secs(1) / per_second);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let slots = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
@@ -92,19 +95,28 @@ async fn write(
         let slot = slots.clone().acquire_owned().await.unwrap();
         n += 1;
         tally.lock().sent = n;
-        let url = &urls[usize::try_from(n).unwrap() % urls.len()];
-        let request =
-            http::Request::put(format!("{url}{n}")).body(Full::new(&b"written"[..])).unwrap();
+        let url = format!("{}{n}", urls[usize::try_from(n).unwrap() % urls.len()]);
         let (client, tally) = (client.clone(), tally.clone());
         writes.spawn(async move {
             let _slot = slot;
-            let Ok(answer) = client.request(request).await else { return };
-            let status = answer.status();
-            let Ok(body) = answer.into_body().collect().await else { return };
-            if status == 200 && body.to_bytes().trim_ascii() == b"true" {
-                tally.lock().acknowledged.insert(n);
+            match put(&client, &url).await {
+                Ok(()) => _ = tally.lock().acknowledged.insert(n),
+                Err(error) => tally.lock().failures.push(format!("{url}: {error:?}")),
             }
         });
     }
     writes.join_all().await;
+}
+
+async fn put(
+    client: &Client<HttpConnector, Full<&'static [u8]>>,
+    url: &str,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let request = http::Request::put(url).body(Full::new(&b"written"[..]))?;
+    let (head, body) = client.request(request).await?.into_parts();
+    let body = body.collect().await?.to_bytes();
+    if head.status != 200 || body.trim_ascii() != b"true" {
+        return Err(format!("{} {}", head.status, body.escape_ascii()).into());
+    }
+    Ok(())
 }
