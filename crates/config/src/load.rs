@@ -141,4 +141,20 @@ mod tests {
         assert_eq!(path("/a/~b", None), Ok("/a/~b".into()));
         assert!(path("~/a", None).is_err() && path("~other/a", home()).is_err());
     }
+
+    #[test]
+    fn a_tilde_is_expanded_in_every_section() {
+        for key in [
+            "cluster.token_file",
+            "acl.token_file",
+            "acl.management_token_file",
+            "etcd.root_password_file",
+            "http.audit_log",
+            "dns.token_file",
+        ] {
+            let text = format!("{}: ~other/a", key.replace('.', ":\n  "));
+            let error = Origin::Text { name: "config", text }.load().unwrap_err().to_string();
+            assert!(error.contains(key) && error.contains("`~user`"), "{error}");
+        }
+    }
 }

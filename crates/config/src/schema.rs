@@ -115,6 +115,7 @@ impl File {
             ("acl.token_file", &mut self.acl.token_file),
             ("acl.management_token_file", &mut self.acl.management_token_file),
             ("etcd.root_password_file", &mut self.etcd.root_password_file),
+            ("http.audit_log", &mut self.http.audit_log),
             ("dns.token_file", &mut self.dns.token_file),
         ];
         let named = named.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)));
