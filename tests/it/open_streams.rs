@@ -257,6 +257,35 @@ fn no_forwarded_request_delays_the_stop_of_either_end() {
 }
 
 #[test]
+fn an_upload_at_an_edge_outlasts_the_restart_of_its_server() {
+    let RestrictedCluster { mut server, edge, manager, .. } =
+        RestrictedCluster::start_with(|it| it);
+    let address = edge.spec.loopback.http();
+    let mut call = send(&address, &grpc("/etcdserverpb.KV/Put", &manager, b"\x0a\x01k", 0));
+    let uploads = [
+        ("PUT /v1/kv/k", "value"),
+        ("PUT /v1/txn", r#"[{"KV":{"Verb":"set","Key":"k"}}]"#),
+        ("PUT /v1/catalog/register", r#"{"Node":"n","Address":"127.0.0.9"}"#),
+        ("POST /v3/kv/put", r#"{"key":"aw=="}"#),
+    ];
+    let uploads = uploads.map(|(request, body)| {
+        let headers = format!("Content-Length: {}\r\nExpect: 100-continue\r\n", body.len());
+        let mut connection = send(&address, head(request, &manager, &headers).as_bytes());
+        assert_eq!(read_bytes(&mut connection, 25), b"HTTP/1.1 100 Continue\r\n\r\n");
+        (request, body, connection)
+    });
+    stop(&mut server);
+    server.start_again();
+    for (request, body, mut connection) in uploads {
+        connection.write_all(body.as_bytes()).unwrap();
+        let status = read_bytes(&mut connection, 12);
+        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200", "{request}");
+    }
+    call.write_all(&frame(DATA, END_STREAM, b"")).unwrap();
+    wait_for_grpc_response(&mut call, "Put");
+}
+
+#[test]
 fn a_keep_alive_stream_ends_with_etcds_error() {
     let mut server = Agent::start(AgentSpec::server("server"));
     let request = open_body("POST /v3/lease/keepalive", "", r#"{"ID":1}"#);

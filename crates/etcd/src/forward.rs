@@ -109,23 +109,23 @@ impl<'a> ForwardedCall<'a> {
         Ok(Some(ForwardedCall { frontend, call, lifetime, head, audit }))
     }
 
-    pub async fn send(self, body: Body) -> Result<Response<Body>, EtcdError> {
-        let request = Request::from_parts(self.head, body);
-        let response = self.frontend.forwarder.send(request, self.lifetime).await;
-        response.map_err(|error| etcd_error(self.call, error))
+    fn request(&self, body: &Bytes) -> Request<Body> {
+        Request::from_parts(self.head.clone(), Body::from(body.clone()))
     }
 
-    /// Forwards a call that waits for a lock or an election. A stopping server ends its waiters,
-    /// which then wait at another one. That is safe, because calls with one lease share one entry.
-    pub async fn send_waiter(self, body: &Bytes) -> Result<Response<Body>, EtcdError> {
+    /// Forwards a call with its encoded `body`. A stopping server ends the calls that wait for a
+    /// lock or an election, which then wait at another one. That is safe, because calls with one
+    /// lease share one entry.
+    pub async fn send(self, body: &Bytes) -> Result<Response<Body>, EtcdError> {
+        let is_waiter = matches!(self.call, Call::Lock | Call::Campaign);
         loop {
-            let request = Request::from_parts(self.head.clone(), Body::from(body.clone()));
-            let response = self.frontend.forwarder.send(request, self.lifetime).await;
+            let response = self.frontend.forwarder.send(|| self.request(body), self.lifetime).await;
             let response = response.map_err(|error| etcd_error(self.call, error))?;
             // A gRPC error has its status in the headers.
             let has_failed = !response.status().is_success()
                 || response.headers().contains_key(Status::GRPC_STATUS);
-            if !has_failed || response.extensions().get::<ServerStopping>().is_none() {
+            if !is_waiter || !has_failed || response.extensions().get::<ServerStopping>().is_none()
+            {
                 return Ok(response);
             }
             sleep(REPEAT_PAUSE).await;
@@ -140,7 +140,7 @@ impl<'a> ForwardedCall<'a> {
         body: &Bytes,
     ) -> Result<Option<Response<Body>>, EtcdError> {
         let forwarder = &self.frontend.forwarder;
-        let build = || Request::from_parts(self.head.clone(), Body::from(body.clone()));
+        let build = || self.request(body);
         match kv::query(request) {
             Ok(query) if request.serializable && query.revision <= 0 => {
                 Ok(forwarder.read_stale(build, self.lifetime, &[query.range]).await)

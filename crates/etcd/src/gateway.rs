@@ -124,8 +124,7 @@ async fn try_forward(
             let request = json::read(&body.whole, max)?;
             streamed(leader, or_error(forwarded.observe(request).await)).await
         }
-        Call::Lock | Call::Campaign => forwarded.send_waiter(&body.whole).await,
-        _ => forwarded.send(body.take()).await,
+        _ => forwarded.send(&body.whole).await,
     };
     response.map(Some)
 }

@@ -34,10 +34,6 @@ impl GatewayBody {
         Ok(GatewayBody { whole: collect_json(body, max).await?, open: None, call })
     }
 
-    pub fn take(&mut self) -> Body {
-        self.open.take().unwrap_or_else(|| Body::from(self.whole.clone()))
-    }
-
     /// Returns each request as soon as it is complete. As in etcd, an invalid one ends the requests
     /// without an error.
     pub fn requests<Q: Message + DeserializeOwned + 'static>(
@@ -45,7 +41,8 @@ impl GatewayBody {
         max: usize,
     ) -> BoxStream<'static, Result<Q, EtcdError>> {
         let outlives_requests = self.call == Call::Watch;
-        let reader = FrameReader::new(self.take());
+        let body = self.open.take().unwrap_or_else(|| Body::from(self.whole.clone()));
+        let reader = FrameReader::new(body);
         let requests = stream::try_unfold(reader, move |mut reader| async move {
             let message = next_object(&mut reader, max).await?;
             if let Some(request) = message.and_then(|message| json::first(&message).ok()) {

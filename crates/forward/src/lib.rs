@@ -88,10 +88,11 @@ impl Forwarder {
         self.cluster.own_token(OwnToken::Default).filter(|_| request.get::<FromEdge>().is_none())
     }
 
-    /// Forwards a request that must not run twice.
+    /// Forwards a request that must not run twice. `request` is called again if a stopping server
+    /// has refused it. Such a server does not wait for uploads, so read the client's body first.
     pub async fn send(
         &self,
-        request: Request<Body>,
+        request: impl FnMut() -> Request<Body>,
         lifetime: Lifetime,
     ) -> Result<Response<Body>, ForwardError> {
         self.send_within(request, lifetime, limits::LEADER_TIMEOUT).await
@@ -126,22 +127,22 @@ impl Forwarder {
 
     async fn read_within(
         &self,
-        request: impl Fn() -> Request<Body>,
+        mut request: impl Fn() -> Request<Body>,
         lifetime: Lifetime,
         server_timeout: Duration,
     ) -> Result<Response<Body>, ForwardError> {
         for _ in 1..READ_ATTEMPTS {
-            match self.send_within(request(), lifetime, server_timeout).await {
+            match self.send_within(&mut request, lifetime, server_timeout).await {
                 Err(ForwardError::Lost) => {}
                 result => return result,
             }
         }
-        self.send_within(request(), lifetime, server_timeout).await
+        self.send_within(request, lifetime, server_timeout).await
     }
 
     async fn send_within(
         &self,
-        request: Request<Body>,
+        mut request: impl FnMut() -> Request<Body>,
         lifetime: Lifetime,
         server_timeout: Duration,
     ) -> Result<Response<Body>, ForwardError> {
@@ -149,7 +150,8 @@ impl Forwarder {
             Lifetime::Short => &self.short,
             Lifetime::Long => &self.long,
         };
-        let mut response = tunnel.send(to_http2(request), Instant::now() + server_timeout).await?;
+        let deadline = Instant::now() + server_timeout;
+        let mut response = tunnel.send(|| to_http2(request()), deadline).await?;
         // The connection to the client has its own version.
         *response.version_mut() = Version::default();
         if response.headers_mut().remove(server::STOPPING).is_some() {

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use remora_cluster::{Cluster, ServerConnection};
-use remora_http::TunnelSender;
+use remora_http::{TunnelError, TunnelSender};
 use remora_lifecycle::{Backoff, TaskContext};
 use remora_model::limits;
 
@@ -54,17 +54,17 @@ impl Tunnel {
         }
     }
 
-    /// Sends a request once. Tries to connect until `deadline`, and at least one time.
+    /// Sends a request until a server accepts it or `deadline` passes, and tries at least one time.
     pub async fn send(
         self: &Arc<Self>,
-        mut request: Request<Body>,
+        mut request: impl FnMut() -> Request<Body>,
         deadline: Instant,
     ) -> Result<Response<Body>, ForwardError> {
         let permit = self.requests.clone().try_acquire_owned().map_err(|_| ForwardError::Busy)?;
         let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
         while !self.context.shutdown.has_begun() {
             if let Some(mut sender) = self.sender().await {
-                request = match sender.send(request).await {
+                match sender.send(request()).await {
                     Ok(response) => {
                         // The body owns the permit, because the request is open until it ends.
                         let holding = move |error| {
@@ -73,8 +73,9 @@ impl Tunnel {
                         };
                         return Ok(response.map(|body| Body::new(body.map_err(holding))));
                     }
-                    Err(unsent) => *unsent.ok_or(ForwardError::Lost)?,
-                };
+                    Err(TunnelError::Lost) => return Err(ForwardError::Lost),
+                    Err(TunnelError::NotHandled) => {}
+                }
             }
             if Instant::now() >= deadline {
                 break;

@@ -42,4 +42,4 @@ pub use routes::{Refusal, RequestKind, RouteRules, Routes};
 pub use server::{Limits, serve};
 pub use token::token;
 pub use traced::{Traced, known_method};
-pub use tunnel::{TunnelSender, serve_tunnel};
+pub use tunnel::{TunnelError, TunnelSender, serve_tunnel};

@@ -1,11 +1,15 @@
 //! HTTP/2 on a connection between two agents, for requests that one passes on to the other.
 
+use std::convert::identity;
+use std::error::Error as _;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryFutureExt as _;
+use futures::channel::mpsc;
+use futures::future::{BoxFuture, join};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
@@ -14,8 +18,6 @@ use hyper::service::service_fn;
 use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use remora_lifecycle::Shutdown;
 use remora_model::limits;
@@ -51,6 +53,15 @@ macro_rules! configure {
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// Why a request through a tunnel has no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TunnelError {
+    /// The server has not handled the request and never will: safe to retry.
+    NotHandled,
+    /// The server may have handled it.
+    Lost,
+}
+
 /// Sends requests through a tunnel. Clones share the connection.
 pub struct TunnelSender<B>(client::conn::http2::SendRequest<B>);
 
@@ -69,51 +80,51 @@ where
     pub async fn open(
         stream: Connection,
     ) -> hyper::Result<(TunnelSender<B>, impl Future<Output = ()> + Send)> {
-        let executor = ScopedExecutor::default();
-        let mut http2 = client::conn::http2::Builder::new(executor.clone());
+        let (executor, tasks) = mpsc::unbounded();
+        let mut http2 = client::conn::http2::Builder::new(DriverExecutor(executor));
         configure!(http2)
             .keep_alive_while_idle(true)
             .initial_max_send_streams(limits::HTTP2_STREAMS as usize);
         let (sender, connection) = http2.handshake(TokioIo::new(stream)).await?;
-        let abort_on_drop = executor.aborted.clone().drop_guard();
-        let driver = async move {
-            let _abort_on_drop = abort_on_drop;
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "tunnel to a server broke");
-            }
-            executor.tasks.close();
-            executor.tasks.wait().await;
-        };
+        let connection =
+            connection.unwrap_or_else(|error| tracing::debug!(%error, "tunnel to a server broke"));
+        let driver = join(tasks.for_each_concurrent(None, identity).boxed(), connection).map(drop);
         Ok((TunnelSender(sender), driver))
     }
 
-    /// Sends a request. Its URI needs a scheme and an authority. An error has the request if
-    /// nothing of it was sent.
+    /// Sends a request. Its URI needs a scheme and an authority.
     pub async fn send(
         &mut self,
         mut request: Request<B>,
-    ) -> Result<Response<Incoming>, Option<Box<Request<B>>>> {
+    ) -> Result<Response<Incoming>, TunnelError> {
         request_report(request.headers_mut());
         let mut response = self.0.try_send_request(request).await.map_err(|mut error| {
             tracing::debug!(error = %error.error(), "the server has not responded to a request");
-            error.take_message().map(Box::new)
+            let cause = error.error().source().and_then(|it| it.downcast_ref::<h2::Error>());
+            // The request has crossed the GOAWAY of a stopping server. Those that the server has
+            // accepted outlive its GOAWAY (RFC 9113, section 6.8).
+            let is_refused = cause.is_some_and(|it| it.is_remote() && it.is_go_away());
+            if is_refused || error.take_message().is_some() {
+                TunnelError::NotHandled
+            } else {
+                TunnelError::Lost
+            }
         })?;
         take_report(response.headers_mut());
         Ok(response)
     }
 }
 
-/// Runs the tasks of one connection, so that they can be awaited and aborted together. With tokio's
-/// executor, open streams would outlive the future of their connection.
-#[derive(Clone, Default)]
-struct ScopedExecutor {
-    tasks: TaskTracker,
-    aborted: CancellationToken,
-}
+/// Hands hyper's tasks, at most two for each open request, to the future that drives the tunnel.
+/// With tokio's executor, open streams would outlive that future. And if another thread read a
+/// GOAWAY while hyper opens a stream, hyper would report it for a request that may still be handled.
+#[derive(Clone)]
+struct DriverExecutor(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
-impl<F: Future<Output: Send> + Send + 'static> Executor<F> for ScopedExecutor {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for DriverExecutor {
     fn execute(&self, task: F) {
-        self.tasks.spawn(self.aborted.clone().run_until_cancelled_owned(task));
+        // Without its driver, the tunnel is closed.
+        let _ = self.0.unbounded_send(task.boxed());
     }
 }
 
@@ -151,5 +162,50 @@ pub async fn serve_tunnel(
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "tunnel for an edge's client requests broke");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::Empty;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+
+    use super::*;
+
+    /// Reads the head of a request, sends a GOAWAY if it has a last stream id, and ends its output.
+    async fn leave(server: &mut DuplexStream, last_stream: Option<u32>) {
+        const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+        const GOAWAY: &[u8] = b"\0\0\x08\x07\0\0\0\0\0";
+        const HEADERS: u8 = 1;
+        server.write_all(SETTINGS).await.unwrap();
+        let mut preface = [0; 24];
+        server.read_exact(&mut preface).await.unwrap();
+        let mut head = [0; 9];
+        while head[3] != HEADERS {
+            server.read_exact(&mut head).await.unwrap();
+            server.read_exact(&mut vec![0; head[2].into()]).await.unwrap();
+        }
+        if let Some(id) = last_stream {
+            server.write_all(&[GOAWAY, &id.to_be_bytes(), &[0; 4]].concat()).await.unwrap();
+        }
+        server.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_request_that_the_server_has_not_accepted_may_be_retried() {
+        for (last_stream, expected) in [
+            (Some(0), TunnelError::NotHandled),
+            (Some(1), TunnelError::Lost),
+            (Some(u32::MAX >> 1), TunnelError::Lost),
+            (None, TunnelError::Lost),
+        ] {
+            let (client, mut server) = duplex(4096);
+            let (mut sender, driver) = TunnelSender::open(Box::new(client)).await.unwrap();
+            let request = Request::delete("http://localhost/").body(Empty::new()).unwrap();
+            let (sent, (), ()) =
+                tokio::join!(sender.send(request.clone()), leave(&mut server, last_stream), driver);
+            assert_eq!(sent.unwrap_err(), expected, "{last_stream:?}");
+            assert_eq!(sender.send(request).await.unwrap_err(), TunnelError::NotHandled);
+        }
     }
 }

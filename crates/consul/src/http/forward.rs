@@ -1,10 +1,15 @@
 //! A request that an edge passes on to a server.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use bytes::Bytes;
+use futures::TryFutureExt as _;
+use futures::future::lazy;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use remora_forward::{Forwarder, Lifetime};
@@ -61,13 +66,27 @@ impl ForwardedRequest {
     }
 
     /// Sends the request to a server. A GET has no body.
-    pub async fn send(&self, body: Body) -> Result<Response<Body>, ConsulError> {
+    pub async fn send(&self, body: Bytes) -> Result<Response<Body>, ConsulError> {
         let response = if self.method == Method::GET {
             self.forwarder.read(|| self.build(Body::empty()), self.lifetime()).await
         } else {
-            self.forwarder.send(self.build(body), Lifetime::Short).await
+            self.forwarder.send(|| self.build(body.clone().into()), Lifetime::Short).await
         };
         Ok(self.finish(response?))
+    }
+
+    /// Streams a body that is too large to keep. The first attempt that reads it takes it, and any
+    /// later one fails.
+    pub async fn upload(&self, body: Body) -> Result<Response<Body>, ConsulError> {
+        let unread = Arc::new(Mutex::new(Some(body.into_data_stream())));
+        let request = || {
+            let unread = unread.clone();
+            let body = lazy(move |_| {
+                unread.lock().take().ok_or_else(|| axum::Error::new("the upload was interrupted"))
+            });
+            self.build(Body::from_stream(body.try_flatten_stream()))
+        };
+        Ok(self.finish(self.forwarder.send(request, Lifetime::Short).await?))
     }
 
     pub fn lifetime(&self) -> Lifetime {

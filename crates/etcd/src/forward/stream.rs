@@ -149,13 +149,17 @@ struct Upstream<Q> {
 
 impl<S: Resumable> ForwardedStream<S> {
     async fn open(&mut self) -> Result<(), EtcdError> {
-        let (sender, mut receiver) = mpsc::channel(1);
-        let sender = self.requests.is_some().then_some(sender);
-        let later = stream::poll_fn(move |cx| receiver.poll_recv(cx));
-        let requests = stream::iter(self.state.replay()).chain(later);
-        // A request that this agent has read is short enough to be encoded.
-        let frames = requests.map(|it| Ok::<_, Infallible>(encode(&it).unwrap_or_default()));
-        let request = Request::from_parts(self.head.clone(), Body::from_stream(frames));
+        let has_requests = self.requests.is_some();
+        let mut sender = None;
+        let request = || {
+            let (to_server, mut receiver) = mpsc::channel(1);
+            sender = has_requests.then_some(to_server);
+            let later = stream::poll_fn(move |cx| receiver.poll_recv(cx));
+            let requests = stream::iter(self.state.replay()).chain(later);
+            // A request that this agent has read is short enough to be encoded.
+            let frames = requests.map(|it| Ok::<_, Infallible>(encode(&it).unwrap_or_default()));
+            Request::from_parts(self.head.clone(), Body::from_stream(frames))
+        };
         let response = self.frontend.forwarder.send(request, self.lifetime).await;
         let (head, body) = response.map_err(|error| etcd_error(self.call, error))?.into_parts();
         check_status(&head.headers)?;

@@ -154,11 +154,10 @@ async fn send(
             let request = decode(&messages(body).single().await?[..])?;
             encoded(forwarded.observe(request).await?)
         }
-        Call::Lock | Call::Campaign => {
-            let response = forwarded.send_waiter(&read_body(frontend, body).await?).await?;
+        _ => {
+            let response = forwarded.send(&read_body(frontend, body).await?).await?;
             return Ok(forward::with_final_status(response));
         }
-        _ => return forwarded.send(body).await.map(forward::with_final_status),
     };
     Ok(response_body::streamed(responses))
 }
@@ -189,7 +188,7 @@ fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
 /// Reads the body of a unary call, so that it can be forwarded more than once.
 async fn read_body(frontend: &EtcdContext, body: Body) -> Result<Bytes, EtcdError> {
     let max = frontend.config.message_limit();
-    let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
+    let encoded = collect(body, limits::FORWARDED_BODY, limits::HTTP_BODY_TIMEOUT).await;
     encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))
 }
 
